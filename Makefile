@@ -144,7 +144,7 @@ NODE_MODULES := tests/redis_clients/node/node_modules/.package-lock.json
 $(NODE_MODULES): tests/redis_clients/node/package-lock.json
 	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
 
-CLIENT_TESTS := $(patsubst %,tests/redis_clients/test_%.py,redis_libraries fastapi_cache socket_io near_caches)
+CLIENT_TESTS := $(patsubst %,tests/redis_clients/test_%.py,redis_libraries fastapi_cache cached_frameworks socket_io near_caches)
 FAILOVER_TESTS := tests/redis_clients/test_following.py
 
 redis-clients: $(INSTALLED)-redis $(NODE_MODULES)

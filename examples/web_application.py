@@ -14,7 +14,10 @@ import sys
 
 from aiohttp import web
 
-from zephyr.client import AsyncClient
+try:
+    from zephyr_client import AsyncClient
+except ModuleNotFoundError:  # The server's package has the same client.
+    from zephyr.client import AsyncClient
 
 TITLES: dict[str, str] = {}
 """This stands for the database."""

@@ -10,6 +10,8 @@ import contextlib
 import os
 import time
 from collections.abc import Iterator
+from importlib import import_module
+from importlib.util import find_spec
 
 import pytest
 
@@ -43,8 +45,11 @@ def _zephyr_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture
-def zephyr_url(_zephyr_node: str, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Return the URL of a real ZephyrCache node with an empty cache. During the test, it is also `ZEPHYR_URL`."""
+def zephyr_url(_zephyr_node: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Return the URL of a real ZephyrCache node with an empty cache.
+
+    During the test, it is also `ZEPHYR_URL`, and all clients that were given no URL use it, whenever they were made.
+    """
     from zephyr.client import Client
     from zephyr.client.operations import DATABASES
 
@@ -52,4 +57,8 @@ def zephyr_url(_zephyr_node: str, monkeypatch: pytest.MonkeyPatch) -> str:
         with Client(_zephyr_node, token="", database=database, timeout=TIMEOUT_S) as cache:
             cache.flush("")
     monkeypatch.setenv("ZEPHYR_URL", _zephyr_node)
-    return _zephyr_node
+    with contextlib.ExitStack() as redirects:
+        for package in ("zephyr.client", "zephyr_client"):
+            if find_spec(package) and find_spec(f"{package}.testing"):  # The lone client of 0.5.0 has none.
+                redirects.enter_context(import_module(f"{package}.testing").redirect(_zephyr_node))
+        yield _zephyr_node

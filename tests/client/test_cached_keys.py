@@ -5,6 +5,7 @@ import functools
 import importlib
 import inspect
 import os
+import pickle
 import subprocess
 import sys
 import uuid
@@ -14,7 +15,7 @@ from decimal import Decimal
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lone_client import assemble, run
+from lone_client import TYPED_APPLICATION, assemble, run
 
 from zephyr.client import AsyncClient, Client
 from zephyr.config import KEY_BYTES_MAX
@@ -208,6 +209,14 @@ def test_functions_of_one_name_are_refused_unless_they_are_the_same():
         ({"stale": "1m"}, "stale needs a ttl"),
         ({"serializer": "json"}, "dumps and loads"),
         ({"key": "report:{0}"}, "key is a function"),
+        ({"ignore": "sesion"}, "ignore names 'sesion', but .*pair has only: left, right"),
+        ({"ignore": [0]}, "names of parameters"),
+        ({"ignore": "left", "key": str}, "either key or ignore"),
+        ({"typed": True}, "needs a return annotation, and .*pair has none"),
+        ({"typed": int}, "typed is True or False"),
+        ({"typed": True, "serializer": pickle}, "either typed or serializer"),
+        ({"ttl": 1, "stale_if_error": True}, "needs a stale"),
+        ({"ttl": 1, "stale": 1, "stale_if_error": "1h"}, "stale says for how long"),
     ],
 )
 def test_an_unusable_option_is_explained_when_the_function_is_defined(options, message):
@@ -230,24 +239,5 @@ def test_each_client_takes_only_its_own_kind_of_function_and_keeps_its_signature
 @pytest.mark.slow
 def test_a_type_checker_sees_the_arguments_and_the_result_in_the_lone_client(tmp_path):
     assemble(tmp_path)
-    (tmp_path / "application.py").write_text("""
-from typing import assert_type
-from zephyr_client import AsyncClient, Client
-
-@Client().cached(ttl="10m")
-def report(customer: int) -> dict[str, int]:
-    return {}
-
-@AsyncClient().cached(ttl="10m")
-async def later(customer: int) -> list[str]:
-    return []
-
-async def main() -> None:
-    assert_type(report(customer=1), dict[str, int])
-    assert_type(await later(1), list[str])
-    await later.invalidate(1)
-    report("1")  # type: ignore[arg-type]
-    report.invalidate()  # type: ignore[call-arg]
-    later.invalidate(1)  # type: ignore[unused-coroutine]
-""")
+    (tmp_path / "application.py").write_text(TYPED_APPLICATION)
     run(sys.executable, "-m", "mypy", "--strict", "application.py", cwd=tmp_path)

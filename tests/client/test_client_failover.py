@@ -6,6 +6,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import threading
 
 import aiohttp
 import pytest
@@ -24,8 +25,20 @@ from zephyr.client import (
     UnavailableError,
     UnreachableError,
 )
-from zephyr.client.failover import JITTER, PROBE, REFRESH_S, Failed, Pause, Probe, Resolve, Send
-from zephyr.client.operations import Operations
+from zephyr.client._lookups import Lookups
+from zephyr.client.failover import (
+    JITTER,
+    PROBE,
+    REFRESH_S,
+    REFRESH_WAIT_S,
+    Background,
+    Failed,
+    Pause,
+    Probe,
+    Resolve,
+    Send,
+)
+from zephyr.client.operations import TIMEOUT_S, Operations
 
 IDEMPOTENT = {
     "get": lambda cache: cache.get("k"),
@@ -274,7 +287,9 @@ class Scripted:
 
     def __init__(self, urls, monkeypatch):
         self.operations, self.probes = Operations(urls), []
-        self.favourite, self.now_s, self.lookups = "127.0.0.1", 0, 0
+        self.favourite, self.now_s, self.background = "127.0.0.1", 0, None
+        self.waits_s = []
+        """How long a request would have waited for each lookup."""
         self.dns = ["127.0.0.1", "127.0.0.2"]
         monkeypatch.setattr("zephyr.client.failover.monotonic_s", lambda: self.now_s)
         monkeypatch.setattr(
@@ -284,18 +299,27 @@ class Scripted:
 
     def read(self):
         """Return the address that gets a read."""
-        steps, result = self.operations.get("k"), None
+        steps = self.operations.get("k")
+        send = self.next_send(steps)
+        with pytest.raises(StopIteration):
+            steps.send(answer(200))
+        return send.address
+
+    def next_send(self, steps):
+        result = None
         while not isinstance(step := steps.send(result), Send):
             result = None
             if isinstance(step, Resolve):
-                self.lookups += 1
+                self.waits_s.append(step.wait_s if steps is not self.background else 0)
                 result = self.dns or Failed(step.url, socket.gaierror())
+            elif isinstance(step, Background):
+                self.background = step.steps
+                with pytest.raises(StopIteration):
+                    self.next_send(step.steps)
             else:
                 assert isinstance(step, Probe)
                 self.probes.append(step)
-        with pytest.raises(StopIteration):
-            steps.send(answer(200))
-        return step.address
+        return step
 
 
 def answer(status):
@@ -327,7 +351,77 @@ def test_a_client_stays_while_dns_fails_but_leaves_an_address_that_it_no_longer_
     client = Scripted("cache.test", monkeypatch)
     client.read()
     client.now_s, client.dns = REFRESH_S, dns
-    assert (client.read(), client.lookups, client.probes) == (address, 2, [])
+    assert (client.read(), client.read(), client.probes) == (address, address, [])
+    assert client.waits_s == [TIMEOUT_S, 0, REFRESH_WAIT_S][: 2 if dns else 3]
+
+
+class SlowDns:
+    """Resolves names under `.test` to loopback, but only while `answers` is set."""
+
+    def __init__(self, monkeypatch):
+        self.answers, self.asked, self._real = threading.Event(), [], socket.getaddrinfo
+        monkeypatch.setattr("socket.getaddrinfo", self.resolve)
+
+    def resolve(self, host, *arguments, **options):
+        if host.endswith(".test"):
+            self.asked.append(host)
+            assert self.answers.wait(NEVER_S)
+        return self._real("127.0.0.1", *arguments, **options)
+
+
+@pytest.fixture
+def dns(monkeypatch):
+    slow = SlowDns(monkeypatch)
+    yield slow
+    slow.answers.set()
+
+
+async def test_a_request_gives_up_on_silent_dns_and_all_callers_share_one_lookup(dns, connect):
+    cache = connect("cache.test", timeout=0.05)
+    for _ in range(3):
+        with pytest.raises(UnreachableError, match="no answer from DNS in time"):
+            await asyncio.wait_for(cache.get("k"), WAIT_MAX_S)
+    assert await cache.get_or_set("k", lambda: "computed") == b"computed"
+    await until(lambda: dns.asked)
+    assert dns.asked == ["cache.test"]
+
+
+def test_an_answer_of_dns_counts_although_nobody_waits_for_it_any_longer(dns):
+    operations = Operations("cache.test", timeout=0.01)
+    lookup, _ = Lookups().join(next(operations.get("k")))
+    dns.answers.set()
+    lookup.result(WAIT_MAX_S)
+    assert next(operations.get("k")).address == "127.0.0.1"
+
+
+def test_a_cached_call_spends_one_timeout_on_any_number_of_silent_names(monkeypatch):
+    now_s = 0
+    monkeypatch.setattr("zephyr.client.failover.monotonic_s", lambda: now_s)
+    steps, result = Operations("a.test,b.test,c.test,d.test", timeout=1).send_by(1, "GET", "k", {}), None
+    with contextlib.suppress(UnreachableError):
+        while True:
+            step = steps.send(result)
+            now_s, result = now_s + step.wait_s, Failed(step.url, socket.gaierror())
+    assert now_s == 1
+
+
+async def test_known_addresses_outlive_silent_dns_and_a_failure_of_their_node(dns, serve, connect, monkeypatch):
+    monkeypatch.setattr("zephyr.client.failover.REFRESH_S", 0)
+    monkeypatch.setattr("zephyr.client.failover.CONNECT_SHARE", 1e-6)
+    node = serve()
+    cache = connect(f"cache.test:{node.server.server_port}", timeout=NEVER_S)
+    dns.answers.set()
+    for statuses in ([200], [200], [503, 200], [200]):
+        for status in statuses:
+            node.will_answer(status, b"v")
+        assert await asyncio.wait_for(cache.get("k"), WAIT_MAX_S) == b"v"
+        dns.answers.clear()
+
+
+async def test_both_clients_join_repeated_headers(serve, connect):
+    node = serve()
+    node.will_answer(200, Cache_Control="private", cache_control="max-age=5")
+    assert (await connect(node.url).request("GET", "/kv/k")).headers["cache-control"] == "private, max-age=5"
 
 
 async def test_a_probe_of_a_hung_node_delays_no_request(serve, connect, monkeypatch):

@@ -63,6 +63,17 @@ def test_a_response_that_ends_early_is_an_error_and_never_a_shorter_value(name):
             read(data[:length])
 
 
+def test_a_repeated_header_is_one_list_and_a_length_may_be_repeated_but_not_contradicted():
+    head = (
+        OK + b"Cache-Control: private\r\nContent-Length: 1\r\ncache-control: max-age=5\r\nContent-Length: %b\r\n\r\na"
+    )
+    _, headers, body, _ = read(head % b"1")
+    assert (headers["cache-control"], body) == ("private, max-age=5", b"a")
+    for other in (b"0", b"11"):
+        with pytest.raises(ProtocolError, match="length"):
+            read(head % other)
+
+
 def test_the_response_to_head_has_no_body_and_surplus_bytes_end_the_connection():
     assert read(OK + b"Content-Length: 5\r\n\r\n", method="HEAD")[2:] == (b"", True)
     assert read(OK + b"Content-Length: 1\r\n\r\naHTTP")[2:] == (b"a", False)

@@ -251,7 +251,7 @@ async def test_closing_the_client_frees_the_keys_that_it_was_filling(cache, lone
         call.cancel()
     assert cache.lookup("k").cause == "deleted"
     await asyncio.wait([call])
-    assert client._session is None
+    assert client._drivers.current()._session is None
 
 
 async def test_more_waiters_than_turns_do_not_starve_their_filler(async_cache):

@@ -46,6 +46,32 @@ async def main():
 
 asyncio.run(main())
 """
+TYPED = """
+import dataclasses, datetime, decimal, sys, zephyr_client
+
+@dataclasses.dataclass
+class Sale:
+    day: datetime.date
+    total: decimal.Decimal
+    receipt: bytes
+
+@zephyr_client.Client(sys.argv[1], timeout=60).cached(typed=True)
+def sales(name: str) -> list[Sale]:
+    return [Sale(datetime.date(2026, 5, 1), decimal.Decimal("1.50"), b"\\xff")]
+
+assert sales(sys.argv[2]) == sales(sys.argv[2]) == sales.__wrapped__("")
+print(sales.stats().hits)
+"""
+EXAMPLE = """
+import asyncio, runpy, sys
+from aiohttp.test_utils import TestClient, TestServer
+
+async def main():
+    async with TestClient(TestServer(runpy.run_path(sys.argv[2])["application"](sys.argv[1:2]))) as client:
+        print(await (await client.get("/reports/42")).json())
+
+asyncio.run(main())
+"""
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +93,11 @@ def test_the_wheel_is_pure_has_no_dependency_and_shares_no_file_with_the_server(
     assert {name.partition("/")[0] for name in names} == {"zephyr_client", information}
     assert "zephyr_client/py.typed" in names
     assert [name for name in names if "copy" in name or "entry_points" in name] == []
-    assert metadata.get_all("Requires-Dist") == ['aiohttp>=3.12; extra == "aiohttp"']
+    assert metadata.get_all("Requires-Dist") == [
+        'aiohttp>=3.12; extra == "aiohttp"',
+        'msgspec>=0.19; extra == "msgspec"',
+        'pydantic>=2.11; extra == "pydantic"',
+    ]
     with tarfile.open(next(wheel.parent.glob("*.tar.gz"))) as archive:
         assert all(member.isfile() or member.isdir() for member in archive)
 
@@ -85,6 +115,8 @@ def test_the_wheel_installs_as_one_package_and_works_without_what_windows_lacks(
 def test_the_extra_gives_the_asynchronous_client_on_the_oldest_python_and_aiohttp(wheel, lone_node, tmp_path):
     python = install(find_python("3.10"), tmp_path, f"{wheel}[aiohttp]", "aiohttp==3.12.*")
     assert run(python, "-I", "-c", ASYNCHRONOUS, lone_node.http).endswith(": timed out\n")
+    example = ROOT / "examples/web_application.py"
+    assert run(python, "-I", "-c", EXAMPLE, lone_node.http, example) == "{'name': '42', 'title': 'Untitled'}\n"
 
 
 @pytest.mark.thorough
@@ -98,6 +130,19 @@ def test_the_client_installs_from_a_git_url_without_symbolic_links(tmp_path):
     run(*git, "commit", "--no-gpg-sign", "--message", "The files that the client is built from")
     python = install(sys.executable, tmp_path / "venv", f"git+file://{repository}#subdirectory=client")
     assert run(python, "-I", "-c", f"from zephyr_client import Client; {PACKAGES}") == "zephyrcache-client\n"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("extra", "oldest"), [("pydantic", "2.11.*"), ("msgspec", "0.19.*")])
+def test_either_extra_gives_typed_results_in_its_oldest_version(extra, oldest, wheel, lone_node, tmp_path):
+    python = install(find_python("3.10"), tmp_path, f"{wheel}[{extra}]", f"{extra}=={oldest}")
+    assert run(python, "-I", "-W", "error", "-c", TYPED, lone_node.http, extra) == "1\n"
+
+
+def test_typed_results_without_an_extra_name_the_extras(lone_node, tmp_path):
+    assemble(tmp_path)
+    with pytest.raises(AssertionError, match=r"ImportError: typed=True needs .*zephyrcache-client\[pydantic\]"):
+        run(sys.executable, "-S", "-c", TYPED, lone_node.http, "none", cwd=tmp_path)
 
 
 def test_the_assembled_client_imports_only_itself_and_the_standard_library(lone_node, tmp_path):

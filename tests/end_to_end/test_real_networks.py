@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
+import socket
 import subprocess
 import sys
 
@@ -14,6 +16,7 @@ from name_server import name_server
 from real_etcd import etcdctl
 from waiting import WAIT_MAX_S, until
 
+from zephyr.client import Client
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 
 pytestmark = pytest.mark.slow
@@ -68,6 +71,39 @@ async def test_a_node_whose_state_file_knows_a_ring_founds_none_in_a_strangers_e
     await cluster.etcd.start()
     await until_told(cluster, node, "/kv/k", "kept")
     assert await etcdctl(stranger, "get", "--prefix", "/") == ""
+
+
+CLIENTS_WITHOUT_DNS = """
+import asyncio, pathlib, sys
+from zephyr.client import AsyncClient, Client, failover
+
+async def results(name):
+    url = f"{name}:{sys.argv[1]}"
+    async with AsyncClient(url, timeout=4) as later:
+        with Client(url, timeout=4) as blocking:
+            for hosts in ("127.0.0.1 known.test", "", ""):
+                pathlib.Path("/etc/hosts").write_text(hosts)
+                print(name, blocking.get_or_set("k", lambda: "made"), await later.get_or_set("k", lambda: "made"))
+
+failover.REFRESH_S = 0
+for name in ("known.test", "unknown.test"):
+    asyncio.run(results(name))
+"""
+
+
+@pytest.mark.networks
+def test_the_python_clients_neither_stall_nor_forget_addresses_while_dns_is_silent(lone_node, tmp_path):
+    """The system's resolver would wait for 150 s, and so would the end of the program."""
+    with Client(lone_node.http, timeout=WAIT_MAX_S) as cache, socket.socket(type=socket.SOCK_DGRAM) as silent:
+        cache.set("k", "cached")
+        silent.bind((f"127.53.{os.getpid() % 256}.1", 53))
+        (tmp_path / "resolv.conf").write_text(f"nameserver {silent.getsockname()[0]}\noptions timeout:30 attempts:5\n")
+        (tmp_path / "hosts").touch()
+        mounts = 'mount --bind "$0/resolv.conf" /etc/resolv.conf && mount --bind "$0/hosts" /etc/hosts && exec "$@"'
+        program = (sys.executable, "-c", CLIENTS_WITHOUT_DNS, lone_node.http.rpartition(":")[2])
+        command = ("unshare", "--mount", "sh", "-c", mounts, tmp_path, *program)
+        lines = subprocess.check_output(command, text=True, timeout=WAIT_MAX_S).splitlines()
+    assert lines == ["known.test b'cached' b'cached'"] * 3 + ["unknown.test b'made' b'made'"] * 3
 
 
 @pytest.mark.networks

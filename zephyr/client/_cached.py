@@ -5,17 +5,47 @@ from __future__ import annotations
 import dataclasses
 import functools
 import inspect
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Iterable
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
+from zephyr.client._definitions import FirstArgument, signature_of
 from zephyr.client._keys import call_key, function_name, shortened
 from zephyr.client._policy import Policy
+from zephyr.client._typed import TypedJson
 from zephyr.client.messages import Stats
 from zephyr.client.operations import Key, to_bytes
 
 Arguments = ParamSpec("Arguments")
+Rest = ParamSpec("Rest")
+Owner = TypeVar("Owner")
+Owner_contra = TypeVar("Owner_contra", contravariant=True)
 Result_co = TypeVar("Result_co", covariant=True)
 Done_co = TypeVar("Done_co", covariant=True)
+
+
+class _TakesFirst(Protocol[Owner_contra, Rest, Result_co]):
+    """As the type of `self`, only a protocol is matched alike by mypy and pyright."""
+
+    def __call__(self, owner: Owner_contra, /, *args: Rest.args, **kwargs: Rest.kwargs) -> Result_co: ...
+
+
+class CachedMethod(Protocol[Owner_contra, Rest, Result_co, Done_co]):
+    """A `CachedFunction` that is bound to an instance or class. Its own methods are not."""
+
+    __name__: str
+
+    def __call__(self, *args: Rest.args, **kwargs: Rest.kwargs) -> Result_co:
+        """Return the cached result, or compute it."""
+
+    def invalidate(self, owner: Owner_contra, /, *args: Rest.args, **kwargs: Rest.kwargs) -> Done_co:
+        """See `CachedFunction.invalidate`."""
+
+    def key(self, owner: Owner_contra, /, *args: Rest.args, **kwargs: Rest.kwargs) -> bytes:
+        """Return the key of a call."""
+
+    def stats(self) -> Stats:
+        """Return the counts of this process."""
 
 
 class CachedFunction(Protocol[Arguments, Result_co, Done_co]):
@@ -35,10 +65,40 @@ class CachedFunction(Protocol[Arguments, Result_co, Done_co]):
     def stats(self) -> Stats:
         """Return the counts of this process."""
 
+    # Type checkers show a descriptor neither `classmethod` nor `staticmethod`, so the first parameter's type decides.
+    @overload
+    def __get__(
+        self: _TakesFirst[type[Owner], Rest, Result_co], instance: Owner | None, owner: type[Owner], /
+    ) -> CachedMethod[type[Owner], Rest, Result_co, Done_co]: ...
     @overload
     def __get__(self, instance: None, owner: type, /) -> CachedFunction[Arguments, Result_co, Done_co]: ...
     @overload
-    def __get__(self, instance: object, owner: type, /) -> CachedFunction[..., Result_co, Done_co]: ...
+    def __get__(
+        self: _TakesFirst[Owner, Rest, Result_co], instance: Owner, owner: type, /
+    ) -> CachedMethod[Owner, Rest, Result_co, Done_co]: ...
+    @overload
+    def __get__(self, instance: object, owner: type, /) -> CachedFunction[Arguments, Result_co, Done_co]: ...
+
+
+class CachedOptions:
+    """The checked arguments of `cached`."""
+
+    def __init__(
+        self, policy: Policy, key: Callable[..., Key] | None, ignore: str | Iterable[str], *, typed: bool
+    ) -> None:
+        """Raises TypeError or ValueError."""
+        if key is not None and not callable(key):
+            raise TypeError("key is a function that takes the same arguments, and returns the key")
+        names = ignore.replace(",", " ").split() if isinstance(ignore, str) else list(ignore or ())
+        if not all(isinstance(name, str) for name in names):
+            raise TypeError('ignore takes the names of parameters, such as ["session", "request"]')
+        if names and key is not None:
+            raise ValueError("give either key or ignore: a key function leaves out what it does not use")
+        if not isinstance(typed, bool):
+            raise TypeError("typed is True or False, and the type is the function's return annotation")
+        if typed and policy.serializer is not json:
+            raise ValueError("give either typed or serializer")
+        self.policy, self.key, self.ignored, self.is_typed = policy, key, frozenset(names), typed
 
 
 class Decorator:
@@ -52,17 +112,18 @@ class Decorator:
     def wrap(
         self,
         function: Callable[..., Any],
-        key: Callable[..., Key] | None,
-        policy: Policy,
+        options: CachedOptions,
         get_or_set: Callable[[Key, Callable[[], Any], Policy, Stats], Any],
         delete: Callable[[Key], Any],
     ) -> Any:
         """Return a real function, so that frameworks can inspect it. Raises TypeError or ValueError."""
+        if isinstance(function, classmethod | property):
+            raise TypeError(f"put @{type(function).__name__} above cached, and not below it")
         if inspect.iscoroutinefunction(function) != self._is_async:
             raise TypeError("Client caches plain functions, and AsyncClient those with async def")
-        if key is not None and not callable(key):
-            raise TypeError("key is a function that takes the same arguments, and returns the key")
-        keys, stats = _Keys(function, "" if key else self._name(function), key), Stats()
+        name = getattr(function, "__qualname__", "the function") if options.key else self._name(function)
+        keys, stats, policy = _Keys(function, name, options), Stats(), options.policy
+        policy = policy.for_function(name, TypedJson(function, name) if options.is_typed else policy.serializer)
 
         def blocking(*args: Any, **kwargs: Any) -> Any:
             return get_or_set(keys.of_call(args, kwargs), lambda: function(*args, **kwargs), policy, stats)
@@ -90,35 +151,46 @@ class Decorator:
 class _Keys:
     """The keys of one function's calls."""
 
-    def __init__(self, function: Callable[..., object], name: str, key: Callable[..., Key] | None) -> None:
-        self._function, self._name, self._key = function, name, key
-        self._signature = inspect.signature(function)
+    def __init__(self, function: Callable[..., object], name: str, options: CachedOptions) -> None:
+        self._function, self._name, self._key, self._ignored = function, name, options.key, options.ignored
+        self._signature = signature_of(function)
+        self._first_argument = FirstArgument(function, self._signature)
+        parameters = self._signature.parameters.values()
         self._parameters = list(self._signature.parameters)
-        self._is_plain = all(item.kind <= item.POSITIONAL_OR_KEYWORD for item in self._signature.parameters.values())
+        self._is_plain = all(item.kind <= item.POSITIONAL_OR_KEYWORD for item in parameters)
+        self._keywords = next((item.name for item in parameters if item.kind is item.VAR_KEYWORD), "")
+        """The name of `**kwargs`."""
+        if not self._keywords and (unknown := sorted(self._ignored.difference(self._parameters))):
+            raise ValueError(f"ignore names {unknown[0]!r}, but {name} has only: {', '.join(self._parameters)}")
 
     def of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Raises TypeError."""
         key = self._key
         if self._is_plain and not kwargs and len(args) == len(self._parameters):  # Binding takes a tenth of a hit.
-            text = key(*args) if key else call_key(self._name, dict(zip(self._parameters, args, strict=True)))
+            text = key(*args) if key else self._of_arguments(dict(zip(self._parameters, args, strict=True)))
             return shortened(to_bytes(text))
         try:
-            call = self._signature.bind(*args, **kwargs)
+            call = (self._signature.bind_partial if self._ignored else self._signature.bind)(*args, **kwargs)
         except TypeError:
             if key is None or not hasattr(self._function, "__wrapped__"):
                 raise
             return shortened(to_bytes(key(*args, **kwargs)))  # Another decorator supplies an argument.
         call.apply_defaults()
-        return shortened(to_bytes(key(*call.args, **call.kwargs) if key else call_key(self._name, call.arguments)))
+        return shortened(to_bytes(key(*call.args, **call.kwargs) if key else self._of_arguments(call.arguments)))
+
+    def _of_arguments(self, arguments: dict[str, Any]) -> str:
+        """Only ignored arguments may be missing."""
+        if ignored := self._ignored:
+            if missing := [name for name in self._parameters if name not in arguments and name not in ignored]:
+                raise TypeError(f"missing a required argument: {missing[0]!r}")
+            arguments = {name: value for name, value in arguments.items() if name not in ignored}
+            if keywords := arguments.get(self._keywords):
+                arguments[self._keywords] = {name: value for name, value in keywords.items() if name not in ignored}
+        return call_key(self._name, arguments)
 
     def named(self, /, *args: Any, **kwargs: Any) -> bytes:
-        """`shop.report.invalidate(42)` gets no instance, and with defaults would silently name another key."""
-        name = getattr(self._function, "__qualname__", "")
-        owner = name.rpartition(".")[0]
-        is_method = self._parameters[:1] == ["self"] and owner and not owner.endswith("<locals>")
-        if is_method and args and args[0] is not None and owner not in [k.__qualname__ for k in type(args[0]).__mro__]:
-            raise TypeError(f"{name} is a method, so pass its instance first")
-        return self.of_call(args, kwargs)
+        """Return the key for the arguments of `invalidate` or `key`. Raises TypeError."""
+        return self.of_call(self._first_argument.checked(args, kwargs), kwargs)
 
 
 def _run_of(function: Callable[..., object]) -> object:

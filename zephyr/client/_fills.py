@@ -7,24 +7,30 @@ Whatever writes, deletes or flushes the key destroys the marker, so an overtaken
     a fresh value                       returns it
     an aged value                       returns it, unless it wins a side key: then it computes, to replace that version
     nothing, or an unreadable value     puts a marker with a new token, and computes
-    a marker within its lease           looks again after a pause
+    a marker within its lease           looks again after a pause, or computes if it wins a permit
     a marker after its lease            renews it with the same token, and computes
 
 A marker's body is its token, and after a renewal also a new word. An equal token proves that nothing has
 invalidated the key, so the first result wins, whoever has the lease. A marker lives for the lease and `GRACE_S`, a
 value for `ttl` and `stale`. The remaining TTL thus tells the age of both, without a shared clock.
+
+While the cluster answers, nobody computes without a marker, a side key or a *permit*. A caller that has awaited several
+fillers in vain draws a number for each further marker, and computes if the number is low enough. That limit doubles
+each time, so a function that always raises does not fail its callers one by one. A permit shares the marker's token.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import logging
 import os
+import random
 from collections.abc import Generator
 from typing import Any, NamedTuple, TypeAlias
 
 from zephyr.client._outage import Outages, Requests
-from zephyr.client._policy import GRACE_S, Policy
+from zephyr.client._policy import GRACE_S, Policy, UnstorableError
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Pause, Result, Steps
 from zephyr.client.messages import MARKER_TYPE, Entry, Miss, Stats
@@ -32,12 +38,15 @@ from zephyr.client.operations import SIDE_PREFIX, Key, to_bytes
 from zephyr.system.clock import monotonic_s
 
 FILLERS_AWAITED_MAX = 3
-"""After so many fillers without a result, a caller computes for itself. Otherwise all would compute one by one."""
+"""After so many fillers without a result, each further one doubles the number of callers that may compute at once."""
 WRITES_MAX = 8
 """Attempts at one conditional write. An ETag can change although the marker has not."""
 POLL_FIRST_S, POLL_GROWTH, POLL_MAX_S = 0.01, 1.5, 0.2
+POLL_JITTER = 0.5
+"""Waiters look at different moments, so that one of them soon notices the end of a filler."""
 NO_ROOM = 507
 """The only refusal that is the cluster's own problem, and no mistake of the caller."""
+_RANDOM = random.SystemRandom()
 
 log = logging.getLogger(__package__)
 
@@ -66,7 +75,10 @@ class _Claim(NamedTuple):
 
 
 class Fill:
-    """A client runs `find`. If that finds nothing, it computes and runs `store`. After any exception, `release`."""
+    """A client runs `find`. If that finds nothing, it computes and runs `store`, or `fall_back` if computing raised.
+
+    After any exception that it passes on, it runs `release`.
+    """
 
     def __init__(self, outages: Outages, key: Key, policy: Policy, stats: Stats) -> None:
         self._requests = Requests(outages)
@@ -74,6 +86,10 @@ class Fill:
         self._claim: _Claim | None = None
         self._replaces: str | None = None
         """The ETag that the result may replace. Without one, it must not be stored."""
+        self._token = b""
+        """That of the markers that the result may replace too."""
+        self._side_etag: str | None = None
+        """That of the side key, if this caller refreshes an aged value."""
 
     def find(self) -> FillSteps[Found | None]:
         """Return a cached result, or None if the caller must compute. Raises RejectedError, as for a wrong token."""
@@ -99,7 +115,12 @@ class Fill:
 
     def store(self, result: object) -> FillSteps[Any]:
         """Store a result if nothing has overtaken it. Return it as a hit would."""
-        body, content_type = self._policy.encode(result)
+        try:
+            body, content_type = self._policy.encode(result)
+        except UnstorableError as error:
+            self._count(error)
+            yield from self.release()
+            return error.result
         result = self._policy.decode(body, content_type)
         try:
             if (yield from self._replace(body, content_type)):
@@ -110,6 +131,27 @@ class Fill:
             self._count(error)
             yield from self.release()
         return result
+
+    def fall_back(self, error: Exception) -> FillSteps[Found | None]:
+        """Return what the key still holds after a failed refresh, if that is wanted. None if the caller must raise.
+
+        The side key stays for another lease, so that no process tries again sooner. The key is read again, because it
+        may have been invalidated meanwhile.
+        """
+        claim = self._claim
+        if not (self._policy.stale_if_error and claim and self._side_etag):
+            return None
+        self._claim = None
+        with contextlib.suppress(ClientError):
+            if not (yield from self._put_side_key(claim, self._side_etag)):
+                yield from self._put_side_key(claim, None)  # It has expired.
+        try:
+            found = self._decoded((yield from self._read(self._key)))
+        except ClientError:
+            return None
+        if found:
+            log.warning("the refresh of %r failed, so its stale value is served", self._key, exc_info=error)
+        return found
 
     def release(self) -> FillSteps[None]:
         """Remove this caller's marker, so that the next caller need not wait for the end of the lease."""
@@ -129,37 +171,50 @@ class Fill:
     # --- the right to store -------------------------------------------------------------------------
 
     def _wait_or_claim(self, entry: Entry | Miss) -> FillSteps[Found | None]:
-        """Return another caller's result. Otherwise this one has the marker, or has waited long enough."""
+        """Return another caller's result. Otherwise this one has the marker or a permit."""
         first_seen_s: dict[bytes, float] = {}
-        pause_s, lost_claims = POLL_FIRST_S, 0
-        while lost_claims < WRITES_MAX:
-            is_held = False
-            if marker := _marker(entry):
-                if self._claim is not None and marker.value == self._claim.body:  # Only the reply was lost.
-                    self._replaces = marker.etag
-                    return None
-                waited_s = monotonic_s() - first_seen_s.setdefault(marker.value, monotonic_s())
-                is_held = (marker.ttl or 0) >= GRACE_S and waited_s < self._policy.lease_s
-            if len(first_seen_s) > FILLERS_AWAITED_MAX:
+        pause_s, fruitless, has_lost = POLL_FIRST_S, 0, False
+        while True:
+            marker = _marker(entry)
+            if marker and self._claim is not None and marker.value == self._claim.body:  # Only the reply was lost.
+                self._replaces = marker.etag
                 return None
-            if is_held:
-                yield Pause(pause_s)
+            # Whoever has beaten this caller is a filler too, even if its marker is gone before it is seen.
+            if has_lost or (marker and marker.value not in first_seen_s):
+                if fruitless > FILLERS_AWAITED_MAX and (yield from self._wins_permit(marker, fruitless)):
+                    return None
+                pause_s, fruitless = POLL_FIRST_S, fruitless + 1
+            has_lost = False
+            if marker and self._is_held(marker, first_seen_s.setdefault(marker.value, monotonic_s())):
+                yield Pause(pause_s * _RANDOM.uniform(1 - POLL_JITTER, 1 + POLL_JITTER))
                 pause_s = min(pause_s * POLL_GROWTH, POLL_MAX_S)
             elif (yield from self._wins_marker(entry)):
                 return None
             else:
-                lost_claims += 1
+                has_lost = True
             entry = yield from self._read(self._key)
             if found := self._decoded(entry):
                 return found
-        return None
+
+    def _is_held(self, marker: Entry, first_seen_s: float) -> bool:
+        return (marker.ttl or 0) >= GRACE_S and monotonic_s() - first_seen_s < self._policy.lease_s
+
+    def _wins_permit(self, marker: Entry | None, fruitless: int) -> FillSteps[bool]:
+        """Draw a number. The marker's owner has the first of the permits."""
+        counter = self._side_key(b"permits " + (marker.value if marker else b""))
+        number: int = yield Operation(self._requests.count(counter, self._policy.lease_s), is_write=True)
+        if number >= 2 ** (fruitless - FILLERS_AWAITED_MAX):
+            return False
+        if marker:
+            self._replaces, self._token = marker.etag, _token(marker.value)
+        return True
 
     def _wins_marker(self, entry: Entry | Miss) -> FillSteps[bool]:
         """Put a marker in place of an entry. Each attempt has its own body, because a lost one may arrive late."""
         marker = _marker(entry)
         body = b"%b %b" % (_token(marker.value), _new_word()) if marker else _new_token()
         self._claim, etag = _Claim(self._key, body), entry.etag if isinstance(entry, Entry) else None
-        ttl_s = self._policy.marker_ttl_s
+        self._token, ttl_s = _token(body), self._policy.marker_ttl_s
         self._replaces = yield from _write(self._requests.put(self._key, body, MARKER_TYPE, ttl_s, etag))
         return bool(self._replaces)
 
@@ -168,24 +223,29 @@ class Fill:
 
     def _wins_refresh(self, entry: Entry) -> FillSteps[bool]:
         # It names the version, and stays after a success: a caller that has just read the old value must not win it.
-        side_key = SIDE_PREFIX + hashlib.sha256(entry.etag.encode() + to_bytes(self._key)).hexdigest().encode()
-        self._claim = claim = _Claim(side_key, _new_token())
+        self._claim = claim = _Claim(self._side_key(entry.etag.encode()), _new_token())
         try:
-            if (yield from _write(self._requests.put(side_key, claim.body, MARKER_TYPE, self._policy.lease_s, None))):
-                self._replaces = entry.etag
+            self._side_etag = yield from self._put_side_key(claim, None)
         except ClientError as error:
             log.debug("%r is not refreshed: %r", self._key, str(error))
+        if self._side_etag:
+            self._replaces, self._token = entry.etag, _token(claim.body)
         return bool(self._replaces)
 
+    def _side_key(self, subject: bytes) -> bytes:
+        return SIDE_PREFIX + hashlib.sha256(subject + to_bytes(self._key)).hexdigest().encode()
+
+    def _put_side_key(self, claim: _Claim, etag: str | None) -> FillSteps[str | None]:
+        return _write(self._requests.put(claim.key, claim.body, MARKER_TYPE, self._policy.lease_s, etag))
+
     def _replace(self, body: bytes, content_type: str) -> FillSteps[bool]:
-        claim, etag = self._claim, self._replaces
-        if claim is None or not etag:
+        if not (etag := self._replaces):
             return False
         for _ in range(WRITES_MAX):
             if (yield from _write(self._requests.put(self._key, body, content_type, self._policy.value_ttl_s, etag))):
                 return True
             marker = _marker((yield from self._read(self._key)))
-            if marker is None or _token(marker.value) != _token(claim.body):
+            if marker is None or _token(marker.value) != self._token:
                 return False
             etag = marker.etag
         raise UnavailableError("the marker keeps changing")
@@ -205,9 +265,9 @@ class Fill:
             log.warning("the value of %r is unreadable, and counts as a miss: %s", self._key, type(error).__name__)
             return None
 
-    def _count(self, error: ClientError) -> None:
+    def _count(self, error: ClientError | UnstorableError) -> None:
         self._stats.errors += 1
-        if isinstance(error, RejectedError):  # An outage is logged once for all calls.
+        if isinstance(error, RejectedError | UnstorableError):  # An outage is logged once for all calls.
             log.warning("the result for %r is not cached: %r", self._key, str(error))
 
 

@@ -11,7 +11,10 @@ import re
 import select
 import socket
 from collections.abc import Iterator, Mapping
+from operator import methodcaller
 from ssl import SSLContext, SSLEOFError
+
+from zephyr.client.messages import joined_headers
 
 HEAD_BYTES_MAX = 64 << 10
 LINE_BYTES_MAX = 1 << 20
@@ -25,9 +28,11 @@ JOINED_BYTES_MAX = 64 << 10
 _STATUS_LINE = re.compile(r"HTTP/1\.([01]) ([1-9]\d\d)(?: |\r?$)", re.ASCII)
 _HEAD_END = re.compile(rb"\n\r?\n")
 _LINE_END = re.compile(rb"\n")
-_LENGTH = re.compile(r"\d{1,18}", re.ASCII)
+_LENGTH = re.compile(r"(\d{1,18})(?:[ \t]*,[ \t]*\1)*", re.ASCII)
+"""A length may be repeated, but not contradicted."""
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?\r?")
 _FRAMING = {"content-length", "transfer-encoding"}
+_split_header = methodcaller("partition", ":")
 
 
 class ProtocolError(OSError):
@@ -86,10 +91,7 @@ class Connection:
                 break
         else:
             raise ProtocolError("the server sends only interim responses")
-        headers = {}
-        for line in lines:
-            name, _colon, text = line.partition(":")
-            headers[name.lower()] = text.strip(" \t\r")
+        headers = joined_headers([(name, text.strip(" \t\r")) for name, _, text in map(_split_header, lines)])
         options = headers.get("connection", "").lower()
         self._stays_open = "close" not in options if found[1] == "1" else "keep-alive" in options
         self._body = iter(()) if method == "HEAD" or status in (204, 304) else self._framed(headers)
@@ -135,9 +137,9 @@ class Connection:
         if length is None:
             self._stays_open = False
             return self._until_closed()
-        if not _LENGTH.fullmatch(length):
+        if not (found := _LENGTH.fullmatch(length)):
             raise ProtocolError(f"the response has the length {length[:40]!r}")
-        return self._exactly(int(length))
+        return self._exactly(int(found[1]))
 
     def _exactly(self, size_bytes: int) -> Iterator[bytes]:
         while size_bytes:

@@ -2,10 +2,16 @@
 
 Each argument is written in a form that names its type and reads back in only one way, so different calls have different
 keys. The forms depend on neither the process nor the version of Python. They have no `{`, which would begin a hash tag.
+
+A released form never changes, because the workers of two releases share keys during a deploy. Secrets, and fields that
+their class hides, enter as digests: keys appear in logs and on `/debug`.
 """
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
+import datetime as dt
 import functools
 import hashlib
 import inspect
@@ -13,7 +19,7 @@ import sys
 from collections.abc import Callable, Mapping
 from enum import Enum
 from itertools import takewhile
-from pathlib import Path
+from pathlib import Path, PurePath, PureWindowsPath
 from typing import Any
 
 KEY_BYTES_MAX = 1024
@@ -22,6 +28,12 @@ DEPTH_MAX = 32
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127, ord("{"))} | {ord("\\"): "\\\\", ord("'"): "\\'"}
 _PLAIN = (type(None), bool, int, float)
 _BY_REPR = {"datetime.date", "datetime.datetime", "datetime.time", "datetime.timedelta", "decimal.Decimal", "uuid.UUID"}
+_BY_TEXT = {
+    *(f"ipaddress.IPv{version}{kind}" for version in (4, 6) for kind in ("Address", "Interface", "Network")),
+    *("pydantic.networks._BaseUrl", "pydantic.networks._BaseMultiHostUrl"),
+    *("pydantic_core._pydantic_core.Url", "pydantic_core._pydantic_core.MultiHostUrl"),
+}
+_BUILT_IN = (str, bytes, int, float, list, tuple, dict, set, frozenset)
 _ZONES = {"builtins.NoneType", "datetime.timezone", "zoneinfo.ZoneInfo"}
 """Types are named, so that their modules need not be imported."""
 
@@ -58,9 +70,18 @@ def call_key(name: str, arguments: Mapping[str, object]) -> str:
             parts.append(f"{parameter}={_form(value, DEPTH_MAX)}")
         except TypeError as error:  # noqa: PERF203
             raise TypeError(
-                f"the argument {parameter} of {name} has no stable form for a key, because {error}: give cached a key="
+                f"the argument {parameter} of {name} has no stable form for a key, because {error}: "
+                "give cached a key=, or name it in ignore= if the result does not depend on it"
             ) from None
     return f"{name}({','.join(parts)})"
+
+
+def have_one_form(first: object, second: object) -> bool:
+    """Tell whether two values would share a key. Unlike `==`, that holds for NaN, and for classes without equality."""
+    try:
+        return _form(first, DEPTH_MAX) == _form(second, DEPTH_MAX)
+    except TypeError:
+        return False
 
 
 def _form(value: Any, depth: int) -> str:
@@ -82,12 +103,107 @@ def _form(value: Any, depth: int) -> str:
         return f"{_type_name(value)}({_form(member, depth - 1)})"
     if kind is bytes or (_type_name(value) in _BY_REPR and _type_name(getattr(value, "tzinfo", None)) in _ZONES):
         return repr(value).replace("{", "\\x7b")
-    raise TypeError(f"it holds a {kind.__qualname__}")
+    return _form_of_object(value, depth - 1).replace("{", "\\x7b")
+
+
+def _form_of_object(value: Any, depth: int) -> str:
+    kind = type(value)
+    if kind in (dt.datetime, dt.time):
+        return _form_of_time(value, depth)
+    if isinstance(value, dt.tzinfo) and (zone := value if kind is dt.timezone else _zone_name(value)):
+        return f"zone({zone!r})"
+    if isinstance(value, type):
+        return f"class({_name_of(value)})"
+    if isinstance(value, PurePath):  # pathlib's own classes are in another module in some versions of Python.
+        own_name = "windows_path" if isinstance(value, PureWindowsPath) else "path"
+        return f"{own_name if kind.__module__.startswith('pathlib') else _name_of(kind)}({_form(str(value), depth)})"
+    if hasattr(kind, "get_secret_value"):
+        return f"secret({_digest(value.get_secret_value(), depth)})"
+    if any(_name_of(base) in _BY_TEXT for base in kind.__mro__):
+        text = str(value)
+        return f"{kind.__name__}({_digest(text, depth) if '@' in text else _form(text, depth)})"  # A URL's password.
+    fields, hidden = _fields(value)
+    parts = [
+        f"{name if name.isidentifier() else _form(name, depth)}="
+        + (_digest if name in hidden or name.startswith("_") else _form)(item, depth)
+        for name, item in sorted(fields.items())
+    ]
+    return f"{_name_of(kind)}({','.join(parts)})"
+
+
+def _digest(value: object, depth: int) -> str:
+    return f"#{hashlib.sha256(_form(value, depth).encode()).hexdigest()}"
+
+
+def _form_of_time(value: dt.datetime | dt.time, depth: int) -> str:
+    """A zone with a fixed offset counts as the standard library's, so that `invalidate` can be given that one."""
+    assert value.tzinfo is not None
+    if (fixed := _fixed(value.tzinfo)) and fixed.utcoffset(None) == value.utcoffset():
+        return _form(value.replace(tzinfo=fixed), depth + 1)
+    parts = (value.replace(tzinfo=None), value.utcoffset(), _answer(value.tzname), _zone_name(value.tzinfo))
+    return f"zoned({','.join(_form(part, depth + 1) for part in parts)})"
+
+
+def _fixed(zone: dt.tzinfo) -> dt.timezone | None:
+    """Return the equal zone of the standard library, if this one tells its offset without a date."""
+    offset, name = _answer(zone.utcoffset, None), _answer(zone.tzname, None) or ""
+    if offset is None:
+        return None
+    return dt.timezone(offset, name) if name.isalpha() and name not in ("UTC", "Z") else dt.timezone(offset)
+
+
+def _answer(method: Callable[..., Any], *arguments: None) -> Any:
+    """An application's own zone may lack a method, or expect a date."""
+    with contextlib.suppress(NotImplementedError, AttributeError, TypeError):
+        return method(*arguments)
+    return None
+
+
+def _zone_name(zone: dt.tzinfo) -> str:
+    """Return a name such as `Europe/Berlin` from where zoneinfo, pytz or dateutil keeps it, or an empty string."""
+    names = [getattr(zone, attribute, None) for attribute in ("key", "zone", "_filename")]
+    return next((name.rpartition("zoneinfo/")[2] for name in names if isinstance(name, str)), "")
+
+
+def _fields(value: Any) -> tuple[dict[str, Any], set[str]]:
+    """Return all state of a record such as a dataclass, and the names that its `repr` hides. Raises TypeError."""
+    kind = type(value)
+    if isinstance(value, tuple) and hasattr(kind, "_fields"):
+        shown = dict.fromkeys(value._fields, True)  # type: ignore[attr-defined]
+    elif isinstance(value, _BUILT_IN):  # Its fields would leave out its content.
+        raise TypeError(f"it holds a {kind.__qualname__}")
+    elif dataclasses.is_dataclass(kind):
+        shown = {field.name: field.repr for field in dataclasses.fields(kind)}
+    elif hasattr(kind, "__struct_fields__"):  # msgspec
+        shown = dict.fromkeys(kind.__struct_fields__, True)
+    elif hasattr(kind, "__pydantic_fields_set__"):
+        shown = {name: field.repr for name, field in kind.model_fields.items()}
+    elif hasattr(kind, "__fields_set__"):  # pydantic 1
+        shown = {name: field.field_info.repr for name, field in kind.__fields__.items()}
+    else:
+        raise TypeError(f"it holds a {kind.__qualname__}")
+    # Attributes beside the fields count too. A cached property does not, because reading it would change the key.
+    further = [name for name in getattr(value, "__dict__", ()) if not hasattr(_of_class(kind, name), "__get__")]
+    further += [name for base in kind.__mro__ for name, item in vars(base).items() if inspect.ismemberdescriptor(item)]
+    names = [*shown, *(name for name in further if not name.endswith("__"))]
+    fields = {name: getattr(value, name) for name in names if hasattr(value, name)}
+    for table in ("__pydantic_extra__", "__pydantic_private__"):
+        if items := getattr(value, table, None):  # An extra item may have the name of a field.
+            fields[table] = items
+    return fields, {name for name, is_shown in shown.items() if not is_shown}
+
+
+def _of_class(kind: type, name: str) -> object:
+    return inspect.getattr_static(kind, name, None)
 
 
 def _type_name(value: object) -> str:
-    module = type(value).__module__
-    return f"{_module_name(module, getattr(sys.modules.get(module), '__dict__', {}))}.{type(value).__qualname__}"
+    return _name_of(type(value))
+
+
+def _name_of(kind: type) -> str:
+    module = kind.__module__
+    return f"{_module_name(module, getattr(sys.modules.get(module), '__dict__', {}))}.{kind.__qualname__}"
 
 
 def shortened(key: bytes) -> bytes:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import os
+from typing import Any
 
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Steps
@@ -105,6 +106,13 @@ class Outages:
         self.operations = operations
         self.of_reads = Outage(operations, of_writes=False)
         self.of_writes = Outage(operations, of_writes=True)
+        self._nodes = operations.nodes
+
+    def follow_redirect(self) -> None:
+        """An outage of one cluster says nothing about another."""
+        if self._nodes is not self.operations.nodes:
+            self._nodes = self.operations.nodes
+            self.forget()
 
     def forget(self) -> None:
         """End both, and their probing."""
@@ -116,6 +124,7 @@ class Requests:
     """The requests of one call, whose failures together take one timeout at most. Each raises ClientError."""
 
     def __init__(self, outages: Outages) -> None:
+        outages.follow_redirect()
         self._outages = outages
         self._lost_s = 0.0
 
@@ -126,15 +135,17 @@ class Requests:
     def put(self, key: Key, body: bytes, content_type: str, ttl_s: float | None, etag: str | None) -> Steps[str]:
         """Replace one version, or without `etag` a missing key. Return the new ETag."""
         headers = {"Content-Type": content_type, **conditions(etag, None if etag else "*")}
-        return (yield from self._send("PUT", key, headers, body, ttl_s)).headers.get("etag", "")
+        return (yield from self._send("PUT", key, headers, body=body, ttl=ttl_s)).headers.get("etag", "")
 
     def delete(self, key: Key, etag: str) -> Steps[object]:
         """Delete one version."""
         return self._send("DELETE", key, conditions(etag))
 
-    def _send(
-        self, method: str, key: Key, headers: dict[str, str], body: bytes | None = None, ttl_s: float | None = None
-    ) -> Steps[Response]:
+    def count(self, key: Key, ttl_s: float) -> Steps[int]:
+        """Add 1 to a counter, and return the sum."""
+        return int((yield from self._send("POST", key, {}, ttl=ttl_s, incr=1)).body)
+
+    def _send(self, method: str, key: Key, headers: dict[str, str], **parts: Any) -> Steps[Response]:
         operations = self._outages.operations
         outage = self._outages.of_reads if method == "GET" else self._outages.of_writes
         if outage.covers(key) or self._lost_s >= operations.timeout_s:
@@ -142,7 +153,7 @@ class Requests:
         since_s = monotonic_s()
         give_up_at_s = since_s + operations.timeout_s - self._lost_s
         try:
-            response = yield from operations.send_by(give_up_at_s, method, key, headers, body=body, ttl=ttl_s)
+            response = yield from operations.send_by(give_up_at_s, method, key, headers, **parts)
             if not is_miss(response):
                 checked(response)
         except RejectedError:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import json
 from datetime import timedelta
 from typing import Any, Protocol
 
@@ -27,10 +29,20 @@ class Serializer(Protocol):
         """Decode what `dumps` has returned."""
 
 
+class UnstorableError(Exception):
+    """A right result would read back as another, so it is returned without being cached."""
+
+    def __init__(self, result: object, reason: str) -> None:
+        super().__init__(reason)
+        self.result = result
+
+
 class Policy:
     """Checked options."""
 
-    def __init__(self, ttl: Ttl, stale: Ttl, lease: Ttl, serializer: Serializer | None) -> None:
+    def __init__(
+        self, ttl: Ttl, stale: Ttl, lease: Ttl, serializer: Serializer | None, *, stale_if_error: bool = False
+    ) -> None:
         """Raises ValueError or TypeError."""
         if serializer is not None and not all(callable(getattr(serializer, name, None)) for name in ("dumps", "loads")):
             raise TypeError("a serializer is an object with dumps and loads, such as the module json")
@@ -38,26 +50,46 @@ class Policy:
         stale_s = _seconds("stale", stale, 0) or 0
         if stale_s and ttl_s is None:
             raise ValueError("stale needs a ttl, because a value without one never ages")
-        self._serializer = serializer
+        if not isinstance(stale_if_error, bool):
+            raise TypeError("stale_if_error is True or False, and stale says for how long")
+        if stale_if_error and stale_s < 1:
+            raise ValueError("stale_if_error needs a stale of at least 1 s, because only then is an old value kept")
+        self.stale_if_error = stale_if_error
+        self.serializer = serializer
+        self._function_name = ""
         self.value_ttl_s = None if ttl_s is None else min(ttl_s + stale_s, DURATION_MAX_S)
         self.aged_below_s = int(stale_s)
         """Nodes report whole seconds. The fraction counts as fresh, so that no value outlives `ttl` and `stale`."""
         self.lease_s = _seconds("lease", lease, DURATION_MIN_S) or LEASE_S
         self.marker_ttl_s = min(self.lease_s + GRACE_S, DURATION_MAX_S)
 
+    def for_function(self, name: str, serializer: Serializer | None) -> Policy:
+        """Return these options for one of the functions that a decorator may be applied to."""
+        policy = copy.copy(self)
+        vars(policy).update(_function_name=name, serializer=serializer)
+        return policy
+
     def encode(self, result: object) -> tuple[bytes, str]:
         """Return the body and content type of a result. Raises TypeError, or what the serializer raises."""
-        data = result if self._serializer is None else self._serializer.dumps(result)
+        try:
+            data = result if self.serializer is None else self.serializer.dumps(result)
+        except TypeError as error:
+            if self.serializer is not json or not self._function_name:
+                raise
+            raise TypeError(
+                f"{self._function_name} returned a {type(result).__qualname__} that json cannot store ({error}): "
+                "give cached typed=True, and the function a return annotation"
+            ) from None
         if not isinstance(data, Value):
-            source = "without a serializer such as json, a result" if self._serializer is None else "what dumps returns"
+            source = "without a serializer such as json, a result" if self.serializer is None else "what dumps returns"
             raise TypeError(f"{source} must be str or bytes, not {type(data).__name__}")
         return to_bytes(data), content_type_of(data)
 
     def decode(self, body: bytes, content_type: str) -> Any:
         """Return the result that a value holds. `loads` gets text if `dumps` has returned text."""
-        if self._serializer is None:
+        if self.serializer is None:
             return body
-        return self._serializer.loads(body.decode(errors="surrogateescape") if content_type == TEXT_TYPE else body)
+        return self.serializer.loads(body.decode(errors="surrogateescape") if content_type == TEXT_TYPE else body)
 
 
 def _seconds(name: str, duration: Ttl, least_s: float) -> float | None:

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import inspect
 import io
 import json
-import socket
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
-from zephyr.client._cached import CachedFunction, Decorator
+from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
+from zephyr.client._lookups import Lookups, outcome_of
+from zephyr.client._loops import PerLoop
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Background, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
-from zephyr.client.messages import Response, Stats
+from zephyr.client.messages import Response, Stats, joined_headers
 from zephyr.client.operations import Key, Operations, Options, Ttl
 from zephyr.text.readers import format_address
 
@@ -78,13 +80,13 @@ def _awaitable(
 ) -> Callable[Concatenate[AsyncClient, Arguments], Coroutine[Any, Any, Result]]:
     @functools.wraps(operation)
     async def method(self: AsyncClient, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-        return await self._run(operation(self._operations, *args, **kwargs))
+        return await self._drivers.current().run(operation(self._operations, *args, **kwargs))
 
     return method
 
 
 class AsyncClient:
-    """A client with pooled connections and failover, for the tasks of one event loop."""
+    """A client with pooled connections and failover, for any number of event loops and threads."""
 
     def __init__(
         self,
@@ -93,22 +95,13 @@ class AsyncClient:
         session: aiohttp.ClientSession | None = None,
         **options: Unpack[Options],
     ) -> None:
-        """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections, and is left open."""
+        """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections and the loop, and stays open."""
         self._operations = Operations(urls, **options)
         self._outages = Outages(self._operations)
         self._decorator = Decorator(is_async=True)
-        self._session = session
-        self._owns_session = session is None
-        is_left_to_session = session is not None and not names_authorities(options.get("ca"))
-        self._tls = None if is_left_to_session else self._operations.tls
-        # A request's middlewares replace those of its session, for which aiohttp has no public name.
-        self._middlewares = (*(getattr(session, "_middlewares", None) or ()), _once)
-        self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
-        self._probes: set[asyncio.Task[Any]] = set()
-        self._writes: set[asyncio.Task[Any]] = set()
-        """Of fills. They end even if their caller is cancelled, so that no marker is left behind."""
-        self._fills: dict[Fill, list[asyncio.Task[Any]]] = {}
-        """The calls of `get_or_set` that are under way, each with its writes."""
+        has_tls = session is None or names_authorities(options.get("ca"))
+        make = functools.partial(_LoopDriver, self._outages, Lookups(), session, has_tls=has_tls)
+        self._drivers = PerLoop(make) if session is None else _OnOneLoop(make(), session)
 
     get = _awaitable(Operations.get)
     get_entry = _awaitable(Operations.get_entry)
@@ -134,9 +127,11 @@ class AsyncClient:
         stale: Ttl = None,
         lease: Ttl = LEASE_S,
         serializer: Serializer | None = None,
+        stale_if_error: bool = False,
     ) -> Any:
         """Return a value, which one of all callers that miss it computes. It is bytes, unless there is a serializer."""
-        return await self._get_or_set(key, make, Policy(ttl, stale, lease, serializer), Stats())
+        policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
+        return await self._get_or_set(key, make, policy, Stats())
 
     def cached(
         self,
@@ -146,13 +141,17 @@ class AsyncClient:
         lease: Ttl = LEASE_S,
         key: Callable[..., Key] | None = None,
         serializer: Serializer = json,
+        typed: bool = False,
+        ignore: str | Iterable[str] = (),
+        stale_if_error: bool = False,
     ) -> Callable[
         [Callable[Arguments, Coroutine[Any, Any, Result]]],
         CachedFunction[Arguments, Coroutine[Any, Any, Result], Coroutine[Any, Any, None]],
     ]:
         """Return a decorator that calls a function through `get_or_set`."""
-        policy = Policy(ttl, stale, lease, serializer)
-        return lambda function: self._decorator.wrap(function, key, policy, self._get_or_set, self.delete)
+        policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
+        options = CachedOptions(policy, key, ignore, typed=typed)
+        return lambda function: self._decorator.wrap(function, options, self._get_or_set, self.delete)
 
     async def scan(self, prefix: Key = "") -> AsyncIterator[bytes]:
         """Yield the keys with a prefix. A key can appear more than once."""
@@ -163,18 +162,9 @@ class AsyncClient:
                 yield key
 
     async def close(self) -> None:
-        """Free the keys that are being filled, and close the pooled connections."""
-        for fill, writes in self._fills.items():
-            _begin(self._release(fill, writes), self._writes)
-        while pending := [task for task in self._writes if not task.done()]:
-            await asyncio.wait(pending)
+        """Free the keys that are being filled, and close the pooled connections. The end of a loop does that too."""
+        await self._drivers.close()
         self._outages.forget()
-        for probe in self._probes:
-            probe.cancel()
-        await asyncio.gather(*self._probes, return_exceptions=True)
-        if self._owns_session and self._session is not None:
-            session, self._session = self._session, None
-            await session.close()
 
     async def __aenter__(self) -> Self:
         """Return the client, which is closed after the block."""
@@ -184,14 +174,74 @@ class AsyncClient:
         """Close the client."""
         await self.close()
 
-    async def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
+    def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Awaitable[Any]:
+        return self._drivers.current().get_or_set(key, make, policy, stats)
+
+
+class _OnOneLoop:
+    """Takes the place of `PerLoop` for a session that the application owns."""
+
+    def __init__(self, driver: _LoopDriver, session: aiohttp.ClientSession) -> None:
+        self._driver = driver
+        self._loop = getattr(session, "_loop", None)  # Its public name is deprecated.
+        self.close = driver.close
+
+    def current(self) -> _LoopDriver:
+        if self._loop not in (None, asyncio.get_running_loop()):
+            raise RuntimeError("this client's session belongs to another event loop: without session=, any loop works")
+        return self._driver
+
+
+class _LoopDriver:
+    """Performs the I/O of one client on one event loop."""
+
+    def __init__(
+        self, outages: Outages, lookups: Lookups, session: aiohttp.ClientSession | None, *, has_tls: bool
+    ) -> None:
+        """Without `has_tls`, the session's TLS settings apply."""
+        self._outages, self._lookups, self._has_tls = outages, lookups, has_tls
+        self._session = session
+        self._owns_session = session is None
+        # A request's middlewares replace those of its session, for which aiohttp has no public name.
+        self._middlewares = (*(getattr(session, "_middlewares", None) or ()), _once)
+        self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
+        self._running = 0
+        """Operations that have a turn."""
+        self._probes: set[asyncio.Task[Any]] = set()
+        self._writes: set[asyncio.Task[Any]] = set()
+        """Of fills. They end even if their caller is cancelled, so that no marker is left behind."""
+        self._fills: dict[Fill, list[asyncio.Task[Any]]] = {}
+        """The calls of `get_or_set` that are under way, each with its writes."""
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._running or self._fills)
+
+    async def close(self) -> None:
+        for fill, writes in self._fills.items():
+            _begin(self._release(fill, writes), self._writes)
+        while pending := [task for task in self._writes if not task.done()]:
+            await asyncio.wait(pending)
+        while pending := [task for task in self._probes if task.cancel()]:
+            await asyncio.wait(pending)
+        if self._owns_session and self._session is not None:
+            session, self._session = self._session, None
+            await session.close()
+
+    async def get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
         fill = Fill(self._outages, key, policy, stats)
         writes = self._fills[fill] = []
         try:
             if found := await self._fill(fill.find(), writes):
                 return found.result
-            result = make()
-            return await self._fill(fill.store(await result if inspect.isawaitable(result) else result), writes)
+            try:
+                result = make()
+                result = await result if inspect.isawaitable(result) else result
+            except Exception as error:
+                if found := await self._fill(fill.fall_back(error), writes):
+                    return found.result
+                raise
+            return await self._fill(fill.store(result), writes)
         except BaseException as error:
             if writes and not isinstance(error, GeneratorExit):
                 await asyncio.wait([_begin(self._release(fill, writes), self._writes)], timeout=RELEASE_WAIT_MAX_S)
@@ -222,11 +272,11 @@ class AsyncClient:
         if isinstance(step, Pause):
             return asyncio.sleep(step.seconds)
         if not step.is_write:
-            return self._run(step.steps)
-        writes.append(_begin(self._run(step.steps), self._writes))
+            return self.run(step.steps)
+        writes.append(_begin(self.run(step.steps), self._writes))
         return asyncio.shield(writes[-1])
 
-    async def _run(self, steps: Steps[Result]) -> Result:
+    async def run(self, steps: Steps[Result]) -> Result:
         turn = self._turns.acquire()
         try:
             await (asyncio.wait_for(turn, TURN_WAIT_MAX_S) if self._turns.locked() else turn)
@@ -234,9 +284,11 @@ class AsyncClient:
             raise UnavailableError(
                 f"the request waited for {TURN_WAIT_MAX_S:g} s behind others of this client"
             ) from None
+        self._running += 1
         try:
             return await self._drive(steps)
         finally:
+            self._running -= 1
             self._turns.release()
 
     async def _drive(self, steps: Steps[Result]) -> Result:
@@ -255,38 +307,40 @@ class AsyncClient:
         if isinstance(step, Probe | Background):
             _begin(self._probe(step.steps), self._probes)
             return None
+        if isinstance(step, Resolve):
+            lookup, left_s = self._lookups.join(step)
+            if left_s:
+                with contextlib.suppress(asyncio.TimeoutError):
+                    await asyncio.wait_for(asyncio.wrap_future(lookup), left_s)
+            return outcome_of(step, lookup)
         try:
-            if isinstance(step, Resolve):
-                found = await asyncio.get_running_loop().getaddrinfo(step.url.host, None, type=socket.SOCK_STREAM)
-                return [item[4][0] for item in found]
             return await self._exchange(step)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
             return Failed(step.url, error)
         except (aiohttp.ClientError, OSError, UnicodeError, asyncio.TimeoutError) as error:
-            return Failed(step.url, error, was_sent=isinstance(step, Send))
+            return Failed(step.url, error, was_sent=True)
 
     async def _probe(self, steps: Steps[None]) -> None:
-        if self._session is not None and not self._session.closed:
+        if self._session is None or not self._session.closed:
             await self._drive(steps)
 
     async def _exchange(self, send: Send) -> Response:
         url, request, body = send.url, send.request, send.request.body
         if self._session is None:
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=IN_FLIGHT_MAX), cookie_jar=aiohttp.DummyCookieJar()
-            )
+            # The connector gets only IP addresses. With aiodns, its default resolver would open files for each loop.
+            connector = aiohttp.TCPConnector(limit=IN_FLIGHT_MAX, resolver=aiohttp.ThreadedResolver())
+            self._session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
         async with self._session.request(
             request.method,
             URL(f"{url.scheme}://{format_address(send.address, url.port)}{url.prefix}{request.target}", encoded=True),
             data=io.BytesIO(body) if body and len(body) > WHOLE_BODY_BYTES_MAX else body,
             headers=send.headers,
             timeout=_timeout(request.timeout_s),
-            ssl=self._tls or True,
+            ssl=(self._has_tls and self._outages.operations.tls) or True,
             server_hostname=url.host if url.scheme == "https" else None,
             allow_redirects=False,
             auto_decompress=False,
             raise_for_status=False,
             middlewares=self._middlewares,
         ) as raw:
-            headers = {name.lower(): text for name, text in raw.headers.items()}
-            return Response(raw.status, headers, await raw.read(), str(url))
+            return Response(raw.status, joined_headers(raw.headers.items()), await raw.read(), str(url))

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import contextlib
 import functools
 import json
-import socket
 import sys
 import threading
 import time
@@ -13,9 +13,10 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
-from zephyr.client._cached import CachedFunction, Decorator
+from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps
 from zephyr.client._http import Connection
+from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client._pool import Pool
@@ -50,6 +51,7 @@ class Client:
         self._operations = Operations(urls, **options)
         self._outages = Outages(self._operations)
         self._decorator = Decorator(is_async=False)
+        self._lookups = Lookups()
         self._pool = Pool()
         weakref.finalize(self, self._pool.close)
 
@@ -78,9 +80,11 @@ class Client:
         stale: Ttl = None,
         lease: Ttl = LEASE_S,
         serializer: Serializer | None = None,
+        stale_if_error: bool = False,
     ) -> Any:
         """Return a value, which one of all callers that miss it computes. It is bytes, unless there is a serializer."""
-        return self._get_or_set(key, make, Policy(ttl, stale, lease, serializer), Stats())
+        policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
+        return self._get_or_set(key, make, policy, Stats())
 
     def cached(
         self,
@@ -90,10 +94,14 @@ class Client:
         lease: Ttl = LEASE_S,
         key: Callable[..., Key] | None = None,
         serializer: Serializer = json,
+        typed: bool = False,
+        ignore: str | Iterable[str] = (),
+        stale_if_error: bool = False,
     ) -> Callable[[Callable[Arguments, Result]], CachedFunction[Arguments, Result, None]]:
         """Return a decorator that calls a function through `get_or_set`."""
-        policy = Policy(ttl, stale, lease, serializer)
-        return lambda function: self._decorator.wrap(function, key, policy, self._get_or_set, self.delete)
+        policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
+        options = CachedOptions(policy, key, ignore, typed=typed)
+        return lambda function: self._decorator.wrap(function, options, self._get_or_set, self.delete)
 
     def scan(self, prefix: Key = "") -> Iterator[bytes]:
         """Yield the keys with a prefix. A key can appear more than once."""
@@ -118,8 +126,15 @@ class Client:
     def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
         fill = Fill(self._outages, key, policy, stats)
         try:
-            found = self._fill(fill.find())
-            return found.result if found else self._fill(fill.store(make()))
+            if found := self._fill(fill.find()):
+                return found.result
+            try:
+                result = make()
+            except Exception as error:
+                if found := self._fill(fill.fall_back(error)):
+                    return found.result
+                raise
+            return self._fill(fill.store(result))
         except BaseException:
             self._fill(fill.release())
             raise
@@ -151,10 +166,9 @@ class Client:
         if isinstance(step, Send):
             return self._send(step)
         if isinstance(step, Resolve):
-            try:
-                return [found[4][0] for found in socket.getaddrinfo(step.url.host, None, type=socket.SOCK_STREAM)]
-            except (OSError, UnicodeError) as error:
-                return Failed(step.url, error)
+            lookup, left_s = self._lookups.join(step)
+            concurrent.futures.wait([lookup], left_s)
+            return outcome_of(step, lookup)
         if isinstance(step, Pause):
             time.sleep(step.seconds)
         else:

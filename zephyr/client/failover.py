@@ -13,6 +13,9 @@ After the last node, the client pauses and starts over, within `retries` and `ma
 
 A node that gave no response, or a 5xx, comes last until it has answered a probe. A node that is picked anew must answer
 one too, before the client moves to it. Probes run beside the requests, so no request waits for a node that they test.
+
+A request waits for DNS as long as for a node if it has no address of a name, briefly if all its addresses have failed,
+and otherwise hardly at all. An answer that comes later still counts.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ from zephyr.system.clock import monotonic_s
 
 REFRESH_S = 30.0
 """How often names are resolved and a node is picked anew, so that new and restarted nodes get their share."""
+REFRESH_WAIT_S = 0.05
+"""How long a request waits for a name to be resolved again, while its known addresses work."""
 PROBE_EVERY_S = 10.0
 PROBE = Request("GET", "/readyz", None, {"Connection": "close"}, timeout_s=2.0)
 PROBES_MAX = 8
@@ -55,6 +60,10 @@ class Resolve(NamedTuple):
     """Look up a URL's host. The result is a list of IP addresses."""
 
     url: Url
+    wait_s: float
+    """Counted from the start of the lookup, which may be that of an earlier request."""
+    found: Callable[[list[str]], object]
+    """Gets the addresses in the lookup's thread, even if nobody waits any longer."""
 
 
 class Send(NamedTuple):
@@ -200,7 +209,7 @@ class Nodes:
         """Get a response from some node. Raises ClientError."""
         if (now_s := monotonic_s()) >= self._refresh_at_s:
             self._refresh_at_s = now_s + REFRESH_S
-            yield from self._pick_anew()
+            yield from self._pick_anew(attempts.request.timeout_s)
         if not self._failed:
             self._probe_at_s = now_s + PROBE_EVERY_S
         elif now_s >= self._probe_at_s:
@@ -212,7 +221,7 @@ class Nodes:
             yield pause
         return attempts.conclude(response)
 
-    def _pick_anew(self) -> Steps[None]:
+    def _pick_anew(self, timeout_s: float) -> Steps[None]:
         """Shuffle the nodes. The present one stays first until the new first one has answered a probe."""
         present, urls = self._urls[0], sorted(self._ordered(self._urls), key=self._has_failed)
         stays = self._has_begun and not self._has_failed(present)
@@ -220,12 +229,18 @@ class Nodes:
         self._resolved, self._has_begun = set(), True
         if not stays:
             return
-        url = urls[0]
-        found = [url.host] if _is_address(url) else (yield from self._look_up(url))
-        if isinstance(found, Failed):
-            if url in self._addresses:
-                self._resolved.add(url)  # This request does not wait for DNS a second time.
-        elif found and (url, found[0]) != (present, *self._known(present)[:1]) and (url, found[0]) not in self._failed:
+        if _is_address(urls[0]):
+            yield from self._try(urls[0], [urls[0].host])
+        else:
+            yield Background(self._look_up_and_try(urls[0], timeout_s))
+
+    def _look_up_and_try(self, url: Url, timeout_s: float) -> Steps[None]:
+        if not isinstance(found := (yield from self._look_up(url, timeout_s)), Failed):
+            yield from self._try(url, found)
+
+    def _try(self, url: Url, found: list[str]) -> Steps[None]:
+        present = self._urls[0]
+        if found and (url, found[0]) != (present, *self._known(present)[:1]) and (url, found[0]) not in self._failed:
             yield Probe(Send(url, found[0], PROBE), partial(self._move, url, found[0]))
 
     def _move(self, url: Url, address: str, probed: object) -> None:
@@ -241,7 +256,11 @@ class Nodes:
 
     def _round(self, attempts: Attempts) -> Steps[Response | None]:
         for url in self._urls:
-            for address in (yield from self._resolve(url, attempts))[:ADDRESSES_TRIED_MAX]:
+            if failure := (yield from self._resolve(url, attempts.request.timeout_s)):
+                self._demote(url)
+                if not attempts.fail_over(failure):
+                    return None
+            for address in ([url.host] if _is_address(url) else self._addresses.get(url, []))[:ADDRESSES_TRIED_MAX]:
                 result = yield Send(url, address, attempts.request)
                 self._note(url, address, result)
                 if isinstance(result, Response) and not result.is_transient:
@@ -253,20 +272,22 @@ class Nodes:
             self._resolved.discard(url)  # The name may have moved.
         return None
 
-    def _resolve(self, url: Url, attempts: Attempts) -> Steps[list[str]]:
-        """Return a URL's addresses. While DNS fails, the last known ones stay in use."""
-        if _is_address(url):
-            return [url.host]
-        if url not in self._resolved and isinstance(result := (yield from self._look_up(url)), Failed):
-            self._demote(url)
-            attempts.fail_over(result)
-        return self._addresses.get(url, [])
+    def _resolve(self, url: Url, timeout_s: float) -> Steps[Failed | None]:
+        """Look a name up if that is due, and return a failure that matters. The last known addresses stay in use."""
+        if _is_address(url) or url in self._resolved:
+            return None
+        if url in self._addresses and not self._has_failed(url):
+            yield from self._look_up(url, min(REFRESH_WAIT_S, timeout_s * CONNECT_SHARE))
+            return None
+        result = yield from self._look_up(url, timeout_s * CONNECT_SHARE if url in self._addresses else timeout_s)
+        return result if isinstance(result, Failed) else None
 
-    def _look_up(self, url: Url) -> Steps[list[str] | Failed]:
+    def _look_up(self, url: Url, wait_s: float) -> Steps[list[str] | Failed]:
+        result = yield Resolve(url, wait_s, partial(self._learn, url))
+        return result if isinstance(result, Failed) else self._learn(url, result)
+
+    def _learn(self, url: Url, result: list[str]) -> list[str]:
         """Return a name's addresses in a new order. In the stored order, a first one that works keeps its place."""
-        result = yield Resolve(url)
-        if isinstance(result, Failed):
-            return result
         self._failed = tuple(item for item in self._failed if item[0] != url or item[1] in result)
         found, present = self._ordered(list(dict.fromkeys(result))), self._known(url)[:1]
         found = sorted(found, key=lambda address: (url, address) in self._failed)

@@ -56,7 +56,7 @@ class Stats:
     fills: int = 0
     """Results that were stored."""
     errors: int = 0
-    """Results that were not stored because the cache failed or refused them."""
+    """Results that were not stored because the cache failed or refused them, or because JSON would change them."""
 
 
 class Request(NamedTuple):
@@ -72,6 +72,15 @@ class Request(NamedTuple):
     is_idempotent: bool = True
     silence_max_s: float | None = None
     """If set, an event stream is returned as `Response.lines`, and may be silent for this long."""
+
+
+def joined_headers(lines: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return headers by their names in lower case. A repeated one is one list (RFC 9110, 5.3)."""
+    headers: dict[str, str] = {}
+    for written, text in lines:
+        name = written.lower()
+        headers[name] = f"{headers[name]}, {text}" if name in headers else text
+    return headers
 
 
 class Response(NamedTuple):

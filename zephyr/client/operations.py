@@ -13,6 +13,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
+from ssl import SSLContext
 from typing import Any, TypeAlias, TypedDict, TypeVar
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
@@ -20,7 +21,7 @@ from zephyr.client.credentials import Authorities, bearer, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError
 from zephyr.client.failover import Attempts, Nodes, Steps
 from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, Miss, Request, Response
-from zephyr.client.urls import DEFAULT_URL, parse_url, split_urls
+from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
 from zephyr.text.readers import unquoted
 
 TIMEOUT_S = 5.0
@@ -33,7 +34,7 @@ BATCH_OPERATIONS_MAX = 500
 BATCH_BYTES_MAX = 2 << 20
 DATABASES = 16
 SIDE_PREFIX = b"zephyr-refresh:"
-"""Of the keys that say who refreshes an aged value."""
+"""Of the keys that say who refreshes an aged value, and who computes beside a marker's owner."""
 MARKERS_MAX = 4
 """Markers that one operation removes from its key before it reports the node's refusal."""
 _QUOTED = [quote(bytes([byte]), safe="") for byte in range(256)]
@@ -77,11 +78,8 @@ class Operations:
         database: int = 0,
     ) -> None:
         """Raises ValueError for an unusable argument."""
-        if urls is None:
-            urls = unquoted(os.environ.get("ZEPHYR_URL", "")) or DEFAULT_URL
-        parsed = [parse_url(url) for text in ([urls] if isinstance(urls, str) else urls) for url in split_urls(text)]
-        if not parsed:
-            raise ValueError("set at least one URL")
+        self._is_redirectable = urls is None
+        parsed = parse_urls((unquoted(os.environ.get("ZEPHYR_URL", "")) or DEFAULT_URL) if urls is None else urls)
         if not (timeout and timeout > 0 and retries >= 0 and max_wait >= 0):
             raise ValueError("timeout must be above 0, and retries and max_wait at least 0")
         if type(database) is not int or not 0 <= database < DATABASES:
@@ -89,11 +87,28 @@ class Operations:
         self._database = database
         deadline = _duration(timeout * DEADLINE_SHARE) if timeout < TIMEOUT_S else None
         self._parameters = _present({"timeout": deadline, "database": database or None})
-        self.tls = tls_context(ca) if any(url.scheme == "https" for url in parsed) else None
-        self._nodes = Nodes(parsed, is_shuffled=shuffle)
+        self._ca, self._is_shuffled = ca, shuffle
+        self.tls: SSLContext | None = None
+        self._nodes = self._nodes_at(parsed)
+        self._redirected = parsed, self._nodes
         self._authorization = bearer(token)
         self.timeout_s: float = timeout
         self._retries, self._wait_max_s = retries, max_wait
+
+    @property
+    def nodes(self) -> Nodes:
+        """Where requests go: to the client's own URLs, or to those of `testing.redirect`."""
+        if not REDIRECTS or not self._is_redirectable:
+            return self._nodes
+        for urls in REDIRECTS[-1:]:  # Another thread may just have ended the block.
+            if self._redirected[0] is not urls:
+                self._redirected = urls, self._nodes_at(urls)
+        return self._redirected[1]
+
+    def _nodes_at(self, urls: list[Url]) -> Nodes:
+        if self.tls is None and any(url.scheme == "https" for url in urls):
+            self.tls = tls_context(self._ca)
+        return Nodes(urls, is_shuffled=self._is_shuffled)
 
     # --- one key ------------------------------------------------------------------------------------
 
@@ -174,9 +189,10 @@ class Operations:
         *,
         body: bytes | None = None,
         ttl: Ttl = None,
+        incr: int | None = None,
     ) -> Steps[Response]:
-        """Send a read or a conditional write by a deadline. An attempt has half the timeout, so that two fit."""
-        is_write, target = method not in ("GET", "HEAD"), self._target(key_path(key), ttl=_duration(ttl))
+        """Send a read or an update by a deadline. An attempt has half the timeout, so that two fit."""
+        is_write, target = method not in ("GET", "HEAD"), self._target(key_path(key), ttl=_duration(ttl), incr=incr)
         request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
         return self._send(request, give_up_at_s)
 
@@ -308,7 +324,7 @@ class Operations:
                 raise ValueError(f"{name} cannot contain a line break or NUL")
         if self._authorization:
             request = request._replace(headers={"Authorization": self._authorization, **request.headers})
-        return self._nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
+        return self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
 
     def _target(self, path: str, **parameters: object) -> str:
         parameters = self._parameters | _present(parameters)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from binascii import b2a_base64
+from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
@@ -36,6 +37,18 @@ class Url(NamedTuple):
     def __repr__(self) -> str:
         """Leave out the credentials."""
         return f"{self.scheme}://{self.authority}{self.prefix}"
+
+
+REDIRECTS: list[list[Url]] = []
+"""The URLs of the open blocks of `testing.redirect`. The last one counts."""
+
+
+def parse_urls(urls: str | Iterable[str]) -> list[Url]:
+    """Parse what a client is given. Raises ValueError."""
+    parsed = [parse_url(url) for text in ([urls] if isinstance(urls, str) else urls) for url in split_urls(text)]
+    if not parsed:
+        raise ValueError("set at least one URL")
+    return parsed
 
 
 def parse_url(text: str) -> Url:

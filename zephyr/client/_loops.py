@@ -1,0 +1,121 @@
+"""Gives an `AsyncClient` one driver for each event loop, and closes that driver before its loop closes.
+
+A connection can be used and closed only by the loop that opened it. Frameworks make and close loops without telling
+anyone, and asyncio has no hook for that. So each loop's `close` method is wrapped, once for all clients.
+
+The loop owns the drivers, and this module refers to neither. A loop that is dropped therefore takes its drivers along.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import os
+import weakref
+from collections.abc import Callable
+from typing import Any, Generic, Protocol, TypeVar
+
+
+class Driver(Protocol):
+    """What a client has on one loop."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call is under way."""
+
+    async def close(self) -> None:
+        """Close the connections. A later call opens new ones."""
+
+
+AnyDriver = TypeVar("AnyDriver", bound=Driver)
+
+
+class PerLoop(Generic[AnyDriver]):
+    """The drivers of one client. They are also closed when this object is dropped."""
+
+    def __init__(self, make: Callable[[], AnyDriver]) -> None:
+        self._make = make
+        self._client = object()
+        weakref.finalize(self, _ask_loops, _LoopCloser.drop, self._client).atexit = False
+
+    def current(self) -> AnyDriver:
+        """Return the driver of the running loop."""
+        loop = asyncio.get_running_loop()
+        drivers = (_CLOSERS.get(id(loop)) or _LoopCloser(loop)).drivers
+        driver: AnyDriver = drivers.get(self._client) or drivers.setdefault(self._client, self._make())
+        return driver
+
+    async def close(self) -> None:
+        """Close the driver of the running loop. Other loops close theirs when they next run, unless it is in use."""
+        own = _CLOSERS.get(id(asyncio.get_running_loop()))
+        _ask_loops(_LoopCloser.drop_if_idle, self._client, but=own)
+        if own is not None and self._client in own.drivers:
+            await own.drivers[self._client].close()
+
+
+class _LoopCloser:
+    """Takes the place of a loop's `close` method."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop, self.pid = loop, os.getpid()
+        self.drivers: dict[object, Any] = {}
+        """By client."""
+        self._closing: set[asyncio.Task[None]] = set()
+        self._close_loop = loop.close
+        _CLOSERS[id(loop)] = vars(loop)["close"] = self
+
+    def __call__(self) -> None:
+        try:
+            self.close_drivers()
+        finally:
+            self._close_loop()
+        self.drivers.clear()
+
+    def close_drivers(self) -> None:
+        """Run the loop once more, unless it is being collected, is inherited by a fork, or cannot run now."""
+        is_usable = _CLOSERS.get(id(self.loop)) is self and self.pid == os.getpid() and not self.loop.is_running()
+        if is_usable and (self.drivers or self._closing):
+            with contextlib.closing(self._close_all()) as work, contextlib.suppress(RuntimeError):
+                self.loop.run_until_complete(work)
+
+    async def _close_all(self) -> None:
+        for client in list(self.drivers):
+            self.drop(client)
+        await asyncio.gather(*self._closing)
+
+    def drop(self, client: object) -> None:
+        """Close a driver. A call that begins meanwhile gets a new one."""
+        if client in self.drivers:
+            task = self.loop.create_task(self.drivers.pop(client).close())
+            self._closing.add(task)
+            task.add_done_callback(self._closing.discard)
+
+    def drop_if_idle(self, client: object) -> None:
+        """Drop a driver, unless that would break off a call."""
+        if client in self.drivers and self.drivers[client].is_idle:
+            self.drop(client)
+
+
+_CLOSERS: weakref.WeakValueDictionary[int, _LoopCloser] = weakref.WeakValueDictionary()
+"""By the id of their loop, which they keep alive."""
+
+
+def _closers() -> list[_LoopCloser]:
+    """Return those of this process. Other threads may add to them meanwhile."""
+    found = [reference() for reference in _CLOSERS.valuerefs()]
+    return [closer for closer in found if closer is not None and closer.pid == os.getpid()]
+
+
+def _ask_loops(action: Callable[[_LoopCloser, object], None], client: object, but: _LoopCloser | None = None) -> None:
+    for closer in _closers():
+        if closer is not but and client in closer.drivers:
+            with contextlib.suppress(RuntimeError):  # It has just been closed.
+                closer.loop.call_soon_threadsafe(action, closer, client)
+
+
+@atexit.register
+def _close_at_exit() -> None:
+    """Scripts often leave their loop open."""
+    for closer in _closers():
+        closer.close_drivers()
