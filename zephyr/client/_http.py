@@ -11,10 +11,7 @@ import re
 import select
 import socket
 from collections.abc import Iterator, Mapping
-from operator import methodcaller
 from ssl import SSLContext, SSLEOFError
-
-from zephyr.client.messages import joined_headers
 
 HEAD_BYTES_MAX = 64 << 10
 LINE_BYTES_MAX = 1 << 20
@@ -32,7 +29,6 @@ _LENGTH = re.compile(r"(\d{1,18})(?:[ \t]*,[ \t]*\1)*", re.ASCII)
 """A length may be repeated, but not contradicted."""
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?\r?")
 _FRAMING = {"content-length", "transfer-encoding"}
-_split_header = methodcaller("partition", ":")
 
 
 class ProtocolError(OSError):
@@ -91,7 +87,11 @@ class Connection:
                 break
         else:
             raise ProtocolError("the server sends only interim responses")
-        headers = joined_headers([(name, text.strip(" \t\r")) for name, _, text in map(_split_header, lines)])
+        headers: dict[str, str] = {}
+        for line in lines:
+            name, _colon, text = line.partition(":")
+            name, text = name.lower(), text.strip(" \t\r")
+            headers[name] = f"{headers[name]}, {text}" if name in headers else text
         options = headers.get("connection", "").lower()
         self._stays_open = "close" not in options if found[1] == "1" else "keep-alive" in options
         self._body = iter(()) if method == "HEAD" or status in (204, 304) else self._framed(headers)

@@ -21,7 +21,7 @@ from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Background, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
-from zephyr.client.messages import Response, Stats, joined_headers
+from zephyr.client.messages import Response, Stats
 from zephyr.client.operations import Key, Operations, Options, Ttl
 from zephyr.text.readers import format_address
 
@@ -343,4 +343,7 @@ class _LoopDriver:
             raise_for_status=False,
             middlewares=self._middlewares,
         ) as raw:
-            return Response(raw.status, joined_headers(raw.headers.items()), await raw.read(), str(url))
+            headers = {name.lower(): text for name, text in raw.headers.items()}
+            if len(headers) < len(raw.headers):
+                headers = {name: ", ".join(raw.headers.getall(name)) for name in headers}
+            return Response(raw.status, headers, await raw.read(), str(url))

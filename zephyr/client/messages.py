@@ -74,17 +74,8 @@ class Request(NamedTuple):
     """If set, an event stream is returned as `Response.lines`, and may be silent for this long."""
 
 
-def joined_headers(lines: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Return headers by their names in lower case. A repeated one is one list (RFC 9110, 5.3)."""
-    headers: dict[str, str] = {}
-    for written, text in lines:
-        name = written.lower()
-        headers[name] = f"{headers[name]}, {text}" if name in headers else text
-    return headers
-
-
 class Response(NamedTuple):
-    """A response, with header names in lower case."""
+    """A response, with header names in lower case. A repeated header is one list with commas (RFC 9110, 5.3)."""
 
     status: int
     headers: Mapping[str, str]

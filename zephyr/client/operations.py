@@ -192,7 +192,8 @@ class Operations:
         incr: int | None = None,
     ) -> Steps[Response]:
         """Send a read or an update by a deadline. An attempt has half the timeout, so that two fit."""
-        is_write, target = method not in ("GET", "HEAD"), self._target(key_path(key), ttl=_duration(ttl), incr=incr)
+        is_write, path = method not in ("GET", "HEAD"), key_path(key)
+        target = self._target(path, ttl=_duration(ttl), incr=incr) if is_write else self._target(path)
         request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
         return self._send(request, give_up_at_s)
 
@@ -327,7 +328,7 @@ class Operations:
         return self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
 
     def _target(self, path: str, **parameters: object) -> str:
-        parameters = self._parameters | _present(parameters)
+        parameters = self._parameters | _present(parameters) if parameters else self._parameters
         # Older nodes take a `+` literally.
         return f"{path}?{urlencode(parameters, quote_via=quote)}" if parameters else path
 
