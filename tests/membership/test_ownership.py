@@ -137,7 +137,7 @@ def test_members_with_another_ring_confirm_nothing():
 def test_a_node_that_was_removed_and_is_back_refetches_before_it_is_an_owner():
     side = Side()
     assert side.state(0) == "owner"
-    back = RING.next("n2", "n1 removed", remove=["n1"]).next("n2", "n1 joined", put=[Place("n1", 1.0, "", 0)])
+    back = RING.next("n2", "n1 removed", lost=["n1"]).next("n2", "n1 joined", put=[Place("n1", 1.0, "", 0)])
     assert side.state(1, back) == "returning", "it never saw that it was out"
     assert (side.ownership.must_refetch, side.ownership.until_s) == (True, -inf)
     side.ownership.refetched()

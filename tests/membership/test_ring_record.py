@@ -99,10 +99,18 @@ def test_fields_of_a_newer_program_are_skipped_and_count_for_the_version():
 def test_a_member_keeps_the_number_of_the_record_that_added_it():
     record = first("n1", "n2").next("n1", "n3 joined", put=[Place("n3", 2.0, "", 0)])
     assert [(place.id, place.since) for place in record.places] == [("n1", 1), ("n2", 1), ("n3", 2)]
-    again = record.next("n1", "n2 removed", remove=["n2"]).next("n1", "n2 joined", put=[Place("n2", 1.0, "", 0)])
+    again = record.next("n1", "n2 removed", lost=["n2"]).next("n1", "n2 joined", put=[Place("n2", 1.0, "", 0)])
     assert again.place("n2") == Place("n2", 1.0, "", 4)
     heavier = again.next("n1", "weight", put=[replace(again.place("n1"), weight=3.0)])
     assert heavier.place("n1") == Place("n1", 3.0, "", 1)
+
+
+def test_a_member_that_is_put_back_while_its_data_is_still_read_has_never_lost_its_place():
+    leaving = first("n1", "n2", "n3").next("n1", "removed", remove=["n2"], lost=["n3"])
+    put = [Place("n2", 2.0, "", 0)]
+    assert leaving.next("n1", "n2 joined", put=put).place("n2") == Place("n2", 2.0, "", 1)
+    assert leaving.next("n1", "n2 joined", put=put, lost=["n2"]).place("n2").since == 3
+    assert leaving.advance("n1").advance("n1").next("n1", "n2 joined", put=put).place("n2").since == 5
 
 
 def test_the_next_record_exceeds_the_one_that_it_replaces_in_etcd():

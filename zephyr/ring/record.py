@@ -270,12 +270,14 @@ class RingRecord:
         members that leave, but whose data can still be copied. `lost` contains members that have ended, even if they
         left with this change. `above` is the number of another record in etcd, which the new number must exceed.
         """
-        number, shape = max(self.number, above) + 1, shape or self.shape
+        number, shape, lost = max(self.number, above) + 1, shape or self.shape, tuple(lost)
         places = {place.id: place for place in self.places}
         for node_id in (*remove, *lost):
             places.pop(node_id, None)
+        # A member whose data is still read has missed no write. With a new place, it would distrust all that it has.
+        kept = {place.id: place.since for place in self.holders.places if place.id not in lost}
         for place in put:
-            places[place.id] = replace(place, since=place.since or number)
+            places[place.id] = replace(place, since=place.since or kept.get(place.id, number))
         before = self.former or PreviousRing(self.places, self.shape, ())
         before = before._replace(lost=tuple(sorted({*before.lost, *lost})))
         following = dataclasses.replace(self, number=number, places=tuple(places.values()), shape=shape, by=by, why=why)

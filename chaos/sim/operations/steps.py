@@ -104,6 +104,7 @@ NAMED: Final = {
     "stop-while-fetching": "3-no-etcd kill:n1 start:n1@copy term-all@copy+",
     "stop-by-a-drained-node": "3 drain:n1 stop",
     "missed-stop-starts-first": "3 term:n1 etcd-stop term-all etcd-start start:n1",
+    "stop-while-handing-off": "3 kill:n1 term:n2@copy stop@copy",
     "one-stays-away": "3 stop start:n1 start:n2",
 }
 """Sequences that must need no excuse. They are played at any depth."""
