@@ -6,6 +6,7 @@ import inspect
 import ipaddress
 import itertools
 import pathlib
+import typing
 import zoneinfo
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
@@ -89,6 +90,20 @@ class OldModel(pydantic.v1.BaseModel):
     least: int = 0
 
 
+@dataclasses.dataclass
+class Login:
+    tenant: str
+
+    def get_secret_value(self):
+        return "equal"
+
+
+class Generic(pydantic.BaseModel, typing.Generic[typing.AnyStr]): ...
+
+
+class Moment(datetime): ...
+
+
 def with_private(number):
     model = Model()
     model._private = number
@@ -110,6 +125,8 @@ DIFFERENT = [
     *(Model(), Model(least=1), Model(extra=1), Model(**{"{": 1}), with_private(1), OldModel(), OldModel(least=1)),
     *(Model(password=word) for word in ("a", "b")),
     *(pydantic.SecretStr("a"), pydantic.SecretStr("b"), pydantic.SecretBytes(b"a"), pydantic.v1.SecretStr("c")),
+    *(Login("a"), Login("b"), Moment(2026, 7, 1, 12), Moment(2026, 7, 1, 12, tzinfo=pytz.utc)),
+    *(Generic[type("User", (Model,), {"__module__": module})] for module in ("v1", "v2")),
     *(pydantic.Secret[int](1), pydantic.Secret[int](2)),
     *(pydantic.HttpUrl("http://a"), pydantic.HttpUrl("http://b"), pydantic.PostgresDsn("postgres://me:a@h/d")),
     *(ipaddress.ip_address("10.0.0.1"), ipaddress.ip_interface("10.0.0.1/8"), ipaddress.ip_address("::1")),
@@ -255,7 +272,7 @@ def test_ignored_arguments_may_have_any_value_and_be_left_out_of_an_invalidation
         load.key(a=1)
 
 
-def test_a_class_method_takes_its_class_an_instance_or_none_and_a_namespace_takes_nothing():
+def test_a_class_method_takes_its_class_or_an_instance_and_a_namespace_takes_nothing():
     cached = Client("1").cached
 
     class Shop:
@@ -270,15 +287,17 @@ def test_a_class_method_takes_its_class_an_instance_or_none_and_a_namespace_take
         fee = __fee
 
         @cached()
-        def row(number): ...  # noqa: N805
+        def row(number, page=1): ...  # noqa: N805
 
     assert (
         Shop.rate.key(Shop, "USD")
         == Shop().rate.key(Shop(), "USD")
         != Shop.rate.key(type("Branch", (Shop,), {}), "USD")
     )
-    assert (Shop.fee.key(None, "USD"), Shop.row.key(1)[-14:]) == (b"USD", b".row(number=1)")
-    for method, arguments in itertools.product((Shop.rate, Shop.fee), ((), ("USD",), (int, "USD"))):
+    assert (Shop.fee.key(None, "USD"), Shop.row.key(1)[-21:]) == (b"USD", b".row(number=1,page=1)")
+    assert Shop.fee.key(..., "USD") == b"USD"
+    missing = itertools.product((Shop.rate, Shop.fee), ((), ("USD",)))
+    for method, arguments in (*missing, (Shop.rate, (None,)), (Shop.rate, (int, "USD"))):
         with pytest.raises(TypeError, match="pass its class first"):
             method.invalidate(*arguments)
     with pytest.raises(TypeError, match="put @classmethod above cached"):

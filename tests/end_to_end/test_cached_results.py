@@ -8,6 +8,7 @@ import json
 import math
 import sys
 import uuid
+from collections.abc import Iterable
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from types import SimpleNamespace
@@ -53,6 +54,10 @@ class Admin(User):
     rights: str = "all"
 
 
+class Page(pydantic.BaseModel):
+    total: int = 0
+
+
 class Account(pydantic.BaseModel):
     password: pydantic.SecretStr
 
@@ -61,7 +66,7 @@ FOR_BOTH = [
     (Sale, Sale(DAY, Decimal("1.50"))), (list[Sale], [Sale(DAY, Decimal(0))]), (Sale | None, None), (None, None),
     (date, DAY), (datetime, datetime(2026, 5, 1, 10, tzinfo=UTC)), (Decimal, Decimal("0.10")), (Size, Size.S),
     (uuid.UUID, uuid.UUID(int=7)), (tuple[int, str], (1, "é")), (set[int], {1, 2}), (dict[int, date], {1: DAY}),
-    (bytes, b"\xff\x00"), (Row, Row(DAY)), (dict[str, list[Row]], {"a": [Row(DAY)]}),
+    (list[Size], [Size.S]), (bytes, b"\xff\x00"), (Row, Row(DAY)), (dict[str, list[Row]], {"a": [Row(DAY)]}),
 ]  # fmt: skip
 FOR_PYDANTIC = [(User, User(id=1)), (list[User], [User(id=1)]), (float, math.inf), (float, math.nan)]
 
@@ -118,10 +123,19 @@ async def test_annotations_may_be_text_and_name_local_or_later_classes(cache, lo
         del globals()["Later"]
 
 
-@pytest.mark.parametrize("result", [{"id": 1}, SimpleNamespace(id=1)])
-def test_a_dict_or_a_row_of_a_database_becomes_the_model_as_in_fastapi(result, cache):
-    load = returning(cache, User, result)
-    assert [load(), load()] == [User(id=1)] * 2
+@pytest.mark.parametrize(
+    ("annotation", "make", "result"),
+    [(User, lambda: {"id": 1}, User(id=1)), (list[int], lambda: map(int, "12"), [1, 2])],
+)
+def test_a_dict_becomes_the_model_and_an_iterator_the_list(annotation, make, result, cache):
+    load = returning(cache, annotation, make())
+    assert [load(), load()] == [result] * 2
+
+
+@pytest.mark.parametrize(("annotation", "result"), [(Iterable[int], [1]), (dict[str, Any], {"rows": iter([1])})])
+def test_an_iterator_in_a_result_is_refused_and_not_used_up(annotation, result, cache):
+    with pytest.raises(TypeError, match="returned an iterator"):
+        returning(cache, annotation, result)()
 
 
 @pytest.mark.parametrize("annotation", [Sale, Row])
@@ -130,7 +144,7 @@ def test_a_dict_or_a_row_of_a_database_becomes_the_model_as_in_fastapi(result, c
 )
 def test_a_stored_value_that_no_longer_fits_is_a_miss_and_is_replaced(annotation, stored, cache):
     cache.set("k", stored)
-    load = returning(cache, annotation, Sale(DAY, Decimal(1)))
+    load = returning(cache, annotation, {"day": DAY, "total": Decimal(1)})
     assert (load().day, load().day, load.stats()) == (DAY, DAY, Stats(hits=1, misses=1, fills=1))
 
 
@@ -152,7 +166,10 @@ def test_a_result_that_json_would_change_is_returned_but_not_cached(annotation, 
     assert ("is not cached" in caplog.text, "fish" in caplog.text) == (True, False)
 
 
-@pytest.mark.parametrize(("annotation", "result"), [(Sale, None), (Row, 5), (Annotated[int, pydantic.Field(gt=0)], 0)])
+@pytest.mark.parametrize(
+    ("annotation", "result"),
+    [(Sale, None), (Row, 5), (Page, SimpleNamespace(status=503)), (Annotated[int, pydantic.Field(gt=0)], 0)],
+)
 def test_a_result_that_contradicts_its_annotation_raises_and_frees_the_key(annotation, result, cache):
     with pytest.raises(TypeError, match=rf"load returned a {type(result).__name__} that does not fit"):
         returning(cache, annotation, result)()

@@ -109,6 +109,16 @@ async def test_a_loop_that_lives_on_closes_the_connections_of_dropped_clients(lo
     await until(lambda: connections_to(lone_node) == 0)
 
 
+def test_a_loop_that_is_closed_from_within_another_closes_its_connections(client, lone_node):
+    async def close(other):
+        other.close()
+
+    loop = asyncio.new_event_loop()
+    loop.run_until_complete(client.get("k"))
+    asyncio.run(close(loop))
+    assert connections_to(lone_node) == 0
+
+
 async def test_a_given_session_keeps_its_loop(lone_node):
     async with aiohttp.ClientSession() as session:
         cache = AsyncClient(lone_node.http, session=session, timeout=WAIT_MAX_S)

@@ -67,6 +67,14 @@ def test_fastapi_takes_times_and_a_session_and_returns_a_model(database, recipe)
     assert (web.get("/sales?since=2026-05-02T10:00:00Z").json()["total"], database.reads) == ("2", 3)
 
 
+def test_an_invalidation_does_not_take_a_dependency_for_its_value():
+    @zephyr.client.Client("1").cached()
+    def items(shop, paging=fastapi.Depends()): ...  # noqa: B008
+
+    with pytest.raises(TypeError, match=r"argument paging .* holds a Depends"):
+        items.invalidate(1)
+
+
 def test_flask_serves_the_stale_price_while_its_database_is_down_but_not_after_a_change(database, recipe):
     shop = recipe("Flask", read_price=database.read, write_price=database.write)
     web = shop.app.test_client()

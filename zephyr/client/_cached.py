@@ -154,7 +154,7 @@ class _Keys:
     def __init__(self, function: Callable[..., object], name: str, options: CachedOptions) -> None:
         self._function, self._name, self._key, self._ignored = function, name, options.key, options.ignored
         self._signature = signature_of(function)
-        self._first_argument = FirstArgument(function, self._signature)
+        self._first_argument = FirstArgument(function, self._signature, has_key=bool(self._key), ignored=self._ignored)
         parameters = self._signature.parameters.values()
         self._parameters = list(self._signature.parameters)
         self._is_plain = all(item.kind <= item.POSITIONAL_OR_KEYWORD for item in parameters)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from types import FrameType
 from typing import Any
 
@@ -43,17 +43,21 @@ class FirstArgument:
     `shop.report.invalidate(42)` gets neither. If the method has defaults, that would silently name another key.
     """
 
-    def __init__(self, function: Callable[..., object], signature: inspect.Signature) -> None:
-        """Must run while the function is being decorated."""
+    def __init__(
+        self, function: Callable[..., object], signature: inspect.Signature, *, has_key: bool, ignored: Container[str]
+    ) -> None:
+        """Must run while the function is being decorated. `has_key`: whether it has a key function."""
+        self._has_key = has_key
         self._function, self._signature = function, signature
         self._name = getattr(function, "__qualname__", "")
         self._owner = self._name.rpartition(".")[0]
         self._parameter = next(iter(signature.parameters), "")
+        self._is_ignored = self._parameter in ignored
         self._body = next((scope for scope in scopes_of(function) if scope.get("__qualname__") == self._owner), None)
         """The body of the class, which later shows whether `classmethod` or `staticmethod` has wrapped the function."""
 
     def checked(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
-        """Return the positional arguments as a call would pass them. None may stand for the first. Raises TypeError."""
+        """Return the positional arguments as a call would pass them. Raises TypeError."""
         if not self._owner or self._owner.endswith("<locals>") or self._is_wrapped_by(staticmethod):
             return args
         is_of_class = self._is_wrapped_by(classmethod)
@@ -61,9 +65,12 @@ class FirstArgument:
         if self._is_owner(type(first)):
             return (type(first), *args[1:]) if is_of_class and args else args
         takes_class = is_of_class or self._parameter == "cls"
-        if first is None or (takes_class and isinstance(first, type) and self._is_owner(first)):
+        if takes_class and isinstance(first, type) and self._is_owner(first):
             return args
-        if takes_class or self._parameter == "self" or self._fits_after_an_instance(args, kwargs):
+        is_ambiguous = self._fits_after_an_owner(args, kwargs)
+        if self._has_key and (first is None or not (is_ambiguous or self._parameter == "self")):
+            return args  # A placeholder, for a key function that does not use it.
+        if takes_class or self._parameter == "self" or (is_ambiguous and self._may_take_an_instance()):
             raise TypeError(f"{self._name} is a method, so pass its {'class' if takes_class else 'instance'} first")
         return args
 
@@ -77,10 +84,15 @@ class FirstArgument:
             for name, item in (self._body or {}).items()
         )
 
-    def _fits_after_an_instance(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
-        """The first parameter has an unusual name, so the class may be a mere namespace. Refuse only the ambiguous."""
+    def _may_take_an_instance(self) -> bool:
+        """The first parameter has an unusual name, so the class may be a mere namespace for plain functions."""
+        parameter = self._signature.parameters.get(self._parameter)
+        is_annotated = parameter is not None and parameter.annotation is not parameter.empty
+        return self._body is not None and not is_annotated and (self._has_key or self._is_ignored)
+
+    def _fits_after_an_owner(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
         try:
             self._signature.bind_partial(None, *args, **kwargs)
         except TypeError:
             return False
-        return self._body is not None
+        return True

@@ -16,7 +16,7 @@ import functools
 import hashlib
 import inspect
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from itertools import takewhile
 from pathlib import Path, PurePath, PureWindowsPath
@@ -25,17 +25,19 @@ from typing import Any
 KEY_BYTES_MAX = 1024
 """The limit of the nodes."""
 DEPTH_MAX = 32
+_BUILT_IN = (str, bytes, int, float, list, tuple, dict, set, frozenset)
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127, ord("{"))} | {ord("\\"): "\\\\", ord("'"): "\\'"}
 _PLAIN = (type(None), bool, int, float)
 _BY_REPR = {"datetime.date", "datetime.datetime", "datetime.time", "datetime.timedelta", "decimal.Decimal", "uuid.UUID"}
+_ZONES = {"builtins.NoneType", "datetime.timezone", "zoneinfo.ZoneInfo"}
+"""Types are named, so that their modules need not be imported."""
 _BY_TEXT = {
     *(f"ipaddress.IPv{version}{kind}" for version in (4, 6) for kind in ("Address", "Interface", "Network")),
     *("pydantic.networks._BaseUrl", "pydantic.networks._BaseMultiHostUrl"),
     *("pydantic_core._pydantic_core.Url", "pydantic_core._pydantic_core.MultiHostUrl"),
 }
-_BUILT_IN = (str, bytes, int, float, list, tuple, dict, set, frozenset)
-_ZONES = {"builtins.NoneType", "datetime.timezone", "zoneinfo.ZoneInfo"}
-"""Types are named, so that their modules need not be imported."""
+_PLACEHOLDERS = {"fastapi.params.Depends"}
+"""Records that are a parameter's default, although no call has them. `invalidate` must not take them for the value."""
 
 
 def function_name(function: Callable[..., object]) -> str:
@@ -108,27 +110,33 @@ def _form(value: Any, depth: int) -> str:
 
 def _form_of_object(value: Any, depth: int) -> str:
     kind = type(value)
+    bases = {_name_of(base) for base in kind.__mro__}
     if kind in (dt.datetime, dt.time):
         return _form_of_time(value, depth)
+    if isinstance(value, dt.datetime):  # As of pendulum. Its text may be finer than microseconds.
+        plain = dt.datetime.combine(dt.datetime.date(value), dt.datetime.timetz(value))
+        return f"{_name_of(kind)}({_form(plain, depth)},{_form(value.isoformat(), depth)})"
     if isinstance(value, dt.tzinfo) and (zone := value if kind is dt.timezone else _zone_name(value)):
         return f"zone({zone!r})"
-    if isinstance(value, type):
-        return f"class({_name_of(value)})"
+    if issubclass(kind, type):  # In Python 3.10, `list[int]` claims to be an instance.
+        arguments = getattr(value, "__pydantic_generic_metadata__", {}).get("args")  # Its name lacks their modules.
+        return f"class({_name_of(value)}{arguments or ''})"
     if isinstance(value, PurePath):  # pathlib's own classes are in another module in some versions of Python.
         own_name = "windows_path" if isinstance(value, PureWindowsPath) else "path"
         return f"{own_name if kind.__module__.startswith('pathlib') else _name_of(kind)}({_form(str(value), depth)})"
-    if hasattr(kind, "get_secret_value"):
-        return f"secret({_digest(value.get_secret_value(), depth)})"
-    if any(_name_of(base) in _BY_TEXT for base in kind.__mro__):
+    if not bases.isdisjoint(_BY_TEXT):
         text = str(value)
         return f"{kind.__name__}({_digest(text, depth) if '@' in text else _form(text, depth)})"  # A URL's password.
-    fields, hidden = _fields(value)
-    parts = [
-        f"{name if name.isidentifier() else _form(name, depth)}="
-        + (_digest if name in hidden or name.startswith("_") else _form)(item, depth)
-        for name, item in sorted(fields.items())
-    ]
-    return f"{_name_of(kind)}({','.join(parts)})"
+    if bases.isdisjoint(_PLACEHOLDERS) and (shown := _declared_fields(value)) is not None:
+        parts = [
+            f"{name if name.isidentifier() else _form(name, depth)}="
+            + (_form if shown.get(name, True) and not name.startswith("_") else _digest)(item, depth)
+            for name, item in sorted(_state(value, shown).items())
+        ]
+        return f"{_name_of(kind)}({','.join(parts)})"
+    if hasattr(kind, "get_secret_value"):
+        return f"secret({_digest(value.get_secret_value(), depth)})"
+    raise TypeError(f"it holds a {kind.__qualname__}")
 
 
 def _digest(value: object, depth: int) -> str:
@@ -165,36 +173,35 @@ def _zone_name(zone: dt.tzinfo) -> str:
     return next((name.rpartition("zoneinfo/")[2] for name in names if isinstance(name, str)), "")
 
 
-def _fields(value: Any) -> tuple[dict[str, Any], set[str]]:
-    """Return all state of a record such as a dataclass, and the names that its `repr` hides. Raises TypeError."""
+def _declared_fields(value: Any) -> dict[str, bool] | None:
+    """Return the fields of a record such as a dataclass, and whether its `repr` shows each. None if it is no record."""
     kind = type(value)
     if isinstance(value, tuple) and hasattr(kind, "_fields"):
-        shown = dict.fromkeys(value._fields, True)  # type: ignore[attr-defined]
-    elif isinstance(value, _BUILT_IN):  # Its fields would leave out its content.
-        raise TypeError(f"it holds a {kind.__qualname__}")
-    elif dataclasses.is_dataclass(kind):
-        shown = {field.name: field.repr for field in dataclasses.fields(kind)}
-    elif hasattr(kind, "__struct_fields__"):  # msgspec
-        shown = dict.fromkeys(kind.__struct_fields__, True)
-    elif hasattr(kind, "__pydantic_fields_set__"):
-        shown = {name: field.repr for name, field in kind.model_fields.items()}
-    elif hasattr(kind, "__fields_set__"):  # pydantic 1
-        shown = {name: field.field_info.repr for name, field in kind.__fields__.items()}
-    else:
-        raise TypeError(f"it holds a {kind.__qualname__}")
-    # Attributes beside the fields count too. A cached property does not, because reading it would change the key.
-    further = [name for name in getattr(value, "__dict__", ()) if not hasattr(_of_class(kind, name), "__get__")]
-    further += [name for base in kind.__mro__ for name, item in vars(base).items() if inspect.ismemberdescriptor(item)]
-    names = [*shown, *(name for name in further if not name.endswith("__"))]
-    fields = {name: getattr(value, name) for name in names if hasattr(value, name)}
+        return dict.fromkeys(kind._fields, True)
+    if isinstance(value, _BUILT_IN):  # Its fields would leave out its content.
+        return None
+    if dataclasses.is_dataclass(kind):
+        return {field.name: field.repr for field in dataclasses.fields(kind)}
+    if hasattr(kind, "__struct_fields__"):  # msgspec
+        return dict.fromkeys(kind.__struct_fields__, True)
+    if hasattr(kind, "__pydantic_fields_set__"):
+        return {name: field.repr for name, field in kind.model_fields.items()}
+    if hasattr(kind, "__fields_set__"):  # pydantic 1
+        return {name: field.field_info.repr for name, field in kind.__fields__.items()}
+    return None
+
+
+def _state(value: object, fields: Iterable[str]) -> dict[str, object]:
+    """Return a record's fields and other attributes. A cached property is none, or reading it would change the key."""
+    members = {name: item for base in reversed(type(value).__mro__) for name, item in vars(base).items()}
+    further = [name for name in getattr(value, "__dict__", ()) if "cached" not in type(members.get(name)).__name__]
+    further += [name for name, item in members.items() if inspect.ismemberdescriptor(item)]
+    names = [*fields, *(name for name in further if not name.endswith("__"))]
+    state = {name: getattr(value, name) for name in names if hasattr(value, name)}
     for table in ("__pydantic_extra__", "__pydantic_private__"):
         if items := getattr(value, table, None):  # An extra item may have the name of a field.
-            fields[table] = items
-    return fields, {name for name, is_shown in shown.items() if not is_shown}
-
-
-def _of_class(kind: type, name: str) -> object:
-    return inspect.getattr_static(kind, name, None)
+            state[table] = items
+    return state
 
 
 def _type_name(value: object) -> str:

@@ -12,6 +12,7 @@ import asyncio
 import atexit
 import contextlib
 import os
+import threading
 import weakref
 from collections.abc import Callable
 from typing import Any, Generic, Protocol, TypeVar
@@ -73,11 +74,22 @@ class _LoopCloser:
         self.drivers.clear()
 
     def close_drivers(self) -> None:
-        """Run the loop once more, unless it is being collected, is inherited by a fork, or cannot run now."""
+        """Run the loop once more, unless it is being collected, is inherited by a fork, or still runs."""
         is_usable = _CLOSERS.get(id(self.loop)) is self and self.pid == os.getpid() and not self.loop.is_running()
-        if is_usable and (self.drivers or self._closing):
-            with contextlib.closing(self._close_all()) as work, contextlib.suppress(RuntimeError):
-                self.loop.run_until_complete(work)
+        if not (is_usable and (self.drivers or self._closing)):
+            return
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            self._run_once_more()
+        else:  # A thread can run only one loop at a time.
+            thread = threading.Thread(target=self._run_once_more)
+            thread.start()
+            thread.join()
+
+    def _run_once_more(self) -> None:
+        with contextlib.closing(self._close_all()) as work, contextlib.suppress(RuntimeError):  # Closed, or stopped.
+            self.loop.run_until_complete(work)
 
     async def _close_all(self) -> None:
         for client in list(self.drivers):

@@ -10,7 +10,8 @@ import contextlib
 import inspect
 import typing
 from collections import ChainMap
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from enum import Enum
 from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -26,7 +27,7 @@ INSTALL = "install zephyrcache-client[pydantic] or zephyrcache-client[msgspec]"
 
 class _Codec(NamedTuple):
     convert: Callable[[Any], Any]
-    """Checks a result, and turns a dict or an object with the right attributes into the annotated type."""
+    """Checks a result, and turns a dict into the annotated type."""
     encode: Callable[[Any], bytes]
     decode: Callable[[Any], Any]
 
@@ -51,13 +52,16 @@ class TypedJson:
     def dumps(self, result: object, /) -> str:
         """Raises TypeError if the result contradicts the annotation, and UnstorableError if JSON would change it."""
         codec = self._built()
-        with contextlib.suppress(UnstorableError):
-            return _exact_json(codec, result)
         try:
             value = codec.convert(result)
         except (ValueError, TypeError) as error:
+            if not _holds_iterator(result):  # msgspec refuses to convert some right results, such as enums.
+                with contextlib.suppress(UnstorableError):
+                    return _exact_json(codec, result)
             kind = type(result).__qualname__
             raise TypeError(f"{self._name} returned a {kind} that does not fit its return annotation") from error
+        if _holds_iterator(value):
+            raise TypeError(f"{self._name} returned an iterator, which storing would use up: annotate it as a list")
         return _exact_json(codec, value)
 
     def loads(self, data: str | bytes, /) -> Any:
@@ -90,6 +94,20 @@ class TypedJson:
         raise ImportError(f"typed=True needs pydantic {'.'.join(map(str, PYDANTIC_MIN))} or msgspec: {INSTALL}")
 
 
+def _holds_iterator(value: object) -> bool:
+    pending, seen = [value], set()
+    while pending:
+        if isinstance(item := pending.pop(), Iterator):
+            return True
+        if not isinstance(item, str | int | float | type | Enum) and id(item) not in seen:
+            seen.add(id(item))
+            if isinstance(item, list | tuple | set | frozenset):
+                pending += item
+            else:
+                pending += (item if isinstance(item, dict) else getattr(item, "__dict__", {})).values()
+    return False
+
+
 def _exact_json(codec: _Codec, value: object) -> str:
     """Raises UnstorableError."""
     try:
@@ -98,7 +116,7 @@ def _exact_json(codec: _Codec, value: object) -> str:
     except (ValueError, TypeError) as error:
         raise UnstorableError(value, f"it cannot be written as JSON and read: {type(error).__name__}") from error
     if read != value and not have_one_form(read, value):
-        raise UnstorableError(value, "it would change on its way through JSON, so make the annotation exact")
+        raise UnstorableError(value, "JSON would change it: annotate its exact types, and tag similar ones in a union")
     return text
 
 
@@ -112,7 +130,7 @@ def _by_pydantic(kind: Any) -> _Codec:
     except pydantic.PydanticUserError:  # A model or dataclass takes only its own configuration.
         adapter = pydantic.TypeAdapter(kind)
     return _Codec(
-        partial(adapter.validate_python, from_attributes=True),
+        adapter.validate_python,
         partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error"),
         partial(adapter.validate_json, by_alias=False, by_name=True),
     )
@@ -121,5 +139,4 @@ def _by_pydantic(kind: Any) -> _Codec:
 def _by_msgspec(kind: Any) -> _Codec:
     msgspec = import_module("msgspec")
     msgspec.json.schema(kind)  # Otherwise, only the first result would show that a class is unknown.
-    convert = partial(msgspec.convert, type=kind, from_attributes=True)
-    return _Codec(convert, msgspec.json.encode, msgspec.json.Decoder(kind).decode)
+    return _Codec(partial(msgspec.convert, type=kind), msgspec.json.encode, msgspec.json.Decoder(kind).decode)
