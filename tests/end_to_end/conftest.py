@@ -19,6 +19,7 @@ from waiting import WAIT_MAX_S, block_until
 
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, NodeProcess, namespaced, on_loopback
+from zephyr.client import Client
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 
 CLUSTER = f"test-{os.getpid()}"
@@ -44,6 +45,14 @@ def lone_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]
     finally:
         print(node.log.read_text()[-3000:])  # noqa: T201  # shown when a test fails
         node.kill()
+
+
+@pytest.fixture
+def cache(lone_node: NodeProcess) -> Iterator[Client]:
+    """Yield a client of the lone node, which is empty."""
+    with Client(lone_node.http, timeout=WAIT_MAX_S) as client:
+        client.flush("")
+        yield client
 
 
 def is_ready_now(node: NodeProcess) -> bool:

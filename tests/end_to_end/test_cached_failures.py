@@ -7,7 +7,7 @@ import pytest
 from both_clients import CLIENTS
 from waiting import NEVER_S, WAIT_MAX_S, block_until, until
 
-from zephyr.client import AsyncClient, Client, ConditionFailedError, RejectedError
+from zephyr.client import AsyncClient, ConditionFailedError, RejectedError
 from zephyr.client._fills import Fill
 from zephyr.client._outage import Requests
 from zephyr.client.failover import Failed
@@ -15,13 +15,6 @@ from zephyr.client.failover import Failed
 SERVES_STALE = {"ttl": 1000, "stale": 1000, "lease": NEVER_S, "stale_if_error": True}
 AGED_TTL_S = 900
 CALLERS = 50
-
-
-@pytest.fixture
-def cache(lone_node):
-    with Client(lone_node.http, timeout=WAIT_MAX_S) as client:
-        client.flush("")
-        yield client
 
 
 def fail(*actions):

@@ -30,13 +30,6 @@ AGED_TTL_S = 900
 
 
 @pytest.fixture
-def cache(lone_node):
-    with Client(lone_node.http, timeout=WAIT_MAX_S) as client:
-        client.flush("")
-        yield client
-
-
-@pytest.fixture
 async def async_cache(cache, lone_node):
     async with AsyncClient(lone_node.http, timeout=WAIT_MAX_S) as client:
         yield client

@@ -71,13 +71,6 @@ FOR_BOTH = [
 FOR_PYDANTIC = [(User, User(id=1)), (list[User], [User(id=1)]), (float, math.inf), (float, math.nan)]
 
 
-@pytest.fixture
-def cache(lone_node):
-    with Client(lone_node.http, timeout=WAIT_MAX_S) as client:
-        client.flush("")
-        yield client
-
-
 def returning(cache, annotation, result, **options):
     def load():
         return result

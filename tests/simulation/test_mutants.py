@@ -121,14 +121,14 @@ def skips_the_switch(record, by):
 UPDATE = Ownership.update
 
 
-def is_always_an_owner(ownership, record, now):
-    UPDATE(ownership, record, now)
+def is_always_an_owner(ownership, record, now, **options):
+    UPDATE(ownership, record, now, **options)
     ownership.until_s = inf
 
 
-def never_refetches(ownership, record, now):
+def never_refetches(ownership, record, now, **options):
     ownership._held = None
-    return UPDATE(ownership, record, now)
+    return UPDATE(ownership, record, now, **options)
 
 
 def trusts_its_lease(_ownership, etcd, _record):
