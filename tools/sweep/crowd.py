@@ -228,7 +228,10 @@ def crowd_problems(
         try:
             nodes.start()
             crowd = Crowd(nodes, Path(folder), tell)
-            crowd.run(pattern)
+            try:
+                crowd.run(pattern)
+            except ConnectionError as error:
+                crowd.problems.append(f"a node has ended, perhaps killed for its memory: {error}")
         finally:
             nodes.stop()
     return crowd.problems
