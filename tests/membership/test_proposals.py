@@ -377,9 +377,27 @@ def test_a_member_that_returns_waits_for_no_others():
     side = Side(*IDS)
     side.poll(0)
     side.record = side.etcd.record = side.record.next("n2", "n4 died", lost=["n4"])
+    side.gossip.copies()
     assert side.poll(1, n4="add") is None
     side.gossip.answer(1.01, "n2")
     assert side.poll(1 + LOOK_FIRST_S, n4="add").ids == IDS
+
+
+@pytest.mark.parametrize("last_answer", ["has copied", "copies", None])
+def test_an_addition_waits_a_moment_for_the_answer_that_may_end_the_copying(last_answer):
+    side = Side(*IDS)
+    side.poll(0)
+    side.record = side.etcd.record = side.record.next("n2", "n4 died", lost=["n4"])
+    side.gossip.progress.publish(side.record.version, is_copying=False)
+    side.poll(1, n4="add")
+    side.gossip.answer(1.01, "n2")
+    side.gossip.show(side.record, 1, "n2")
+    assert side.poll(1.01, n4="add") is None
+    if last_answer:
+        side.gossip.show(side.record, 1, "n3")
+        side.gossip.copies("n3", is_copying=last_answer == "copies")
+    record = side.poll(1.02 if last_answer else 1 + ANSWER_S, n4="add")
+    assert (record.step, record.ids) == (("switch", IDS[:3]) if last_answer == "has copied" else ("settled", IDS))
 
 
 @pytest.mark.parametrize("is_connected", [True, pytest.param(False, id="no attempt to connect has ended")])

@@ -437,10 +437,20 @@ class Proposer:
             self._addition_asked_s, effects = now.monotonic_s, self._progress.ask_now(now)
         if self._before(due_s, now):
             return [], effects
-        if self._has_half_answered(record, self._addition_asked_s):
+        if self._has_half_answered(record, self._addition_asked_s) and not self._may_be_over(record, now):
             return [present[item] for item in newcomers], effects
         self._look_for_answers(self._addition_asked_s, now)
         return [], effects
+
+    def _may_be_over(self, record: RingRecord, now: Instant) -> bool:
+        """Return whether answers that are still on their way may end the copying. An addition would begin it again."""
+        progress, asked_s = self._progress, self._addition_asked_s
+        if record.step != "copy" or progress.own.is_copying:
+            return False
+        others = {*record.ids, *record.holder_ids} - {self._settings.id}
+        awaited = [progress.report(item) for item in progress.lagging(others, record.version, must_have_copied=True)]
+        is_open = bool(awaited) and all(report.asked_s < asked_s for report in awaited)
+        return is_open and self._before(asked_s + ANSWER_S, now)
 
     def _is_any_arriving(self, record: RingRecord, since_s: float) -> bool:
         """Return whether a further node is about to join: only etcd knows it, or gossip has met it since that time."""
