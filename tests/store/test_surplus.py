@@ -68,13 +68,13 @@ def test_third_copies_of_cold_keys_go_before_older_second_ones():
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("idle_ms", [None, IN_USE_MS, 0])
-def test_only_an_extra_copy_in_use_displaces_last_ones_however_large_it_is(policy, idle_ms):
+def test_no_extra_copy_displaces_last_ones_however_large_it_is(policy, idle_ms):
     cache, last, _ = full(policy)
     used_ms = 0 if idle_ms is None else cache.now_ms - idle_ms
     assert clears(cache, used_ms)
     assert all(map(cache.has, last))
-    assert clears(cache, used_ms, MEMORY // 2) is (idle_ms == 0)
-    assert all(map(cache.has, last)) is (idle_ms != 0)
+    assert not clears(cache, used_ms, MEMORY // 2)
+    assert all(map(cache.has, last))
 
 
 def test_compaction_keeps_the_surplus_copies_listed():

@@ -1,7 +1,8 @@
 """Surplus copies: the entries of this node that another owner has too, and keeps.
 
-`zephyr.replication.repair.retention.holders` finds them, while a nearly full node heals. Any other entry may be the
-last copy of its key. The list makes no entry larger: it takes 16 bytes for each surplus copy, and shrinks as they go.
+`zephyr.replication.repair.retention.holders` finds them, when a full node needs room for copies. Any other entry may
+be the last copy of its key. The list makes no entry larger: it takes 16 bytes for each surplus copy, and shrinks as
+they go.
 
 Unused copies go before used ones. Of either kind, the *third* copies of cold keys go first, so that a small shortage
 leaves each key two copies. The others follow, the coldest first. A third copy is one with two or more owners before it.
@@ -64,6 +65,20 @@ class Surplus:
         self._fresh_bytes = int(memory_bytes * FRESH_SHARE)
         self._unused = _Kind()
         self._used = _Kind()
+        self.write_bytes_left: int | None = None
+        """How much more may be written before the list is outdated. None while the cluster heals, because all owners
+        then evict their surplus copies first."""
+
+    def ends_with_write(self, size_bytes: int) -> bool:
+        """Count a write to a full store. Return whether the list is outdated now."""
+        if self.write_bytes_left is None:
+            return False
+        self.write_bytes_left -= size_bytes
+        return self.write_bytes_left < 0
+
+    def unused_bytes(self) -> int:
+        """Return the memory of the copies that were unused when they were listed, without the fresh ones."""
+        return self._unused.seconds.size_bytes() + self._unused.thirds.size_bytes() - self._fresh_bytes
 
     def add(self, slot: int, versions: dict[Key, Version], *, is_third: bool) -> None:
         """List the values of a slot of which another owner keeps these versions, unless they are newer here."""

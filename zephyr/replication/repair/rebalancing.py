@@ -63,6 +63,7 @@ from zephyr.replication.pacing import spread
 from zephyr.replication.repair.range_pages import serve_ranges, slots_done
 from zephyr.replication.repair.retention.census import Census
 from zephyr.replication.repair.retention.holders import Holders
+from zephyr.replication.repair.retention.read_copies import ReadCopies
 from zephyr.replication.repair.sources import Source, Sources
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.ring import Ring
@@ -118,6 +119,7 @@ class Rebalancing:
         self.pending_first = 0
         """Number of pending slots when all slots had been examined."""
         self.holders = Holders(node_id, transfers.store, ring)
+        self.read_copies = ReadCopies(transfers.store, transfers.clock, self.holders)
         self._slot_source = SlotSource(transfers.pairs)
         self.census = Census(transfers, self.holders)
         self._sources = Sources(self._new_source, transfers.calls.cluster_version)
@@ -405,6 +407,8 @@ class Rebalancing:
 
         A caller that wants all versions may give up its own copies of them. So it gets no head without any body.
         """
+        if request.lists_all:
+            self.holders.answer_census()
         page = serve_ranges(self.transfers.store, request, self.version, self.owns)
         bodies = self.transfers.store.bodies
         if request.lists_all and bodies.lacking:

@@ -6,7 +6,9 @@ first holder of a key has nobody before it, so it keeps its copy, whatever the o
 earlier. Only owners by the current ring count, and only what they have said since they know that ring.
 
 All owners compute the same order. The earlier owners come first and take turns from slot to slot, so that each keeps
-the same share of its entries. New owners come last, so that what they fetch is surplus from the start.
+the same share of its entries. New owners come last, so that what they fetch is surplus from the start. Once the
+ring has settled, they take turns too. Lists by both orders could rely on each other, so a node counts again before it
+answers a census by the later one.
 
 Likewise, a fetched copy is an *extra* one, unless it comes from a departing owner, and no staying owner was seen to
 hold it. One new owner then takes it over as the last copy. `zephyr.store.memory` decides what either kind may
@@ -16,6 +18,9 @@ displace.
     ROOMY       copies take free memory, and nothing is noted                 COUNTING, when a page nearly fills it
     COUNTING    copies wait for the census                                    KNOWN, when the census is complete
     KNOWN       the store has its surplus copies, and each page adds to them  see `doubt` and `rest`
+
+Reads can ask for a census too (`zephyr.replication.repair.retention.read_copies`). The other owners may then still
+evict by their policy alone, so that list lasts only for a few writes, and healing makes its own.
 """
 
 from __future__ import annotations
@@ -50,11 +55,13 @@ class Holders:
         self.census_number = 0
         """Rises whenever a census must begin."""
         self.version = NO_RING
-        """Version of the first ring with the current owners."""
+        """Version of the first ring with the current owners, in their current order."""
         self._id = node_id
         self._store = store
         self._ring = ring
         self._before: AnyRing | None = None
+        self._has_former_order = False
+        """Whether the ring has settled since the list began."""
         self._surplus = store.memory.new_surplus()
         """The list that pages add to. The store gets it when the census is complete."""
         self._elsewhere: dict[int, bytes] = {}
@@ -62,11 +69,19 @@ class Holders:
 
     def ring_changed(self, ring: AnyRing, version: RingVersion, before: AnyRing | None, *, is_new: bool) -> None:
         """Follow a step of the ring. `is_new` says that the owners are other ones."""
+        if before is None and self._before is not None:
+            self.version, self._has_former_order = version, True
         self._ring, self._before = ring, before
+        self._store.memory.keep_headroom(is_needed=len(ring.owners(0)) > 1)
         if is_new or before is None:
             self._elsewhere = {}
         if is_new:
             self.version = version
+            self.doubt()
+
+    def answer_census(self) -> None:
+        """Prepare for another owner to rely on this node's copies."""
+        if self._has_former_order:
             self.doubt()
 
     def doubt(self) -> None:
@@ -75,7 +90,7 @@ class Holders:
         A store that depends on its surplus copies needs a new census. Until then, writes still evict the old ones,
         which are the best guess.
         """
-        if self._store.is_nearly_full and self._has_surplus():
+        if self._store.is_nearly_full and self._has_surplus() and not self._is_for_reads:
             self._begin_census()
         else:
             self._forget()
@@ -85,9 +100,22 @@ class Holders:
         if self.stage is Stage.KNOWN and not self._has_surplus():
             self._forget()
 
+    def count_for_reads(self) -> bool:
+        """Begin a census, unless surplus copies are known or healing keeps its own count. Return whether one began."""
+        if self.stage is not Stage.ROOMY and (not self._is_for_reads or self._has_surplus()):
+            return False
+        self._begin_census()
+        self._surplus.write_bytes_left = self._store.memory.headroom_bytes
+        return True
+
+    @property
+    def _is_for_reads(self) -> bool:
+        return self._surplus.write_bytes_left is not None
+
     def _forget(self) -> None:
         memory = self._store.memory
         self.stage, self._surplus, memory.surplus = Stage.ROOMY, memory.new_surplus(), None
+        self._has_former_order = False
 
     def _has_surplus(self) -> bool:
         surplus = self._store.memory.surplus
@@ -96,6 +124,7 @@ class Holders:
     def _begin_census(self) -> None:
         self.stage, self._surplus = Stage.COUNTING, self._store.memory.new_surplus()
         self.census_number += 1
+        self._has_former_order = False
 
     def end_census(self) -> None:
         """Let the store evict the surplus copies that were found."""
@@ -105,6 +134,8 @@ class Holders:
     def admits(self, parts: list[SlotPart]) -> bool:
         """Return whether a page of copies may be stored now. Otherwise, it must be fetched again after the census."""
         entries = [part.entries for part in parts if part.entries]
+        if entries and self._is_for_reads:
+            self._forget()
         if self.stage is Stage.ROOMY and entries and not self._store.memory.has_ample_room(entries):
             self._begin_census()
         return self.stage is not Stage.COUNTING

@@ -23,13 +23,14 @@ from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import Instant, NodeId, RingVersion
-from zephyr.protocol.operations import Done, MissingKeys, ReportUses, RestoreCopies, reply_of
+from zephyr.protocol.operations import Done, MissingKeys, Refusal, ReportUses, RestoreCopies, reply_of
+from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.pairs import Page
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import record_is_valid
+from zephyr.store.record import record_is_valid, record_version
 from zephyr.store.uses import UNREPORTED_MAX
 
 PAUSE_PER_MEMBER_S: Final = 0.05
@@ -94,18 +95,23 @@ class UseReports:
             self._outboxes.pop(node_id).caller.cancel()
             return []
         request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)
-        take = partial(self._take, node_id, outbox, is_report=isinstance(request, ReportUses))
+        copied = None if isinstance(request, ReportUses) else [key for key, _ in request.pairs]
+        take = partial(self._take, node_id, outbox, copied)
         return [outbox.caller.call(node_id, request, take, now, self._rebalancing.value_max)]
 
     def _take(
-        self, node_id: NodeId, outbox: _Outbox, event: PeerAnswered, now: Instant, *, is_report: bool
+        self, node_id: NodeId, outbox: _Outbox, copied: list[Key] | None, event: PeerAnswered, now: Instant
     ) -> list[Effect]:
-        if is_report:
+        """Handle the answer to a report, or to the copies of some keys."""
+        if copied is None:
             reply = reply_of(event, MissingKeys)
             if not isinstance(reply, MissingKeys):
                 return []
             outbox.missing.extend(reply.keys)
         outbox.caller.accept(now)
+        if copied and event.status == Status.OVERLOADED:  # They go again with the next batch.
+            outbox.missing.extend(copied)
+            return []
         return self._send(node_id, outbox, now)
 
     def _next_copies(self, keys: deque[Key], now: Instant) -> RestoreCopies:
@@ -130,16 +136,22 @@ class UseReports:
                 missing.append(key)
         return MissingKeys(tuple(missing))
 
-    def serve_copies(self, request: RestoreCopies, version: RingVersion, now: Instant) -> Done:
+    def serve_copies(self, request: RestoreCopies, version: RingVersion, now: Instant) -> Done | Refusal:
         """Store copies of keys in use, unless the sender's ring is outdated. Raises ValidationError."""
         if not all(record_is_valid(record) for _, record in request.pairs):
             raise ValidationError("record")
         # All are judged first, because the room for one may cost the ghost that refuses another.
         pairs = [(key, found) for key, found in request.pairs if not self._store.is_outdated(key_slot(key), key, found)]
+        transfers, read_copies = self._transfers, self._rebalancing.read_copies
         for key, record in pairs if version >= self._rebalancing.version else []:
             slot = key_slot(key)
-            if self._rebalancing.owns(slot) and not self._transfers.history.is_kept_out(key, record, now.unix_ms):
-                self._transfers.take(slot, key, record, now, is_needed=True, used_ms=now.unix_ms)
+            is_wanted = self._rebalancing.owns(slot) and not transfers.history.is_kept_out(key, record, now.unix_ms)
+            if not (is_wanted and transfers.observe(record_version(record), now)):
+                continue
+            if read_copies.admit(slot, key, record, now):
+                transfers.take(slot, key, record, now, is_needed=True, used_ms=now.unix_ms)
+            elif read_copies.awaits_census:
+                return Refusal(Status.OVERLOADED)
         return Done()
 
 

@@ -1,0 +1,67 @@
+"""Room for the copies that reads bring, by read repair or after a use report.
+
+Another owner has such a key, so the copy is an extra one: it takes free memory, or that of surplus copies. A full node
+that knows of none starts a census.
+
+One read displaces no copy of a key in use, or a crawler would displace the working set. A key that is refused again and
+again is in steady use itself, and then competes by recency.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Instant
+from zephyr.replication.repair.retention.holders import Holders, Stage
+from zephyr.store.record import HybridLogicalClock, record_is_tombstone, record_version
+from zephyr.store.store import Store
+
+STEADY_REFUSALS: Final = 2
+"""One read can offer a copy twice: as a repair, and after its report."""
+REFUSED_KEYS_MAX: Final = 8192
+CENSUS_PAUSE_PER_ENTRY_S: Final = 0.0005
+CENSUS_PAUSE_MIN_S: Final = 0.5
+"""A census takes some microseconds for each entry, so reads cause at most about 1 % of such work."""
+
+
+class ReadCopies:
+    """Decides which of these copies one node stores."""
+
+    def __init__(self, store: Store, clock: HybridLogicalClock, holders: Holders) -> None:
+        self._store = store
+        self._clock = clock
+        self._holders = holders
+        self._refusals: dict[int, int] = {}
+        """By the hash of the key. Python's hash differs between runs, but no result."""
+        self._next_census_s = -inf
+
+    @property
+    def awaits_census(self) -> bool:
+        """Whether a refused copy may find room soon."""
+        return self._holders.stage is Stage.COUNTING
+
+    def admit(self, slot: int, key: Key, record: bytes, now: Instant) -> bool:
+        """Make room for a record that is not outdated, or else leave a ghost of it. Return whether to store it.
+
+        A record that replaces an older entry is a write that this node has missed, and gets room as that does.
+        """
+        store = self._store
+        if record_is_tombstone(record) or store.stored(slot, key) or store.is_too_large(key, record):
+            return True
+        refusals = self._refusals.pop(hash(key), 0)
+        store.uses.set_clock(self._clock.now_unix_ms(now.unix_ms))
+        if self.awaits_census:  # The store's list is in doubt.
+            has_room = store.memory.clear_for_extra(key, record, b"", None, is_third=False)
+        else:
+            has_room = store.memory.clear_for_read(key, record, is_steady=refusals >= STEADY_REFUSALS)
+        if has_room:
+            return True
+        store.refuse(slot, key, record_version(record))
+        if not self.awaits_census and now.monotonic_s >= self._next_census_s and self._holders.count_for_reads():
+            self._next_census_s = now.monotonic_s + max(CENSUS_PAUSE_MIN_S, CENSUS_PAUSE_PER_ENTRY_S * store.items)
+        if len(self._refusals) >= REFUSED_KEYS_MAX:
+            self._refusals.clear()
+        self._refusals[hash(key)] = refusals if self.awaits_census else refusals + 1
+        return False
