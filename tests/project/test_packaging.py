@@ -31,9 +31,10 @@ def test_every_imported_package_is_a_declared_dependency():
             elif isinstance(node, ast.ImportFrom) and not node.level:
                 imported.add(node.module.partition(".")[0])
     providers = packages_distributions()
+    standard = sys.stdlib_module_names | {"annotationlib"}  # Only Python 3.14 and later import that.
     undeclared = {
         module
-        for module in imported - sys.stdlib_module_names - {"zephyr", "pytest", "typing_extensions"}
+        for module in imported - standard - {"zephyr", "pytest", "typing_extensions"}
         if bounded.isdisjoint(name.lower().replace("_", "-") for name in providers.get(module, ()))
     }
     assert undeclared == set()
