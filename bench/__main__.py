@@ -25,6 +25,7 @@ from rich.console import Console
 from bench import (
     cached,
     commits,
+    compression,
     detection,
     eviction,
     failover,
@@ -56,7 +57,7 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
-        cached, near, memory, eviction, detection, idle, members,
+        cached, near, memory, compression, eviction, detection, idle, members,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""

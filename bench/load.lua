@@ -1,7 +1,7 @@
 -- wrk's side of `Http` in load.py, which passes the arguments. Each thread loads one server.
 local threads, sent = {}, 0
 local head, keys, is_skewed, bytes_min, bytes_max, has_body, depth
-local bodies = {}
+local bodies, noise = {}, nil
 
 function setup(thread)
   thread:set("number", #threads)
@@ -14,6 +14,7 @@ function init(args)
   has_body = head:find("^PUT")
   wrk.thread.addr = wrk.lookup("127.0.0.1", args[7 + number])[1]
   math.randomseed(number + 1)
+  noise = string.rep(".", bytes_max):gsub(".", function() return string.char(math.random(0, 255)) end)
   sent = (os.time() % 1e5 * 100 + number) * 1e7 -- No request id is used again in a later round.
 end
 
@@ -24,7 +25,7 @@ local function one()
   local text = string.format(head, key, sent)
   if not has_body then return text .. "\r\n" end
   local size = bytes_min + key * 1237 % (bytes_max - bytes_min + 1)
-  bodies[size] = bodies[size] or "Content-Length: " .. size .. "\r\n\r\n" .. string.rep("v", size)
+  bodies[size] = bodies[size] or "Content-Length: " .. size .. "\r\n\r\n" .. noise:sub(1, size)
   return text .. bodies[size]
 end
 

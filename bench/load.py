@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 from bench.rows import NotMeasurableError
 from bench.servers import RESPONSE_MAX_S, Server, cores, require
+from zephyr.chaos.values import incompressible
 
 CONNECTIONS = 50
 ROUND_S = 1
@@ -84,7 +85,7 @@ class Data:
 
     def value(self, number: int) -> bytes:
         """Return the value of a key."""
-        return b"v" * (self.bytes_min + number * 1237 % (self.bytes_max - self.bytes_min + 1))
+        return incompressible(self.bytes_min + number * 1237 % (self.bytes_max - self.bytes_min + 1))
 
     def batch(self, operation: str, numbers: range) -> bytes:
         """Return the body of a batch that gets or puts these keys."""

@@ -28,6 +28,7 @@ from bench.redis_client import fill
 from bench.rows import RELEASE, ROUNDS, Measured, NotMeasurableError, median, rounded, row
 from bench.servers import START_MAX_S, Nodes, cores, running, stop_servers
 from bench.store import UNIX_MS, make_store
+from zephyr.chaos.values import incompressible
 from zephyr.local.etcd import free_port
 from zephyr.local.process import NodeProcess
 from zephyr.node.expiry import EXPIRY_SLICE_KEYS
@@ -250,7 +251,7 @@ def memory_stall_lru_expire() -> Measured:
 
 def _overfill(connection: http.client.HTTPConnection, count: int, value_bytes: int) -> None:
     """Write `count` values in batches. Some have a deadline, and some keys are deleted in between."""
-    rng, value = random.Random(1), b64encode(bytes(value_bytes)).decode()
+    rng, value = random.Random(1), b64encode(incompressible(value_bytes)).decode()
     for first in range(0, count, BATCH):
         operations: list[dict[str, str]] = []
         for number in range(first, first + BATCH):

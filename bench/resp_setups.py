@@ -63,8 +63,17 @@ def benchmark_command(traffic: Resp, number: int) -> bytes:
     return encoded([traffic.command.encode(), _benchmark_key(traffic, number), *value])
 
 
+def _gets_error(client: socket.socket) -> bool:
+    """Read one reply. On loopback, a short one arrives in one piece."""
+    line, _, rest = client.recv(1 << 16).partition(b"\r\n")
+    left_bytes = int(line[1:]) + 2 - len(rest) if line[:1] == b"$" and line[1:].isdigit() else 0
+    while left_bytes > 0:
+        left_bytes -= len(client.recv(left_bytes)) or left_bytes
+    return line.startswith(b"-")
+
+
 def in_lockstep(connections: Sequence[tuple[tuple[str, int], Iterator[bytes]]]) -> Sent:
-    """Send one round, with one command under way on each (address, commands). All replies must be short."""
+    """Send one round, with one command under way on each (address, commands). Replies must be short, or one string."""
     completed = failed = 0
     with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
         for address, commands in connections:
@@ -75,13 +84,13 @@ def in_lockstep(connections: Sequence[tuple[tuple[str, int], Iterator[bytes]]]) 
         while (seconds := time.monotonic() - began_s) < ROUND_S:
             for key, _ in selector.select(ROUND_S):
                 client, commands = key.data
-                if client.recv(1 << 16).startswith(b"-"):  # On loopback, a short reply arrives in one piece.
+                if _gets_error(client):
                     failed += 1
                 else:
                     completed += 1
                 client.sendall(next(commands))
         for key in selector.get_map().values():
-            completed += not key.data[0].recv(1 << 16).startswith(b"-")
+            completed += not _gets_error(key.data[0])
     return Sent(completed, failed, seconds)
 
 

@@ -218,9 +218,11 @@ class Go:
 class Redis:
     """One redis-server without persistence or replicas."""
 
+    program: str = "redis-server"
+
     def start(self, servers: list[Server]) -> None:
         """Add its process to `servers`."""
-        program = require("redis-server", "redis-server")
+        program = require(self.program, self.program)
         servers.append(server := Server([program, "--bind", "127.0.0.1", "--port", "{redis}", "--save", ""]))
         server.wait(lambda: _listens(server.redis_port))
 

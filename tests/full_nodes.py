@@ -4,7 +4,9 @@ import itertools
 
 from waiting import until
 
-VALUE = bytes(50_000)
+from zephyr.chaos.values import incompressible
+
+VALUE = incompressible(50_000)
 ROOM = 250
 """Number of values that fit into one node."""
 

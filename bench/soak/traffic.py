@@ -9,6 +9,7 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 
+from zephyr.chaos.values import incompressible, json_like
 from zephyr.client import AsyncClient, ClientError, OutcomeUnknownError
 
 VALUE_BYTES = (20_000, 400, 400, 20_000, 200_000, 2_000)
@@ -19,6 +20,12 @@ TICK_WRITES_MAX, TICK_BYTES_MAX = 200, 800_000
 TTLS = (None, None, None, None, "10s", "5m")
 COUNTERS = 10
 BURST_CLIENTS, BURST_KEYS, BURST_VALUE_BYTES = 40, 100, 100_000
+_SOURCES = (incompressible(2 * max(VALUE_BYTES)),) * 3 + (json_like(2 * max(VALUE_BYTES)),)
+
+
+def _value(size_bytes: int) -> bytes:
+    """Three in four values take their full size in a node."""
+    return _SOURCES[size_bytes % len(_SOURCES)][:size_bytes]
 
 
 class Traffic:
@@ -43,7 +50,7 @@ class Traffic:
         """Write and read one tick's values. `progress` is the share of the run that has passed."""
         rng, size = self._rng, VALUE_BYTES[min(int(progress * len(VALUE_BYTES)), len(VALUE_BYTES) - 1)]
         count = min(TICK_WRITES_MAX, TICK_BYTES_MAX // size)
-        values = {f"cold-{self.written + n}": bytes(rng.randint(size // 2, size * 3 // 2)) for n in range(count)}
+        values = {f"cold-{self.written + n}": _value(rng.randint(size // 2, size * 3 // 2)) for n in range(count)}
         with self._counting_errors("churn"):
             await self._client.set_many(values, ttl=rng.choice(TTLS))
             self.written += count
@@ -67,7 +74,7 @@ class Traffic:
 
     async def burst(self, url: str) -> None:
         """Let many new connections to one node read a batch of 10 MB each, all at once."""
-        values = {f"burst-{number}": bytes(BURST_VALUE_BYTES) for number in range(BURST_KEYS)}
+        values = {f"burst-{number}": incompressible(BURST_VALUE_BYTES) for number in range(BURST_KEYS)}
         body = json.dumps([{"op": "get", "key": key} for key in values]).encode()
 
         async def read() -> None:

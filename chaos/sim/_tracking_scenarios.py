@@ -32,6 +32,7 @@ from zephyr.chaos.sim.planned_changes import PlannedChanges
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S
 from zephyr.chaos.sim.simulator import SimulatedNode
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import FlushRequest, NodeId, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
 from zephyr.resources.policy import recall
 from zephyr.store.record import record_value, record_version
@@ -56,7 +57,7 @@ FULL_MEMORY_BYTES = 512 << 10
 FULL_TABLE_BYTES = 12_000
 RECALL_PAUSE_S = 1.0
 FULL_JOURNAL_BYTES = 66_000
-FILLER = bytes(20_000)
+FILLER = incompressible(20_000)
 READ_SCRIPT = b"return redis.call('get', KEYS[1])"
 
 

@@ -43,6 +43,7 @@ from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.update_client import UpdateClient
+from zephyr.chaos.values import around_threshold, incompressible
 from zephyr.config import Settings
 from zephyr.protocol.model import NodeId, ReadRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
@@ -252,7 +253,10 @@ class ClaimsRun(RandomFaults):
 
     def _new_value(self) -> bytes:
         self._written += 1
-        return (b"v%d" % self._written).ljust(self._value_bytes)
+        name = b"v%d" % self._written
+        if not self._value_bytes:
+            return around_threshold(name, self._written)
+        return (name + b" " + incompressible(self._value_bytes))[: self._value_bytes]
 
 
 def replay_command(seed: int, node_count: int) -> str:

@@ -25,6 +25,7 @@ from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
 from zephyr.chaos.sim.full_cache import FullCache, full_settings
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.chaos.sim.update_client import UpdateClient
+from zephyr.chaos.values import around_threshold
 from zephyr.protocol.model import NO_RING, NodeId, Outcome, ReadRequest, RingVersion, WriteRequest
 from zephyr.store.record import record_value
 
@@ -115,7 +116,7 @@ class RandomRun(FaultyCluster):
         key = b"key-%d" % self.simulation.rng.randrange(20)
         if self.simulation.rng.random() < 0.5:
             self._count += 1
-            value = b"value-%d" % self._count
+            value = around_threshold(b"value-%d" % self._count, self._count)
             self.written.setdefault(key, []).append(value)
             self.simulation.submit(node_id, WriteRequest(key, value))
             return

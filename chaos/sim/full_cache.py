@@ -9,13 +9,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.values import incompressible
 from zephyr.config import Settings
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 MEMORY_BYTES = 1 << 20
-VALUE = bytes(12_000)
+VALUE = incompressible(12_000)
 ROOM = 60
 """Number of values that fit into one node."""
 WORKING_SET = tuple(b"working-%d" % number for number in range(ROOM // 3))

@@ -13,6 +13,7 @@ from functools import partial
 
 from zephyr.chaos.checks.checkers import Verdict
 from zephyr.chaos.sim.recorded import RecordedSimulation
+from zephyr.chaos.values import around_threshold
 from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, Request, Version, WriteRequest
 from zephyr.redis.requests import replies_for, request_for
@@ -112,6 +113,10 @@ class Ledger:
         return reply
 
     def _write(self, values: dict[bytes, bytes | None], quorum: str | None = None) -> None:
+        values = {
+            key: value if value is None or key in HASHES else around_threshold(value, int(value))
+            for key, value in values.items()
+        }
         requests = [
             self._command(key, b"hset", value) if value is not None and key in HASHES else WriteRequest(key, value)
             for key, value in values.items()

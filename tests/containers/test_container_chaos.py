@@ -17,6 +17,7 @@ import pytest
 from waiting import until
 
 from zephyr.chaos.drivers.containers import ComposeProject, Container
+from zephyr.chaos.values import incompressible
 from zephyr.client import Client
 from zephyr.config import environment_variable
 
@@ -202,7 +203,7 @@ async def test_evicted_keys_are_reported_and_pass(start_with):
     async with started(CHAOS / "kill_node.sh", "2") as process:
         async with behind_its_back(process, first) as (client, _):
             for number in range(200):
-                client.set(f"flood-{number}", bytes(30_000))
+                client.set(f"flood-{number}", incompressible(30_000))
         said = await ended(process, 0, r"PASS: [1-9]\d* of \d+ keys lost, which the guarantees allow")
     assert re.search(r"allowed: \d+ evicted", said)
 

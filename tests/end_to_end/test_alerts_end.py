@@ -25,6 +25,7 @@ from real_etcd import etcdctl
 from real_prometheus import FOLDER, UNIT_S
 from waiting import NEVER, WAIT_MAX_S, until
 
+from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 
@@ -246,7 +247,7 @@ async def test_the_alerts_about_requests_end(watched):
     await alerts.ends("RequestsRefused", "refused or failed")
 
     async def overfill(number):
-        await cluster.request(first, "PUT", f"/kv/{number}", bytes(60_000))
+        await cluster.request(first, "PUT", f"/kv/{number}", incompressible(60_000))
         await cluster.request(first, "GET", f"/kv/{number - 1000}")
 
     async with repeated(overfill):

@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable
 import aiohttp
 import pytest
 
+from zephyr.chaos.values import incompressible
 from zephyr.local.process import NodeProcess
 from zephyr.replication.repair.anti_entropy import ROUND_S
 
@@ -196,7 +197,7 @@ async def test_much_data_survives_deaths_joins_leaves_and_restarts(start_cluster
 @pytest.mark.chaos
 @pytest.mark.timeout(900)
 async def test_repair_ends_within_a_minute_where_three_times_the_memory_was_written(start_cluster, figure):
-    memory_mib, value = 64, base64.b64encode(b"v" * 1000).decode()
+    memory_mib, value = 64, base64.b64encode(incompressible(1000)).decode()
     cluster = await start_cluster(3, "--memory", f"{memory_mib}MiB")
     cache = Cache(cluster, figure)
     for first in range(0, 3 * memory_mib * 1000, BATCH):

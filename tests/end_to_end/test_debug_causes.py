@@ -16,13 +16,14 @@ from debug_browser import PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_
 from waiting import promised
 
 from zephyr.api.admin.history import RECENT_STEPS
+from zephyr.chaos.values import incompressible
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(300)]
 
 NAMED_MAX_S = 10.0
 """From the start of a trouble until the page names its cause: the promise."""
 HUGE_KEY = "report:2026"
-HUGE_VALUE = bytes(900 * 1024)
+HUGE_VALUE = incompressible(900 * 1024)
 THUMBNAIL = bytes(40 * 1024)
 """Large enough to fill the cache with few requests."""
 

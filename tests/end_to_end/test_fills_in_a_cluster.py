@@ -14,12 +14,13 @@ from fill_callers import PROCESSES, ROWS, TABLE_BYTES, open_table
 from waiting import WAIT_MAX_S
 
 from tools import releases
+from zephyr.chaos.values import incompressible
 from zephyr.client import AsyncClient, ClientError
 
 RELEASES = [None, releases.PREVIOUS, pytest.param(releases.BY_CLUSTER_VERSION[4], marks=pytest.mark.chaos)]
 pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("release", RELEASES)]
 CHANGES_EACH_PHASE = 300
-BALLAST = bytes(20_000)
+BALLAST = incompressible(20_000)
 
 
 @contextlib.asynccontextmanager

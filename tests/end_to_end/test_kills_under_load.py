@@ -13,6 +13,7 @@ import pytest
 from zephyr.chaos.checks.checkers import check
 from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.live.load import AT_ONCE, Load, LoadPlan, figures_of, run_of
+from zephyr.chaos.values import incompressible
 
 LOAD_S = 60.0
 KILLS_LEAST = 4
@@ -93,7 +94,7 @@ async def test_fifty_thousand_keys_have_three_replicas_in_sync_again_after_a_kil
     cluster = await start_cluster(5)
     plan = LoadPlan(keys=KEYS, value_bytes=VALUE_BYTES)
     load = Load(cluster.session, {node.id: node.http for node in cluster.nodes}, plan, run_of("replicas", plan))
-    numbers, value = iter(range(KEYS)), b"v" * VALUE_BYTES
+    numbers, value = iter(range(KEYS)), incompressible(VALUE_BYTES)
 
     async def write() -> None:
         for number in numbers:

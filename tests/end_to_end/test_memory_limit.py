@@ -10,6 +10,7 @@ import pytest
 from full_nodes import FullNodes
 from waiting import until
 
+from zephyr.chaos.values import incompressible
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
@@ -46,7 +47,7 @@ async def test_a_node_stays_in_its_container_and_regains_its_capacity_when_value
 
     async def write_large(count=50):
         for number in itertools.islice(numbers, count):
-            assert (await cluster.request(node, "PUT", f"/kv/l{number}", bytes(100_000)))[0] == 201
+            assert (await cluster.request(node, "PUT", f"/kv/l{number}", incompressible(100_000)))[0] == 201
             if not number % 400:  # A sixth of the memory, so these keys are never older than all large ones.
                 await batch("get", small[::50], 200)
         info = await cluster.json(node, "/info")

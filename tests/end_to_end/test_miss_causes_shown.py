@@ -9,6 +9,8 @@ from debug_browser import expect, show
 from resp.resp_wire import connected
 from waiting import WAIT_MAX_S
 
+from zephyr.chaos.values import incompressible
+
 CAUSES = ("expired", "evicted", "deleted", "flushed", "unknown")
 """Also the names of the keys."""
 FILLERS_MAX = 400
@@ -28,7 +30,7 @@ async def cluster_with_misses(start_cluster):
 
     await change("PUT", "/kv/evicted?w=all", b"v")
     for number in range(FILLERS_MAX):
-        await change("PUT", f"/kv/filler-{number}?w=all", bytes(500_000))
+        await change("PUT", f"/kv/filler-{number}?w=all", incompressible(500_000))
         if not await is_held("evicted"):
             break
     for key in ("deleted?w=all", "flushed?w=all", "expired?w=all&ttl=1ms"):

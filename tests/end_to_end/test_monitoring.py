@@ -20,6 +20,7 @@ import pytest
 from real_prometheus import FOLDER, Prometheus
 
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, until
+from zephyr.chaos.values import incompressible
 from zephyr.local.process import NodeProcess
 from zephyr.telemetry.metrics import CATALOGUE
 
@@ -54,7 +55,8 @@ async def use(cluster: Cluster, serving: list[NodeProcess], stop: asyncio.Event)
     rng = random.Random(1)
     requests = (
         ("GET", "/kv/key-{}", None), ("GET", "/kv/key-{}", None), ("HEAD", "/kv/key-{}", None),
-        ("PUT", "/kv/key-{}", bytes(30_000)), ("PUT", "/kv/brief-{}?ttl=1s", b"value"), ("DELETE", "/kv/key-{}", None),
+        ("PUT", "/kv/key-{}", incompressible(30_000)),
+        ("PUT", "/kv/brief-{}?ttl=1s", b"value"), ("DELETE", "/kv/key-{}", None),
         ("POST", "/kv/number-{}?incr=1", None), ("PATCH", "/kv/key-{}?ttl=1h", None),
     )  # fmt: skip
     while not stop.is_set():

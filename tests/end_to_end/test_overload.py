@@ -11,11 +11,13 @@ import aiohttp
 import pytest
 from waiting import WAIT_MAX_S, until
 
+from zephyr.chaos.values import incompressible
+
 pytestmark = pytest.mark.thorough
 
 
 def puts(prefix: str, count: int, value_bytes: int) -> bytes:
-    value = base64.b64encode(bytes(value_bytes)).decode()
+    value = base64.b64encode(incompressible(value_bytes)).decode()
     return json.dumps([{"op": "put", "key": f"{prefix}{number}", "value": value} for number in range(count)]).encode()
 
 

@@ -16,10 +16,11 @@ from waiting import WAIT_MAX_S, block_until
 
 from tools.sweep.nodes import PATIENT, Node
 from tools.sweep.wire import Wire, packed, words_of
+from zephyr.chaos.values import incompressible
 
 pytestmark = pytest.mark.slow
 
-PAGE, VALUE = bytes(30_000), bytes(1_000_000)
+PAGE, VALUE = incompressible(30_000), incompressible(1_000_000)
 PAGES = [b"page:%d" % number for number in range(400)]
 TINY = [b"tiny:%d" % number for number in range(50)]
 PUT = b"PUT /kv/upload HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
@@ -50,7 +51,7 @@ def node(request, tmp_path_factory):
         block_until(lambda: node.is_ready(1), "the node is ready")
         with Wire(node.port) as wire:
             for number in range(4000 if request.param == "full" else 0):
-                wire("SET", number, bytes(50_000))
+                wire("SET", number, incompressible(50_000))
             for names, value in (PAGES, PAGE), (TINY, b"v"), ([b"value"], VALUE):
                 wire.pipeline([[b"SET", name, value] for name in names])
         assert bool(evictions(node)) == (request.param == "full")

@@ -13,6 +13,7 @@ from zlib import crc32
 import pytest
 from waiting import until
 
+from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
 
 pytestmark = pytest.mark.thorough
@@ -81,7 +82,7 @@ async def test_health_warns_before_a_stop_for_which_the_drain_timeout_is_too_sho
 
     assert not await warns()
     for number in range(8):
-        await cluster.request(node, "PUT", f"/kv/{number}", bytes(1_000_000))
+        await cluster.request(node, "PUT", f"/kv/{number}", incompressible(1_000_000))
     await until(warns)
 
 
@@ -93,7 +94,7 @@ async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what
     cluster = await start_cluster(3, "--state-dir", str(folder), etcd=False)
     first, second, _ = cluster.nodes
     for number in range(40):
-        await cluster.request(first, "PUT", f"/kv/{number}?w=all", bytes(50_000))
+        await cluster.request(first, "PUT", f"/kv/{number}?w=all", incompressible(50_000))
 
     async def health():
         return json.loads((await cluster.request(first, "GET", "/cluster/health"))[1])

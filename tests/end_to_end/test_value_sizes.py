@@ -8,12 +8,14 @@ import random
 
 import pytest
 
+from zephyr.chaos.values import incompressible
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value_max", ["1KiB", pytest.param("64KiB", marks=pytest.mark.thorough)])
 async def test_batches_and_pages_of_keys_work_where_values_are_small(start_cluster, value_max):
     cluster = await start_cluster(3, "--value-max", value_max)
-    value = base64.b64encode(bytes(700 if value_max == "1KiB" else 1500)).decode()
+    value = base64.b64encode(incompressible(700 if value_max == "1KiB" else 1500)).decode()
     keys = [f"{number:03}" + "k" * 900 for number in range(128)]
     puts = [{"op": "put", "key": key, "value": value} for key in keys]
     status, body = await cluster.request(cluster.nodes[0], "POST", "/batch", json.dumps(puts).encode())

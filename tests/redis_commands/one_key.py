@@ -8,7 +8,7 @@ from zephyr.redis.replies import Error, opened, pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.head import is_head
-from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.store.record import HybridLogicalClock, pack_compressed, pack_record
 from zephyr.updates.large_reads import Reading
 from zephyr.updates.updater import Base, Updater
 
@@ -36,7 +36,8 @@ class OneKey:
         request, version = request_for(KEY, block, value_max, watched), self._clock.stamp(now)
         outcome = Outcome(record=self.record)
         if type(request) is WriteRequest:
-            self.record = pack_record(version, request.value, now + request.ttl_ms if request.ttl_ms else 0)
+            pack = pack_compressed if self.updater.compresses() else pack_record
+            self.record = pack(version, request.value, now + request.ttl_ms if request.ttl_ms else 0, b"")
         elif type(request) is not ReadRequest:
             base = Base(self.record)
             base.body = self.body if is_head(self.record) else None

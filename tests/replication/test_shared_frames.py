@@ -3,6 +3,7 @@
 import pytest
 from sides import RING_ONE, acknowledged, at, build, sends
 
+from zephyr.chaos.values import incompressible
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.events import CompleteRequest, SendPeer
 from zephyr.protocol.frames import encode_reply, encode_request
@@ -99,12 +100,12 @@ LONG_KEYS = [b"%d" % number + b"k" * (KEY_BYTES_MAX - 4) for number in range(100
 @pytest.fixture
 def filled():
     coordinator = build("n1")
-    coordinator.begin_all([WriteRequest(key, b"v" * 2000) for key in LONG_KEYS], at(1))
+    coordinator.begin_all([WriteRequest(key, incompressible(2000)) for key in LONG_KEYS], at(1))
     return coordinator
 
 
 def test_a_batch_of_writes_fits_into_frames_that_a_peer_reads():
-    _, sent = build("n2").begin_all([WriteRequest(b"k", b"v" * 2048)] * 600, at(1))
+    _, sent = build("n2").begin_all([WriteRequest(b"k", incompressible(2048))] * 600, at(1))
     assert sum(len(call.arguments) for call in sent) == 600
     for call in sent:
         assert len(encode_request(1, call.operation, RING_ONE, 1, call.arguments)) <= SMALLEST

@@ -3,6 +3,7 @@
 import pytest
 from waiting import until
 
+from zephyr.chaos.values import incompressible
 from zephyr.redis.dumps import reference_to
 from zephyr.ring.slots import key_slot
 
@@ -12,7 +13,7 @@ MANY = [word for number in range(1000) for word in (number, number)]
 @pytest.mark.parametrize(
     ("command", "encoding"),
     [
-        (["SET", "k", bytes(5000)], b"raw"),
+        (["SET", "k", incompressible(5000)], b"raw"),
         (["RPUSH", "k", "a"], b"listpack"),
         (["HSET", "k", "a", 1], b"listpack"),
         (["HSET", "k", *MANY], b"hashtable"),
@@ -46,7 +47,7 @@ async def test_a_cluster_client_can_find_the_key_of_a_subcommand(redis):
 
 async def test_in_a_transaction_they_see_the_key_as_it_is_at_their_place(served, redis):
     asking = ["OBJECT ENCODING k", "MEMORY USAGE k"]
-    steps = [["SET", "k", bytes(5000)], "DEL k", "HSET k a 1", ["HSET", "k", *MANY], "HDEL k 1", "HLEN k"]
+    steps = [["SET", "k", incompressible(5000)], "DEL k", "HSET k a 1", ["HSET", "k", *MANY], "HDEL k 1", "HLEN k"]
     alone = [reply for step in steps for reply in await redis(step, *asking)]
     await redis("DEL k")
     served.asked.clear()

@@ -28,9 +28,11 @@ def nodes(tmp_path_factory):
 # --- like redis-server --------------------------------------------------------------------------------
 
 SCRIPTS = [b"return redis.call('incr', KEYS[1])", b"return {redis.pcall('get', KEYS[1]), ARGV[1], 7}"]
+LONG_VALUES = [b"x" * 511, b"x" * 512, b"x" * 20_000]
+"""On both sides of the threshold of compression."""
 WORDS = {
     "k": [b"a", b"b", b"{a}c", b"\xff\r\n"],
-    "v": [b"1", b"-7", b"007", b"", b"text", b"\r\n$1\r\nx\r\n", b"9223372036854775807", b"x" * 20_000],
+    "v": [b"1", b"-7", b"007", b"", b"text", b"\r\n$1\r\nx\r\n", b"9223372036854775807", *LONG_VALUES],
     "f": [b"f", b"g", b""],
     "t": [b"1", b"0", b"x", b"4102444800", b"4102444801"],
     "o": [b"NX", b"xx", b"get", b"keepttl", b"gt"],
@@ -42,7 +44,8 @@ WORDS = {
 }
 ONE_KEY = """
 GET k, GET k, SET k v, SET k v, set k v o, SET k v EXAT t o, SETNX k v, GETSET k v, GETDEL k, GETEX k EXAT t,
-APPEND k f, STRLEN k, INCR k, DECR k, INCRBY k v, DECRBY k v, DEL k, EXISTS k, TYPE k, EXPIREAT k t, EXPIREAT k t o,
+APPEND k f, GETRANGE k d d, SETRANGE k d f,
+STRLEN k, INCR k, DECR k, INCRBY k v, DECRBY k v, DEL k, EXISTS k, TYPE k, EXPIREAT k t, EXPIREAT k t o,
 PERSIST k, EXPIRETIME k, PEXPIRETIME k, MGET k, MSET k v, HSET k f f, HINCRBY k f d, HGET k f, HMGET k f f, HGETALL k,
 HDEL k f, HSCAN k 0, EVAL s 1 k v, EVALSHA h 1 k v, MGET k k k, MSET k v k v, MSET k v k, DEL k k, UNLINK k k k,
 EXISTS k k k, TOUCH k k, PING, PING v, PING v v, ECHO v,

@@ -20,6 +20,7 @@ from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.planned_changes import PlannedChanges
 from zephyr.chaos.sim.random_faults import RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import (
     Condition,
     ExplainRequest,
@@ -36,7 +37,7 @@ PREFIXES = [b"%d/" % number for number in range(6)]
 KEYS = [prefix + b"%d" % number for prefix in PREFIXES for number in range(4)]
 MEMORY_BYTES = 128 << 10
 """A node remembers 85 ghosts."""
-FILLER = bytes(8000)
+FILLER = incompressible(8000)
 WARM_S, LASTS_S, STEP_S = 5.0, 24.0, 0.04
 SLACK_S = 0.1
 """A version may lead the clock by that much."""

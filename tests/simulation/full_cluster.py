@@ -4,10 +4,11 @@ import itertools
 
 from simulated_cluster import IDS, Cluster
 
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
-VALUE = bytes(4000)
+VALUE = incompressible(4000)
 ROOM = 170
 """Number of values that fit into one node."""
 

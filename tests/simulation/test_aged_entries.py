@@ -4,10 +4,11 @@ import pytest
 from large_hash import block
 from restarting_cluster import Restarts
 
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
-VALUE = bytes(12_000)
+VALUE = incompressible(12_000)
 ROOM = 60
 """Number of pages that fit into one node."""
 

@@ -12,6 +12,7 @@ from synced_cluster import Cluster
 from zephyr.api.admin import browser
 from zephyr.api.admin.browser import Browser
 from zephyr.api.errors import RefusedError
+from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX
 from zephyr.protocol.model import FlushRequest, InspectRequest, ReadRequest, WriteRequest
@@ -237,7 +238,7 @@ async def test_each_giant_among_many_large_collections_has_its_own_memory(cluste
 async def test_a_prefix_with_many_keys_is_named_although_they_take_little_memory(cluster):
     plant(cluster, [b"flag:%d" % number for number in range(10)])
     for number in range(browser.PREFIXES_MAX + 5):
-        cluster.ask("n1", WriteRequest(b"%d:image" % number, bytes(20_000)))
+        cluster.ask("n1", WriteRequest(b"%d:image" % number, incompressible(20_000)))
     named = (await Browsing(cluster).get("prefixes"))["prefixes"]
     assert (len(named), named[-1]["prefix"], named[-1]["keys"]) == (browser.PREFIXES_MAX, "flag%3A", 10)
 

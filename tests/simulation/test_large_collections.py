@@ -8,6 +8,7 @@ from large_hash import FIELDS, VALUE_MAX, Large, block, held, hset
 from restarting_cluster import Restarts
 from update_scene import KEY, Scene
 
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import (
     ExplainRequest,
     Failure,
@@ -322,7 +323,7 @@ def test_a_full_cache_evicts_the_whole_collection_and_others_for_it():
     scene = Large(memory=2 << 20, value_max=100_000, eviction="lru")
     store = scene.node(scene.first).store
     for number in range(40):
-        scene.finish(scene.first, WriteRequest(b"{%b}%d" % (KEY, number), bytes(50_000)))
+        scene.finish(scene.first, WriteRequest(b"{%b}%d" % (KEY, number), incompressible(50_000)))
     assert store.bodies.holdings == {}
     assert scene.run(scene.outsider, hset(FIELDS)) == [2000]
     scene.wait(0.1)

@@ -7,6 +7,7 @@ from slow_slices import MORE, SLICE_WORK, Slow
 from update_scene import KEY
 
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis import replies
 from zephyr.redis.replies import Error
@@ -254,7 +255,7 @@ def test_a_long_command_keeps_its_reservation_while_its_result_waits_for_the_rep
 def test_a_long_write_evicts_from_its_first_slices_on_while_the_process_is_short_of_memory(scene, is_write):
     store, fields = scene.node(scene.first).store, [*FIELDS][::4]
     for number in range(20):
-        scene.finish(scene.first, WriteRequest(b"{%b}%d" % (KEY, number), bytes(50_000)))
+        scene.finish(scene.first, WriteRequest(b"{%b}%d" % (KEY, number), incompressible(50_000)))
     scene.run(scene.first, [b"hset", KEY, b"used", b"now"])
     store.memory.limit_bytes, store.memory.grace_bytes = store.bytes_used - 50_000, store.bytes_max
     words = hset(dict.fromkeys(fields, b"new")) if is_write else [b"hmget", KEY, *fields]
@@ -269,7 +270,7 @@ def test_a_long_write_evicts_from_its_first_slices_on_while_the_process_is_short
 def test_a_full_store_has_made_room_for_the_leaves_of_a_long_write_before_its_record_is_sent(scene):
     node = scene.node(scene.first)
     for number in range(200):
-        scene.finish(scene.first, WriteRequest(b"{%b}%d" % (KEY, number), bytes(5000)))
+        scene.finish(scene.first, WriteRequest(b"{%b}%d" % (KEY, number), incompressible(5000)))
     scene.run(scene.first, [b"hset", KEY, b"used", b"now"])
     memory = node.store.memory
     memory.limit_bytes = memory.bytes_max = node.store.bytes_used

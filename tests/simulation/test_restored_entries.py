@@ -10,6 +10,7 @@ from zephyr.chaos.sim import simulator
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, WriteRequest
@@ -209,7 +210,7 @@ def test_a_sole_owner_answers_no_read_before_it_has_stored_its_file(monkeypatch)
 def test_less_memory_costs_entries_and_is_never_exceeded():
     cluster = Restarts(1, memory=8 << 20)
     for number in range(60):
-        cluster.write(b"large/%d" % number, bytes(50_000))
+        cluster.write(b"large/%d" % number, incompressible(50_000))
     cluster.stop_all()
     cluster.simulation.settings = replace(cluster.simulation.settings, memory=2 << 20)
     cluster.simulation.start("n1")

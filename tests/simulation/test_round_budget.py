@@ -5,6 +5,7 @@ from itertools import pairwise
 import pytest
 from update_scene import Scene, keys_of
 
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import WORK_MAX
@@ -39,7 +40,7 @@ def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
     scene = Scene(memory=256 << 20)
     keys, waits, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).rounds.waits, []
     for key in keys:
-        assert scene.ask(scene.first, WriteRequest(key, bytes(1_000_000)), 0.05).failure is None
+        assert scene.ask(scene.first, WriteRequest(key, incompressible(1_000_000)), 0.05).failure is None
     release = waits.release
     monkeypatch.setattr(waits, "release", lambda size: (peaks.append(waits.proposals.used_bytes), release(size)))
     outcomes = scene.together(scene.first, *[UpdateRequest(key, "expire", ttl_ms=600_000) for key in keys], wait_s=1)

@@ -3,6 +3,7 @@
 import pytest
 from messaging_cluster import Cluster
 
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import ReadRequest, TrackRequest, WriteRequest
 from zephyr.protocol.peer import Operation
 
@@ -100,7 +101,7 @@ def test_everything_goes_when_the_node_does_not_hear_as_many_members_as_a_write_
 
 @pytest.mark.slow
 def test_a_key_that_is_hot_only_in_a_near_cache_is_not_evicted():
-    cluster, filler = Tracked(), bytes(50_000)
+    cluster, filler = Tracked(), incompressible(50_000)
     cluster.write("n2", b"hot", b"cold")
     cluster.track()
     cluster.wait(0.5)

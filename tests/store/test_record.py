@@ -53,7 +53,7 @@ def test_a_record_survives_its_packing(version, value, expires_unix_ms, content_
 
 
 def test_a_record_with_unknown_flags_is_read_and_keeps_them_when_it_is_packed_again():
-    later = bytes(16) + b"\xcc" + b"\x03a/b" + b"\x01\x01" + b"\x02xy" + b"\x00" + b"value"
+    later = bytes(16) + b"\x8c" + b"\x03a/b" + b"\x01\x01" + b"\x02xy" + b"value"
     assert record_is_valid(later)
     assert (unpack_record(later), record_type(later)) == ((0, b"a/b", b"value"), ValueType.HASH)
     assert pack_record(bytes(16), record_value(later), 0, b"a/b", extensions=record_extensions(later)) == later
@@ -131,7 +131,7 @@ def test_a_digest_differs_by_key_version_and_tombstone_but_not_by_deadline():
     assert len(others | {plain}) == 4
 
 
-@given(st.sampled_from([b"", type_extension(ValueType.HASH), b"\xc8\x01\x01\x02xy\x00", b"\x40\x01z"]), st.booleans())
+@given(st.sampled_from([b"", type_extension(ValueType.HASH), b"\x88\x01\x01\x02xy", b"\x80\x00"]), st.booleans())
 def test_an_origin_leaves_all_other_fields_as_they_are(extensions, has_more):
     version, origin, more = b"v" * 16, b"o" * 16, (5, b"a/b") if has_more else ()
     plain = pack_record(version, b"value", *more, extensions=extensions)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse
 
+from zephyr.chaos.values import incompressible
 from zephyr.config import Settings
 from zephyr.gossip.endpoint import GossipCounters
 from zephyr.node import Node
@@ -199,7 +200,7 @@ def test_evictions_are_counted():
     metrics, node = Metrics(), a_node(memory=2 << 20)
     metrics.node, metrics.now = node, lambda: NOW
     for number in range(40):
-        node.submit(WriteRequest(b"%d" % number, bytes(100_000)), NOW)
+        node.submit(WriteRequest(b"%d" % number, incompressible(100_000)), NOW)
     found = samples(metrics)
     assert found["zephyr_evictions_total"] == 40 - found["zephyr_store_items"] > 0
     assert found["zephyr_store_bytes"] <= found["zephyr_store_bytes_max"]

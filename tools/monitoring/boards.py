@@ -154,6 +154,8 @@ CACHE = Board(
               {"{{instance}}": 'zephyr_memory_bytes{part="values"} / ignoring (part) (zephyr_store_items > 0)'}),
         Panel("Memory by part", "Values are evicted when tombstones and hints need more memory.", "bytes",
               {"{{part}}": "sum by (part) (zephyr_memory_bytes)"}, "areas"),
+        Panel("Saved by compression", "How much more memory the stored values would take without it.", "bytes",
+              {"{{instance}}": "zephyr_store_saved_bytes"}),
         Panel("Share of the hottest key",
               "Share of all uses of a node's entries. `zephyr top` and /debug name the key.", "percentunit",
               {"{{instance}}": "zephyr_hot_key_ratio"}),

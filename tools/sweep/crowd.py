@@ -28,6 +28,7 @@ from tools.sweep.nodes import COUNT, Node, Nodes
 from tools.sweep.selection import large_cases
 from tools.sweep.shapes import FLAGS
 from tools.sweep.wire import WAIT_MAX_S, Wire, Words, packed
+from zephyr.chaos.values import incompressible
 
 CLIENTS = 4
 ABANDONED_MAX_S = 600.0
@@ -66,7 +67,7 @@ HEAVIEST = {
 }
 """The twenty cases that make a node of release 0.4 grow most, each in its heaviest form."""
 _STATED_LIMIT = re.compile(r"replies (for one key )?exceed|the script exceeded|the keys exceed|not enough memory")
-_FILLER = bytes(50_000)
+_FILLER = incompressible(50_000)
 _CALL = b"return redis.call(unpack(ARGV))"
 
 

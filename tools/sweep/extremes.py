@@ -14,6 +14,7 @@ from tools.sweep.data import KEY, KIB, MANY, MEMBER_BYTES_MAX, MIB, VALUE_BYTES_
 from tools.sweep.shapes import FLAGS, KEYS, SHAPES, TYPES, Part, key_type
 from tools.sweep.small import FIRST, WORDS, payload
 from tools.sweep.wire import Words, words_of
+from zephyr.chaos.values import incompressible, json_like
 
 SUCCESS, REFUSAL, EITHER = Expected.SUCCESS, Expected.REFUSAL, Expected.EITHER
 NAME_BYTES_MAX = KIB
@@ -76,8 +77,8 @@ EXTREMES: dict[str, list[Extreme]] = {
     **dict.fromkeys((*KEYS, "other"), _KEYS),
     "member": _MEMBERS,
     "item": _MEMBERS,
-    "value": _around(Limit.VALUE, b"v" * VALUE_BYTES_MAX, _ABOVE),
-    "payload": _around(Limit.VALUE, payload(b"v" * VALUE_BYTES_MAX), payload(_ABOVE)),
+    "value": _around(Limit.VALUE, json_like(VALUE_BYTES_MAX), _ABOVE),
+    "payload": _around(Limit.VALUE, payload(incompressible(VALUE_BYTES_MAX)), payload(_ABOVE)),
     "word": [Extreme("of 8 MiB", [b"w" * 8 * MIB], EITHER, Limit.COMMAND)],
     "float": [Extreme("of 5,000 digits", [b"0." + b"3" * 5000], EITHER)],
     "offset": [

@@ -14,9 +14,10 @@ from tools.sweep.extremes import BLOCK_BYTES_MAX, EITHER, HARD_PATTERN, REFUSAL,
 from tools.sweep.nodes import MEMORY_BYTES
 from tools.sweep.small import payload
 from tools.sweep.wire import Words, words_of
+from zephyr.chaos.values import incompressible
 
 _PLAIN = (Form.ALONE, Form.PIPELINE)
-_VALUE = b"v" * VALUE_BYTES_MAX
+_VALUE = incompressible(VALUE_BYTES_MAX)
 _LONG_KEYS = MEMORY_BYTES // 4 // KIB
 """So many of the longest keys are a quarter of `--memory`."""
 

@@ -17,7 +17,7 @@ from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
-from zephyr.store.record import record_value
+from zephyr.store.record import record_expanded_bytes, record_value_bytes
 
 AT_ONCE_MAX: Final = 128
 """Limit of operations in a wave, which share one frame to each peer. They take about 2 ms of the event loop."""
@@ -125,9 +125,9 @@ class Batch:
         if type(result) is Outcome and result.record is not None and type(self.requests[place]) is ReadRequest:
             if place > self._too_large_from:
                 self.results[place] = TOO_LARGE
-                self.dropped_bytes += len(result.record)
+                self.dropped_bytes += record_expanded_bytes(result.record)
                 return
-            size_bytes = self._value_sizes[place] = len(record_value(result.record))
+            size_bytes = self._value_sizes[place] = record_value_bytes(result.record)
             self._values_bytes += size_bytes
             while self._values_bytes > VALUES_BYTES_MAX:  # Values arrive in any order, and the first ones stay.
                 self._too_large_from = last = max(self._value_sizes)

@@ -19,6 +19,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from zephyr.config import Settings
+from zephyr.protocol import features
 from zephyr.protocol.events import Departure
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.ring.absence import UNRECORDED
@@ -102,6 +103,8 @@ class Comeback:
         is_kept = _is_kept(self._settings.id, saved, record)
         if record.cluster_id != departure.cluster_id:
             self._refuse(f"it is from cluster id {departure.cluster_id[:16]!a}, and this is {record.cluster_id!a}")
+        elif record.cluster_version < features.COMPRESSION <= saved.cluster_version:
+            self._refuse(f"it is from cluster version {saved.cluster_version}, and this is {record.cluster_version}")
         elif outlook.kind == "full" and not is_kept:
             self._refuse("the cluster has gone on without this node")
         elif not is_kept or (outlook.kind == "unknown" and not _is_of_last_life(departure, saved, record)):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from zephyr.protocol import features
 from zephyr.protocol.model import FlushMark, Instant
 from zephyr.ring.record import RingRecord
 from zephyr.store.record import HybridLogicalClock
@@ -37,11 +38,13 @@ class Expiry:
     def apply_flushes(self, record: RingRecord, now: Instant) -> None:
         """Hide the entries that the flush marks of a new record remove, and give later writes higher versions.
 
-        This cannot wait for the new ring, because the record already confirms this node as an owner.
+        This cannot wait for the new ring, because the record already confirms this node as an owner. The same holds
+        for the values that its cluster version lacks.
 
         A mark's grace time begins when this node learns of it. By a wall clock that is far ahead, the mark would seem
         to have ended already, and the node would keep the flushed entries.
         """
+        self._store.allow_compressed(is_allowed=record.cluster_version >= features.COMPRESSION)
         now_ms, known = self._steady_unix_ms(now), self._mark_ends_ms
         self._mark_ends_ms = {mark: known.get(mark, now_ms + self._grace_ms) for mark in record.orders.flushes}
         marks = tuple(mark._replace(ends_unix_ms=ms) for mark, ms in self._mark_ends_ms.items() if ms > now_ms)

@@ -38,6 +38,8 @@ class StoreStatus(NamedTuple):
     bytes_max: int
     withheld_bytes: int
     """By how much `bytes_max` is lowered, because the process is short of memory."""
+    saved_bytes: int
+    """By compression."""
     tombstones: int
     tombstone_bytes: int
     hint_bytes: int
@@ -56,6 +58,7 @@ def of_store(store: Store) -> StoreStatus:
         bytes_used=store.bytes_used,
         bytes_max=store.memory.limit_bytes,
         withheld_bytes=store.bytes_max - store.memory.limit_bytes,
+        saved_bytes=store.values.saved_bytes,
         tombstones=store.tombstones,
         tombstone_bytes=store.tombstone_bytes,
         hint_bytes=store.hint_bytes,

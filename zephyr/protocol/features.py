@@ -97,3 +97,5 @@ LOSS_REPORTS: Final = 6
 """Owners tell a new owner how complete their copies are, and members exchange reports of lost data."""
 LATE_WRITES: Final = 6
 """A forwarded update has its client's deadline and signature, and owners tell of rounds that wrote nothing."""
+COMPRESSION: Final = 6
+"""The value of a string's record may be a Zstandard frame."""

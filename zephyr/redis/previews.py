@@ -1,4 +1,4 @@
-"""Previews: the beginning of a value, for people. The work does not depend on the size of the value."""
+"""Previews: the beginning of a value, for people. The work is bounded, whatever the size of the value."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zephyr.redis._types.collection import SCORE_BYTES
 from zephyr.redis._types.score_ranges import unpack_score
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head
-from zephyr.store.record import ValueType, record_type, record_value_at
+from zephyr.store.record import ValueType, record_is_compressed, record_type, record_value, record_value_at
 
 COPIED_BYTES_MAX: Final = 4 << 20
 """Limit of what a preview copies out of a large collection. With huge members, it shows fewer, or none."""
@@ -22,11 +22,14 @@ _HEADER_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xDC: 2, 0xDD: 4, 0xDE: 2, 0x
 def preview_of(record: bytes, body: Body | None) -> Preview | None:
     """Return the preview of a value. None for a head without its body, and for a form that this release lacks."""
     value_type, at = record_type(record), record_value_at(record)
-    if value_type is ValueType.STRING:
+    if value_type is ValueType.STRING and not record_is_compressed(record):
         return Preview(1, (Word(record[at : at + PREVIEW_STRING_BYTES_MAX], len(record) - at),))
     if value_type is ValueType.UNKNOWN:
         return None
     try:
+        if record_is_compressed(record):
+            value = record_value(record)
+            return Preview(1, (Word(value[:PREVIEW_STRING_BYTES_MAX], len(value)),))
         if is_head(record):
             return None if body is None else _of_body(value_type, body)
         return _of_packed(value_type, record, at)

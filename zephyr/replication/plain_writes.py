@@ -30,7 +30,8 @@ from zephyr.replication.write_states import (
     was_outdated,
 )
 from zephyr.replication.writes import Write, new_version, outbid
-from zephyr.store.record import pack_record
+from zephyr.store.compression import VALUE_BYTES_MIN
+from zephyr.store.record import pack_compressed, pack_record
 from zephyr.store.signatures import signed
 
 
@@ -100,7 +101,10 @@ class PlainWrite(Write):
         else:
             ttl_ms = request.ttl_ms
             expires_unix_ms = 0 if ttl_ms is None else self.context.clock.now_unix_ms(now.unix_ms) + ttl_ms
-            self.record = pack_record(version, request.value, expires_unix_ms, request.content_type)
+            if len(request.value) >= VALUE_BYTES_MIN and self._updates.rounds.updater.compresses():
+                self.record = pack_compressed(version, request.value, expires_unix_ms, request.content_type)
+            else:
+                self.record = pack_record(version, request.value, expires_unix_ms, request.content_type)
 
     def _abandon_version(self) -> None:
         """End the attempt, and forget the record. No owner gets it as a hint."""

@@ -6,16 +6,20 @@ from typing import ClassVar
 
 from zephyr.protocol.model import Version
 from zephyr.protocol.plain import Plain
+from zephyr.store.compression import compress, expand
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import standstill
 from zephyr.store.record import (
+    FLAG_COMPRESSED,
     FLAG_LARGE,
     ValueType,
+    compressed_extension,
     pack_record,
     record_extensions,
     record_is_tombstone,
     record_type,
-    unpack_record,
+    split_compressed,
+    unpack_stored,
 )
 
 
@@ -34,6 +38,7 @@ class Entry(Plain):
         body: Body | None = None,
     ) -> None:
         self.value = value
+        """As it is stored. So an update that keeps a compressed string need not expand it."""
         self.content_type = content_type
         """Empty for application/octet-stream."""
         self.expires_unix_ms = expires_unix_ms
@@ -49,6 +54,27 @@ class Entry(Plain):
         """Whether this is a large collection."""
         return bool(self.extensions) and self.extensions[0] & FLAG_LARGE != 0
 
+    @property
+    def is_compressed(self) -> bool:
+        """Whether this is a string that only `expanded` can read."""
+        return len(self.extensions) > 0 and self.extensions[0] & FLAG_COMPRESSED != 0
+
+    def value_bytes(self) -> int:
+        """Return the length of the value as it was written."""
+        return split_compressed(self.extensions)[0] if self.is_compressed else len(self.value)
+
+    def compressed(self) -> Entry:
+        """Return the entry of a new string, compressed if that is worth it."""
+        frame = None if self.extensions else compress(self.value)
+        if frame is None:
+            return self
+        extensions = compressed_extension(len(self.value))
+        return Entry(frame, self.content_type, self.expires_unix_ms, self.value_type, extensions)
+
+    def expanded(self) -> Entry:
+        """Return the entry with its value as it was written. Raises `DamagedValueError`."""
+        return self.with_value(expand(self.value, self.value_bytes())) if self.is_compressed else self
+
     def with_body(self, body: Body) -> Entry:
         """Return the entry of a head with its body, and without the change that has led to it."""
         step = standstill(self.value)
@@ -59,15 +85,16 @@ class Entry(Plain):
         return Entry(self.value, self.content_type, expires_unix_ms, self.value_type, self.extensions, self.body)
 
     def with_value(self, value: bytes) -> Entry:
-        """Return the entry with another value of the same type."""
-        return Entry(value, self.content_type, self.expires_unix_ms, self.value_type, self.extensions)
+        """Return the entry with another value of the same type, which is not compressed."""
+        extensions = split_compressed(self.extensions)[1] if self.is_compressed else self.extensions
+        return Entry(value, self.content_type, self.expires_unix_ms, self.value_type, extensions)
 
 
 def unpack_entry(record: bytes | None) -> Entry | None:
     """Return the entry in a record."""
     if not record or record_is_tombstone(record):
         return None
-    expires_unix_ms, content_type, value = unpack_record(record)
+    expires_unix_ms, content_type, value = unpack_stored(record)
     return Entry(value, content_type, expires_unix_ms, record_type(record), record_extensions(record))
 
 

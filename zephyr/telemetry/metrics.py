@@ -171,6 +171,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_store_bytes": _gauge("Memory of values, tombstones and hints."),
         "zephyr_store_bytes_max": _gauge("Limit of `zephyr_store_bytes`."),
         "zephyr_store_withheld_bytes": _gauge("Amount by which that limit is lowered to keep the process in bounds."),
+        "zephyr_store_saved_bytes": _gauge("Memory that compression saves on the stored values."),
         "zephyr_memory_bytes": _gauge("Memory by component; `ghosts` is an estimate.", "part", series_max=4),
         "zephyr_memory_limit_bytes": _gauge(
             "Memory available to this process: the container's limit, or the machine's memory, divided by --processes."
@@ -460,6 +461,7 @@ def _data(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_store_items", store.items
     yield "zephyr_store_bytes", store.bytes_used
     yield "zephyr_store_bytes_max", store.bytes_max
+    yield "zephyr_store_saved_bytes", store.saved_bytes
     yield "zephyr_store_withheld_bytes", store.withheld_bytes
     yield (
         "zephyr_memory_bytes",

@@ -24,7 +24,7 @@ def run_http(key: Draft, request: UpdateRequest) -> Outcome:
     if request.kind == "increment":
         return _increment(key, entry or Entry(b"0", request.content_type, expires_unix_ms), request.step)
     if request.kind == "put":
-        key.put(Entry(request.value, request.content_type, expires_unix_ms))
+        key.put_string(Entry(request.value, request.content_type, expires_unix_ms))
     elif request.kind == "delete":
         key.delete()
     elif entry is None:

@@ -24,10 +24,11 @@ from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
 from zephyr.resources.slices import SLICE_WORK
+from zephyr.store.compression import COMPRESS_WORK, VALUE_BYTES_MAX
 from zephyr.store.endings import DELETION, retold
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.large.body import Body
-from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record
+from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record, record_expanded_bytes
 from zephyr.updates._peaks import peak_bytes
 from zephyr.updates.http import run_http
 
@@ -111,7 +112,7 @@ class Decision:
         """Estimate the memory of the update that takes several slices."""
         body, block = self._base.body, self._requests[-1].commands
         if body is None:
-            return peak_bytes(block, len(self._base.record), 0)
+            return peak_bytes(block, record_expanded_bytes(self._base.record), 0)
         return peak_bytes(block, body.entries.size_bytes, body.count)
 
     def new_bytes(self) -> int:
@@ -217,6 +218,9 @@ class Decision:
             self._has_deleted = True
         try:
             is_change = changed is not entry or request.kind == "delete"
+            if draft.has_new_string and is_change and changed is not None and self._updater.compresses():
+                self.work += COMPRESS_WORK * min(len(changed.value), VALUE_BYTES_MAX)
+                changed = changed.compressed()
             packed = self._pack(changed, self._version, self._base) if is_change else b""
         except Exception as error:  # noqa: BLE001
             self._fail(draft, error)
@@ -263,6 +267,7 @@ class Updater:
         """`is_too_large` returns whether a key and its record can never fit into memory."""
         self._value_max = settings.value_max
         self._reply_bytes_max = min(reply_bytes_max(settings.value_max), PAYLOAD_BYTES_MAX)
+        self._compresses = settings.compression == "on"
         self.is_too_large = is_too_large
         self._cluster_version = cluster_version
         self._growth = Growth(settings)
@@ -281,6 +286,10 @@ class Updater:
     def has_endings(self) -> bool:
         """Return whether tombstones may tell their cause."""
         return self._cluster_version() >= features.ENDINGS
+
+    def compresses(self) -> bool:
+        """Return whether new strings are compressed."""
+        return self._compresses and self._cluster_version() >= features.COMPRESSION
 
     def is_slow(self, request: UpdateRequest) -> bool:
         """Return whether an update calls a script that has been slow."""

@@ -61,6 +61,7 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "bytes": store.bytes_used,
         "bytes_max": store.bytes_max,
         "bytes_withheld": store.withheld_bytes,
+        "bytes_saved": store.saved_bytes,
         "resident_bytes": resident_bytes(),
         "tombstones": store.tombstones,
         "tombstone_bytes": store.tombstone_bytes,

@@ -27,6 +27,7 @@ from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX
 from zephyr.protocol.model import Outcome, ReadRequest, Request, WriteRequest
+from zephyr.store.compression import DamagedValueError
 from zephyr.store.record import record_content_type, record_type, record_value, record_version
 from zephyr.text import readers
 
@@ -200,17 +201,23 @@ class JsonBatch:
             return self._problem(errors.NOT_FOUND, "no value is stored under this key")
         if record_type(outcome.record):
             return self._problem(errors.WRONG_TYPE, errors.no_string(record_type(outcome.record)))
-        value = record_value(outcome.record)
+        try:
+            return self._found(place, outcome.record)
+        except DamagedValueError as error:
+            return self._problem(errors.INTERNAL_ERROR, str(error))
+
+    def _found(self, place: int, record: bytes) -> dict[str, Any]:
+        value = record_value(record)
         is_text_wanted = place in self._text_places and self._values_bytes + len(value) <= VALUES_BYTES_MAX
         text = _json_text(value) if is_text_wanted else None
         self._values_bytes += len(value if text is None else text)  # Escapes can make a text six times as long.
         if self._values_bytes > VALUES_BYTES_MAX:
             return self._problem(TOO_LARGE.problem, TOO_LARGE.detail)
-        content_type, _, kept = record_content_type(outcome.record).partition(b"\r\nContent-Encoding: ")
+        content_type, _, kept = record_content_type(record).partition(b"\r\nContent-Encoding: ")
         found: dict[str, Any] = {
             "status": 200,
             "value": value if text is None else None,  # msgspec writes bytes as base64.
-            "etag": entity_tag(record_version(outcome.record)).decode(),
+            "etag": entity_tag(record_version(record)).decode(),
             "content_type": content_type.partition(b"\r\n")[0].decode(errors="replace"),
         }
         if text is not None:

@@ -533,7 +533,7 @@ INFO = _object(
     id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
     bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
-    bytes_withheld=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
+    bytes_withheld=int, bytes_saved=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
     slots_pending_first=int, recent=[_STEP], evictions=int, expired=int, errors=int, errors_recent=int,
     troubles=[_TROUBLE], slow=[_SLOW], miss_causes=dict[str, int], miss_causes_recent=dict[str, int],
     problems=list[str], notices=list[str],

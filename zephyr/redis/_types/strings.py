@@ -117,7 +117,7 @@ def mget(key: Draft) -> Reply:
 @STRINGS.command("strlen", 2, FAST_READ, version=2, is_brief=True)
 def strlen(key: Draft) -> int:
     """STRLEN key."""
-    return len(key.string() or b"")
+    return key.string_bytes()
 
 
 @STRINGS.command("append", 3, FAST_GROW, version=2, is_brief=True)

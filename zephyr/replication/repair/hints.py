@@ -50,7 +50,13 @@ from zephyr.replication.pacing import PacedCaller
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import Forgotten
-from zephyr.store.record import entry_cluster_version, record_expires_unix_ms, record_to_send, record_version
+from zephyr.store.record import (
+    entry_cluster_version,
+    record_expires_unix_ms,
+    record_is_compressed,
+    record_to_send,
+    record_version,
+)
 
 HINT_OVERHEAD_BYTES: Final = 300
 """Memory of a hint beside its key and record: its entry in a dict, and the object headers."""
@@ -231,9 +237,9 @@ class Hints:
         return target.caller.call(node_id, batch, take, now, sum(len(hint.record) for _, hint in page))
 
     def _call(self, key: Key, record: bytes) -> Call:
-        if self._may_be_deleted(key, record):
-            return call_of(DropRecord(key, record_version(record)))
         version = self._calls.cluster_version()
+        if self._may_be_deleted(key, record) or (record_is_compressed(record) and version < features.COMPRESSION):
+            return call_of(DropRecord(key, record_version(record)))
         return call_of(RepairRecord(key, record_to_send(record, version), is_hint=version >= features.MARKED_HINTS))
 
     def _may_be_deleted(self, key: Key, record: bytes) -> bool:

@@ -23,7 +23,13 @@ from zephyr.replication.updates.phases import Accept, FastAccept, Prepare
 from zephyr.replication.write_states import OwnerState
 from zephyr.replication.writes import new_version, outbid
 from zephyr.resources.scheduler import Kind
-from zephyr.store.record import VERSION_BYTES, pack_record, record_is_tombstone, version_is_of_update
+from zephyr.store.record import (
+    VERSION_BYTES,
+    pack_record,
+    record_expanded_bytes,
+    record_is_tombstone,
+    version_is_of_update,
+)
 from zephyr.store.signatures import signature_of, signed
 from zephyr.updates.updater import Base, Decision
 
@@ -160,7 +166,7 @@ class Promised(State):
         context, waits = self.round.proposer.context, self.round.proposer.waits
         if self.read.placement.version != context.replica.version:
             _retry(self.round, now)  # The promises count only for a write by the same ring.
-        elif not waits.has_room(len(self.read.best)):
+        elif not waits.has_room(record_expanded_bytes(self.read.best)):
             waits.await_room(self)
         elif not context.scheduler.has_time():
             waits.await_time(self)

@@ -23,7 +23,15 @@ from msgspec.msgpack import encode
 
 from zephyr.resources.slices import ITEM_WORK, Meter, Work, at_once
 from zephyr.store.large.body import Body, Changes, Span
-from zephyr.store.record import FLAG_LARGE, FLAGS_AT, HEADER_BYTES, STEP_BYTES_MIN, VERSION_ZERO, record_value_at
+from zephyr.store.record import (
+    FLAG_LARGE,
+    FLAGS_AT,
+    HEADER_BYTES,
+    STEP_BYTES_MIN,
+    VERSION_ZERO,
+    record_value_at,
+    record_value_bytes,
+)
 
 NO_STATE: Final = VERSION_ZERO
 BODY_OVERHEAD_BYTES: Final = 640
@@ -75,7 +83,7 @@ def body_bytes(step: bytes) -> int:
 
 def value_bytes(record: bytes) -> int:
     """Return the size that users see of any record: the length of its value, or the memory of a head's body."""
-    return body_bytes(record) if is_head(record) else len(record) - record_value_at(record)
+    return body_bytes(record) if is_head(record) else record_value_bytes(record)
 
 
 def pairs_in(step: bytes) -> int:

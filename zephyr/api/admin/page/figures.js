@@ -63,6 +63,7 @@ export function figures(known) {
     <p class="quiet">
       Requests, hit ratio and p99 are counted at the node that the client asked, and p99 is rounded up. Memory,
       evictions and the ${count(sum("items"))} items count each copy.
+      ${sum("bytes_saved") > 0 ? `Compression saves ${size(sum("bytes_saved"))}.` : ""}
     </p>
     ${shed(answering)} ${hotKeys(answering)}`;
 }

@@ -185,8 +185,8 @@ class Gathering(Group):
                 session.pace.begin(monotonic_s())
 
     def _start_wave(self, shares: list[Share]) -> int:
-        """Start shares until their values fill the window of the gate. Return their number."""
-        commands, room_bytes = self._session.commands, self._session.caller.gate.empty_window.size_bytes
+        """Start shares until their values fill a wave. Return their number."""
+        commands, room_bytes = self._session.commands, self._session.caller.gate.wave_bytes
         wave: list[Share] = []
         requests: list[Request] = []
         count = 0
