@@ -17,7 +17,7 @@ def incompressible(size_bytes: int) -> bytes:
 
 
 def json_like(size_bytes: int) -> bytes:
-    """Return the beginning of a list of orders. It compresses to between a half and a quarter."""
+    """Return the beginning of a list of orders. It compresses to between a third and a sixth."""
     rng, text = Random(size_bytes), bytearray(b"[")
     while len(text) < size_bytes:
         order = {

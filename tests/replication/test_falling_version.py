@@ -8,10 +8,11 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import UpdateRequest
 from zephyr.protocol.operations import OK, Fetch, MissingKeys, Pull, ReadRecord
+from zephyr.protocol.pages import SlotPart
 from zephyr.protocol.peer import Operation
 from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension
+from zephyr.store.record import HybridLogicalClock, ValueType, pack_compressed, pack_record, type_extension
 
 VERSION = HybridLogicalClock("n1").stamp(at(0).unix_ms)
 ENTRIES = {
@@ -102,3 +103,16 @@ def test_an_updated_string_survives_and_loses_only_its_origin_at_version_1(versi
             coordinator.replica.repair(key, record, at(1))
             sent, *_ = coordinator.replica.serve_read(ReadRecord(key), RING_ONE, at(1)).encode()
     assert sent == (pack_record(updated, **fields) if version == 1 else record)
+
+
+@pytest.mark.parametrize(("versions", "is_kept"), [([5], True), ([5, 6], True), ([6, 5], False), ([6, 5, 6], True)])
+def test_a_compressed_record_on_its_way_is_refused_only_after_a_fall_below_version_6(versions, is_kept):
+    side, record = Side("n1"), pack_compressed(VERSION, bytes(1000), 0, b"")
+    for version in versions:
+        side.store.allow_compressed(is_allowed=version == 6)
+    while side.store.sweep(0, 1):
+        pass
+    side.take(b"copied", record)
+    side.store.apply(key_slot(b"written"), b"written", record, 0)
+    side.transfers.take_page([SlotPart(key_slot(b"paged"), {b"paged": record}, [])], at(5))
+    assert side.store.items == 3 * is_kept

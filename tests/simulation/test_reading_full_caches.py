@@ -4,6 +4,7 @@ import pytest
 from full_cluster import ROOM, FullCluster
 
 from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.redis.requests import update_for
 from zephyr.ring.slots import key_slot
 
 thorough = pytest.mark.thorough
@@ -45,6 +46,16 @@ def test_reading_all_keys_again_and_again_loses_none(eviction, is_healed, order)
         assert held(cluster, keys) == keys
     for item in cluster.simulation.nodes.values():
         item.node.store.check_invariants()
+
+
+@thorough
+def test_updates_that_change_nothing_lose_no_key_either():
+    cluster, keys = full()
+    for key in keys:
+        cluster.simulation.submit("n1", update_for(key, [[b"setnx", key, b"new"]], 1 << 20))
+        cluster.wait(0.02)
+    assert held(cluster, keys) == keys
+    assert len(held(cluster, keys, (1, 2))) > 10
 
 
 @thorough

@@ -84,3 +84,19 @@ def test_compaction_keeps_the_surplus_copies_listed():
     cache.fill(10)
     assert all(map(cache.has, last))
     cache.store.check_invariants()
+
+
+@pytest.mark.parametrize("since", ["nothing", "read", "written"])
+def test_a_copy_that_needs_many_surplus_ones_costs_no_last_copy_however_outdated_the_list_is(monkeypatch, since):
+    monkeypatch.setattr("zephyr.store.memory.EVICTED_MAX", 2)
+    cache, last, surplus = full()
+    for key in surplus[5:] if since != "nothing" else []:
+        (cache.get if since == "read" else cache.put)(key)
+    store, record = cache.store, cache.record(MEMORY // 20)
+    assert store.memory.clear_for_read(b"extra", record, is_steady=False)
+    store.apply(key_slot(b"extra"), b"extra", record, cache.now_ms)
+    while store.memory.evict_slice():
+        pass
+    assert all(map(cache.has, last))
+    assert cache.has(b"extra") == (since != "written")
+    assert store.bytes_used <= MEMORY

@@ -17,7 +17,9 @@ from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
-from zephyr.store.record import record_expanded_bytes, record_value_bytes
+from zephyr.store.compression import DamagedValueError
+from zephyr.store.entry import pack_entry, unpack_entry
+from zephyr.store.record import record_expanded_bytes, record_is_compressed, record_value_bytes, record_version
 
 AT_ONCE_MAX: Final = 128
 """Limit of operations in a wave, which share one frame to each peer. They take about 2 ms of the event loop."""
@@ -128,6 +130,8 @@ class Batch:
                 self.dropped_bytes += record_expanded_bytes(result.record)
                 return
             size_bytes = self._value_sizes[place] = record_value_bytes(result.record)
+            if record_is_compressed(result.record):
+                result.record = _expanded(result.record)
             self._values_bytes += size_bytes
             while self._values_bytes > VALUES_BYTES_MAX:  # Values arrive in any order, and the first ones stay.
                 self._too_large_from = last = max(self._value_sizes)
@@ -139,3 +143,13 @@ class Batch:
         """End all operations that have not started."""
         for place in self._order.clear():
             self.keep(place, refused)
+
+
+def _expanded(record: bytes) -> bytes:
+    """Expand a value as it arrives, because the whole response is encoded in one turn. That reports any damage."""
+    entry = unpack_entry(record)
+    assert entry is not None
+    try:
+        return pack_entry(entry.expanded(), record_version(record))
+    except DamagedValueError:
+        return record

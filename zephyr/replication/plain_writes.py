@@ -13,7 +13,7 @@ from __future__ import annotations
 from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, WriteRequest
 from zephyr.protocol.operations import RepairRecord, call_of
-from zephyr.replication.jobs import Job
+from zephyr.replication.jobs import VERSION_FELL, Job, refused
 from zephyr.replication.placement import NOWHERE, Placement
 from zephyr.replication.updates.dispatch import Update, Updates
 from zephyr.replication.updates.fitness import SLOW_S
@@ -135,6 +135,9 @@ class PlainWrite(Write):
     def _repair(self, now: Instant) -> None:
         """Override the promises that have kept the write out. Their rounds find it at another owner."""
         replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
+        if replica.store.bars(self.record):
+            self.fail(refused(VERSION_FELL), now)
+            return
         for owner in owners_in(OwnerState.NEWER_ROUND, self.states):
             self.states[owner] = OwnerState.ASKED
             if owner == self.context.id:

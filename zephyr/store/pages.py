@@ -188,7 +188,7 @@ class PageApplier:
         """Store such values of a checked part, and return the other entries, if there are any."""
         store, slot, entries = self._store, part.slot, part.entries
         values, memory = store.values, store.memory
-        if not isinstance(values.policy, SegmentedLru):
+        if not isinstance(values.policy, SegmentedLru) or store.bars_compressed:
             return part
         size_max = int(store.bytes_max * VALUE_SHARE_MAX)
         free_bytes = memory.limit_bytes - memory.bytes_used() - TABLE_GROWTH_BYTES

@@ -76,10 +76,6 @@ class Surplus:
         self.write_bytes_left -= size_bytes
         return self.write_bytes_left < 0
 
-    def unused_bytes(self) -> int:
-        """Return the memory of the copies that were unused when they were listed, without the fresh ones."""
-        return self._unused.seconds.size_bytes() + self._unused.thirds.size_bytes() - self._fresh_bytes
-
     def add(self, slot: int, versions: dict[Key, Version], *, is_third: bool) -> None:
         """List the values of a slot of which another owner keeps these versions, unless they are newer here."""
         values = self._values

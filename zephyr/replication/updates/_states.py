@@ -179,7 +179,9 @@ class Promised(State):
 
     def is_costly(self) -> bool:
         updater, batch = self.round.proposer.updater, self.round.queue.batch
-        return len(self.read.best) > SMALL_RECORD_BYTES or any(updater.is_slow(update.request) for update in batch)
+        return record_expanded_bytes(self.read.best) > SMALL_RECORD_BYTES or any(
+            updater.is_slow(update.request) for update in batch
+        )
 
     def inquires(self, versions: tuple[Version, ...], now: Instant) -> bool:
         """Start an inquiry, unless the attempt has made one or cannot. Return whether it has started."""
@@ -365,7 +367,7 @@ class Accepting(State):
         record = proposal.record
         request = WriteRequest(round_.queue.key, None if record_is_tombstone(record) else b"")
         request.quorum, request.trace = _strictest_quorum(round_.queue.batch, read.placement), read.request.trace
-        round_.proposer.waits.reserve(len(record))
+        round_.proposer.waits.reserve(record_expanded_bytes(record))
         if read.is_local:
             FastAccept(read, request, self._on_written, record).start(now)
         else:
@@ -374,7 +376,7 @@ class Accepting(State):
     def _on_written(self, write: Accept, outcome: Outcome, now: Instant) -> None:
         round_, proposal = self.round, self.proposal
         write.done = None
-        round_.proposer.waits.release(len(write.record))
+        round_.proposer.waits.release(record_expanded_bytes(write.record))
         _share_trace(write.request.trace, round_.queue.batch)
         if outcome.failure is None:
             round_.queue.written = self.read.ballot
