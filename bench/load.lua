@@ -14,11 +14,15 @@ function init(args)
   has_body = head:find("^PUT")
   wrk.thread.addr = wrk.lookup("127.0.0.1", args[7 + number])[1]
   math.randomseed(number + 1)
-  noise = string.rep(".", bytes_max):gsub(".", function() return string.char(math.random(0, 255)) end)
+  local state = 1
+  noise = string.rep(".", bytes_max):gsub(".", function()
+    state = state * 48271 % 2147483647
+    return string.char(state % 256)
+  end)
   sent = (os.time() % 1e5 * 100 + number) * 1e7 -- No request id is used again in a later round.
 end
 
--- The formulas for key and size are those of `Data`.
+-- The formulas for key, size and value are those of `Data`.
 local function one()
   local key = math.floor(is_skewed and (keys + 1) ^ math.random() - 1 or keys * math.random())
   sent = sent + 1

@@ -19,12 +19,12 @@ import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
 from bench.rows import NotMeasurableError
 from bench.servers import RESPONSE_MAX_S, Server, cores, require
-from zephyr.chaos.values import incompressible
 
 CONNECTIONS = 50
 ROUND_S = 1
@@ -64,6 +64,13 @@ def failed_rows(response: bytes) -> int:
     return response.count(b'"retryable"')
 
 
+@cache
+def _noise(size_bytes: int) -> bytes:
+    """Return bytes that do not compress. load.lua makes the same ones, with Lehmer's generator."""
+    states = itertools.accumulate([48271] * size_bytes, lambda state, factor: state * factor % 2147483647)
+    return bytes(state % 256 for state in states)
+
+
 @dataclass(frozen=True)
 class Data:
     """A set of keys. Each key has a value of its own fixed size, so writes do not change what reads measure."""
@@ -85,7 +92,7 @@ class Data:
 
     def value(self, number: int) -> bytes:
         """Return the value of a key."""
-        return incompressible(self.bytes_min + number * 1237 % (self.bytes_max - self.bytes_min + 1))
+        return _noise(self.bytes_max)[: self.bytes_min + number * 1237 % (self.bytes_max - self.bytes_min + 1)]
 
     def batch(self, operation: str, numbers: range) -> bytes:
         """Return the body of a batch that gets or puts these keys."""
