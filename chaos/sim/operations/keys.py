@@ -84,7 +84,8 @@ class _Key:
     """Whether its last holder ran out of time to hand it off."""
     has_late_loss: bool = False
     has_restarted_since: bool = False
-    """Whether any holder ran out of time since all owners had it, and whether another has stopped after that."""
+    """Whether any holder ran out of time since all owners had it, and whether another has stopped after that,
+    or all others had yet to check the files of an earlier stop."""
     is_read: bool = True
 
     @property
@@ -213,7 +214,7 @@ class Keys:
     # --- who has what -----------------------------------------------------------------------------------
 
     def follow(self) -> None:
-        """Note which nodes have each write. A node that has not checked its file keeps what it had."""
+        """Note which nodes have each write. A node that has not checked its file, or has left, keeps what it had."""
         for node_id, simulated in self._world.nodes.items():
             node = simulated.node
             for key in self._keys.values():
@@ -221,7 +222,7 @@ class Keys:
                 record = node.store.stored(slot, key.name)
                 if record and record_version(record) >= key.version:
                     key.holders.add(node_id)
-                elif key.value is not None and not has_unchecked(node):
+                elif key.value is not None and not has_unchecked(node) and not node.swim.is_leaving:
                     key.holders.discard(node_id)
 
     def note_exit(self, node_id: NodeId) -> None:
@@ -240,12 +241,21 @@ class Keys:
                 key.kills += is_kill
                 key.has_restarted |= not is_kill
                 key.has_late_loss |= is_late
+                key.has_restarted_since |= is_late and key.holders <= self._only_in_file(key)
                 owners = self._owners(key, record)
                 key.is_weak |= 2 * len(key.holders.intersection(owners)) <= len(owners)
                 if (key.kills or is_late) and not key.holders.intersection(owners):
                     has_hints = any(node.hints.pending for node in self._world.running().values())
                     key.is_gone, key.is_late = True, is_late and not key.kills
                     key.stale |= self._stale_values(key) | (key.missed if has_hints else set())
+
+    def _only_in_file(self, key: _Key) -> set[NodeId]:
+        """Return the running nodes that can have a write only in the unchecked part of their files."""
+        return {
+            node_id
+            for node_id, node in self._world.running().items()
+            if has_unchecked(node) and (node.store.stored(key_slot(key.name), key.name) or b"") < key.version
+        }
 
     def note_settled(self, record: RingRecord | None) -> None:
         """Forget the kills before a key was at all its owners again."""
