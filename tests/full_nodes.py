@@ -27,7 +27,7 @@ class FullNodes:
 
     async def write_unread(self):
         """Write values that nobody reads, until each node is full."""
-        while any(info["bytes"] < info["bytes_max"] - 2 * len(VALUE) for info in await self.infos()):
+        while any(info["bytes"] < 0.99 * info["bytes_max"] - 2 * len(VALUE) for info in await self.infos()):
             await self._write(ROOM // 25)
 
     async def _write(self, count):

@@ -149,11 +149,11 @@ async def test_a_function_that_always_raises_fails_all_its_callers_in_nine_round
 
 @pytest.mark.parametrize("counts", [True, False])
 def test_a_caller_whose_markers_always_fail_ends_all_the_same(counts, cache, monkeypatch):
-    def refuse(error, *_):
+    def refuse(error):
         yield from ()
         raise error
 
-    monkeypatch.setattr(Requests, "put", partial(refuse, ConditionFailedError("a proxy has changed the request")))
+    monkeypatch.setattr(Requests, "put", lambda *_: refuse(ConditionFailedError("a proxy has changed the request")))
     if not counts:
-        monkeypatch.setattr(Requests, "count", partial(refuse, RejectedError("no room", 507)))
+        monkeypatch.setattr(Requests, "count", lambda *_: refuse(RejectedError("no room", 507)))
     assert [cache.get_or_set("k", lambda: "v", lease=NEVER_S) for _ in range(10)] == [b"v"] * 10
