@@ -22,6 +22,7 @@ from zephyr.chaos.live.load import SETTLE_S, SKEW_MAX_MS
 from zephyr.chaos.live.ports import Connections
 from zephyr.chaos.mixed.keys import KEYS
 from zephyr.chaos.mixed.workload import FILLER_SHARE, Client, Workload, filler_keys
+from zephyr.chaos.values import incompressible
 from zephyr.config import Settings
 from zephyr.installation import HAS_LUA
 from zephyr.protocol.model import NodeId
@@ -32,7 +33,7 @@ CALM_S = 5.0
 """Time for which the clients run before the first fault."""
 SAMPLE_S = 0.2
 FULL_MEMORY_BYTES = 1 << 20
-FILLER = bytes(int(FULL_MEMORY_BYTES * FILLER_SHARE))
+FILLER = incompressible(int(FULL_MEMORY_BYTES * FILLER_SHARE))
 FULL_CACHE_FLAGS = ("--memory", str(FULL_MEMORY_BYTES), "--value-max", str(len(FILLER)), "--eviction", "lru")
 FILL_EVERY_S = 0.5
 

@@ -26,6 +26,7 @@ from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.tally import Tally
+from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import NodeId, UpdateRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
@@ -43,7 +44,7 @@ SYNC_POLL_S = 0.25
 SMALL_SKEWS_MS = (2, 20, 100)
 FULL_MEMORY_BYTES = 256 << 10
 """A node remembers 170 versions of lost entries, and a run has fewer than 100 keys."""
-FILLER = bytes(int(FULL_MEMORY_BYTES * FILLER_SHARE))
+FILLER = incompressible(int(FULL_MEMORY_BYTES * FILLER_SHARE))
 PACKED_MAX = (40, 1, SETTINGS.packed_max)
 """A collection is large from its second member on, from its first, or as by default. The seed selects which."""
 BIG_COUNTS = (600, 600, 600)

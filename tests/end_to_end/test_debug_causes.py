@@ -24,7 +24,7 @@ NAMED_MAX_S = 10.0
 """From the start of a trouble until the page names its cause: the promise."""
 HUGE_KEY = "report:2026"
 HUGE_VALUE = incompressible(900 * 1024)
-THUMBNAIL = bytes(40 * 1024)
+THUMBNAIL = incompressible(40 * 1024)
 """Large enough to fill the cache with few requests."""
 
 
