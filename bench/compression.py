@@ -38,7 +38,7 @@ BASELINE_COPIES = 2
 
 @cache
 def pages() -> list[bytes]:
-    """Return HTML pages of about 35 KB on average."""
+    """Return HTML pages of about 50 KB on average."""
     return [pydoc.HTMLDoc().docmodule(importlib.import_module(name)).encode() for name in MODULES]
 
 

@@ -28,7 +28,7 @@ def nodes(tmp_path_factory):
 # --- like redis-server --------------------------------------------------------------------------------
 
 SCRIPTS = [b"return redis.call('incr', KEYS[1])", b"return {redis.pcall('get', KEYS[1]), ARGV[1], 7}"]
-LONG_VALUES = [b"x" * 511, b"x" * 512, b"x" * 20_000]
+LONG_VALUES = [b"x" * 512, b"x" * 513, b"x" * 20_000]
 """On both sides of the threshold of compression."""
 WORDS = {
     "k": [b"a", b"b", b"{a}c", b"\xff\r\n"],

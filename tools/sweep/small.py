@@ -47,7 +47,7 @@ WORDS: dict[str, Callable[[Random], Words]] = {
     "other": _one_of(OTHER, OTHER, KEY),
     "member": _MEMBERS,
     "item": _MEMBERS,
-    "value": _one_of(7, "1.5", b"", b"two words", b"v" * 511, b"v" * 512, b"v" * 20_000),
+    "value": _one_of(7, "1.5", b"", b"two words", b"v" * 512, b"v" * 513, b"v" * 20_000),
     "word": _one_of("get", "mymaster", "server", 3),
     "integer": _one_of(1, -1, 2, 1000),
     "float": _one_of(1, 3, "-2.5", "1e3", "inf"),

@@ -6,11 +6,14 @@ release of the library, or on `--compression`. A frame states the length of its 
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import zstandard
 
-VALUE_BYTES_MIN: Final = 512
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+VALUE_BYTES_MIN: Final = 513
 """A shorter value would save less than its entry's overhead, for most of the time that a longer one takes."""
 VALUE_BYTES_MAX: Final = 1 << 20
 """A longer value would hold up the event loop for more than a few ms. This also bounds what any frame expands to."""
@@ -20,11 +23,13 @@ COMPRESS_WORK: Final = 8
 EXPAND_WORK: Final = 3
 """For each byte of a value, in the unit of `zephyr.resources.slices`."""
 FRAME_HEADER_BYTES_MAX: Final = 18
-_LEVEL: Final = 1
-_ALL_BYTES: Final = bytes(range(256))
-_SAMPLE_BYTES: Final = 64
-_RANDOM_DISTINCT_MIN: Final = 50
-"""A sample of random bytes has 57 different ones on average, one of base64 has 41, and one of text fewer."""
+_PARAMETERS: Final[Any] = zstandard.ZstdCompressionParameters(
+    compression_level=1, hash_log=12, min_match=6, write_checksum=1
+)
+"""The smaller table stays in the CPU's cache, and costs about 1 % of size."""
+_SAMPLES: Final = 40
+_RANDOM_REPEATS_MAX: Final = 7
+"""So many samples of random bytes repeat an earlier one three times on average, and those of text about twenty."""
 
 
 class DamagedValueError(ValueError):
@@ -38,7 +43,7 @@ class _Contexts:
     """Making them takes longer than a small value does."""
 
     def __init__(self) -> None:
-        self.compress: Any = zstandard.ZstdCompressor(level=_LEVEL, write_checksum=True).compress
+        self.compress: Any = zstandard.ZstdCompressor(compression_params=_PARAMETERS).compress
         self.expand: Any = zstandard.ZstdDecompressor().decompress
 
 
@@ -66,7 +71,29 @@ def compress(value: bytes) -> bytes | None:
 
 def _looks_random(value: bytes) -> bool:
     """Recognise images, ciphertext and what a client has compressed, for far less than an attempt would cost."""
-    return 256 - len(_ALL_BYTES.translate(None, value[:: len(value) // _SAMPLE_BYTES])) >= _RANDOM_DISTINCT_MIN
+    step: i64 = len(value) // _SAMPLES
+    repeats: i64 = 0
+    first: i64 = 0  # These four are a set of bytes. A real one would take four times as long, compiled.
+    second: i64 = 0
+    third: i64 = 0
+    fourth: i64 = 0
+    at: i64 = _SAMPLES * step
+    while at > 0 and repeats <= _RANDOM_REPEATS_MAX:
+        at -= step
+        byte: i64 = value[at]
+        bit: i64 = 1
+        bit <<= byte & 63
+        if byte < 64:
+            seen, first = first, first | bit
+        elif byte < 128:
+            seen, second = second, second | bit
+        elif byte < 192:
+            seen, third = third, third | bit
+        else:
+            seen, fourth = fourth, fourth | bit
+        if seen & bit != 0:
+            repeats += 1
+    return repeats <= _RANDOM_REPEATS_MAX
 
 
 def states_size(frame: bytes, size_bytes: int) -> bool:
@@ -83,7 +110,7 @@ def expand(frame: bytes, size_bytes: int) -> bytes:
         raise DamagedValueError
     contexts = _borrow()
     try:
-        value: bytes = contexts.expand(frame, allow_extra_data=False)
+        value: bytes = contexts.expand(frame)
     except zstandard.ZstdError:
         raise DamagedValueError from None  # The contexts are left in the middle of a frame.
     _idle.append(contexts)
