@@ -29,7 +29,11 @@ _PARAMETERS: Final[Any] = zstandard.ZstdCompressionParameters(
 """The smaller table stays in the CPU's cache, and costs about 1 % of size."""
 _SAMPLES: Final = 40
 _RANDOM_REPEATS_MAX: Final = 7
-"""So many samples of random bytes repeat an earlier one three times on average, and those of text about twenty."""
+_ENCODED_REPEATS_MAX: Final = 13
+"""On average, three samples of random bytes repeat an earlier one, ten of their base64, and about twenty of text."""
+_ENCODED_FIRST: Final = 43
+_ENCODED_LAST: Final = 122
+"""From + to z. Text has bytes outside of that, such as spaces and quotes."""
 
 
 class DamagedValueError(ValueError):
@@ -70,17 +74,20 @@ def compress(value: bytes) -> bytes | None:
 
 
 def _looks_random(value: bytes) -> bool:
-    """Recognise images, ciphertext and what a client has compressed, for far less than an attempt would cost."""
+    """Recognise images, ciphertext and what a client has compressed, also in base64, for less than an attempt."""
     step: i64 = len(value) // _SAMPLES
     repeats: i64 = 0
+    repeats_max: i64 = _ENCODED_REPEATS_MAX
     first: i64 = 0  # These four are a set of bytes. A real one would take four times as long, compiled.
     second: i64 = 0
     third: i64 = 0
     fourth: i64 = 0
     at: i64 = _SAMPLES * step
-    while at > 0 and repeats <= _RANDOM_REPEATS_MAX:
+    while at > 0 and repeats <= repeats_max:
         at -= step
         byte: i64 = value[at]
+        if byte < _ENCODED_FIRST or byte > _ENCODED_LAST:
+            repeats_max = _RANDOM_REPEATS_MAX
         bit: i64 = 1
         bit <<= byte & 63
         if byte < 64:
@@ -93,7 +100,7 @@ def _looks_random(value: bytes) -> bool:
             seen, fourth = fourth, fourth | bit
         if seen & bit != 0:
             repeats += 1
-    return repeats <= _RANDOM_REPEATS_MAX
+    return repeats <= repeats_max
 
 
 def states_size(frame: bytes, size_bytes: int) -> bool:
