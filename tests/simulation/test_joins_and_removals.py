@@ -104,7 +104,9 @@ def test_an_operator_removes_a_member_and_it_joins_again(cluster):
     cluster.wait(2)
     assert cluster.rings() == dict.fromkeys(IDS, IDS)
     record = cluster.node("n1").record
-    assert record.place("n3").since > record.place("n1").since, "it has a new place"
+    assert cluster.log("n3 removed (copy)")
+    assert (record.why, record.step) == ("n3 joined", "settled")
+    assert record.place("n3").since == record.place("n1").since, "it was back before its data was copied"
 
 
 @pytest.mark.thorough
