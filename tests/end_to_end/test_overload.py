@@ -64,26 +64,28 @@ async def test_forty_clients_that_read_large_batches_are_slowed_within_the_memor
 
 async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_on(start_cluster, post):
     cluster = await start_cluster(3)
-    node, seen, body = cluster.nodes[0], Counter(), puts("storm", 1000, 10)
+    node, seen = cluster.nodes[0], Counter()
+    # With shared keys, a batch that is late on a busy machine would be refused for the others' writes.
+    bodies = [puts(f"storm-{writer}-", 1000, 10) for writer in range(400)]
 
     async def ring() -> dict:
         return json.loads((await cluster.request(node, "GET", "/cluster/health"))[1])["ring"]
 
-    async def write() -> None:
+    async def write(body: bytes) -> None:
         while True:
             seen.update(await post(node, body))
 
     async def has_shed_and_served() -> bool:
         assert (await cluster.request(node, "GET", "/healthz"))[0] == 200
         assert (await cluster.request(node, "PUT", "/kv/light?timeout=30s", b"v"))[0] in {201, 204}
-        return seen["refused"] > 400 and seen[204] > 5000
+        return seen["refused"] > 400 and seen[201] + seen[204] > 5000
 
     before = await ring()
     async with asyncio.TaskGroup() as group:
-        writers = [group.create_task(write()) for _ in range(400)]
+        writers = [group.create_task(write(body)) for body in bodies]
         await until(has_shed_and_served)
         for writer in writers:
             writer.cancel()
-    assert seen[204] > 10 * (seen[503] + seen[504]), "work that was admitted is completed"
+    assert seen[201] + seen[204] > 10 * (seen[503] + seen[504]), "work that was admitted is completed"
     assert await post(node, puts("after", 10, 10), "timeout=60s") == [201] * 10
     assert await ring() == before
