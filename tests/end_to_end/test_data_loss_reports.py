@@ -24,6 +24,8 @@ async def agreed_reports(cluster, nodes):
 
     async def agree():
         pages[:] = [await cluster.json(node, "/cluster/health") for node in nodes]
+        if any(it["ring"]["owners"] != len(nodes) for it in pages):  # A node reuses its report for half a second.
+            return False
         return all(it["healthy"] and it["data_loss"] == {**pages[0]["data_loss"], "assessed": True} for it in pages)
 
     await until(agree)
