@@ -61,6 +61,27 @@ def test_an_order_can_be_ended():
     assert (record.orders.drained, record.why) == (("n2",), "n4 may own data again")
 
 
+def drained_without_etcd():
+    orders = PendingOrders(SETTINGS, None, Gossip(), Gossip().progress)
+    orders.drain("n4", is_drained=True)
+    record = orders.next_record(ring(*IDS), at(0))
+    assert orders.next_record(record, at(0)) is None
+    assert not orders
+    return orders, record
+
+
+def test_a_drain_that_loses_to_a_concurrent_record_is_proposed_again():
+    orders, _ = drained_without_etcd()
+    concurrent = ring(*IDS).next("n2", "n3 removed", remove=["n3"])
+    following = orders.next_record(concurrent, at(0))
+    assert (following.ids, following.orders.drained) == (concurrent.ids, ("n4",))
+
+
+def test_a_drain_that_another_member_has_undone_is_not_proposed_again():
+    orders, record = drained_without_etcd()
+    assert orders.next_record(record.amend("n2", "", Orders()), at(0)) is None
+
+
 # --- flushes --------------------------------------------------------------------------------------------------
 
 

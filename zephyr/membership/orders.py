@@ -54,6 +54,9 @@ class PendingOrders:
         self._progress = progress
         self._drains: dict[NodeId, bool] = {}
         """Members -> whether to drain them, or to end that. Only orders that the record does not show yet."""
+        self._recorded_drains: dict[NodeId, bool] = {}
+        self._recorded_number = 0
+        """The drains that the record with this number was the first to show."""
         self._flushes: dict[int, _Flush] = {}
         """Flushes by request id."""
 
@@ -93,10 +96,10 @@ class PendingOrders:
 
     def next_record(self, record: RingRecord, now: Instant) -> RingRecord | None:
         """Return the record that shows these orders too. None: it shows them already, or cannot do so yet."""
+        drained = frozenset(record.orders.drained)
+        self._compare_drains(drained, record.number)
         if not self:
             return None
-        drained = frozenset(record.orders.drained)
-        self._drains = {item: wanted for item, wanted in self._drains.items() if wanted != (item in drained)}
         if self._etcd is not None and self._etcd.ring_version != record.version:
             return None  # A record that etcd does not have must be written first.
         added = sorted(item for item, is_drained in self._drains.items() if is_drained)
@@ -113,6 +116,17 @@ class PendingOrders:
         parts += [f"{', '.join(ended)} may own data again"] if ended else []
         parts += ["an operator removed keys"] if flushed else []
         return record.amend(self._settings.id, "; ".join(parts), orders)
+
+    def _compare_drains(self, drained: frozenset[NodeId], number: int) -> None:
+        """Find the drains that the record with this number does not show.
+
+        Without etcd, another member's record with the same number can replace the one that showed a drain, which is
+        then pending again. A record with a higher number may come from a later command, and so it stands.
+        """
+        drains = self._recorded_drains | self._drains if number == self._recorded_number else self._drains
+        self._drains = {item: wanted for item, wanted in drains.items() if wanted != (item in drained)}
+        self._recorded_drains = {item: wanted for item, wanted in drains.items() if item not in self._drains}
+        self._recorded_number = number
 
     # --- flushes --------------------------------------------------------------------------------------
 
