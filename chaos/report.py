@@ -88,12 +88,13 @@ def _claims(scenario: str, cells: dict[Case, list[Result]]) -> Table:
     checks = dict.fromkeys(name.removeprefix("judged ") for run in runs for name in run if name.startswith("judged "))
     rows = []
     for check in checks:
-        judged = [run[f"judged {check}"] for run in runs]
-        violations = [run[f"violations {check}"] for run in runs]
+        checked = [run for run in runs if f"judged {check}" in run]  # Some checks apply only to runs without faults.
+        judged = [run[f"judged {check}"] for run in checked]
+        violations = [run[f"violations {check}"] for run in checked]
         red = sum(count > 0 for count in violations)
         unknown = sum(not count and not broken for count, broken in zip(judged, violations, strict=True))
-        share = judged_share(sum(judged), sum(run[f"unjudged {check}"] for run in runs))
-        texts = (check, len(runs) - red - unknown, red, unknown, round(sum(judged)), share, round(sum(violations)))
+        share = judged_share(sum(judged), sum(run[f"unjudged {check}"] for run in checked))
+        texts = (check, len(checked) - red - unknown, red, unknown, round(sum(judged)), share, round(sum(violations)))
         rows.append(tuple(map(str, texts)))
     operations, served = (round(sum(run[name] for run in runs)) for name in ("operations", "served"))
     title = f"{scenario}: {len(runs)} runs, {operations} operations, {served} of them served"

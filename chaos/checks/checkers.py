@@ -853,11 +853,13 @@ class Report:
     operations: int
     served: int
     """Number of acknowledged operations."""
+    served_least: int = SERVED_LEAST
+    """Lower for a workload that sends few operations on purpose."""
 
     @property
     def is_served(self) -> bool:
         """Whether the run served enough operations to show anything."""
-        return self.served >= max(SERVED_LEAST, SERVED_SHARE_LEAST * self.operations)
+        return self.served >= max(self.served_least, SERVED_SHARE_LEAST * self.operations)
 
     @property
     def red(self) -> list[Verdict]:

@@ -16,8 +16,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from math import ceil
 
-from zephyr.chaos.checks.checkers import Report
+from zephyr.chaos.checks.checkers import SERVED_LEAST, SERVED_SHARE_LEAST, Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.messages import NOTICED_WITHIN_S, Sent, Subscription, check_messages
 from zephyr.chaos.sim.faults import SETTINGS
@@ -115,7 +116,9 @@ class MessagesRun(RandomFaults):
             subscription.ended_s = min(subscription.ended_s, end_s)
         verdicts = check_messages(messages, subscriptions, simulation.history.faults, is_healthy=self.is_healthy)
         simulation.check_buffers()
-        return Report(verdicts, len(messages), sum(sent.outcome == "ok" for sent in messages))
+        planned = len(self.ids) * (self.faults_end_s - WARM_S) / self._pause_s
+        served_least = min(SERVED_LEAST, ceil(SERVED_SHARE_LEAST * planned))
+        return Report(verdicts, len(messages), sum(sent.outcome == "ok" for sent in messages), served_least)
 
     def _holders(self, key: bytes) -> int:
         return sum(bool(item.node.store.stored(key_slot(key), key)) for item in self.simulation.nodes.values())
