@@ -1,4 +1,4 @@
-"""The import paths of earlier releases."""
+"""The import paths, classes and functions of earlier releases."""
 
 import subprocess
 import sys
@@ -6,8 +6,12 @@ from importlib import import_module
 
 import pytest
 
-from tools.public_names import IMPORT_PATHS, released_import_paths
-from zephyr.compat.modules import SUCCESSORS
+from tools.public_names import DEFINITIONS, IMPORT_PATHS, released_definitions, released_import_paths
+from zephyr.compat.moved import SUCCESSORS
+from zephyr.compat.renamed import RENAMED
+
+DELETED = {"zephyr.api.resp.commands._tracking": {"receiver_of", "take_invalidations"}}
+"""Internals that no document offered, and that have no successor."""
 
 
 def python(*arguments):
@@ -17,12 +21,52 @@ def python(*arguments):
 def test_every_module_of_every_release_and_every_successor_can_be_imported():
     successors = [f"zephyr.{name}" for old, names in SUCCESSORS.items() for name in (old, *names)]
     for name in (*IMPORT_PATHS.read_text().split()[1::2], *successors):
-        assert import_module(name).__file__
+        assert import_module(name).__spec__.origin, f"{name} is only a folder"
 
 
 @pytest.mark.thorough
 def test_the_list_has_the_modules_of_every_release():
     assert IMPORT_PATHS.read_text() == released_import_paths(), "run make names"
+    assert DEFINITIONS.read_text() == released_definitions(), "run make names"
+
+
+def test_every_released_class_and_function_resolves_to_its_definition():
+    for path, *names in map(str.split, DEFINITIONS.read_text().splitlines()):
+        module, row = import_module(path), path.removeprefix("zephyr.")
+        assert {name for name in names if not hasattr(module, name)} == DELETED.get(path, set()), path
+        for name in set(names).difference(DELETED.get(path, ())):
+            for home in (row, *SUCCESSORS.get(row, ())):
+                if new_name := RENAMED.get(home, {}).get(name):
+                    assert getattr(module, name) is vars(import_module(f"zephyr.{home}"))[new_name], (path, name)
+                    break
+
+
+def test_no_old_name_has_a_new_meaning_in_its_module():
+    for path, names in RENAMED.items():
+        module = import_module(f"zephyr.{path}")
+        for old, new in names.items():
+            assert getattr(module, old) is vars(module)[new], (path, old)
+
+
+def test_the_tables_point_to_modules_of_today():
+    for path in {*RENAMED, *(name for names in SUCCESSORS.values() for name in names)}:
+        module = import_module(f"zephyr.{path}")
+        assert (module.__name__, bool(module.__file__)) == (f"zephyr.{path}", True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "program",
+    [
+        "from zephyr.compat.commands import release",
+        "import zephyr.api.resp.run.many_keys as old, zephyr.api.resp.run.execution; old.refuse",
+        "from zephyr.replication.updates import rounds; rounds.Rounds",
+        "import zephyr.replication.updates.rounds; zephyr.replication.updates.rounds.Rounds",
+        "import zephyr.node; from zephyr.replication.jobs import Job; from zephyr.api.admission import Caller",
+    ],
+)
+def test_an_old_import_works_as_the_first_of_a_process(program):
+    assert python("-c", f"{program}; print('imported')") == "imported\n"
 
 
 @pytest.mark.parametrize(

@@ -28,6 +28,7 @@ from zephyr.cli.doctor import doctor
 from zephyr.cli.environment import unknown_variable_warnings
 from zephyr.cli.group import Commands
 from zephyr.cli.lists import DEFERRED_WARNINGS
+from zephyr.cli.obsolete import release
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_INTERRUPTED,
@@ -43,7 +44,6 @@ from zephyr.cli.output import (
 from zephyr.cli.settings import setting_options, settings_from, source_of
 from zephyr.cli.tokens import token
 from zephyr.cli.top import top
-from zephyr.compat.commands import release
 from zephyr.config import SPECS, Settings, format_setting
 from zephyr.errors import ConfigError, ZephyrError
 from zephyr.installation import BUILD
