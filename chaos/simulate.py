@@ -35,7 +35,6 @@ from rich.table import Table as RichTable
 from zephyr.chaos.checks.checkers import judged_share
 from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.report import Table, tables
-from zephyr.chaos.sim import _tracking_scenarios as tracking
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as scenarios
 from zephyr.chaos.sim import growth_scenarios as growth
@@ -44,6 +43,7 @@ from zephyr.chaos.sim import loss_scenarios as losses
 from zephyr.chaos.sim import message_scenarios as messages
 from zephyr.chaos.sim import mixed_scenarios as mixed
 from zephyr.chaos.sim import restart_scenarios as restarts
+from zephyr.chaos.sim import tracking_scenarios as tracking
 from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.config import GOSSIP_PACES

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from zephyr.chaos.checks.calls import Call, Step, StepReply
 from zephyr.chaos.checks.key_model import OK, items_text
-from zephyr.chaos.explore._large import Revision
+from zephyr.chaos.explore.large import Revision
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, NOTHING, OWNERS, SETTINGS, Content, Setup, instant
 from zephyr.protocol.model import Condition, Failure, NodeId, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
 from zephyr.redis.requests import replies_for, request_for

@@ -16,7 +16,7 @@ from math import inf
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 from zephyr.chaos.checks.calls import Call
-from zephyr.chaos.explore._large import Revision, latest_revision
+from zephyr.chaos.explore.large import Revision, latest_revision
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import AnswerPeer, CompleteRequest, Effect, PeerAnswered, SendPeer

@@ -32,7 +32,6 @@ from typing import NamedTuple, TypeAlias
 
 from zephyr.chaos.checks.checkers import Facts, Report, Verdict, check
 from zephyr.chaos.checks.history import Run
-from zephyr.chaos.sim._tracking_scenarios import TrackingRun
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS
@@ -42,6 +41,7 @@ from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
+from zephyr.chaos.sim.tracking_scenarios import TrackingRun
 from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.chaos.values import around_threshold, incompressible
 from zephyr.config import Settings

@@ -7,11 +7,11 @@ from zephyr.chaos.checks.key_model import whole_text
 from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.keys import Key, in_database
-from zephyr.redis._types.collection import Members
-from zephyr.redis._types.kinds import KINDS
-from zephyr.redis._types.packed import decode_array
-from zephyr.redis._types.score_ranges import unpack_score
 from zephyr.redis.draft import Draft
+from zephyr.redis.types.collection import Members
+from zephyr.redis.types.kinds import KINDS
+from zephyr.redis.types.packed import decode_array
+from zephyr.redis.types.score_ranges import unpack_score
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import state_of
 

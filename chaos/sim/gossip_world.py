@@ -30,9 +30,9 @@ from zephyr.gossip.local import LocalHealth, LocalMember
 from zephyr.gossip.pings import Pings
 from zephyr.gossip.probes import Relays
 from zephyr.gossip.suspicion import Suspicion
+from zephyr.gossip.suspicion_handler import Verdicts
 from zephyr.gossip.swim import LIFEGUARD, Swim, Variant
 from zephyr.gossip.table import Record
-from zephyr.gossip.verdicts import Verdicts
 from zephyr.protocol.events import (
     DatagramReceived,
     Effect,

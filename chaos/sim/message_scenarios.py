@@ -28,7 +28,7 @@ from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.simulator import SimulatedNode
 from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.model import Failure, Outcome, PublishRequest, SubscribeRequest, UpdateRequest
-from zephyr.protocol.posts import CHANNEL, PATTERN, UNKNOWN_POSTS, Post
+from zephyr.protocol.pubsub import CHANNEL, PATTERN, UNKNOWN_POSTS, Post
 from zephyr.redis.replies import Publishing
 from zephyr.ring.slots import key_slot
 
@@ -170,7 +170,7 @@ class MessagesRun(RandomFaults):
             self.simulation.record(sent.connection, f"published {sent.name} {sent.outcome} {outcome.detail}")
 
     def _run_script(self, simulated: SimulatedNode, sent: Sent, go_on: Callable[[], None]) -> None:
-        """Do what `zephyr.api.resp.run._gathering.run_alone` does."""
+        """Do what `zephyr.api.resp.run.fan_out.run_alone` does."""
         simulation, key = self.simulation, sent.name.encode()
         if simulated.node.hub.owe():
             sent.outcome = "fail"

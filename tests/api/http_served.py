@@ -21,7 +21,7 @@ import pytest
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S, WAIT_MAX_S
 
-from zephyr.api.admission import Admission
+from zephyr.api.admission.controller import Admission
 from zephyr.api.client_socket import Step
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address

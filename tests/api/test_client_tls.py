@@ -17,7 +17,7 @@ from http_served import PATIENT, now, reloading, serving, stored, until
 from steady_loops import SteadyUvloop
 
 from zephyr.api import tls
-from zephyr.api.queues import Window
+from zephyr.api.admission.queues import Window
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.errors import ConfigError

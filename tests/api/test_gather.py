@@ -21,7 +21,7 @@ from waiting import NEVER_S
 from zephyr.api.admin import gather
 from zephyr.api.admin.copies import LACKING_PATH, Copies
 from zephyr.api.http import openapi
-from zephyr.gossip.certificate import Stub
+from zephyr.gossip.death_certificates import Stub
 from zephyr.node import Node
 from zephyr.protocol.model import MemberView
 from zephyr.protocol.operations import PageText, bad_request

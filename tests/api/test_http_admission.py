@@ -11,10 +11,10 @@ from http_served import PATIENT, on_both_loops, serving, stored, until
 from short_memory import limit
 from waiting import NEVER_S
 
-from zephyr.api import queues
-from zephyr.api.admission import HEAVY_OPERATIONS_MAX
+from zephyr.api.admission import queues
+from zephyr.api.admission.controller import HEAVY_OPERATIONS_MAX
+from zephyr.api.admission.reservation import SMALL_BYTES
 from zephyr.api.batch import AT_ONCE_MAX
-from zephyr.api.reservation import SMALL_BYTES
 
 LARGE = 100_000
 

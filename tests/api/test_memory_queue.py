@@ -6,10 +6,10 @@ from collections import Counter
 
 import pytest
 
-from zephyr.api import _memory_queue, queues
-from zephyr.api._memory_queue import MemoryQueues
-from zephyr.api.queues import BEHIND_TRANSFERS_S_MAX, Stage, Waiter
-from zephyr.api.reservation import Reservation
+from zephyr.api.admission import memory_queue, queues
+from zephyr.api.admission.memory_queue import MemoryQueues
+from zephyr.api.admission.queues import BEHIND_TRANSFERS_S_MAX, Stage, Waiter
+from zephyr.api.admission.reservation import Reservation
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.limits import MIB
@@ -70,7 +70,7 @@ class Request:
 
 @pytest.fixture(autouse=True)
 def _clock(monkeypatch):
-    for module in queues, _memory_queue:
+    for module in queues, memory_queue:
         monkeypatch.setattr(module, "monotonic_s", lambda: World.now_s)
     monkeypatch.setattr(queues.Queue, "wake", lambda _self: None)
     monkeypatch.setattr(queues.Queue, "_sweep_later", lambda _self: None)

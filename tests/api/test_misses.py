@@ -8,7 +8,7 @@ from zephyr.api.admin.history import MINUTE_STEPS, History
 from zephyr.api.admin.misses import misses_summary
 from zephyr.cli.top import miss_lines
 from zephyr.protocol.model import Instant
-from zephyr.store.endings import eviction_ending
+from zephyr.store.removals import eviction_ending
 from zephyr.telemetry.request_counts import RequestCounts
 
 

@@ -8,8 +8,8 @@ from math import inf
 import pytest
 from http_served import until
 
-from zephyr.api import queues
-from zephyr.api.queues import INTERVAL_S, SHED_PER_SWEEP_MAX, STUCK_S, Gate, Stage, Turn, Waiter, Window
+from zephyr.api.admission import queues
+from zephyr.api.admission.queues import INTERVAL_S, SHED_PER_SWEEP_MAX, STUCK_S, Gate, Stage, Turn, Waiter, Window
 
 SLICE_S = 0.005
 

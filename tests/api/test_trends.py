@@ -5,9 +5,9 @@ import re
 import pytest
 
 from tools.monitoring.__main__ import ROOT
-from zephyr.api.admin import _trends
-from zephyr.api.admin._trends import of_events, of_load
+from zephyr.api.admin import trends
 from zephyr.api.admin.history import MINUTE_STEPS
+from zephyr.api.admin.trends import of_events, of_load
 from zephyr.protocol.model import TimelineEntry
 
 MINUTE_MS = 60_000
@@ -66,12 +66,12 @@ def test_restarts_are_named_while_an_hour_has_more_than_three_of_one_member():
 @pytest.mark.parametrize(
     "text",
     [
-        f'le="{_trends.SLOW_S}"',
-        f"record: zephyr:slow:budget .* expr: vector({_trends.SLOW_SHARE})",
-        f"zephyr:slow:increase1h > {_trends.SLOW_COUNT} ",
-        f"> 0) < {_trends.LIFETIME_S} ",
-        f"refutations_total[30m]) > {_trends.SUSPICIONS} ",
-        f"process_start_time_seconds[1h]) > {_trends.RESTARTS} ",
+        f'le="{trends.SLOW_S}"',
+        f"record: zephyr:slow:budget .* expr: vector({trends.SLOW_SHARE})",
+        f"zephyr:slow:increase1h > {trends.SLOW_COUNT} ",
+        f"> 0) < {trends.LIFETIME_S} ",
+        f"refutations_total[30m]) > {trends.SUSPICIONS} ",
+        f"process_start_time_seconds[1h]) > {trends.RESTARTS} ",
     ],
 )
 def test_the_limits_are_those_of_the_alerts(text):

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from zephyr.compat.wire._update_texts import TAKES_LONG
+from zephyr.compat.wire.update_texts import TAKES_LONG
 from zephyr.protocol import operations as op
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
@@ -25,7 +25,6 @@ from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING
 from zephyr.ring.ring import RingMember, build_ring
-from zephyr.store.endings import DELETION, eviction_ending
 from zephyr.store.entry import Entry
 from zephyr.store.large.body import Span, empty_body
 from zephyr.store.large.head import pack_cut, pack_pair, pack_step, step_of, without_change
@@ -38,6 +37,7 @@ from zephyr.store.record import (
     pack_record,
     type_extension,
 )
+from zephyr.store.removals import DELETION, eviction_ending
 from zephyr.updates.codec import encode_outcome, encode_update
 
 NOW_MS, EXPIRY_MS = 1_700_000_004_000, 1_800_000_000_000

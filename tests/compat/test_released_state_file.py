@@ -12,8 +12,8 @@ from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Outcome
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.ring.slots import key_slot
-from zephyr.store.endings import DELETED, EXPIRED, ending_cause, tombstone_ending
 from zephyr.store.record import record_content_type
+from zephyr.store.removals import DELETED, EXPIRED, ending_cause, tombstone_ending
 
 SAVED_UNIX_MS = {"db55e03d": 1_798_306_716_897, "9fef630c": 1_798_417_270_584, "28e12a76": 1_798_592_334_620}
 COUNTS = {"db55e03d": (14, 3, 3), "9fef630c": (19, 6, 6), "28e12a76": (19, 6, 6)}

@@ -7,7 +7,7 @@ import json
 import pytest
 from config_command import run, shown
 
-from zephyr.cli._redis_habits import EQUIVALENTS
+from zephyr.cli.redis_config_hints import EQUIVALENTS
 from zephyr.config import SPECS
 
 REDIS_CONF = """\

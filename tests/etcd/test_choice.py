@@ -5,8 +5,8 @@ import itertools
 import pytest
 
 from zephyr.config import Settings
-from zephyr.etcd._endpoints import SURVEYS_BEFORE_CHANGE, Endpoints
 from zephyr.etcd.choice import NAMELESS, SILENT_WAIT_S, Holding, Knowledge, choose
+from zephyr.etcd.endpoints import SURVEYS_BEFORE_CHANGE, Endpoints
 
 OURS, OTHER, THIRD, DEAD = 0xA1, 0xB2, 0xC3, "connection refused"
 ADDRESSES = A, B, C = "a:2379", "b:2379", "c:2379"

@@ -3,8 +3,8 @@
 import pytest
 
 from zephyr.config import Settings
-from zephyr.etcd._endpoints import LEARNED_MAX, NAMELESS, SURVEYS_BEFORE_CHANGE, Endpoints
 from zephyr.etcd.choice import Knowledge
+from zephyr.etcd.endpoints import LEARNED_MAX, NAMELESS, SURVEYS_BEFORE_CHANGE, Endpoints
 
 OURS, OTHER = 0xA1, 0xB2
 A, B, C, D = "a:2379", "b:2379", "c:2379", "d:2379"

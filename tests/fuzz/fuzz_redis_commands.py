@@ -1,8 +1,8 @@
 """The fuzz target for Redis commands and scripts. Each line is a command, with tabs between its words."""
 
-from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
+from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.replies import Error, pack_reply, reply_bytes, unpack_reply
 from zephyr.store.entry import pack_entry
 from zephyr.store.record import VERSION_ZERO, record_is_valid

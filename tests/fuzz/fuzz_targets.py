@@ -26,7 +26,7 @@ from msgspec import ValidationError
 
 from zephyr import config
 from zephyr.api.access import Access
-from zephyr.api.admission import Admission
+from zephyr.api.admission.controller import Admission
 from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.guard import Guard

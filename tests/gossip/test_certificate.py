@@ -7,7 +7,7 @@ import random
 import pytest
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.gossip.certificate import CERTIFICATES_MAX, PROBES_MAX, Certificate, Certificates, FailedProbe, Stub
+from zephyr.gossip.death_certificates import CERTIFICATES_MAX, PROBES_MAX, Certificate, Certificates, FailedProbe, Stub
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.pings import HELPERS
 from zephyr.gossip.swim import PAUSE_S, Swim

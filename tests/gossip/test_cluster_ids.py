@@ -12,7 +12,7 @@ from one_member import EPOCH, One, at, member, notes
 from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
-from zephyr.gossip.neighbors import NEIGHBORS_MAX
+from zephyr.gossip.foreign_clusters import NEIGHBORS_MAX
 from zephyr.gossip.swim import Swim
 from zephyr.protocol.events import (
     ForeignRefused,

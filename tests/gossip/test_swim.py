@@ -10,9 +10,9 @@ from zephyr.gossip import table
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.pings import HELPERS
 from zephyr.gossip.probes import RELAYS_MAX
+from zephyr.gossip.suspicion_handler import SHOW_SUSPICION_SHARES
 from zephyr.gossip.swim import PAUSE_S
 from zephyr.gossip.table import PHI_PROBE
-from zephyr.gossip.verdicts import SHOW_SUSPICION_SHARES
 from zephyr.protocol.events import LoopLagged, OpenStream, ReplyStream, SendBroadcasts, StreamReceived, StreamReplied
 from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Nack, Packet, Ping, PingRequest, Suspect, Sync, SyncEntry
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from zephyr.config import MEMBERS_MAX, Settings
-from zephyr.membership.comeback import Comeback
+from zephyr.membership.warm_restart import Comeback
 from zephyr.protocol.events import Departure
 from zephyr.protocol.member import EPOCH_MAX
 from zephyr.protocol.model import Instant

@@ -4,7 +4,7 @@ from proposers import COPY, IDS, SWITCH, Side, changing
 from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import confirmed_for_s
-from zephyr.membership.orders import PendingOrders
+from zephyr.membership.admin_commands import PendingOrders
 from zephyr.membership.proposals import RETRY_S
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushRequest, Outcome

@@ -7,11 +7,11 @@ import pytest
 from one_key import KEY, OneKey, run_without_key
 
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.redis._lua.interpreter import SCRIPT_BYTES_MAX
-from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.arguments import glob
 from zephyr.redis.blocks import COMMAND_WORK, SCRIPTS_OFF
 from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS, WORK_MAX
+from zephyr.redis.lua.interpreter import SCRIPT_BYTES_MAX
+from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.replies import CommandError, Error, unpack_reply
 from zephyr.redis.requests import request_for, watch_condition
 from zephyr.store.record import pack_record, record_value, type_extension
@@ -219,8 +219,8 @@ def test_an_error_brings_its_reason_from_the_owner(words, reason):
 
 
 def test_the_time_of_a_script_counts_against_later_scripts_and_not_against_its_own_reply(monkeypatch):
-    monkeypatch.setattr("zephyr.redis._lua.scripts._work_of", lambda _used_s: WORK_MAX // 2)
+    monkeypatch.setattr("zephyr.redis.lua.scripts._work_of", lambda _used_s: WORK_MAX // 2)
     key = OneKey()
-    monkeypatch.setattr("zephyr.redis._lua.interpreter.CPU_MAX_S", 60.0)
+    monkeypatch.setattr("zephyr.redis.lua.interpreter.CPU_MAX_S", 60.0)
     assert evaluate(key, "local t = {} for i = 1, 20000 do t[i] = i end return t") == [*range(1, 20_001)]
     assert "too much work" in key.block([[b"eval", b"return 1", b"1", KEY]] * 4)[0].text

@@ -8,11 +8,11 @@ from msgspec.msgpack import encode
 from one_key import KEY, OneKey
 
 from zephyr.config import Settings
-from zephyr.redis._types.score_ranges import pack_score
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
 from zephyr.redis.requests import request_for
+from zephyr.redis.types.score_ranges import pack_score
 from zephyr.updates.codec import decode_update, encode_update
 from zephyr.updates.updater import Updater
 

@@ -5,7 +5,7 @@ import random
 import pytest
 from one_key import KEY, OneKey
 
-from zephyr.redis._types import pruning
+from zephyr.redis.types import pruning
 from zephyr.resources.slices import Meter, at_once
 from zephyr.store.large.body import empty_body
 from zephyr.store.large.head import NO_STATE, applying, base_of, is_head, pairs_in

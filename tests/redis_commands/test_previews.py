@@ -9,9 +9,9 @@ from msgspec.msgpack import encode
 
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX, PREVIEW_STRING_BYTES_MAX, PREVIEW_WORD_BYTES_MAX
 from zephyr.protocol.model import Preview, Word
-from zephyr.redis._types.kinds import KINDS
-from zephyr.redis._types.score_ranges import pack_score
 from zephyr.redis.previews import COPIED_BYTES_MAX, preview_of
+from zephyr.redis.types.kinds import KINDS
+from zephyr.redis.types.score_ranges import pack_score
 from zephyr.store.large.body import empty_body
 from zephyr.store.large.head import NO_STATE, pack_step
 from zephyr.store.record import ValueType, head_extensions, pack_record, type_extension

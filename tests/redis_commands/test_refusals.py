@@ -4,8 +4,8 @@ import pytest
 from one_key import KEY, OneKey
 
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
-from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import Draft
+from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
 from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, Error
 from zephyr.resources.slices import at_once

@@ -3,10 +3,10 @@
 import pytest
 from one_key import KEY, OneKey
 
-from zephyr.redis._lua.interpreter import Interpreter
-from zephyr.redis._lua.scripts import Scripts
-from zephyr.redis._lua.values import Copier
 from zephyr.redis.draft import Draft
+from zephyr.redis.lua.interpreter import Interpreter
+from zephyr.redis.lua.scripts import Scripts
+from zephyr.redis.lua.values import Copier
 from zephyr.redis.replies import Error, LimitError
 from zephyr.resources.slices import at_once
 

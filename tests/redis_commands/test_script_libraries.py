@@ -6,9 +6,9 @@ import random
 import pytest
 from one_key import KEY, OneKey, run_without_key
 
-from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
+from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.replies import Error
 from zephyr.resources.slices import at_once
 

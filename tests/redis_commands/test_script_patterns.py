@@ -8,7 +8,7 @@ import pytest
 from lupa.lua51 import LuaRuntime
 from one_key import KEY, OneKey, run_without_key
 
-from zephyr.redis._lua.scripts import Scripts
+from zephyr.redis.lua.scripts import Scripts
 
 EVERY_USE = rb"""
 local text, pattern, template, number = unpack(ARGV)

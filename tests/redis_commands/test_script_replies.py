@@ -5,8 +5,8 @@ import pytest
 from one_key import KEY, OneKey
 
 from zephyr.api.resp.wire.encoding import encode
-from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import Draft
+from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.replies import pack_reply, reply_bytes, unpack_reply
 from zephyr.resources.slices import at_once
 

@@ -8,8 +8,8 @@ import pytest
 from one_key import KEY, OneKey
 
 from zephyr.redis import draft, globs
-from zephyr.redis._types import collection, large, members, scans
 from zephyr.redis.replies import Error, unpack_reply, unpacking_reply
+from zephyr.redis.types import collection, large, members, scans
 from zephyr.resources import slices
 from zephyr.store.large import ordered
 

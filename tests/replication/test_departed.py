@@ -2,7 +2,7 @@
 
 from sides import UNIX_MS, empty_store
 
-from zephyr.replication.repair.departed import SLICE_SLOTS, DepartedSlots
+from zephyr.replication.repair.cleanup import SLICE_SLOTS, DepartedSlots
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record

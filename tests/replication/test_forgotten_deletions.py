@@ -10,9 +10,9 @@ from zephyr.protocol.operations import RepairRecord, RestoreCopies, Vouch, Vouch
 from zephyr.protocol.pages import SlotPart, pack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.restore import Restore
+from zephyr.replication.repair.restore_evidence import IN_SYNC, NOTHING
 from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.replication.repair.transfer import Transfer
-from zephyr.replication.repair.witness import IN_SYNC, NOTHING
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import LISTED_MAX
 from zephyr.store.ghosts import hash_key

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zephyr.replication.promises import GENERATION_KEYS_MAX, UNFULFILLED_KEYS_MAX, Promises, UnfulfilledPromises
+from zephyr.replication.paxos.promises import GENERATION_KEYS_MAX, UNFULFILLED_KEYS_MAX, Promises, UnfulfilledPromises
 
 
 def version(number: int) -> bytes:

@@ -15,8 +15,8 @@ from zephyr.chaos.explore.cases import Operation, parse_case
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING, RING_VERSION, SLOT, Memo, Shell, instant
 from zephyr.protocol.model import UNANSWERED
 from zephyr.protocol.operations import ReadRecord
-from zephyr.replication.updates._round import Round
-from zephyr.replication.updates._transitions import TRANSITIONS, Name, State
+from zephyr.replication.paxos.round import Round
+from zephyr.replication.paxos.transitions import TRANSITIONS, Name, State
 from zephyr.store.record import HybridLogicalClock, pack_record
 
 ROWS = [(state, following, when) for state, row in TRANSITIONS.items() for following, when in row.items()]

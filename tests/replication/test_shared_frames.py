@@ -12,7 +12,7 @@ from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 from zephyr.protocol.operations import ListKeys
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.scan_part import serve_list
+from zephyr.replication.queries.scan_part import serve_list
 
 
 def completions(coordinator: Coordinator, frame: SendPeer, answers: tuple[object, ...]) -> dict[int, Outcome]:

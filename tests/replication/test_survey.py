@@ -8,10 +8,10 @@ from sides import at, build, sends
 from zephyr.protocol.model import ExplainRequest, Failure, ScanCursor, ScanRequest
 from zephyr.protocol.operations import Explain, ListKeys
 from zephyr.protocol.peer import Status
-from zephyr.replication.explain import TIMEOUT_S, explain, serve_explain
-from zephyr.replication.scan import scan
-from zephyr.replication.scan_part import serve_list
-from zephyr.replication.survey import SURVEYS_MAX, Surveys
+from zephyr.replication.queries.coverage import SURVEYS_MAX, Surveys
+from zephyr.replication.queries.explain import TIMEOUT_S, explain, serve_explain
+from zephyr.replication.queries.scan import scan
+from zephyr.replication.queries.scan_part import serve_list
 
 NOW = at(1)
 KINDS = [(scan, ScanRequest(b"", 10, ScanCursor(0, b""))), (explain, ExplainRequest(b"key"))]

@@ -10,7 +10,7 @@ from zephyr.config import Settings
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.peer import Operation
-from zephyr.replication.updates._queue import QUEUED_UPDATES_MAX
+from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
 from zephyr.store.entry import Entry, unpack_entry
 from zephyr.store.record import ValueType, pack_record, type_extension
 from zephyr.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update

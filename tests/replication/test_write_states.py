@@ -11,9 +11,9 @@ from itertools import combinations, combinations_with_replacement, permutations,
 import pytest
 
 from zephyr.config import Settings
+from zephyr.replication.paxos.proposal import Proposal, Recovery
 from zephyr.replication.placement import Placement
 from zephyr.replication.replica import confirms_guess
-from zephyr.replication.updates._proposal import Proposal, Recovery
 from zephyr.replication.write_states import (
     RESTAMPS_AGAINST_ROUND_MAX,
     RESTAMPS_MAX,

@@ -11,7 +11,7 @@ from zephyr.protocol.model import Failure, Outcome
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.missing import why_missing
 from zephyr.redis.replies import CommandError
-from zephyr.telemetry.troubles import DETAIL_CHARACTERS_MAX
+from zephyr.telemetry.error_stats import DETAIL_CHARACTERS_MAX
 
 LINES = Path(__file__).with_name("redis_command_names.txt").read_bytes().splitlines()
 NAMES = [name for line in LINES if not line.startswith(b"#") for name in line.split()]

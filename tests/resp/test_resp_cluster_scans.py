@@ -13,8 +13,8 @@ from three_nodes import cluster_flags, three_nodes
 from waiting import NEVER, until
 
 from zephyr.api.keyspace import CURSOR_END
-from zephyr.api.resp.cluster import _maps_in_use
-from zephyr.api.resp.cluster._maps_in_use import ALL_SLOTS, LONG_AGO, OLD_MAP_S, STAMP_MS, MapsInUse, age_s, stamp_of
+from zephyr.api.resp.cluster import maps_in_use
+from zephyr.api.resp.cluster.maps_in_use import ALL_SLOTS, LONG_AGO, OLD_MAP_S, STAMP_MS, MapsInUse, age_s, stamp_of
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.config import SLOTS, parse_address
 from zephyr.protocol.model import Instant
@@ -95,7 +95,7 @@ def test_the_nodes_of_any_recent_map_cover_all_slots_through_changes_restarts_an
     "mutation",
     [
         (MapsInUse, "receive", lambda *_: None),
-        (_maps_in_use, "OLD_MAP_S", 600.0),
+        (maps_in_use, "OLD_MAP_S", 600.0),
     ],
     ids=["peers tell nothing", "ten minutes"],
 )

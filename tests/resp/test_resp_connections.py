@@ -9,7 +9,7 @@ from resp_wire import packed, serving
 from short_memory import empty, fill
 from waiting import WAIT_MAX_S, until
 
-from zephyr.api.queues import Window
+from zephyr.api.admission.queues import Window
 from zephyr.protocol.model import Failure
 
 MIB = 1 << 20

@@ -5,7 +5,7 @@ import itertools
 import pytest
 from resp_wire import serving
 
-from zephyr.telemetry.troubles import DETAIL_CHARACTERS_MAX
+from zephyr.telemetry.error_stats import DETAIL_CHARACTERS_MAX
 
 LATCH = "redisson_unlock_latch:{lock}:1"
 UNLOCK = """

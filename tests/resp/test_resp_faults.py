@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from waiting import until
 
 import zephyr.api
-from zephyr.api.queues import Window
+from zephyr.api.admission.queues import Window
 
 API = Path(zephyr.api.__file__).parent
 SERVING = tuple(

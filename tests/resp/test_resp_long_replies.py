@@ -10,8 +10,8 @@ from zephyr.api.resp.wire import encoding
 from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into
 from zephyr.protocol.model import Failure
 from zephyr.redis import listings
-from zephyr.redis._types import combining
 from zephyr.redis.replies import Array, Error, Packed, opened, pack_reply, unpack_reply, unpacking_reply
+from zephyr.redis.types import combining
 from zephyr.resources.slices import Meter, at_once
 from zephyr.system.heap import YOUNG_COLLECTIONS_MAX, YOUNG_COLLECTIONS_USUAL
 
@@ -102,7 +102,7 @@ async def test_older_objects_are_not_collected_while_long_work_holds_them(served
 
 
 async def test_a_command_on_many_keys_runs_in_parts_with_the_same_replies(served, redis, monkeypatch):
-    monkeypatch.setattr("zephyr.api.resp.run._gathering.KEYS_AT_ONCE_MAX", 7)
+    monkeypatch.setattr("zephyr.api.resp.run.fan_out.KEYS_AT_ONCE_MAX", 7)
     names = [b"%d" % number for number in range(50)]
     served.holding = {names[0]}
     redis.send(["MSET", *(word for name in names for word in (name, name))])

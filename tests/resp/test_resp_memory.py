@@ -131,7 +131,7 @@ async def test_a_transaction_that_waited_for_memory_does_not_outlive_its_client(
 
 @pytest.mark.slow
 async def test_a_client_that_holds_memory_is_not_kept_at_the_gate_by_one_that_waits_for_memory(served, monkeypatch):
-    monkeypatch.setattr("zephyr.api.admission.BATCH_CLAIMS_MAX", 1)
+    monkeypatch.setattr("zephyr.api.admission.controller.BATCH_CLAIMS_MAX", 1)
     waiting, holding, new = [await served.connect() for _ in range(3)]
     budget = served.admission.responses
     for redis in waiting, holding:

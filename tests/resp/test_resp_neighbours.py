@@ -38,8 +38,8 @@ async def test_each_command_of_a_pipeline_has_the_whole_limit_of_work(served, re
 
 
 async def test_a_read_of_several_sets_holds_no_more_than_the_limit_of_their_replies(served, redis, monkeypatch):
-    monkeypatch.setattr("zephyr.api.resp.run._gathering.SETS_BYTES_MAX", 1 << 20)
-    monkeypatch.setattr("zephyr.api.resp.run._gathering.VALUES_BYTES_MAX", 0)
+    monkeypatch.setattr("zephyr.api.resp.run.fan_out.SETS_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("zephyr.api.resp.run.fan_out.VALUES_BYTES_MAX", 0)
     await redis(["SADD", "s", *(b"%03d" % number * 1000 for number in range(100))], "SADD t x")
     assert await redis("SINTER s s s t") == []
     assert "exceed" in await redis(["SINTER", *"s" * 20, "t"])

@@ -12,7 +12,7 @@ from zephyr.api.resp import pace
 from zephyr.api.resp.commands import subscriptions
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.protocol.model import Failure
-from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX, PATTERN
+from zephyr.protocol.pubsub import CHANNEL, COUNTED_NAMES_MAX, PATTERN
 from zephyr.protocol.tokens import Role, TokenLine
 from zephyr.redis.globs import Glob
 from zephyr.system.clock import monotonic_s

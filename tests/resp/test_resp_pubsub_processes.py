@@ -45,7 +45,11 @@ def nodes(tmp_path):
 @pytest.fixture
 def patient_nodes(stop_timers, request):
     """Nodes whose counts of subscribers leave out no peer that answers late."""
-    stop_timers("zephyr.pubsub.outbox.PATIENCE_S", "zephyr.pubsub.census.WAIT_S", "zephyr.pubsub.census.SERVED_S")
+    stop_timers(
+        "zephyr.pubsub.outbox.PATIENCE_S",
+        "zephyr.pubsub.subscriber_counts.WAIT_S",
+        "zephyr.pubsub.subscriber_counts.SERVED_S",
+    )
     return request.getfixturevalue("nodes")
 
 

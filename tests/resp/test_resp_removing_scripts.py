@@ -9,7 +9,7 @@ from waiting import until
 
 from zephyr.protocol.model import Failure
 from zephyr.protocol.tokens import Role, TokenLine
-from zephyr.redis._lua.interpreter import Interpreter
+from zephyr.redis.lua.interpreter import Interpreter
 
 EACH = "local count = 0 for _, key in ipairs(KEYS) do count = count + redis.call('del', key) end return count"
 WITH_TAGS = """

@@ -122,7 +122,7 @@ async def test_a_large_reply_is_written_before_the_next_command_on_its_key_start
 
 
 async def test_a_transaction_keeps_no_replies_beyond_its_limit(served, redis, monkeypatch):
-    monkeypatch.setattr("zephyr.api.resp.run._gathering.VALUES_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("zephyr.api.resp.run.fan_out.VALUES_BYTES_MAX", 1 << 20)
     await redis(*(["SET", name, bytes(900_000)] for name in "abcd"))
     replies = (await redis("MULTI", *(f"GETDEL {name}" for name in "abcd"), "EXEC"))[-1]
     assert replies[:2] == [bytes(900_000)] * 2

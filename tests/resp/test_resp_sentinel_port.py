@@ -13,7 +13,7 @@ from waiting import block_until, until
 
 from tools import releases
 from zephyr.api.resp.cluster.masters import Peer
-from zephyr.api.resp.cluster.spread import chosen
+from zephyr.api.resp.cluster.sentinel_balancer import chosen
 from zephyr.api.resp.run.table import TABLE
 from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.config import parse_address

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from zephyr.api.resp.cluster.masters import Peer
-from zephyr.api.resp.cluster.spread import REPEAT_S, Spread, chosen
+from zephyr.api.resp.cluster.sentinel_balancer import REPEAT_S, Spread, chosen
 from zephyr.config import Settings
 from zephyr.protocol.model import Member
 from zephyr.protocol.operations import ReportReadiness

@@ -14,12 +14,12 @@ from tracking_wire import ALL, LINES, MONITOR, READ, WRITE, Tracked, redirected,
 from waiting import until
 
 from zephyr.api.resp.cluster.masters import Peer
-from zephyr.api.resp.commands._tracking import PREFIXES_MAX
+from zephyr.api.resp.commands.tracking import PREFIXES_MAX
 from zephyr.config import KEY_BYTES_MAX, parse_address
 from zephyr.resources.policy import recall
 from zephyr.ring.slots import key_slot
-from zephyr.tracking._readers import KEYS_MAX
-from zephyr.tracking._tracker import FULL_NOTICE
+from zephyr.tracking.readers import KEYS_MAX
+from zephyr.tracking.tracker import FULL_NOTICE
 
 
 async def figures(redis):
@@ -157,7 +157,7 @@ async def test_a_full_table_is_a_notice_of_health_for_a_while_and_no_problem(ser
     recall(ledger, ledger.total.bytes_max)
     await client.wait_for(b"0")
     await until(lambda: shows((True, verdict)))
-    monkeypatch.setattr("zephyr.tracking._tracker.FULL_NOTICE_S", 0.0)
+    monkeypatch.setattr("zephyr.tracking.tracker.FULL_NOTICE_S", 0.0)
     await until(lambda: shows((False, verdict)))
 
 

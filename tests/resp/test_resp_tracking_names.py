@@ -7,8 +7,8 @@ from resp_wire import PATIENT, serving
 from tracking_wire import ALL, LINES, MONITOR, READ, WRITE, redirected, tracking
 from waiting import until
 
-from zephyr.api.resp._tracking import encode_invalidations
-from zephyr.tracking import _readers
+from zephyr.api.resp.tracking import encode_invalidations
+from zephyr.tracking import readers
 
 KEYS_MAX = 40
 NAMES = [b"key:%03d" % number for number in range(3 * KEYS_MAX)]
@@ -17,7 +17,7 @@ ROUTES = ["own", "redirect", "subscriber"]
 
 @pytest.fixture(autouse=True)
 def _short_queues(monkeypatch):
-    monkeypatch.setattr(_readers, "KEYS_MAX", KEYS_MAX)
+    monkeypatch.setattr(readers, "KEYS_MAX", KEYS_MAX)
 
 
 async def holding(served, route):
@@ -77,7 +77,7 @@ async def test_a_client_that_falls_behind_has_a_short_queue_and_misses_no_name(s
     _, other = await holding(served, "own")
     await redis(*[["SET", name, 1] for name in NAMES])
     await other.wait_for(*NAMES)
-    assert served.node.ledger.accounts["invalidations"].used_bytes < 1.5 * KEYS_MAX * _readers.KEY_BYTES
+    assert served.node.ledger.accounts["invalidations"].used_bytes < 1.5 * KEYS_MAX * readers.KEY_BYTES
     receiver.wire.writer.transport.resume_reading()
     for _ in range(12):
         await receiver.read()
@@ -125,7 +125,7 @@ async def test_a_node_that_stops_names_all_copies_before_it_closes_the_connectio
 
 
 async def test_names_delay_the_end_of_a_connection_only_for_a_limited_time(monkeypatch):
-    monkeypatch.setattr(_readers.Reader, "takes_names", lambda _reader: False)
+    monkeypatch.setattr(readers.Reader, "takes_names", lambda _reader: False)
     async with serving(dataclasses.replace(PATIENT, last_names_s=0.05)) as served:
         client, _ = await holding(served, "own")
         served.http.stop_accepting()

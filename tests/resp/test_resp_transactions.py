@@ -10,8 +10,8 @@ from waiting import until
 from tools.sweep.between import SPLITTING, transactions
 from tools.sweep.data import KEY
 from tools.sweep.shapes import OF_THE_CONNECTION, SHAPES
-from zephyr.api.queues import Window
-from zephyr.api.resp.run import _gathering, parts
+from zephyr.api.admission.queues import Window
+from zephyr.api.resp.run import fan_out, parts
 from zephyr.api.resp.run.table import TABLE
 
 MIB = 1 << 20
@@ -37,7 +37,7 @@ async def begin(served, *commands):
 async def test_a_transaction_and_its_reply_may_be_larger_than_one_command(served, monkeypatch):
     redis, value = await served.connect(), bytes(MIB)
     assert (await redis("MULTI", *(["SET", name, value] for name in range(20)), "EXEC"))[-1] == ["+OK"] * 20
-    monkeypatch.setattr(_gathering, "VALUES_BYTES_MAX", 2 * MIB)
+    monkeypatch.setattr(fan_out, "VALUES_BYTES_MAX", 2 * MIB)
     assert (await redis("MULTI", *(["GET", name] for name in range(16, 20)), "EXEC"))[-1] == [value] * 4
     await until(lambda: served.admission.bodies.used_bytes + served.admission.responses.used_bytes == 0)
     for line in ('zephyr_redis_commands_total{command="exec"} 2', 'split_commands_total{command="exec"} 2'):
@@ -76,7 +76,7 @@ async def test_a_transaction_that_has_begun_is_not_shed_as_a_new_command(monkeyp
 
 
 async def test_replies_stay_in_step_after_a_bug_in_a_later_part(served, monkeypatch):
-    monkeypatch.setattr(_gathering, "command_request", None)
+    monkeypatch.setattr(fan_out, "command_request", None)
     redis = await begin(served, "ECHO 1", "ECHO 2", "INCR a", "INCR b", "ECHO 3")
     failed = "-ERR outcome unknown: the node failed, and its log says more"
     assert await redis.read(6) == [b"1", b"2", failed, failed, b"3", "+PONG"]

@@ -19,7 +19,7 @@ from waiting import NEVER_S
 
 from zephyr.config import Settings
 from zephyr.runtime import state_disk
-from zephyr.runtime._save_time import SaveTime
+from zephyr.runtime.save_time import SaveTime
 from zephyr.runtime.state_disk import StateDisk
 from zephyr.system import state_folder
 from zephyr.system.clock import monotonic_s

@@ -30,7 +30,7 @@ from zephyr.protocol.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.store.endings import CAUSES, ending_cause, ending_unix_ms
+from zephyr.store.removals import CAUSES, ending_cause, ending_unix_ms
 
 IDS = ["n1", "n2", "n3", "n4"]
 PREFIXES = [b"%d/" % number for number in range(6)]

@@ -7,7 +7,7 @@ from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, PublishRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation
-from zephyr.protocol.posts import CHANNEL
+from zephyr.protocol.pubsub import CHANNEL
 
 OPERATIONS = (Operation.POSTS, Operation.STREAMS, Operation.SUBSCRIBERS)
 

@@ -2,7 +2,7 @@
 
 from large_hash import Large, block
 
-from zephyr.replication.updates.deciding import SHORT_TURNS_MAX
+from zephyr.replication.paxos.evaluation import SHORT_TURNS_MAX
 from zephyr.resources import scheduler, slices
 from zephyr.resources.scheduler import Kind
 from zephyr.updates.updater import Decision

@@ -7,7 +7,7 @@ from large_hash import FIELDS, Large, block, hset
 from update_scene import KEY, keys_of
 
 from zephyr.protocol.model import CensusRequest, Outcome, PublishRequest, ReadRequest, SubscribeRequest, TrackRequest
-from zephyr.protocol.posts import CHANNEL
+from zephyr.protocol.pubsub import CHANNEL
 from zephyr.resources import scheduler as scheduling
 from zephyr.resources import slices
 from zephyr.resources.scheduler import Kind

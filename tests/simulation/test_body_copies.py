@@ -10,9 +10,9 @@ from zephyr.protocol.operations import OK, RepairRecord, WriteRecord
 from zephyr.protocol.peer import Operation, Status
 from zephyr.redis.dumps import reference_to
 from zephyr.replication.large.fetcher import STALLED_MAX_S
+from zephyr.replication.paxos.dispatch import Update
 from zephyr.replication.repair.range_pages import RangePager
 from zephyr.replication.replica import Replica
-from zephyr.replication.updates.dispatch import Update
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.bodies import Bodies
 from zephyr.store.record import VERSION_BYTES, pack_record

@@ -17,7 +17,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX
 from zephyr.protocol.model import FlushRequest, InspectRequest, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation
-from zephyr.replication import sampling, scan_part
+from zephyr.replication.queries import sampling, scan_part
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record
 from zephyr.store.store import Store

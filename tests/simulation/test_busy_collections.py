@@ -9,8 +9,8 @@ from update_scene import KEY
 from zephyr.protocol.model import ReadRequest
 from zephyr.protocol.operations import Batch, WriteRecord, call_of
 from zephyr.protocol.peer import Operation
-from zephyr.redis._types import pruning
 from zephyr.redis.dumps import reference_to
+from zephyr.redis.types import pruning
 from zephyr.resources import scheduler, slices
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import body

@@ -11,8 +11,8 @@ from zephyr.protocol.operations import ReadRecord
 from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
 from zephyr.replication.history import GENERATION_VERSIONS_MAX, AcceptedVersions, History, RecentVersions
+from zephyr.replication.paxos import lineage, states
 from zephyr.replication.plain_writes import PlainWrite
-from zephyr.replication.updates import _states, lineage
 from zephyr.ring.ring import build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store import flush_marks
@@ -324,7 +324,7 @@ MUTANTS = {
         test_a_token_is_taken_once_and_no_request_fails,
     ),
     "a contested write counts as applied": (
-        _states, "is_applied", lambda *_: True, test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
+        states, "is_applied", lambda *_: True, test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
     ),
     "owners forget what rounds built on": (
         History, "note_use", lambda *_: None,

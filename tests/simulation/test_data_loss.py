@@ -14,7 +14,7 @@ from zephyr.protocol.peer import Operation
 from zephyr.redis.requests import request_for
 from zephyr.replication.loss import audit
 from zephyr.replication.repair.anti_entropy import ROUND_S
-from zephyr.replication.repair.departed import DepartedSlots
+from zephyr.replication.repair.cleanup import DepartedSlots
 from zephyr.ring.slots import key_slot
 
 slow, thorough = pytest.mark.slow, pytest.mark.thorough

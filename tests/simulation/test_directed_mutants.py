@@ -11,7 +11,8 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.config import SLOTS
 from zephyr.protocol.model import ReadRequest, WriteRequest
-from zephyr.replication import flush_versions, reads, scan
+from zephyr.replication import flush_versions, reads
+from zephyr.replication.queries import scan
 from zephyr.replication.reads import Copy, Read
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.hints import Hints

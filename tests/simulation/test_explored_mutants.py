@@ -11,8 +11,8 @@ from zephyr.chaos.explore.parts import PARTS
 from zephyr.chaos.explore.run import explore
 from zephyr.chaos.explore.scripts import replay
 from zephyr.replication import replica
-from zephyr.replication.promises import Promises
-from zephyr.replication.updates.phases import FastAccept
+from zephyr.replication.paxos.phases import FastAccept
+from zephyr.replication.paxos.promises import Promises
 from zephyr.store.large.bodies import Bodies
 from zephyr.store.large.body import Snapshot
 

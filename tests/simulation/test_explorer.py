@@ -9,7 +9,7 @@ from zephyr.chaos.explore.run import explore, main
 from zephyr.chaos.explore.scripts import replay
 from zephyr.chaos.explore.search import Bounds, Search
 from zephyr.chaos.explore.world import FAULTS
-from zephyr.replication.promises import Promises
+from zephyr.replication.paxos.promises import Promises
 from zephyr.replication.replica import Replica
 
 EVERY_ORDER = Bounds(calls=20)

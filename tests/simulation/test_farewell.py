@@ -7,8 +7,8 @@ from messaging_cluster import Cluster
 
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, PublishRequest
-from zephyr.protocol.posts import CHANNEL
-from zephyr.pubsub.farewell import LAST_CALL_S, STOPPING, Stage
+from zephyr.protocol.pubsub import CHANNEL
+from zephyr.pubsub.shutdown import LAST_CALL_S, STOPPING, Stage
 
 pytestmark = pytest.mark.thorough
 OWED = PublishRequest([(CHANNEL, b"news", b"owed")], is_owed=True)

@@ -27,7 +27,7 @@ from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import body, holding
 from zephyr.store.large.head import is_head
-from zephyr.store.large.states import PIN_MS
+from zephyr.store.large.revisions import PIN_MS
 from zephyr.store.state_size import StateSize
 
 

@@ -10,8 +10,7 @@ from update_scene import KEY
 
 from zephyr.chaos.sim.late_scenarios import ABANDONED, BEFORE, LATER, LateCluster, LateRun
 from zephyr.protocol.model import Failure, FlushRequest, WriteRequest
-from zephyr.replication import promises
-from zephyr.replication.updates import late_writes
+from zephyr.replication.paxos import late_writes, promises
 from zephyr.ring.slots import key_slot
 
 OWN = b"mine"

@@ -10,7 +10,7 @@ from zephyr.api import keyspace
 from zephyr.api.keyspace import EXACT_KEYS_MAX, Selection
 from zephyr.config import SLOTS
 from zephyr.protocol.model import FlushMark, ScanCursor, ScanRequest
-from zephyr.replication.scan_part import LOOKED_MAX, key_rank
+from zephyr.replication.queries.scan_part import LOOKED_MAX, key_rank
 from zephyr.ring.slots import key_slot
 
 pytestmark = pytest.mark.thorough

@@ -11,8 +11,8 @@ from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis import replies
 from zephyr.redis.replies import Error
-from zephyr.replication.updates import dispatch, fitness
-from zephyr.replication.updates.deciding import SHORT_TURNS_MAX
+from zephyr.replication.paxos import dispatch, outliers
+from zephyr.replication.paxos.evaluation import SHORT_TURNS_MAX
 from zephyr.resources import scheduler, slices
 from zephyr.resources.scheduler import Kind
 from zephyr.store.record import record_value
@@ -208,9 +208,9 @@ def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
 @pytest.mark.thorough
 def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkeypatch):
     scene = Slow(monkeypatch, slice_s=0.3)
-    monkeypatch.setattr(fitness, "DOUBT_S", -1.0)
-    monkeypatch.setattr(fitness, "LATE_LOADED_ROUND_TRIPS", 0)
-    monkeypatch.setattr(fitness, "LATE_MAX", 1)
+    monkeypatch.setattr(outliers, "DOUBT_S", -1.0)
+    monkeypatch.setattr(outliers, "LATE_LOADED_ROUND_TRIPS", 0)
+    monkeypatch.setattr(outliers, "LATE_MAX", 1)
     scene.begin_long(scene.first, hset(MORE))
     scene.updates(scene.outsider).fitness.doubt(scene.first, scene.simulation.instant())
     scene.begin(scene.outsider, ReadRequest(KEY))  # It ends the turn.

@@ -8,7 +8,7 @@ from messaging_cluster import Cluster
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation
-from zephyr.protocol.posts import CHANNEL, LOST, PATTERN
+from zephyr.protocol.pubsub import CHANNEL, LOST, PATTERN
 from zephyr.redis.globs import Glob
 from zephyr.resources import scheduler
 from zephyr.resources.slices import SLICE_WORK

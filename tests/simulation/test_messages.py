@@ -7,12 +7,12 @@ from messaging_cluster import Cluster
 
 from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
-from zephyr.protocol.posts import CHANNEL
+from zephyr.protocol.pubsub import CHANNEL
 from zephyr.pubsub.deliveries import RECEIVER_WORK
-from zephyr.pubsub.farewell import Parting
 from zephyr.pubsub.inbox import Inbox
+from zephyr.pubsub.loss_detector import Watch
+from zephyr.pubsub.shutdown import Parting
 from zephyr.pubsub.subscribers import Subscribers
-from zephyr.pubsub.watch import Watch
 from zephyr.resources.slices import SLICE_WORK
 
 RECEIVE = Inbox.receive

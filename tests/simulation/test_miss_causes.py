@@ -15,13 +15,13 @@ from zephyr.protocol.model import (
 )
 from zephyr.protocol.operations import Explain, ReadRecord
 from zephyr.replication import reads
-from zephyr.replication.causes import agreed_ending
-from zephyr.replication.explain import serve_explain
+from zephyr.replication.miss_causes import agreed_ending
+from zephyr.replication.queries.explain import serve_explain
 from zephyr.replication.repair.hints import Hints
 from zephyr.ring.slots import key_slot
-from zephyr.store.endings import CAUSES, ending_cause, ending_unix_ms
 from zephyr.store.forgotten import Forgotten
 from zephyr.store.record import VERSION_BYTES, record_value
+from zephyr.store.removals import CAUSES, ending_cause, ending_unix_ms
 from zephyr.updates import updater
 
 SLOT = key_slot(KEY)

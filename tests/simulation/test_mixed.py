@@ -12,15 +12,15 @@ from zephyr.redis import moves
 from zephyr.redis.moves import Move
 from zephyr.redis.requests import watch_condition
 from zephyr.replication import write_states
+from zephyr.replication.paxos.states import Accepting
 from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
 from zephyr.replication.routes import Routes
-from zephyr.replication.updates._states import Accepting
 from zephyr.replication.write_states import OwnerState, Step, owners_in
-from zephyr.store.endings import DELETED
 from zephyr.store.large.bodies import Bodies
 from zephyr.store.large.head import NO_STATE, base_of, changes_in, is_head, state_of
 from zephyr.store.memory import Memory
+from zephyr.store.removals import DELETED
 from zephyr.updates.updater import Updater
 
 APPLY, APPLY_STEP, OVERTAKEN_STEP = Updater.apply, Bodies.apply, write_states._overtaken_step

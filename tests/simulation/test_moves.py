@@ -13,8 +13,8 @@ from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, Move, MoveError, advan
 from zephyr.redis.replies import CommandError
 from zephyr.replication.jobs import refused
 from zephyr.ring.slots import key_slot
-from zephyr.store.large import states
-from zephyr.store.large.steps import LOG_MS
+from zephyr.store.large import revisions
+from zephyr.store.large.deltas import LOG_MS
 
 UNKNOWN = Failure.UNKNOWN
 VERSIONS_AND_FORMS = [(4, "packed"), (4, "large"), (3, "packed"), (3, "large")]
@@ -103,7 +103,7 @@ def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_t
 
 @pytest.mark.slow
 def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(monkeypatch):
-    monkeypatch.setitem(states.STORE_PARTS, "revisions", states.STORE_PARTS["revisions"]._replace(share=0))
+    monkeypatch.setitem(revisions.STORE_PARTS, "revisions", revisions.STORE_PARTS["revisions"]._replace(share=0))
     keys = Keys(form="large")
     old = keys.fresh(3)
     keys.run(old, "expire", "100")

@@ -16,17 +16,17 @@ from msgspec.structs import replace
 from simulated_cluster import Cluster
 
 from zephyr.etcd.lease import EtcdMembership
-from zephyr.membership import cluster, orders, proposals
-from zephyr.membership.cluster import Cluster as Witnesses
+from zephyr.membership import admin_commands, proposals, reconciler
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.policy import Facts, Rule, rule_for
 from zephyr.membership.proposals import Proposer
+from zephyr.membership.reconciler import Cluster as Witnesses
 from zephyr.membership.trust import Trust
 from zephyr.node import Node
 from zephyr.protocol.identity import Identity
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.placement import Placements
-from zephyr.replication.repair.departed import DepartedSlots
+from zephyr.replication.repair.cleanup import DepartedSlots
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.replica import Replica
 from zephyr.replication.writes import Write
@@ -216,11 +216,11 @@ MUTANTS = {
         started(test_joins_and_removals.test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left),
     ),
     "a minority removes members": Mutant(
-        cluster, "rule_for", needs_no_half,
+        reconciler, "rule_for", needs_no_half,
         started(test_joins_and_removals.test_a_minority_removes_a_majority_that_died_once_its_leases_have_ended),
     ),
     "a member whose lease ended is removed though it is heard": Mutant(
-        cluster, "rule_for", removes_the_unregistered,
+        reconciler, "rule_for", removes_the_unregistered,
         started(test_joins_and_removals.test_a_member_that_cannot_register_keeps_its_place),
     ),
     "nobody is asked before a removal": Mutant(
@@ -299,7 +299,7 @@ MUTANTS = {
         seeded(test_outages.test_members_that_were_removed_while_they_lived_bring_their_copies_along),
     ),
     "a flush does not wait for silent members": Mutant(
-        orders, "confirmed_for_s", lambda _: -inf,
+        admin_commands, "confirmed_for_s", lambda _: -inf,
         started(test_flushes.test_a_flush_waits_for_a_member_that_is_called_dead_but_still_serves),
     ),
     "a store accepts records that are older than a flush": Mutant(

@@ -8,7 +8,7 @@ from zephyr.chaos.sim.operations.search import WHOLE, Result, Search, judge, pla
 from zephyr.chaos.sim.operations.steps import CLUSTERS, NAMED, SETTLED, Step, parse_sequence
 from zephyr.chaos.sim.operations.world import World
 from zephyr.protocol.events import StateSpent
-from zephyr.replication.repair import restore, witness
+from zephyr.replication.repair import restore, restore_evidence
 
 # The search copies its process, in which the workers of pytest have a thread.
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
@@ -86,7 +86,7 @@ def test_a_small_share_passes():
 
 @pytest.mark.thorough
 def test_it_is_red_if_a_node_serves_an_unchecked_page(monkeypatch):
-    monkeypatch.setattr(restore, "weigh", lambda *_: witness.IN_SYNC)
+    monkeypatch.setattr(restore, "weigh", lambda *_: restore_evidence.IN_SYNC)
     assert played("3 term:n1").failure.startswith("revived")
 
 

@@ -4,10 +4,10 @@ import pytest
 from update_scene import KEY, Scene, block, increment
 
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
-from zephyr.redis._types import strings
 from zephyr.redis.requests import request_for
+from zephyr.redis.types import strings
 from zephyr.replication import writes
-from zephyr.replication.updates._states import RETRIES_MAX
+from zephyr.replication.paxos.states import RETRIES_MAX
 from zephyr.store.record import ValueType, record_type
 from zephyr.updates import http
 

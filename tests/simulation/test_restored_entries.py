@@ -14,7 +14,7 @@ from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, WriteRequest
-from zephyr.replication.repair import restore, witness
+from zephyr.replication.repair import restore, restore_evidence
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
 
@@ -53,7 +53,7 @@ def test_a_deletion_holds_that_the_others_have_forgotten():
 
 @pytest.mark.slow
 def test_it_would_not_if_the_highest_version_won(monkeypatch):
-    monkeypatch.setattr(restore, "weigh", lambda *_: witness.IN_SYNC)
+    monkeypatch.setattr(restore, "weigh", lambda *_: restore_evidence.IN_SYNC)
     assert deleted_and_forgotten_meanwhile() == (b"old", b"old")
 
 
@@ -188,7 +188,7 @@ def test_a_deletion_holds_that_is_forgotten_before_the_files_are_checked():
 
 @pytest.mark.thorough
 def test_it_would_not_if_writes_were_not_noted_in_the_versions_of_the_file(monkeypatch):
-    monkeypatch.setattr(witness.SavedVersions, "note_write", lambda *_: None)
+    monkeypatch.setattr(restore_evidence.SavedVersions, "note_write", lambda *_: None)
     assert deleted_and_forgotten_before_the_last_node_starts() == (b"old", b"old")
 
 
@@ -239,7 +239,9 @@ def test_a_random_run_is_green_and_plays_the_same_again():
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(("verdict", "check"), [(witness.IN_SYNC, "none-revived"), (witness.NOTHING, "none-lost")])
+@pytest.mark.parametrize(
+    ("verdict", "check"), [(restore_evidence.IN_SYNC, "none-revived"), (restore_evidence.NOTHING, "none-lost")]
+)
 def test_random_runs_are_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, verdict, check):
     monkeypatch.setattr(restore, "weigh", lambda *_: verdict)
     assert any(RestartsRun(seed).run().verdict(check).colour == "red" for seed in (11, 13, 1, 2, 3))

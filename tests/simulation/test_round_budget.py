@@ -7,8 +7,8 @@ from update_scene import Scene, keys_of
 
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import UpdateRequest, WriteRequest
-from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import WORK_MAX
+from zephyr.redis.lua.scripts import Scripts
 from zephyr.resources.scheduler import REST_S
 
 

@@ -4,7 +4,7 @@ import pytest
 from simulated_cluster import Cluster
 
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest, WriteRequest
-from zephyr.replication.scan_part import key_rank
+from zephyr.replication.queries.scan_part import key_rank
 from zephyr.ring.slots import key_slot
 
 FIRST_PAGE = ScanRequest(b"", 20, ScanCursor(0, b""))

@@ -8,9 +8,9 @@ import pytest
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.policy import recall
-from zephyr.tracking._entries import Entry
-from zephyr.tracking._readers import Reader
-from zephyr.tracking._table import RECALL_PATIENCE_S, Table
+from zephyr.tracking.entries import Entry
+from zephyr.tracking.readers import Reader
+from zephyr.tracking.table import RECALL_PATIENCE_S, Table
 
 
 def name(number):

@@ -4,13 +4,13 @@ from math import inf
 
 import pytest
 
-from zephyr.chaos.sim._tracking_scenarios import TrackingRun
-from zephyr.tracking._feeds import Feeds
-from zephyr.tracking._flights import Flights
-from zephyr.tracking._forgotten import Forgotten
-from zephyr.tracking._readers import Reader
-from zephyr.tracking._table import Table
-from zephyr.tracking._tracker import Tracker
+from zephyr.chaos.sim.tracking_scenarios import TrackingRun
+from zephyr.tracking.feeds import Feeds
+from zephyr.tracking.forgotten import Forgotten
+from zephyr.tracking.in_flight import Flights
+from zephyr.tracking.readers import Reader
+from zephyr.tracking.table import Table
+from zephyr.tracking.tracker import Tracker
 
 DOUBT, TELL = Tracker._doubt, Tracker._tell
 CHANGES, EXPIRY, AGE = "told of changes", "told of expiry", "maximum age"

@@ -10,11 +10,11 @@ from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.protocol.events import LoopWorked
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication import writes
-from zephyr.replication.promises import Promises
-from zephyr.replication.updates import _states, dispatch, fitness
-from zephyr.replication.updates._proposal import Proposal
-from zephyr.replication.updates.dispatch import Update
-from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
+from zephyr.replication.paxos import dispatch, outliers, states
+from zephyr.replication.paxos.dispatch import Update
+from zephyr.replication.paxos.outliers import PASSES_MIN, PROBE_S, Fitness
+from zephyr.replication.paxos.promises import Promises
+from zephyr.replication.paxos.proposal import Proposal
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 from zephyr.updates import updater
@@ -255,7 +255,7 @@ def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
 
 # --- mutants ------------------------------------------------------------------------------------------
 
-CHOOSE_OWNER, RETRY = Update.choose_owner, _states._retry
+CHOOSE_OWNER, RETRY = Update.choose_owner, states._retry
 
 
 def forward_back(update):
@@ -276,11 +276,11 @@ MUTANTS = {
         test_waiting_updates_share_a_round_and_only_the_last_etag_matches,
     ),
     "a round takes the default quorum": (
-        _states, "_strictest_quorum", lambda *_: None,
+        states, "_strictest_quorum", lambda *_: None,
         test_a_round_needs_its_strictest_quorum_and_then_fails_for_all,
     ),
     "a written round reports a refusal": (Update, "fail", Update.end, DUEL),
-    "a retry decides again": (_states, "_retry", forget_and_retry, DUEL),
+    "a retry decides again": (states, "_retry", forget_and_retry, DUEL),
     "a recovering round overwrites anything": (Proposal, "follows", lambda *_: True, DUEL),
     "replicas promise nothing": (Promises, "add", lambda *_: None, DUEL),
     "a newer round counts as an overwrite": (writes, "version_is_of_update", lambda _: False, DUEL),
@@ -295,12 +295,12 @@ MUTANTS = {
         dispatch, "DECLINED", (), lambda: test_an_owner_with_a_wrong_clock_fails_no_update(2000),
     ),
     "no owner is doubted": (Fitness, "doubt", lambda *_: None, SILENT_OWNER),
-    "one good probe is enough": (fitness, "PASSES_MIN", 1, SILENT_OWNER),
+    "one good probe is enough": (outliers, "PASSES_MIN", 1, SILENT_OWNER),
     "load explains no delay": (
-        fitness, "LATE_LOADED_ROUND_TRIPS", 1, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.08),
+        outliers, "LATE_LOADED_ROUND_TRIPS", 1, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.08),
     ),
     "load extends no deadline": (
-        fitness, "PROBE_LOADED_S", PROBE_S, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.2),
+        outliers, "PROBE_LOADED_S", PROBE_S, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.2),
     ),
     "owners forward back": (Update, "choose_owner", forward_back, SILENT_OWNER),
 }  # fmt: skip

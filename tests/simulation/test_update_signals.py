@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from slow_slices import MORE, Slow
 
 from zephyr.redis.requests import request_for
-from zephyr.replication.updates import dispatch
+from zephyr.replication.paxos import dispatch
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])

@@ -6,8 +6,8 @@ from stores import GRACE_MS, START_MS, Writer, make, put
 from zephyr.config import SLOTS
 from zephyr.protocol.model import FlushMark
 from zephyr.ring.slots import key_slot
-from zephyr.store.endings import CAUSES, ending_cause, ending_unix_ms, retold, tombstone_ending
 from zephyr.store.record import VERSION_BYTES, pack_record, version_after
+from zephyr.store.removals import CAUSES, ending_cause, ending_unix_ms, retold, tombstone_ending
 
 KEY = b"a/key"
 SLOT = key_slot(KEY)

@@ -153,7 +153,7 @@ def test_a_lowered_limit_takes_the_unused_entries():
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 def test_compaction_changes_no_entry_while_writes_go_on(policy, monkeypatch):
-    monkeypatch.setattr("zephyr.store.compaction.SLICE_OBJECTS", 50)
+    monkeypatch.setattr("zephyr.store.defragmentation.SLICE_OBJECTS", 50)
     cache = Cache(policy)
     records = {b"%d" % number: cache.put(b"%d" % number, 50, expires_unix_ms=1 << 42) for number in range(100)}
     cache.fill(400, 50)

@@ -17,9 +17,9 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.large import body as body_module
 from zephyr.store.large import ordered, sharing
 from zephyr.store.large.body import Snapshot, empty_body
+from zephyr.store.large.deltas import LOG_MS
 from zephyr.store.large.head import NO_STATE, applying, changes_in, join_steps, pack_cut, pack_pair, pack_step, step_of
-from zephyr.store.large.states import IDLE_MS
-from zephyr.store.large.steps import LOG_MS
+from zephyr.store.large.revisions import IDLE_MS
 from zephyr.store.record import HybridLogicalClock, ValueType, head_extensions, pack_record, record_is_valid
 from zephyr.store.store import Store
 

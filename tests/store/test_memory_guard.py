@@ -147,7 +147,7 @@ def test_below_the_hard_limit_only_writes_evict(monkeypatch, private_mib, evicts
 
 
 async def test_compaction_evicts_nothing_from_a_full_store(monkeypatch):
-    monkeypatch.setattr("zephyr.store.compaction.SLICE_OBJECTS", 50)
+    monkeypatch.setattr("zephyr.store.defragmentation.SLICE_OBJECTS", 50)
     monkeypatch.setattr(memory_guard, "SLICE_PAUSE_S", 0)
     process = Process(monkeypatch, Settings(memory=192 * MIB))
     store, clock = process.store, HybridLogicalClock("n1")

@@ -5,8 +5,8 @@ import re
 import pytest
 
 from tools.monitoring.__main__ import ROOT
-from zephyr.telemetry import _causes
-from zephyr.telemetry._causes import causes
+from zephyr.telemetry import causes as causes_module
+from zephyr.telemetry.causes import causes
 
 DAY_S = 86400
 
@@ -33,12 +33,12 @@ def test_a_state_is_named_only_beyond_its_limit(name, good, bad, words):
 @pytest.mark.parametrize(
     ("alert", "limit"),
     [
-        ("ClockSkew", _causes.SKEW_S),
-        ("LoopLags", _causes.LAG_S),
-        ("MemoryLimitNear", _causes.MEMORY_SHARE),
-        ("BoundNear", _causes.BOUND_SHARE),
-        ("DescriptorsNear", _causes.BOUND_SHARE),
-        ("CertificateExpires", _causes.CERTIFICATE_DAYS),
+        ("ClockSkew", causes_module.SKEW_S),
+        ("LoopLags", causes_module.LAG_S),
+        ("MemoryLimitNear", causes_module.MEMORY_SHARE),
+        ("BoundNear", causes_module.BOUND_SHARE),
+        ("DescriptorsNear", causes_module.BOUND_SHARE),
+        ("CertificateExpires", causes_module.CERTIFICATE_DAYS),
     ],
 )
 def test_the_limits_are_those_of_the_alerts(alert, limit):

@@ -1,8 +1,8 @@
 """What the slow log keeps of more requests than it has room for."""
 
 from zephyr.config import Settings
+from zephyr.telemetry.error_stats import Sender
 from zephyr.telemetry.slow_log import ENTRIES_PER_SECOND_USUAL, SLOWEST_MAX, SlowLog, SlowRequest
-from zephyr.telemetry.troubles import Sender
 
 
 def offer(log, key, took_s, now_s, size_bytes=10):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zephyr.telemetry.troubles import OTHERS, RECENT_S, ROWS_MAX, Sender, Troubles
+from zephyr.telemetry.error_stats import OTHERS, RECENT_S, ROWS_MAX, Sender, Troubles
 
 APPLICATION = Sender("redis", "10.0.0.1:1000")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from zephyr.cli._setting_groups import settings_by_topic
+from zephyr.cli.setting_groups import settings_by_topic
 from zephyr.cli.settings import DEFAULTS_FOUND
 from zephyr.config import DEFAULTS, SPECS, Spec, flag, format_value
 

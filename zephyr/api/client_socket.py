@@ -31,12 +31,12 @@ from math import inf
 from typing import Any, Final, Literal, TypeAlias
 
 from zephyr.api import errors
+from zephyr.api.admission.reservation import SMALL_BYTES
 from zephyr.api.arrivals import Arrivals
 from zephyr.api.commands import Commands
+from zephyr.api.draining_transport import Remains, age_s, has_client_closed, has_input_or_closed
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
-from zephyr.api.remains import Remains, age_s, has_client_closed, has_input_or_closed
-from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
 from zephyr.protocol.model import Instant
 from zephyr.resources.ledger import ClientAccount

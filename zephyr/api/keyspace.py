@@ -1,6 +1,6 @@
 """Commands on all keys of a database: a scan with a numeric cursor, a complete list, and a count.
 
-The cursor is `slot + SLOTS * rank` of the next key (`zephyr.replication.scan`), and a page holds all keys of a rank. So
+The cursor is `slot + SLOTS * rank` of the next key (`zephyr.replication.queries.scan`), and a page holds all keys of a rank. So
 the cursor needs no state, any node can continue it, and it stays valid when the ring changes. A key that exists during
 the whole scan is returned exactly once.
 
@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
 from zephyr.api import errors
-from zephyr.api.admission import Caller
+from zephyr.api.admission.controller import Caller
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.scan import BEGINNING, ROUNDS_MAX
@@ -22,7 +22,7 @@ from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
-from zephyr.replication.scan_part import LAST_RANK, key_rank
+from zephyr.replication.queries.scan_part import LAST_RANK, key_rank
 from zephyr.ring.slots import key_slot
 
 PAGE_BYTES_USUAL: Final = 1 << 20

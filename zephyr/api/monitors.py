@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.api.access import Role
-from zephyr.api.admission import Caller
+from zephyr.api.admission.controller import Caller
 
 WORDS_MAX: Final = 32
 WORD_BYTES_MAX: Final = 256

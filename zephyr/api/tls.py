@@ -18,10 +18,10 @@ from math import inf
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from zephyr.api import errors
+from zephyr.api.admission.queues import Gate, Stage, Turn, Window
 from zephyr.api.client_socket import ClientSocket
+from zephyr.api.draining_transport import Remains
 from zephyr.api.errors import RefusedError
-from zephyr.api.queues import Gate, Stage, Turn, Window
-from zephyr.api.remains import Remains
 from zephyr.errors import ConfigError
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pem import as_path, check_key, parse_certificates

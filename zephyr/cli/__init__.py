@@ -20,7 +20,6 @@ import click
 
 from zephyr import __version__
 from zephyr.cli import faults, health, members, operators, ring, stop, upgrade, values
-from zephyr.cli._setting_groups import SettingsCommand
 from zephyr.cli.chaos import chaos
 from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
@@ -41,6 +40,7 @@ from zephyr.cli.output import (
     print_table,
     print_warnings,
 )
+from zephyr.cli.setting_groups import SettingsCommand
 from zephyr.cli.settings import setting_options, settings_from, source_of
 from zephyr.cli.tokens import token
 from zephyr.cli.top import top

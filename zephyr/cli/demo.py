@@ -9,9 +9,9 @@ from pathlib import Path
 import click
 
 from zephyr.cli import client
-from zephyr.cli.doubts import doubts_of_setting
 from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table, print_warnings
+from zephyr.cli.setting_warnings import doubts_of_setting
 from zephyr.config import CLUSTER_DEFAULT, parse_setting
 
 

@@ -7,8 +7,8 @@ from collections.abc import Collection
 
 import click
 
-from zephyr.cli._redis_habits import EQUIVALENTS
-from zephyr.cli._service_links import is_service_link, resembles_service_link
+from zephyr.cli.redis_config_hints import EQUIVALENTS
+from zephyr.cli.service_links import is_service_link, resembles_service_link
 from zephyr.compat.settings import OLD_SETTINGS
 from zephyr.config import SPECS, environment_variable
 from zephyr.text.readers import VALUE_CHARACTERS_MAX, unquoted

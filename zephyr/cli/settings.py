@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from zephyr.cli._redis_habits import redis_password_warnings
-from zephyr.cli.doubts import doubts_of_listeners, doubts_of_setting
 from zephyr.cli.environment import VariableOption
 from zephyr.cli.lists import ListOption, warn
+from zephyr.cli.redis_config_hints import redis_password_warnings
+from zephyr.cli.setting_warnings import doubts_of_listeners, doubts_of_setting
 from zephyr.cli.settings_file import LIST_KINDS, read_settings_file
 from zephyr.compat.settings import IGNORED, OLD_SETTINGS, RENAMED
 from zephyr.config import (

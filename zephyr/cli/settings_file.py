@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from zephyr.cli._redis_habits import redis_conf_advice
 from zephyr.cli.environment import closest_name
+from zephyr.cli.redis_config_hints import redis_conf_advice
 from zephyr.compat.settings import IGNORED, RENAMED
 from zephyr.config import SPECS, SWITCH, Spec
 from zephyr.errors import ConfigError

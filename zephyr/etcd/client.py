@@ -9,7 +9,7 @@ up its address again. The client therefore finds an etcd that has moved, and nev
 looked up by `zephyr.system.dns`, because gRPC's own resolver finds nothing while DNS is silent. A call that is safe to
 repeat gets a second try at the next endpoint, within the same deadline.
 
-`zephyr.etcd._endpoints` chooses the endpoints. A new connection first asks which cluster answers, so another one gets
+`zephyr.etcd.endpoints` chooses the endpoints. A new connection first asks which cluster answers, so another one gets
 neither a password nor a write. In the background, the client reads etcd's member list and surveys the addresses. With
 several addresses, no call goes out until a survey has settled which cluster to join (`zephyr.etcd.choice`).
 
@@ -49,8 +49,8 @@ from etcd3.etcdrpc import rpc_pb2_grpc as stubs
 
 from zephyr.config import Settings, format_address, parse_address
 from zephyr.errors import EtcdError
-from zephyr.etcd._endpoints import Endpoints
 from zephyr.etcd.choice import NAMELESS, Holding, Knowledge, is_unanimous, named
+from zephyr.etcd.endpoints import Endpoints
 from zephyr.etcd.registration import Keyspace
 from zephyr.etcd.tls import Certificates
 from zephyr.protocol.events import (

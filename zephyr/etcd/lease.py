@@ -18,9 +18,9 @@ import random
 from math import inf
 
 from zephyr.config import Settings
-from zephyr.etcd.duty import RETRY_MAX_S, Duty, note
 from zephyr.etcd.mirror import Mirror
 from zephyr.etcd.registration import Keyspace, is_of_prototype
+from zephyr.etcd.retried_call import RETRY_MAX_S, Duty, note
 from zephyr.etcd.session import Session
 from zephyr.protocol.events import (
     CheckKeys,

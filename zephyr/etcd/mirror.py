@@ -21,8 +21,8 @@ from collections.abc import Mapping
 from math import inf
 from types import MappingProxyType
 
-from zephyr.etcd.duty import Duty, note
 from zephyr.etcd.registration import Keyspace, decode_registration
+from zephyr.etcd.retried_call import Duty, note
 from zephyr.protocol.events import (
     CheckKeys,
     Effect,

@@ -13,9 +13,9 @@ from __future__ import annotations
 from math import inf
 
 from zephyr.config import Settings
-from zephyr.etcd.duty import Duty, note
 from zephyr.etcd.mirror import Mirror
 from zephyr.etcd.registration import encode_registration
+from zephyr.etcd.retried_call import Duty, note
 from zephyr.protocol.events import (
     Effect,
     GrantLease,

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from math import log2
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.duplicates import Duplicates
+from zephyr.gossip.id_conflicts import Duplicates
 from zephyr.gossip.local import Context
 from zephyr.gossip.table import Record
 from zephyr.protocol.events import ResolveSeeds, SeedsResolved

@@ -17,8 +17,8 @@ from zephyr.gossip.codec import encode_message
 from zephyr.gossip.local import Context
 from zephyr.gossip.outbox import GOSSIP_FANOUT
 from zephyr.gossip.pings import Pings
+from zephyr.gossip.suspicion_handler import Verdicts
 from zephyr.gossip.table import Record
-from zephyr.gossip.verdicts import Verdicts
 from zephyr.protocol.events import PeerDisconnected, PeerRefused, SendBroadcasts
 from zephyr.protocol.gossip import Exit
 from zephyr.protocol.model import Instant, NodeId

@@ -7,7 +7,7 @@ from functools import partial
 from math import inf
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.duplicates import Duplicates
+from zephyr.gossip.id_conflicts import Duplicates
 from zephyr.gossip.local import Context
 from zephyr.gossip.table import Record
 from zephyr.protocol.gossip import (

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 
-from zephyr.gossip.certificate import FailedProbe
 from zephyr.gossip.codec import encode_message
+from zephyr.gossip.death_certificates import FailedProbe
 from zephyr.gossip.local import HEALTH_MAX, Context
 from zephyr.gossip.outbox import STREAMS_MAX
 from zephyr.gossip.pings import HELPERS, Pings
+from zephyr.gossip.suspicion_handler import Verdicts
 from zephyr.gossip.table import Record
-from zephyr.gossip.verdicts import Verdicts
 from zephyr.protocol.gossip import (
     Ack,
     Nack,

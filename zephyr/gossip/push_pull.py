@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from zephyr.gossip.alive_handler import Lives
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.duplicates import Duplicates
 from zephyr.gossip.envelope import SYNC_BYTES_MAX
-from zephyr.gossip.lives import Lives
+from zephyr.gossip.foreign_clusters import Neighbors
+from zephyr.gossip.id_conflicts import Duplicates
 from zephyr.gossip.local import Context
-from zephyr.gossip.neighbors import Neighbors
-from zephyr.gossip.verdicts import Verdicts
+from zephyr.gossip.suspicion_handler import Verdicts
 from zephyr.protocol.gossip import (
     Alive,
     Left,

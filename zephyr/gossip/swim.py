@@ -33,7 +33,7 @@ Two mechanisms change the time-outs:
 
 A *life* is one run of a process with a node id. Statements about an id are ordered by (boot epoch, incarnation): the
 boot epoch orders the lives, and the incarnation orders the statements about one life. A later life replaces the earlier
-one, unless both are running (`zephyr.gossip.duplicates`).
+one, unless both are running (`zephyr.gossip.id_conflicts`).
 
 Invariants, checked by the simulator:
 
@@ -53,21 +53,21 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.gossip.certificate import Certificates
+from zephyr.gossip.alive_handler import Lives
 from zephyr.gossip.codec import encode_message
+from zephyr.gossip.death_certificates import Certificates
 from zephyr.gossip.discovery import INTRODUCE_RETRY_S, Discovery
-from zephyr.gossip.duplicates import DUPLICATE_TIMEOUT_S, Duplicates
 from zephyr.gossip.exits import Exits
-from zephyr.gossip.lives import Lives
+from zephyr.gossip.foreign_clusters import Neighbors
+from zephyr.gossip.id_conflicts import DUPLICATE_TIMEOUT_S, Duplicates
 from zephyr.gossip.local import HEALTH_MAX, Context, LocalHealth, LocalMember
-from zephyr.gossip.neighbors import Neighbors
 from zephyr.gossip.outbox import GOSSIP_FANOUT, Outbox
 from zephyr.gossip.pings import Pings
 from zephyr.gossip.probes import RELAYS_MAX, Prober, Relays
 from zephyr.gossip.push_pull import PushPull
+from zephyr.gossip.suspicion_handler import Verdicts
 from zephyr.gossip.table import MemberStatus, Record, Table
 from zephyr.gossip.timers import Timers
-from zephyr.gossip.verdicts import Verdicts
 from zephyr.gossip.versions import Versions
 from zephyr.protocol.events import (
     DatagramReceived,

@@ -1,7 +1,7 @@
 """The members that this node knows, and the order in which it probes them.
 
 The table holds one record for each other member. It chooses members at random, or round robin with the silent ones
-first. `zephyr.gossip.lives` and `zephyr.gossip.verdicts` decide what a record says.
+first. `zephyr.gossip.alive_handler` and `zephyr.gossip.suspicion_handler` decide what a record says.
 
 Invariants:
 

@@ -2,7 +2,7 @@
 
 Each rule covers some combinations of the words below. It says which change of the ring a member proposes
 (`zephyr.membership.proposals`), whether the described member gets requests, and why, in a sentence for people. The
-first rule that fits counts. The table knows no times: `zephyr.membership.cluster` turns times into words.
+first rule that fits counts. The table knows no times: `zephyr.membership.reconciler` turns times into words.
 
 *In the ring*: whether the ring's record has a place for the member.
 

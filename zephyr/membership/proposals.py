@@ -43,10 +43,10 @@ from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.absences import Absences
-from zephyr.membership.orders import PendingOrders
+from zephyr.membership.admin_commands import PendingOrders
 from zephyr.membership.policy import Proposal
 from zephyr.membership.progress import Progress
-from zephyr.membership.shape import agreed_shape
+from zephyr.membership.replication_config import agreed_shape
 from zephyr.protocol.events import Effect
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
 from zephyr.protocol.model import NO_RING, Instant, Member, NodeId

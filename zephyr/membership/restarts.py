@@ -5,7 +5,7 @@ started with, which begins as *loaded*. The first row of a state whose event hol
 
 The table knows no times and no members. `zephyr.node.shutdown` and `zephyr.node.saved_state` say which events hold, and
 carry out the decisions. `zephyr.membership.stopping` finds out whether a node may keep its place, and
-`zephyr.membership.comeback` what a file is worth.
+`zephyr.membership.warm_restart` what a file is worth.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from zephyr.config import SLOTS, Settings
-from zephyr.membership.cluster import Cluster
-from zephyr.membership.comeback import majority
+from zephyr.membership.reconciler import Cluster
+from zephyr.membership.warm_restart import majority
 from zephyr.protocol import features
 from zephyr.protocol.model import ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.versions import needs_version

@@ -10,14 +10,14 @@ from typing import Any, Final, TypeAlias
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
-from zephyr.membership.cluster import Cluster
-from zephyr.membership.comeback import Comeback
 from zephyr.membership.exchange import Exchange
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.proposals import ASK_AGAIN_S
-from zephyr.membership.shape import with_shape
+from zephyr.membership.reconciler import Cluster
+from zephyr.membership.replication_config import with_shape
 from zephyr.membership.stopping import with_machine
 from zephyr.membership.trust import Trust
+from zephyr.membership.warm_restart import Comeback
 from zephyr.node.links import Links
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import (

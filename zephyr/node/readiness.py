@@ -21,9 +21,9 @@ from math import inf
 from typing import Final
 
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
-from zephyr.membership.cluster import Cluster
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.proposals import patience_for
+from zephyr.membership.reconciler import Cluster
 from zephyr.node.saved_state import SavedState
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator

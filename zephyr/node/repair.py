@@ -29,7 +29,7 @@ from zephyr.protocol.operations import (
     Vouch,
 )
 from zephyr.replication.repair.anti_entropy import AntiEntropy
-from zephyr.replication.repair.departed import DepartedSlots
+from zephyr.replication.repair.cleanup import DepartedSlots
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.retention.use_reports import UseReports

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from zephyr.config import SLOTS, Settings
 from zephyr.membership.absences import ASK_FIRST_S, ASK_MAX_S
-from zephyr.membership.comeback import majority, may_vote
 from zephyr.membership.restarts import Decision, Event, State, rows_of
+from zephyr.membership.warm_restart import majority, may_vote
 from zephyr.node.control import ControlPlane
 from zephyr.node.status import StateFileStatus
 from zephyr.node.timeline import note
@@ -29,7 +29,7 @@ from zephyr.protocol.model import Instant
 from zephyr.protocol.pages import SlotPart
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
-from zephyr.replication.repair.witness import IN_FILE
+from zephyr.replication.repair.restore_evidence import IN_FILE
 from zephyr.ring.record import RingRecord, decode_record
 from zephyr.ring.transition import AnyRing
 from zephyr.store.pages import slot_parts

@@ -2,7 +2,7 @@
 
 `zephyr.membership.restarts` has the table of states. This module says which of its events hold for the process, and
 carries out the decisions. Before a node broadcasts its leave, it delivers the messages that it owes
-(`zephyr.pubsub.farewell`).
+(`zephyr.pubsub.shutdown`).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from zephyr.protocol.events import (
     StopRequested,
 )
 from zephyr.protocol.model import Instant, MemberState, NodeId
-from zephyr.pubsub.farewell import Parting
+from zephyr.pubsub.shutdown import Parting
 from zephyr.ring.absence import Absence
 from zephyr.ring.record import RingRecord
 from zephyr.store.store import Store

@@ -9,8 +9,8 @@ from typing import NamedTuple
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
-from zephyr.membership.cluster import Cluster
 from zephyr.membership.progress import Progress
+from zephyr.membership.reconciler import Cluster
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node.repair import Repair
 from zephyr.protocol import features
@@ -25,7 +25,7 @@ from zephyr.replication.repair.hints import Hints
 from zephyr.ring.ring import Ring
 from zephyr.store.hotkeys import KEYS_MAX
 from zephyr.store.store import Store
-from zephyr.tracking._tracker import TrackingStatus
+from zephyr.tracking.tracker import TrackingStatus
 
 
 class StoreStatus(NamedTuple):

@@ -377,7 +377,7 @@ class CompleteSurvey(Struct):
 
 
 class PushMessage(Struct, gc=False):
-    """Send a message to these connections, which have subscribed to this kind and name (`zephyr.protocol.posts`)."""
+    """Send a message to these connections, which have subscribed to this kind and name (`zephyr.protocol.pubsub`)."""
 
     subscribers: tuple[int, ...]
     kind: int

@@ -13,7 +13,7 @@ from typing import Final
 
 from zephyr.protocol.events import PushMessage
 from zephyr.protocol.model import Instant
-from zephyr.protocol.posts import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Post
+from zephyr.protocol.pubsub import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Post
 from zephyr.pubsub.peers import PATIENCE_S, Peers
 from zephyr.pubsub.subscribers import PUSH_WORK, Subscribers
 from zephyr.redis.globs import TEST_WORK

@@ -33,14 +33,14 @@ from zephyr.protocol.model import (
 )
 from zephyr.protocol.operations import AskStreams, CountSubscribers, Done, Farewell, PassPosts, Receivers, Streams
 from zephyr.protocol.versions import needs_version
-from zephyr.pubsub.census import Census
 from zephyr.pubsub.deliveries import Deliveries
-from zephyr.pubsub.farewell import STOPPING, Parting, Stage
 from zephyr.pubsub.inbox import Inbox
+from zephyr.pubsub.loss_detector import NO_MAJORITY, Watch
 from zephyr.pubsub.outbox import Outbox
 from zephyr.pubsub.peers import QUIET_S, Peers, stream_of
+from zephyr.pubsub.shutdown import STOPPING, Parting, Stage
+from zephyr.pubsub.subscriber_counts import Census
 from zephyr.pubsub.subscribers import Subscribers
-from zephyr.pubsub.watch import NO_MAJORITY, Watch
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.scheduler import Scheduler
 

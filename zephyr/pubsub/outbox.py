@@ -17,7 +17,7 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, transfer_s
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
 from zephyr.protocol.operations import Head, PassPosts, Receivers, reply_of
-from zephyr.protocol.posts import Post
+from zephyr.protocol.pubsub import Post
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, SPARE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers

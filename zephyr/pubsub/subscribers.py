@@ -7,7 +7,7 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol.events import DropSubscribers
-from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
+from zephyr.protocol.pubsub import CHANNEL, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
 from zephyr.pubsub.patterns import Patterns
 from zephyr.pubsub.peers import Peers
 from zephyr.resources.ledger import Account

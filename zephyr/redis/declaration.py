@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias, TypeVar
 
-from zephyr.redis._types.collection import Kind
-from zephyr.redis._types.combining import Combine
+from zephyr.redis.types.collection import Kind
+from zephyr.redis.types.combining import Combine
 
 Words: TypeAlias = Sequence[bytes]
 """A command as the client sent it: the name, then the arguments."""

@@ -15,14 +15,14 @@ from zlib import crc32
 
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
-from zephyr.redis._types.collection import Collection, Kind
-from zephyr.redis._types.kinds import KINDS
-from zephyr.redis._types.large import LargeMembers
-from zephyr.redis._types.members import packing
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.declaration import GROW, READ, Group, Words
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import OK, CommandError, Reply, UnsupportedError
+from zephyr.redis.types.collection import Collection, Kind
+from zephyr.redis.types.kinds import KINDS
+from zephyr.redis.types.large import LargeMembers
+from zephyr.redis.types.members import packing
 from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.entry import pack_entry
 from zephyr.store.large.head import standstill

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.redis._types.combining import total
 from zephyr.redis.declaration import FAST_READ, FAST_WRITE, WRITE, Group
 from zephyr.redis.draft import Draft
+from zephyr.redis.types.combining import total
 
 KEYS: Final = Group("Keys")
 

@@ -41,10 +41,10 @@ from zephyr.redis.dumps import LEND, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
 from zephyr.redis.requests import update_for, watch_condition
 from zephyr.resources.slices import at_once
-from zephyr.store.endings import DELETED, EXPIRED, FLUSHED, ending_cause
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone, record_is_valid
+from zephyr.store.removals import DELETED, EXPIRED, FLUSHED, ending_cause
 
 ATTEMPTS_MAX: Final = 8
 """How often a command reads the old key, while that changes too fast to be copied or deleted."""

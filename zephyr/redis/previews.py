@@ -6,8 +6,8 @@ from typing import Final
 
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX, PREVIEW_STRING_BYTES_MAX, PREVIEW_WORD_BYTES_MAX
 from zephyr.protocol.model import Preview, Word
-from zephyr.redis._types.collection import SCORE_BYTES
-from zephyr.redis._types.score_ranges import unpack_score
+from zephyr.redis.types.collection import SCORE_BYTES
+from zephyr.redis.types.score_ranges import unpack_score
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head
 from zephyr.store.record import ValueType, record_is_compressed, record_type, record_value, record_value_at

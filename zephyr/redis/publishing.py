@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from zephyr.protocol import features
-from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, Post
+from zephyr.protocol.pubsub import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, Post
 from zephyr.redis.declaration import Words
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import UNSUPPORTED, CommandError, Error, Reply, TooLargeError, error_of

@@ -10,7 +10,7 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
-from zephyr.replication.promises import Promises, UnfulfilledPromises
+from zephyr.replication.paxos.promises import Promises, UnfulfilledPromises
 from zephyr.store.record import (
     CLOCK_DRIFT_MAX_MS,
     VERSION_BYTES,

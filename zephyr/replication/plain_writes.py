@@ -5,7 +5,7 @@ need a higher version, because the other one may have ended before it began. But
 twice, if anyone has seen the first. `zephyr.replication.write_states.next_step` decides, and this module acts. Its only
 shortcut is in `begin_here`. docs/write-protocol.md has the whole rule.
 
-A write gets no version after its client's deadline. A round takes it then (`zephyr.replication.updates.late_writes`).
+A write gets no version after its client's deadline. A round takes it then (`zephyr.replication.paxos.late_writes`).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, WriteRequest
 from zephyr.protocol.operations import RepairRecord, call_of
 from zephyr.replication.jobs import VERSION_FELL, Job, refused
+from zephyr.replication.paxos.dispatch import Update, Updates
+from zephyr.replication.paxos.late_writes import SIGNED_FROM_S
+from zephyr.replication.paxos.outliers import SLOW_S
 from zephyr.replication.placement import NOWHERE, Placement
-from zephyr.replication.updates.dispatch import Update, Updates
-from zephyr.replication.updates.fitness import SLOW_S
-from zephyr.replication.updates.late_writes import SIGNED_FROM_S
 from zephyr.replication.write_states import (
     RESTAMPS_MAX,
     Facts,

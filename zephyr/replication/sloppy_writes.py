@@ -11,9 +11,9 @@ from typing import Final
 from zephyr.protocol.model import Failure, Instant, NodeId, WriteRequest
 from zephyr.protocol.operations import KeepHint, Message, Refusal
 from zephyr.replication.jobs import FAILURES
+from zephyr.replication.paxos.dispatch import Updates
 from zephyr.replication.placement import Placement
 from zephyr.replication.plain_writes import PlainWrite
-from zephyr.replication.updates.dispatch import Updates
 from zephyr.replication.write_states import Facts, OwnerState, States, Step
 
 _BY_QUORUMS: Final = (Step.DONE, Step.WAIT, Step.AWAIT_RING, Step.FAIL)

@@ -91,7 +91,7 @@ class ClientAccount(Account):
         self.leader: object = None
         """The one holder that is exempt from the ceiling (`zephyr.resources.request_policy`)."""
         self.waiting = 0
-        """The number of requests in its queue (`zephyr.api._memory_queue`)."""
+        """The number of requests in its queue (`zephyr.api.admission.memory_queue`)."""
         self.has_moved = False
         """Whether a holder has made progress since that queue has last looked."""
         self.on_freed: Callable[[], object] = bool

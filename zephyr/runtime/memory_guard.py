@@ -7,7 +7,7 @@ the ledger has counted lately. So a passing peak evicts nothing. Above a *soft* 
 1. It returns the free pages of the C heap to the system.
 2. It lowers the store's limit in proportion, down to `STORE_SHARE_MIN` at the *hard* limit. Below that, only
    writes evict.
-3. It compacts the store (`zephyr.store.compaction`), after which the store gets its memory back.
+3. It compacts the store (`zephyr.store.defragmentation`), after which the store gets its memory back.
 
 The lasting size is a low estimate, because it allows for the most that buffers can cost. That is right for sparing the
 store, but it would promise memory that does not exist. So all growth is also held to the *measured* size:

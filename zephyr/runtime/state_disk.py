@@ -17,7 +17,7 @@ from typing import TypeVar
 import structlog
 
 from zephyr.config import Settings
-from zephyr.runtime._save_time import SaveTime
+from zephyr.runtime.save_time import SaveTime
 from zephyr.system import heap
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.system.clock import monotonic_s

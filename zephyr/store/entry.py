@@ -99,7 +99,7 @@ def unpack_entry(record: bytes | None) -> Entry | None:
 
 
 def pack_entry(entry: Entry | None, version: Version, origin: Version = b"", cause: bytes = b"") -> bytes:
-    """Return the record of an entry, or a tombstone with `cause` as its value (`zephyr.store.endings`)."""
+    """Return the record of an entry, or a tombstone with `cause` as its value (`zephyr.store.removals`)."""
     if entry is None:
         return pack_record(version, cause, tombstone=True, origin=origin)
     return pack_record(

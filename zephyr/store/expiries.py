@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from zephyr.protocol.keys import Key
-from zephyr.store.compaction import Move
+from zephyr.store.defragmentation import Move
 from zephyr.store.record import DEADLINE_END, FLAG_DEADLINE, FLAGS_AT, HEADER_BYTES
 
 WANTED_ONE_IN: Final = 16

@@ -12,9 +12,9 @@ from typing import Final
 
 from zephyr.protocol.model import Version
 from zephyr.protocol.pages import GHOST, SlotPart
-from zephyr.store.endings import TIME_BYTES
 from zephyr.store.ranges import key_hash_bytes
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
+from zephyr.store.removals import TIME_BYTES
 from zephyr.store.signatures import NewestVersions
 
 LISTED_MAX: Final = 16384

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from zephyr.protocol.keys import Key
-from zephyr.store.compaction import Move
+from zephyr.store.defragmentation import Move
 from zephyr.store.queues import TimedQueue
 
 GRACE_MIN_MS: Final = 2000

@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Final
 
 from zephyr.protocol.keys import Key
-from zephyr.store.compaction import Move
+from zephyr.store.defragmentation import Move
 from zephyr.store.eviction import SEGMENT_KEYS
 
 AHEAD_MAX_MS: Final = 5000

@@ -23,7 +23,7 @@ A list of slots names those that the pages since the last list have in full, bla
 first in two bytes, and then a bit for each slot from there on. Release 0.3 wrote none.
 
 Each page stands alone. A damaged body costs its page, and a damaged head the rest of the file. That is safe, because
-the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.witness`). Snapshots count
+the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.restore_evidence`). Snapshots count
 towards the size of their page, so a file that lacks its end has few bodies without a head.
 """
 

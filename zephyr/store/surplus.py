@@ -18,7 +18,7 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
-from zephyr.store.compaction import Move
+from zephyr.store.defragmentation import Move
 from zephyr.store.queues import TimedQueue
 from zephyr.store.record import VERSION_BYTES, version_unix_ms
 from zephyr.store.slru import PREPARED_MAX

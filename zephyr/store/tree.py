@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import Key, key_database
-from zephyr.store.compaction import Move
+from zephyr.store.defragmentation import Move
 from zephyr.store.digest import DIGEST_MASK, record_digest
 from zephyr.store.ranges import (
     CHILD_BITS,

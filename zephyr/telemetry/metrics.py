@@ -38,12 +38,12 @@ from zephyr.protocol.versions import release_of
 from zephyr.replication.requests import REQUESTS_MAX
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.limits import BUFFERS
-from zephyr.store.endings import CAUSES
+from zephyr.store.removals import CAUSES
 from zephyr.system.cgroup import process_limit_bytes
-from zephyr.telemetry._causes import causes
+from zephyr.telemetry.causes import causes
 from zephyr.telemetry.request_counts import DURATION_BOUNDS_S, OPERATIONS, RequestCounts
-from zephyr.tracking._readers import REASONS
-from zephyr.tracking._tracker import TrackingStatus
+from zephyr.tracking.readers import REASONS
+from zephyr.tracking.tracker import TrackingStatus
 
 FAILED_CODES = frozenset({500, 503, 504})
 """Statuses that are shown before they occur. Prometheus ignores the first value of a new series, and would miss the

@@ -11,7 +11,7 @@ from typing import Final
 
 from zephyr.config import KEY_BYTES_MAX, Settings
 from zephyr.protocol.keys import Key
-from zephyr.telemetry.troubles import Sender
+from zephyr.telemetry.error_stats import Sender
 
 WORDS_MAX: Final = 32
 WORD_BYTES_MAX: Final = 128

@@ -6,5 +6,5 @@
 
 `large_reads` does the same for the reads of a large collection, which also run at an owner.
 
-`zephyr.replication.updates` decides where and when updates run.
+`zephyr.replication.paxos` decides where and when updates run.
 """

@@ -19,21 +19,21 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
 from zephyr.protocol.requests import READ, WRITE
-from zephyr.redis._types.large import Growth
 from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
+from zephyr.redis.types.large import Growth
 from zephyr.resources.slices import SLICE_WORK
 from zephyr.store.compression import COMPRESS_WORK, VALUE_BYTES_MAX
-from zephyr.store.endings import DELETION, retold
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record, record_expanded_bytes
-from zephyr.updates._peaks import peak_bytes
+from zephyr.store.removals import DELETION, retold
 from zephyr.updates.http import run_http
+from zephyr.updates.peaks import peak_bytes
 
 if TYPE_CHECKING:
-    from zephyr.redis._lua.scripts import Scripts
+    from zephyr.redis.lua.scripts import Scripts
 
 ROUND_WORK_MAX: Final = SLICE_WORK
 """Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
@@ -275,7 +275,7 @@ class Updater:
         """Hashes of the scripts that have taken the work of a whole round."""
         self._scripts: Scripts | None = None
         if settings.runs_scripts:
-            from zephyr.redis._lua import scripts  # noqa: PLC0415  # other nodes do not even load Lua
+            from zephyr.redis.lua import scripts  # noqa: PLC0415  # other nodes do not even load Lua
 
             self._scripts = scripts.Scripts()
 

@@ -1,6 +1,6 @@
 """The documents of the key browser on `/debug`: a page of keys, the preview of one, and the memory by prefix.
 
-They consist of surveys (`zephyr.replication.survey`), which change nothing. Each document has a limit for its surveys
+They consist of surveys (`zephyr.replication.queries.coverage`), which change nothing. Each document has a limit for its surveys
 and for its time, which is below the 4 s for which the page waits. Below cluster version 4, there are only names.
 """
 

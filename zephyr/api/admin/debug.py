@@ -16,10 +16,10 @@ from urllib.parse import quote
 import msgspec
 
 from zephyr import __version__
-from zephyr.api.admin.experience import without_clients_text
+from zephyr.api.admin.client_stats import without_clients_text
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
-from zephyr.gossip.certificate import Certificate, Stub
+from zephyr.gossip.death_certificates import Certificate, Stub
 from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node

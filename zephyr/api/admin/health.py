@@ -11,13 +11,13 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from zephyr.api.admin.experience import without_clients_text
+from zephyr.api.admin.client_stats import without_clients_text
 from zephyr.api.admin.zones import overloaded
 from zephyr.etcd.lease import REASON_AT_START
 from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
 from zephyr.ring.ring import RingMember
+from zephyr.telemetry.error_stats import RECENT_S
 from zephyr.telemetry.metrics import VERDICT_AGREED
-from zephyr.telemetry.troubles import RECENT_S
 
 NO_ETCD = "unconfirmed"
 """Verdict on every live member while a node cannot reach etcd. One sentence about etcd replaces them all."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from zephyr.store.endings import CAUSES
+from zephyr.store.removals import CAUSES
 
 MISSES_MIN = 10
 """Fewer misses prove nothing."""

@@ -21,27 +21,27 @@ from aiohttp import web
 from zephyr.api import errors
 from zephyr.api.access import Access, Role, audit
 from zephyr.api.admin import debug
-from zephyr.api.admin._trends import of_events, of_load
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.admin.browser import Browser
+from zephyr.api.admin.client_stats import experience
 from zephyr.api.admin.copies import Copies, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, Follower
-from zephyr.api.admin.experience import experience
 from zephyr.api.admin.gather import Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import History
 from zephyr.api.admin.incident import latest_incident
 from zephyr.api.admin.peer_pages import OwnPage, PeerPages
 from zephyr.api.admin.reservations import Disk, Reservations
-from zephyr.api.admission import Caller
+from zephyr.api.admin.trends import of_events, of_load
+from zephyr.api.admission.controller import Caller
 from zephyr.api.backend import Backend, ask
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
-from zephyr.api.http.accounts import OTHER_PATH, count_problems
 from zephyr.api.http.headers import parse_event_id
 from zephyr.api.http.limits import HttpLimits
 from zephyr.api.http.page import Page
 from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_unix_ms, read_parameter
+from zephyr.api.http.request_stats import OTHER_PATH, count_problems
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import CLOSE, Responses
 from zephyr.api.http.roles import KEY_NAMES_ROLE, role_of
@@ -49,7 +49,7 @@ from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, Target, key_text
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
 from zephyr.config import MEMBERS_MAX, Settings
-from zephyr.gossip.certificate import Stub
+from zephyr.gossip.death_certificates import Stub
 from zephyr.node import Node
 from zephyr.node.shutdown import ORDER_KEPT_S
 from zephyr.protocol.events import (

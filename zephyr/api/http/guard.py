@@ -11,7 +11,7 @@ from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.access import Access, Role
-from zephyr.api.admission import Caller
+from zephyr.api.admission.controller import Caller
 from zephyr.api.errors import shown
 from zephyr.api.http.roles import PROBE_PATHS
 from zephyr.config import Settings

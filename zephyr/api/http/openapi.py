@@ -27,7 +27,7 @@ from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
 from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
 from zephyr.ring.plan import Move
-from zephyr.store.endings import CAUSES
+from zephyr.store.removals import CAUSES
 
 DURATION_PATTERN = r"^(0*[1-9][0-9]*(\.[0-9]+)?|0*\.0*[1-9][0-9]*)((ms|s|m|h|d|w)([0-9]+(\.[0-9]+)?(ms|s|m|h|d))*)?$"
 """The canonical spellings of a duration above 0."""

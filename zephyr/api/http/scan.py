@@ -4,7 +4,7 @@ A cursor is base64url, without padding, of
 
     1 byte    the layout: 2 if a rank follows the slot, otherwise 1
     2 bytes   the slot, big-endian
-    5 bytes   the rank (`zephyr.replication.scan`), big-endian
+    5 bytes   the rank (`zephyr.replication.queries.scan`), big-endian
     the rest  the key after which it goes on; nothing: at the beginning of the slot or the rank
 
 It names a place among all keys, and nothing about a node. Every node therefore accepts it, now and in later releases.
@@ -25,7 +25,7 @@ from zephyr.api.http.targets import key_text
 from zephyr.api.scan import BEGINNING, Scan
 from zephyr.config import KEY_BYTES_MAX, SLOTS
 from zephyr.protocol.model import ScanCursor, ScanRequest
-from zephyr.replication.scan_part import LAST_RANK
+from zephyr.replication.queries.scan_part import LAST_RANK
 from zephyr.ring.slots import key_slot
 
 RANK_BYTES: Final = 5

@@ -8,7 +8,7 @@ from typing import Final
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.redis.missing import MISSING_WORDS, is_of_module
 from zephyr.redis.replies import Error
-from zephyr.telemetry.troubles import UNKNOWN_COMMAND
+from zephyr.telemetry.error_stats import UNKNOWN_COMMAND
 
 ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT"))
 """Errors that client libraries handle by themselves, as a part of the protocol. They are no trouble."""

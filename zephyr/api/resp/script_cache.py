@@ -15,9 +15,9 @@ from zephyr.node import Node
 from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
-from zephyr.redis._lua.interpreter import Interpreter, script_sha
-from zephyr.redis._lua.kinds import is_plainly_atomic
-from zephyr.redis._lua.scripts import Scripts
+from zephyr.redis.lua.interpreter import Interpreter, script_sha
+from zephyr.redis.lua.kinds import is_plainly_atomic
+from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.publishing import may_publish
 from zephyr.resources.ledger import Account
 
@@ -27,7 +27,7 @@ CLEARING_MAX: Final = 4
 
 
 class ClearingLimits:
-    """The limits of scripts that clear or remove (`zephyr.api.resp.run._split_scripts`)."""
+    """The limits of scripts that clear or remove (`zephyr.api.resp.run.split_scripts`)."""
 
     def __init__(self) -> None:
         self.places = asyncio.Semaphore(CLEARING_MAX)

@@ -13,12 +13,12 @@ from math import inf
 from typing import Any, Final
 
 from zephyr.api.listener import Listener
-from zephyr.api.resp._invalidations import end_revoked
 from zephyr.api.resp.cluster.masters import Masters
-from zephyr.api.resp.cluster.spread import Spread
+from zephyr.api.resp.cluster.sentinel_balancer import Spread
 from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
 from zephyr.api.resp.commands import sentinel, subscriptions
 from zephyr.api.resp.connection import RedisConnection
+from zephyr.api.resp.invalidations import end_revoked
 from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.session import Shared
 from zephyr.config import format_address

@@ -9,30 +9,30 @@ from functools import partial
 from typing import Any
 
 from zephyr.api import errors
-from zephyr.api.admission import Caller
+from zephyr.api.admission.controller import Caller
+from zephyr.api.admission.queues import Stage
 from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
-from zephyr.api.queues import Stage
-from zephyr.api.resp._tracking import Tracking
 from zephyr.api.resp.cluster.masters import SWITCH_MASTER, Masters
-from zephyr.api.resp.cluster.spread import Spread
+from zephyr.api.resp.cluster.sentinel_balancer import Spread
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.pace import Pace
 from zephyr.api.resp.queued import Transaction, Watch
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.statistics import Statistics
+from zephyr.api.resp.tracking import Tracking
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.pushes import Backlogs
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address, Failure
-from zephyr.protocol.posts import CHANNEL
+from zephyr.protocol.pubsub import CHANNEL
 from zephyr.redis.replies import Error
 from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.error_stats import Sender
 from zephyr.telemetry.metrics import Value
-from zephyr.telemetry.troubles import Sender
 
 
 class Shared:
@@ -133,11 +133,11 @@ class Session:
         """Lets the connection look for invalidations, in this turn of the event loop."""
         self.tracking: Tracking | None = None
         self.receiver: Session | None = None
-        """The connection that takes its invalidations (`zephyr.api.resp._invalidations`)."""
+        """The connection that takes its invalidations (`zephyr.api.resp.invalidations`)."""
         self.senders: dict[Tracking, Session] = {}
         """Those whose invalidations this one takes."""
         self.subscriptions: list[dict[bytes, bool]] = [{}, {}, {}]
-        """By kind (`zephyr.protocol.posts`): name -> whether the core knows it. Others are for Sentinel's events."""
+        """By kind (`zephyr.protocol.pubsub`): name -> whether the core knows it. Others are for Sentinel's events."""
         self.subscription_count = 0
         self.burst = 0
         """Grows each time the connection has answered all commands that it has received."""

@@ -20,7 +20,7 @@ from zephyr.api.resp.reasons import (
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.redis.replies import INTERNAL_ERROR, Error
 from zephyr.system.clock import monotonic_s
-from zephyr.telemetry.troubles import UNKNOWN_COMMAND, Sender, Troubles
+from zephyr.telemetry.error_stats import UNKNOWN_COMMAND, Sender, Troubles
 
 CODES_MAX: Final = 64
 """Once there are this many error codes, a further one that a script has made up counts as ERR."""

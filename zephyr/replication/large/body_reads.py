@@ -22,8 +22,8 @@ from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import MALFORMED, BodyReplies, Message, ReadBody, Refusal, call_of
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Job, refused
-from zephyr.replication.large._awaited_parts import AwaitedParts
-from zephyr.replication.large._parts import DEADLINE_FACTOR, TOO_MANY, Parts, PartTask, work_s
+from zephyr.replication.large.awaited_parts import AwaitedParts
+from zephyr.replication.large.parts import DEADLINE_FACTOR, TOO_MANY, Parts, PartTask, work_s
 from zephyr.replication.reads import Read
 from zephyr.store.large.head import is_head
 from zephyr.updates.large_reads import Part, Reading

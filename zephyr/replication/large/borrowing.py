@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from zephyr.compat.wire._update_texts import STATE_PASSED
+from zephyr.compat.wire.update_texts import STATE_PASSED
 from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest

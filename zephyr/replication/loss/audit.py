@@ -113,7 +113,7 @@ class LossAudit:
         owned = set(ring.slots_of(own_id))
         if former is not None and record.former is not None and own_id not in record.former.lost:
             owned.update(former.slots_of(own_id))
-        # A node that was removed keeps its data (`zephyr.replication.repair.departed`).
+        # A node that was removed keeps its data (`zephyr.replication.repair.cleanup`).
         if place is not None or (last is not None and last.is_handing_over(own_id)):
             self.copies.keep_only(owned)
             self._corrected = ()  # A slot may have returned with its data.

@@ -12,7 +12,7 @@ The sources of a slot are:
 
 - The other owners by the current ring.
 - While the ring changes, also the owners by the previous ring. They keep the slot until the change is settled
-  (`zephyr.replication.repair.departed`).
+  (`zephyr.replication.repair.cleanup`).
 
 A source that gossip calls dead remains a source until it answers or is removed from the ring. It may only be cut off,
 and may hold records that the others lack.
@@ -32,7 +32,7 @@ If slots get fewer owners than before, the remaining owners fetch them from all 
 a write that only one of those has would be lost with it. During this *hand-over* the slots stay in sync, and only the
 change of the ring waits. It does not wait for a member that is dead or out of reach.
 
-A node that runs short of memory pauses for a census (`zephyr.replication.repair.retention.census`).
+A node that runs short of memory pauses for a census (`zephyr.replication.repair.retention.surplus_scan`).
 
 A slot is pending while any source still has to send it. A source is removed when it has sent all its slots, or when its
 member is removed from the ring. `zephyr.replication.loss.audit` then checks whether data was lost with it.
@@ -61,9 +61,9 @@ from zephyr.replication.loss.log import LossLog
 from zephyr.replication.loss.own_copies import OwnCopies
 from zephyr.replication.pacing import spread
 from zephyr.replication.repair.range_pages import serve_ranges, slots_done
-from zephyr.replication.repair.retention.census import Census
 from zephyr.replication.repair.retention.holders import Holders
 from zephyr.replication.repair.retention.read_copies import ReadCopies
+from zephyr.replication.repair.retention.surplus_scan import Census
 from zephyr.replication.repair.sources import Source, Sources
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.ring import Ring

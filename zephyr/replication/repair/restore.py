@@ -1,7 +1,7 @@
 """Restore: a restarted node checks the pages of its state file, before it catches up.
 
 For each page (`zephyr.replication.repair.saved_pages`), the node asks the other owners about its values, and stores
-those that have witnesses (`zephyr.replication.repair.witness`). Tombstones and ghosts need none, because they can only
+those that have witnesses (`zephyr.replication.repair.restore_evidence`). Tombstones and ghosts need none, because they can only
 cause a miss. An unconfirmed value becomes a ghost: it may be a write that no other owner has, and their older values
 must not outlive it.
 
@@ -27,8 +27,8 @@ from zephyr.protocol.pages import SlotPart
 from zephyr.protocol.peer import Status
 from zephyr.replication.pacing import RESTORE, spread
 from zephyr.replication.repair.rebalancing import Rebalancing
+from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, testify, weigh
 from zephyr.replication.repair.saved_pages import Leftover, Page, SavedPages
-from zephyr.replication.repair.witness import NEWER, NOTHING, testify, weigh
 from zephyr.store.pages import current_parts
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 

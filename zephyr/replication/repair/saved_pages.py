@@ -16,7 +16,13 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAGE_KEYS_MAX
 from zephyr.protocol.model import Version
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
-from zephyr.replication.repair.witness import NEWER, SAVED_VERSION_BYTES, SavedKeys, SavedVersions, waiting_rows
+from zephyr.replication.repair.restore_evidence import (
+    NEWER,
+    SAVED_VERSION_BYTES,
+    SavedKeys,
+    SavedVersions,
+    waiting_rows,
+)
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import without_older
 from zephyr.store.large.body import Body

@@ -7,7 +7,7 @@ replica ever holds half a change.
 
 The head counts its body. All else counts here, by its real bytes:
 
-    kept states   recent, pinned and lent ones (`zephyr.store.large.states`)
+    kept states   recent, pinned and lent ones (`zephyr.store.large.revisions`)
     the log       the steps of all heads that came by, for replicas that have missed them, and for this one
     backlogs      the steps that lacking keys have yet to take
     new leaves    those of a step that is being taken, or of a round whose head this node has not stored
@@ -22,6 +22,7 @@ from zephyr.protocol.keys import Key
 from zephyr.resources.scheduler import Share
 from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.body import Body, Snapshot, empty_body
+from zephyr.store.large.deltas import Backlogs, Log
 from zephyr.store.large.head import (
     CHANGES_MAX,
     NO_STATE,
@@ -37,9 +38,8 @@ from zephyr.store.large.head import (
 )
 from zephyr.store.large.holding import BRIDGE_BYTES_MAX, Holding, Lack
 from zephyr.store.large.loans import Loans
+from zephyr.store.large.revisions import KEPT_BYTES, Link, States
 from zephyr.store.large.sharing import Unfreed, unshared_bytes
-from zephyr.store.large.states import KEPT_BYTES, Link, States
-from zephyr.store.large.steps import Backlogs, Log
 from zephyr.store.record import record_value
 
 

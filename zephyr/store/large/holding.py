@@ -7,7 +7,7 @@ from typing import Final
 
 from zephyr.store.large.body import Body, Snapshot
 from zephyr.store.large.head import NO_STATE, base_of, join_steps, pairs_in, state_of
-from zephyr.store.large.states import Link
+from zephyr.store.large.revisions import Link
 from zephyr.store.record import record_value
 
 PATH_STEPS_MAX: Final = 20_000

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from zephyr.api.resp.cluster._maps_in_use import MapsInUse
+from zephyr.api.resp.cluster.maps_in_use import MapsInUse
 from zephyr.api.resp.cluster.slot_map import (
     CLUSTER_PORT,
     Primaries,

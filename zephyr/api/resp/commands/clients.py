@@ -8,7 +8,7 @@ from typing import Final
 from zephyr.api.access import audit
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import verbatim
-from zephyr.protocol.posts import CHANNEL, PATTERN, SHARD_CHANNEL
+from zephyr.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, is_integer
 from zephyr.redis.replies import OK, CommandError, one_line
 from zephyr.system.clock import monotonic_s

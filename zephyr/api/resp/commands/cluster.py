@@ -10,7 +10,7 @@ import asyncio
 from typing import Final
 
 from zephyr.api.keyspace import Selection
-from zephyr.api.resp.cluster._maps_in_use import KEPT_S, LONG_AGO, OLD_MAP_S, age_s, stamp_of
+from zephyr.api.resp.cluster.maps_in_use import KEPT_S, LONG_AGO, OLD_MAP_S, age_s, stamp_of
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import CUT_OFF
 from zephyr.api.resp.session import Session

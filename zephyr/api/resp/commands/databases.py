@@ -9,21 +9,21 @@ from random import Random
 from typing import Final
 
 from zephyr.api import errors
+from zephyr.api.admission.queues import Stage
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import CURSOR_END, Selection, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
-from zephyr.api.queues import Stage
-from zephyr.api.resp.cluster._maps_in_use import LONG_AGO
+from zephyr.api.resp.cluster.maps_in_use import LONG_AGO
 from zephyr.api.resp.commands.cluster import own_share, stamped
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import Pieces
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
-from zephyr.redis._types.kinds import KINDS
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.globs import Glob
 from zephyr.redis.replies import OK, CommandError
+from zephyr.redis.types.kinds import KINDS
 from zephyr.store.record import ValueType
 from zephyr.system.clock import monotonic_s
 

@@ -16,7 +16,7 @@ from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.node.status import StoreStatus
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.limits import memory_shares
-from zephyr.protocol.posts import CHANNEL, PATTERN
+from zephyr.protocol.pubsub import CHANNEL, PATTERN
 from zephyr.redis.arguments import glob
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.store import VALUE_SHARE_MAX

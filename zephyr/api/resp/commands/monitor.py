@@ -13,7 +13,7 @@ from zephyr.api.monitors import WORDS_MAX, Watcher
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
-from zephyr.protocol.posts import Post
+from zephyr.protocol.pubsub import Post
 from zephyr.redis.replies import OK, CommandError
 
 MONITORS_MAX: Final = 16

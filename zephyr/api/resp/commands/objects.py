@@ -1,10 +1,10 @@
-"""MEMORY USAGE and OBJECT. Each returns the command for its key's block (`zephyr.redis._objects`)."""
+"""MEMORY USAGE and OBJECT. Each returns the command for its key's block (`zephyr.redis.objects`)."""
 
 from __future__ import annotations
 
 from zephyr.api.resp.session import Session
-from zephyr.redis._objects import ENCODING, REFCOUNT, USAGE
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
+from zephyr.redis.objects import ENCODING, REFCOUNT, USAGE
 from zephyr.redis.replies import CommandError
 
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.api.reservation import TINY_BYTES
+from zephyr.api.admission.reservation import TINY_BYTES
 from zephyr.api.resp.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
-from zephyr.redis._lua.kinds import Atomic, atomic, evident
-from zephyr.redis._lua.scripts import declared_keys
 from zephyr.redis.blocks import SCRIPTS_OFF, run_block
 from zephyr.redis.draft import Draft
+from zephyr.redis.lua.kinds import Atomic, atomic, evident
+from zephyr.redis.lua.scripts import declared_keys
 from zephyr.redis.replies import OK, CommandError, Error, reply_bytes
 
 EVIDENT_WORDS_MAX: Final = 20_000

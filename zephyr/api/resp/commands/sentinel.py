@@ -1,7 +1,7 @@
 """Sentinel's discovery, for clients that offer no other failover.
 
 Each node is a sentinel. `--redis-sentinel-port` serves nothing else, and spreads its clients over the nodes
-(`zephyr.api.resp.cluster.spread`).
+(`zephyr.api.resp.cluster.sentinel_balancer`).
 
 At `--redis`, a node is for any name its own master. One that is not ready names a peer. Most clients ask again when
 their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself there whenever a peer goes
@@ -19,8 +19,8 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.api.resp.cluster.masters import Masters, Peer
+from zephyr.api.resp.cluster.sentinel_balancer import Spread, chosen
 from zephyr.api.resp.cluster.slot_map import hex_id
-from zephyr.api.resp.cluster.spread import Spread, chosen
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.wire.packed_keys import PackedKeys

@@ -17,14 +17,14 @@ import structlog
 from zephyr.api import errors
 from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp._tracking import CHANNEL_NAME as INVALIDATIONS
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session, Shared
 from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.tracking import CHANNEL_NAME as INVALIDATIONS
 from zephyr.api.resp.wire.encoding import Encoded, encode
 from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.model import CensusRequest, Failure, Outcome, SubscribeRequest
-from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
+from zephyr.protocol.pubsub import CHANNEL, COUNTED_NAMES_MAX, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import glob
 from zephyr.redis.publishing import checked_name
 from zephyr.redis.replies import CommandError

@@ -13,12 +13,11 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from zephyr.api.admission import HEAVY_TURN
+from zephyr.api.admission.controller import HEAVY_TURN
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp._tracking import Tracking
 from zephyr.api.resp.commands import monitor, subscriptions
-from zephyr.api.resp.run import _cached_reads, publishing, transactions
-from zephyr.api.resp.run._gathering import Gathering, run_alone
+from zephyr.api.resp.run import cached_reads, publishing, transactions
+from zephyr.api.resp.run.fan_out import Gathering, run_alone
 from zephyr.api.resp.run.plan import is_plain, plan, plan_deletion, slides
 from zephyr.api.resp.run.replies import Replies
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
@@ -26,6 +25,7 @@ from zephyr.api.resp.run.window import Block, SlidingWindow
 from zephyr.api.resp.run.work import OnKeys, Partial, Task, Unfinished
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
+from zephyr.api.resp.tracking import Tracking
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed, unpacked
@@ -35,7 +35,7 @@ from zephyr.protocol.model import Instant, ReadRequest
 from zephyr.redis.replies import CommandError, Error, Publishing
 from zephyr.redis.requests import command_request
 from zephyr.system.clock import monotonic_s
-from zephyr.tracking._readers import Ticket
+from zephyr.tracking.readers import Ticket
 
 TAKEN_AT_ONCE_MAX: Final = 32
 """Limit of the commands that pass the gate together."""
@@ -170,7 +170,7 @@ class Pipeline:
         window.ticket = tracking.ticket()
         if self._prepared or refusal is not None or not isinstance(words, list):
             return False
-        count = _cached_reads.slide(session, words, self._queue, self._began)
+        count = cached_reads.slide(session, words, self._queue, self._began)
         self.taken += max(0, count - 1)
         return count > 0
 

@@ -17,14 +17,14 @@ from typing import Final, NoReturn
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
-from zephyr.api.resp.run._split_scripts import SplitScript, atomic_plan
+from zephyr.api.resp.run.split_scripts import SplitScript, atomic_plan
 from zephyr.api.resp.run.work import RECEIVERS, MassDeletion, OnKeys, Task
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
-from zephyr.redis._lua.kinds import Atomic
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
+from zephyr.redis.lua.kinds import Atomic
 from zephyr.redis.publishing import post_of
 from zephyr.redis.replies import AcrossKeysError, ArityError, CommandError, Publishing
 

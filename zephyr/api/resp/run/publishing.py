@@ -19,7 +19,7 @@ from zephyr.api.resp.wire.encoding import Encoded, encode
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.limits import BATCH_BYTES_MAX
 from zephyr.protocol.model import PublishRequest
-from zephyr.protocol.posts import Post
+from zephyr.protocol.pubsub import Post
 from zephyr.redis.publishing import post_of
 from zephyr.redis.replies import CommandError
 

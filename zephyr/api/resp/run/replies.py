@@ -9,10 +9,10 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any
 
+from zephyr.api.admission.reservation import SMALL_BYTES
 from zephyr.api.errors import UNSERVED_STATUSES
-from zephyr.api.reservation import SMALL_BYTES
 from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
-from zephyr.api.resp.run.accounts import Accounts
+from zephyr.api.resp.run.command_stats import Accounts
 from zephyr.api.resp.run.window import Block, SlidingWindow, sent_bytes
 from zephyr.api.resp.run.work import Partial
 from zephyr.api.resp.session import Session

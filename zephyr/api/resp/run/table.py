@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from zephyr.api.access import Role
 from zephyr.api.resp.commands import (
-    _tracking,
     clients,
     cluster,
     copying,
@@ -22,12 +21,13 @@ from zephyr.api.resp.commands import (
     sentinel,
     slowlog,
     subscriptions,
+    tracking,
 )
 from zephyr.api.resp.run import plan, transactions
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.wire.parser import WORDS_MAX
-from zephyr.protocol.posts import CHANNEL, PATTERN, SHARD_CHANNEL
+from zephyr.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer, wrong_arity
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL, EVAL_RO, Command
@@ -249,10 +249,10 @@ _ROWS: Final = (
         _row("client|info", 2, clients.info),
         _row("client|list", -2, clients.list_),
         _row("client|kill", -3, clients.kill, "admin"),
-        _row("client|tracking", -3, _tracking.tracking, role=Role.READ),
-        _row("client|caching", 3, _tracking.caching),
-        _row("client|getredir", 2, _tracking.getredir),
-        _row("client|trackinginfo", 2, _tracking.trackinginfo),
+        _row("client|tracking", -3, tracking.tracking, role=Role.READ),
+        _row("client|caching", 3, tracking.caching),
+        _row("client|getredir", 2, tracking.getredir),
+        _row("client|trackinginfo", 2, tracking.trackinginfo),
     ),
     _group("acl", _row("acl|whoami", 2, clients.whoami)),
     # The server

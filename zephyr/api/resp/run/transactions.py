@@ -13,26 +13,26 @@ from functools import partial
 from typing import Final
 
 from zephyr.api import errors
+from zephyr.api.admission.queues import Stage
 from zephyr.api.errors import RefusedError
-from zephyr.api.queues import Stage
-from zephyr.api.resp._tracking import encode_invalidations
-from zephyr.api.resp.commands._tracking import caching
+from zephyr.api.resp.commands.tracking import caching
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.queued import Queued, Transaction, Watch, aborted
-from zephyr.api.resp.run._gathering import KEYS_AT_ONCE_MAX, SHARE_BYTES, Gathering
-from zephyr.api.resp.run._results import Pending, Share, fate_of, too_large
-from zephyr.api.resp.run.announcement import Announcement
+from zephyr.api.resp.run.deferred_publish import Announcement
+from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX, SHARE_BYTES, Gathering
 from zephyr.api.resp.run.parts import PART_BYTES_USUAL, part_bytes, reused_names, split
 from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan, refuse
+from zephyr.api.resp.run.results import Pending, Share, fate_of, too_large
 from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Partial, Task, Unfinished, settled
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
+from zephyr.api.resp.tracking import encode_invalidations
 from zephyr.api.resp.wire.encoding import NULL_ARRAY, Pieces, encode_into
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, words_bytes
 from zephyr.protocol import features
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import ReadRequest
-from zephyr.redis._objects import OBJECTS
+from zephyr.redis.objects import OBJECTS
 from zephyr.redis.replies import OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
 from zephyr.redis.requests import watch_condition
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Final
 
-from zephyr.api.admission import Caller
+from zephyr.api.admission.controller import Caller
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyed_queue import KeyedQueue
@@ -29,7 +29,7 @@ from zephyr.redis.blocks import has_brief_replies
 from zephyr.redis.replies import Error, Reply, reply_bytes
 from zephyr.redis.requests import read_bytes
 from zephyr.store.large.head import is_head
-from zephyr.tracking._readers import Ticket
+from zephyr.tracking.readers import Ticket
 
 CALLS_MAX: Final = 256
 """Size of the window."""

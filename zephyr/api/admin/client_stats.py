@@ -1,0 +1,97 @@
+"""What clients have experienced at this node, as fields of `/info`: their errors, and their slow requests."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from zephyr.api.errors import VALUE_TOO_LARGE
+from zephyr.api.http.targets import key_text
+from zephyr.protocol.keys import key_database, key_name
+from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
+from zephyr.redis.replies import TOO_LARGE
+from zephyr.telemetry.error_stats import UNKNOWN_COMMAND, Sender, Trouble, Troubles
+from zephyr.telemetry.slow_log import Rank, SlowLog
+
+SLOW_SHOWN_S = 300.0
+"""Older entries are only in SLOWLOG."""
+HIDDEN_COMMAND = "(unknown)"
+_QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
+
+
+def experience(troubles: Troubles, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
+    """Return the fields."""
+    rows = [_trouble(row, now_s) for row in troubles.rows()]
+    return {
+        "errors": sum(row["count"] for row in rows),
+        "errors_recent": sum(row["recent"] for row in rows),
+        "troubles": sorted(rows, key=lambda row: (-row["recent"], row["age_s"])),
+        "slow": _slow(slow_log, now_s),
+    }
+
+
+def without_clients_text(info: dict[str, Any]) -> dict[str, Any]:
+    """Return the two lists without keys, and without any text that could hold a key or a value."""
+    return {
+        "troubles": [
+            {**row, "command": row["command"] if row["is_public"] else HIDDEN_COMMAND, "detail": ""}
+            for row in info.get("troubles", ())
+        ],
+        "slow": [{**row, "key": None} for row in info.get("slow", ())],
+    }
+
+
+def _trouble(row: Trouble, now_s: float) -> dict[str, Any]:
+    return {
+        **_sent(row.sender, row.command),
+        "reason": row.reason,
+        "summary": _summary(row),
+        "count": row.count,
+        "recent": row.recent(now_s),
+        "age_s": round(now_s - row.last_s, 3),
+        "detail": _shown(row.detail),
+        "is_public": row.is_public,
+    }
+
+
+def _summary(row: Trouble) -> str:
+    """Return words for people where the reason would mislead them or say too little. Programs rely on the reason."""
+    if row.reason == UNKNOWN_COMMAND and row.detail:  # Only a command that Redis has comes with advice.
+        return "not supported"
+    if row.reason in (TOO_LARGE, VALUE_TOO_LARGE.name) and row.detail.endswith("(--value-max)"):
+        return "value above --value-max"
+    return ""
+
+
+def _shown(detail: str) -> str:
+    """Return an error's text without a quotation that is long enough to hold a token, as from `?ttl=5?token=...`."""
+    text = "".join(item if item.isprintable() else ascii(item)[1:-1] for item in detail)
+    return _QUOTATION.sub(lambda found: found[0] if len(found[0]) <= SECRET_CHARACTERS_MIN else "'...'", text)
+
+
+def _slow(slow_log: SlowLog, now_s: float) -> list[dict[str, Any]]:
+    rows = [
+        {**_slow_row(rank, now_s), "is_large": ranking is slow_log.largest}
+        for ranking in (slow_log.slowest, slow_log.largest)
+        for rank in ranking.ranks.values()
+        if now_s - rank.last_s <= SLOW_SHOWN_S
+    ]
+    return sorted(rows, key=lambda row: -row["took_s"])
+
+
+def _slow_row(rank: Rank, now_s: float) -> dict[str, Any]:
+    entry = rank.entry
+    return {
+        **_sent(entry.sender, entry.command),
+        "key": None if entry.key is None else key_text(key_name(entry.key)),
+        "database": 0 if entry.key is None else key_database(entry.key),
+        "count": rank.count,
+        "age_s": round(now_s - rank.last_s, 3),
+        **{name: round(getattr(entry, name), 6) for name in ("took_s", "wait_s", "run_s", "reply_s")},
+        "request_bytes": entry.request_bytes,
+        "reply_bytes": entry.reply_bytes,
+    }
+
+
+def _sent(sender: Sender, command: str) -> dict[str, str]:
+    return {"protocol": sender.protocol, "command": command, "client": sender.address, "client_name": sender.name}

@@ -1,0 +1,50 @@
+"""Sentences for health about the alerts that count requests or events. `zephyr.telemetry.causes` has those on states.
+
+The limits are those of deploy/monitoring/rules.yml. The module is pure.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from zephyr.api.admin.history import MINUTE_STEPS
+from zephyr.protocol.model import TimelineEntry
+
+SLOW_S = 0.1
+SLOW_SHARE = 0.01
+SLOW_COUNT = 10
+LIFETIME_S = 300
+SUSPICIONS = 10
+RESTARTS = 3
+
+
+def of_load(steps: Iterable[dict[str, Any]], items: int) -> Iterator[str]:
+    """Yield what is wrong with the last minute of a node's history. `items` is the number of its entries."""
+    minute = list(steps)[-MINUTE_STEPS:]
+    durations = sum((Counter(step["durations"]) for step in minute), Counter[str]())
+    slow = sum(count for bound, count in durations.items() if float(bound) > SLOW_S)
+    if slow > max(SLOW_COUNT, SLOW_SHARE * durations.total()):
+        share = slow / durations.total()
+        yield f"{share:.0%} of its requests in the last minute took over {SLOW_S * 1000:.0f} ms; see zephyr top"
+    seconds, hits, misses, evictions = (
+        sum(step[name] for step in minute) for name in ("seconds", "hits", "misses", "evictions")
+    )
+    if misses > hits and items * seconds < LIFETIME_S * evictions:
+        yield f"it evicts all of its entries within {LIFETIME_S // 60} minutes, and most reads miss; add memory"
+
+
+def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:
+    """Yield what a node has seen too often of the others. The troubled member may not answer, or may have forgotten."""
+    suspicions, lives = Counter[str](), Counter[str]()
+    for entry in timeline:
+        age_ms = unix_ms - entry.at_unix_ms
+        if entry.kind == "member-suspected" and age_ms < 1_800_000:
+            suspicions[entry.member] += 1
+        elif (entry.kind, entry.detail) == ("member-alive", "restarted") and age_ms < 3_600_000:
+            lives[entry.member] += 1
+    for member in (member for member, count in suspicions.items() if count > SUSPICIONS):
+        yield f"saw {member} suspected more than {SUSPICIONS} times in the last 30 minutes"
+    for member in (member for member, count in lives.items() if count > RESTARTS):
+        yield f"saw {member} restart, or return from a long pause, more than {RESTARTS} times in the last hour"

@@ -1,0 +1,1 @@
+"""Admission control and load shedding. Start with `zephyr.api.admission.controller`."""

@@ -1,0 +1,246 @@
+"""Admission control: the gates and the queues for memory that all clients of a node share, whatever their protocol.
+
+A request passes them in this order, and may wait at each (`zephyr.api.admission.queues`):
+
+    gate        once its size and kind are known, before its body is read
+    bodies      if its body is larger than `SMALL_BYTES`
+    gate        again, if it had to wait for its body; and for each wave of a batch
+    responses   when the values and replies for it exceed `SMALL_BYTES`
+
+There are two gates, so that heavy requests cannot starve light ones, nor the reverse. A light request has one key and a
+small body. Probes and admin endpoints pass neither gate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final, Protocol
+
+from zephyr.api.access import Token
+from zephyr.api.admission.memory_queue import MemoryQueues
+from zephyr.api.admission.queues import Gate, Stage, Turn, Waiter, Window
+from zephyr.api.admission.reservation import SMALL_BYTES, TINY_BYTES, Reservation
+from zephyr.api.errors import RefusedError
+from zephyr.api.faults import report_fault
+from zephyr.config import Settings
+from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.request_policy import BATCH_CLAIMS_MAX, fits_small
+from zephyr.store.signatures import SIGNATURE_BYTES
+from zephyr.system.clock import monotonic_s
+from zephyr.system.pauses import Pauses
+
+LIGHT_OPERATIONS_MAX: Final = 1024
+HEAVY_OPERATIONS_MAX: Final = 512
+"""Operations that wait for peers. More would only queue up there, ahead of the light ones."""
+LIGHT_TURN: Final = Turn(slice_s=0.02, new_max=512)
+"""Queueing adds a third to the cost of a small request, so a few hundred of them start without it."""
+HEAVY_TURN: Final = Turn(slice_s=0.01, new_max=8)
+RUNNING_PATIENCE: Final = 5
+"""A batch that has begun waits this many times `--request-timeout` in a queue, unless the client set a deadline."""
+WINDOW_SHARE: Final = 1 / 4
+"""Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
+
+
+class Admission:
+    """The gates and queues of one node."""
+
+    def __init__(self, settings: Settings, ledger: Ledger, pauses: Pauses, shed: Counter[str]) -> None:
+        """`shed` counts the work that was refused or dropped, by cause."""
+        self._shed = shed
+        self.pauses = pauses
+        self.timeout_s = settings.request_timeout
+        self.ledger = ledger
+        window_bytes = int(ledger.accounts["peers"].bytes_max * WINDOW_SHARE)
+        self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
+        self.heavy = Gate(shed, Window(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_TURN, self._holds_heavy)
+        self.bodies, self.responses = ledger.bodies, ledger.responses
+        memory = self.memory = MemoryQueues(ledger, shed, self._on_progress)
+        self.are_peers_behind: Callable[[], bool] = lambda: False
+        """Returns whether writes reach the queues to peers faster than these empty."""
+        self._queues = {
+            "light": self.light,
+            "heavy": self.heavy,
+            "bodies": memory.bodies,
+            "responses": memory.responses,
+        }
+
+    def _holds_heavy(self, stage: Stage) -> bool:
+        return (stage is Stage.NEW and self._has_too_many_claims()) or self.are_peers_behind()
+
+    def _has_too_many_claims(self) -> bool:
+        return self.memory.responses.count(Stage.RUNNING) >= BATCH_CLAIMS_MAX
+
+    def _on_progress(self, now_s: float) -> None:
+        if self._has_too_many_claims():
+            self.heavy.note_progress(now_s)
+
+    def new_caller(self, token: Token, client: Client | None = None) -> Caller:
+        """Return the caller of a new connection."""
+        return Caller(self, token, client)
+
+    def wait_for_room(
+        self,
+        caller: Caller,
+        size_bytes: int,
+        timeout_s: float | None,
+        resume: Callable[[], None],
+        refuse: Callable[[RefusedError], None],
+    ) -> None:
+        """Queue for the room that `Reservation.take` did not give."""
+        stage = Stage.RUNNING if caller.gate is self.heavy else Stage.NEW
+        granted = partial(_granted, caller.room, size_bytes, resume)
+        waiter = caller.waiter(granted, refuse, self.patience_s(stage, timeout_s))
+        self.memory.responses.claim(stage, waiter, caller.room, size_bytes)
+
+    async def reserve(self, caller: Caller, size_bytes: int) -> None:
+        """Take memory for a response, and wait for it if need be. Raises `RefusedError`."""
+        if not size_bytes or caller.room.take(size_bytes):
+            return
+        verdicts: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
+        self.wait_for_room(
+            caller, size_bytes, caller.timeout_s, partial(verdicts.put_nowait, None), verdicts.put_nowait
+        )
+        if refused := await verdicts.get():
+            raise refused
+
+    def patience_s(self, stage: Stage, timeout_s: float | None) -> float:
+        """Return how long work may wait in a queue. `timeout_s` is the client's deadline, if it has set one."""
+        return timeout_s or self.timeout_s * (RUNNING_PATIENCE if stage is Stage.RUNNING else 1)
+
+    def unreserved_room_bytes(self) -> int:
+        """Return the size of the replies that an update may have without a reservation."""
+        return SMALL_BYTES if fits_small(self.responses, SMALL_BYTES) else TINY_BYTES
+
+    def is_in_the_way(self, caller: Caller, account: ClientAccount) -> bool:
+        """Return whether other requests wait for memory that a client holds in this account."""
+        return caller.room in account.held and self.memory.is_short(account)
+
+    def gate_share(self) -> float:
+        """Return how full the fuller gate is, from 0 to 1."""
+        return max(self.light.share(), self.heavy.share())
+
+    def metrics(self) -> dict[str, dict[str, float]]:
+        """Return the length and the delay of each queue, and the work that was shed."""
+        now_s = monotonic_s()
+        return {
+            "zephyr_requests_shed": dict(self._shed),
+            "zephyr_queued_requests": {name: queue.waiting for name, queue in self._queues.items()},
+            "zephyr_queue_delay_seconds": {name: queue.delay_s(now_s) for name, queue in self._queues.items()},
+        }
+
+
+def _granted(room: Reservation, size_bytes: int, resume: Callable[[], None]) -> None:
+    room.note(size_bytes)
+    resume()
+
+
+class Client(Protocol):
+    """The connection behind a `Caller`."""
+
+    def is_gone(self) -> bool:
+        """Return whether the work that waits is of no use any more."""
+        ...
+
+    def has_closed(self) -> bool:
+        """Return whether the client has ended its direction."""
+        ...
+
+    def end_after_fault(self, error: Exception) -> None:
+        """End the connection after an unexpected exception."""
+        ...
+
+
+class Caller:
+    """One client connection as the command layer sees it. The front end keeps it up to date for each request."""
+
+    __slots__ = (
+        "_admission",
+        "_client",
+        "address",
+        "arrival_reading_s",
+        "arrival_s",
+        "authorization",
+        "gate",
+        "is_closed",
+        "room",
+        "signature",
+        "timeout_s",
+        "token",
+        "wrote_s",
+    )
+
+    def __init__(self, admission: Admission, token: Token, client: Client | None) -> None:
+        self._admission = admission
+        self.token = token
+        self.authorization = ""
+        """The HTTP header that proved the token."""
+        self.address = ""
+        """The client's HOST:PORT."""
+        self.gate = admission.light
+        """The gate of the current request."""
+        self.arrival_reading_s = 0.0
+        """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
+        self.arrival_s = inf
+        """The monotonic second from which the deadline of the current write counts (`zephyr.api.arrivals`)."""
+        self.signature = os.urandom(SIGNATURE_BYTES)
+        self.wrote_s = -inf
+        """When its last write began."""
+        self.timeout_s: float | None = None
+        """The deadline of the current request. None for `--request-timeout`."""
+        self.room = Reservation(admission.responses)
+        self.is_closed = False
+        self._client = client
+
+    def close(self) -> None:
+        """Note that the connection has ended. Its work that has not begun is dropped."""
+        self.is_closed, self._client = True, None
+        self.room.close()
+
+    def is_gone(self) -> bool:
+        """Return whether no response can reach the client any more."""
+        return self.is_closed or (self._client is not None and self.guard(self._client.is_gone) is not False)
+
+    def has_closed(self) -> bool:
+        """Return whether the client has ended its direction, and so may have moved on to newer writes."""
+        return self._client is None or self._client.has_closed()
+
+    def pass_pauses(self) -> None:
+        """Stop counting old pauses that a long transfer has outlasted."""
+        pauses = self._admission.pauses
+        if pauses.caught_up_s > self.arrival_reading_s:
+            now_s = monotonic_s()
+            if pauses.total_s(now_s) - self.arrival_reading_s <= (self.timeout_s or self._admission.timeout_s):
+                self.arrival_reading_s = pauses.caught_up_s
+
+    def fail(self, error: Exception) -> None:
+        """End this client's connection, and nothing else, after an unexpected exception in a callback of its work."""
+        if self._client is None:
+            report_fault(error)
+        else:
+            self._client.end_after_fault(error)
+
+    def guard(self, callback: Callable[..., object], *arguments: object) -> object:
+        """Run a callback of this client's work, and return its result."""
+        try:
+            return callback(*arguments)
+        except Exception as error:  # noqa: BLE001
+            self.fail(error)
+            return None
+
+    def waiter(self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float) -> Waiter:
+        """Return work of this caller that begins to wait now."""
+        since_s = monotonic_s()
+        on_resume = partial(self.guard, resume)
+        waiter = Waiter(
+            self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None
+        )
+        waiter.on_progress, waiter.holds_memory = self.pass_pauses, self._holds_memory
+        return waiter
+
+    def _holds_memory(self) -> bool:
+        return self.room in self._admission.bodies.held or self.room in self._admission.responses.held

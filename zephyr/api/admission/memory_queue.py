@@ -1,0 +1,166 @@
+"""The queues in which clients wait for the accounts `bodies` and `responses` of the ledger.
+
+Large requests get their memory in order, and smaller ones pass them. A request may wait while it holds memory, because
+the size of a transaction or of a list of keys shows only piece by piece. If such requests can only go on with each
+other's memory, the one that has least is refused. If one alone needs more than the node has, its error says so.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from zephyr.api import errors
+from zephyr.api.admission.queues import Queue, Stage, Waiter
+from zephyr.api.admission.reservation import Reservation
+from zephyr.api.errors import Problem, RefusedError
+from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.policy import recall
+from zephyr.resources.request_policy import (
+    Claim,
+    deadlock_victim,
+    grant,
+    holders_beyond_ceiling,
+    is_short,
+    may_fit_later,
+    oversized_claim,
+    request_bytes_max,
+)
+from zephyr.system.clock import monotonic_s
+
+
+class MemoryQueue(Queue):
+    """The requests that wait for one account."""
+
+    def __init__(
+        self, shed: Counter[str], ledger: Ledger, account: ClientAccount, subject: str, problem: Problem
+    ) -> None:
+        super().__init__(shed, subject, problem)
+        self.account = account
+        self._ledger = ledger
+        self.claims: dict[Waiter, Claim] = {}
+        self.before_sweep: Callable[[], object] = bool
+        self.waiting_holders: Callable[[], set[object]] = set
+        """Returns those of both queues."""
+
+    def claim(
+        self, stage: Stage, waiter: Waiter, holder: Reservation, size_bytes: int, *, is_last: bool = False
+    ) -> None:
+        """Queue for the bytes that `take` did not give. The holder has them when its work resumes."""
+        self.claims[waiter] = Claim(self.account, holder, size_bytes, is_last=is_last)
+        self._ledger.bodies.end_transfer(holder)  # It needs more after all.
+        self.account.waiting += 1
+        self.account.total.waiting += 1
+        self.wait(stage, waiter)
+
+    def refuse_all(self, holder: object, refused: RefusedError) -> None:
+        """End the claims of a holder."""
+        now_s = monotonic_s()
+        for line in self._lines:
+            for waiter in [waiter for waiter in line if self.claims[waiter].holder is holder]:
+                line.remove(waiter)
+                if self._leave(Stage.RECEIVED, waiter, now_s):
+                    self._shed["overload"] += 1
+                    waiter.refuse(RefusedError(refused.problem, refused.detail))
+
+    def _leave(self, stage: Stage, waiter: Waiter, now_s: float) -> bool:
+        del self.claims[waiter]
+        self.account.waiting -= 1
+        self.account.total.waiting -= 1
+        return super()._leave(stage, waiter, now_s)
+
+    def _sweep(self) -> None:
+        self.before_sweep()
+        super()._sweep()
+
+    def _serve(self) -> None:
+        if not self.claims:
+            return
+        met, now_s = grant(self._ledger, [*self.claims.values()], self.waiting_holders()), monotonic_s()
+        granted: list[Waiter] = []
+        for stage, line in zip(Stage, self._lines, strict=True):
+            for _ in range(len(line) if met else 0):
+                waiter = line.popleft()
+                claim = self.claims[waiter]
+                if claim not in met:
+                    line.append(waiter)
+                elif self._leave(stage, waiter, now_s):
+                    granted.append(waiter)
+                else:
+                    self.account.give_back(claim.holder, claim.size_bytes)
+        for waiter in granted:
+            waiter.resume()
+
+
+class MemoryQueues:
+    """Both queues. They share the total, so a request in one can wait for those in the other."""
+
+    def __init__(self, ledger: Ledger, shed: Counter[str], on_progress: Callable[[float], None]) -> None:
+        self.bodies = MemoryQueue(shed, ledger, ledger.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
+        self.responses = MemoryQueue(
+            shed, ledger, ledger.responses, "other clients to read their responses", errors.OVERLOADED
+        )
+        self._ledger = ledger
+        self._on_progress = on_progress
+        self._both = [self.responses, self.bodies]
+        for queue in self._both:
+            queue.account.on_freed, queue.before_sweep = self._wake, self._review
+            queue.waiting_holders = self._waiting_holders
+        ledger.is_draining = self._is_draining
+
+    def _is_draining(self) -> bool:
+        waiting = self._waiting_holders()
+        return any(
+            isinstance(holder, Reservation) and not holder.commands and (holder.has_unread or holder not in waiting)
+            for queue in self._both
+            for holder in holders_beyond_ceiling(queue.account)
+        )
+
+    def _waiting_holders(self) -> set[object]:
+        return {claim.holder for claim in self._claims()}
+
+    def is_short(self, account: ClientAccount) -> bool:
+        """Return whether requests wait for memory that the holders of this account could free."""
+        return is_short(self._ledger, account, self._claims())
+
+    def _claims(self) -> list[Claim]:
+        return [*self.responses.claims.values(), *self.bodies.claims.values()]
+
+    def _wake(self) -> None:
+        self.responses.wake()
+        self.bodies.wake()
+
+    def _review(self) -> None:
+        ledger, now_s = self._ledger, monotonic_s()
+        is_repaying = recall(ledger, sum([claim.size_bytes for claim in self._claims()]))
+        if ledger.bodies.has_moved or ledger.responses.has_moved or is_repaying or self._is_working():
+            ledger.bodies.has_moved = ledger.responses.has_moved = False
+            self._on_progress(now_s)
+            for queue in self._both:
+                queue.note_progress(now_s)
+        self._end_deadlock()
+
+    def _is_working(self) -> bool:
+        """Return whether the node works on the request of a leader, which then has deadlines of its own."""
+        leaders = [queue.account.leader for queue in self._both]
+        return any(isinstance(leader, Reservation) and leader.operations > 0 for leader in leaders)
+
+    def _end_deadlock(self) -> None:
+        ledger, claims = self._ledger, [claim for claim in self._claims() if _is_stuck(claim.holder)]
+        if (oversized := oversized_claim(ledger, claims)) is not None:
+            bytes_max = request_bytes_max(ledger)
+            problem = errors.OVERLOADED if may_fit_later(ledger, oversized) else errors.ANSWER_TOO_LARGE
+            detail = f"the request needs more than the {bytes_max} bytes that this node has for one (see --memory)"
+            self._refuse(oversized.holder, RefusedError(problem, detail))
+        elif (victim := deadlock_victim(ledger, claims)) is not None:
+            detail = "other large requests need the memory that this one holds; nothing was applied, try again later"
+            self._refuse(victim, RefusedError(errors.OVERLOADED, detail))
+
+    def _refuse(self, holder: object, refused: RefusedError) -> None:
+        for queue in self._both:
+            queue.refuse_all(holder, refused)
+
+
+def _is_stuck(holder: object) -> bool:
+    """Return whether a waiting holder has nothing under way that could free memory."""
+    return isinstance(holder, Reservation) and not (holder.operations or holder.has_unread)

@@ -1,0 +1,43 @@
+"""Names the HTTP requests that were refused, failed or slow."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.api.http.exchanges import BATCH_PATH, SCAN_PATH, Exchange
+from zephyr.api.http.parser import Request
+from zephyr.api.http.response import Response
+from zephyr.api.http.targets import KV_PREFIX
+from zephyr.protocol.keys import key_name
+from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.error_stats import Sender, Troubles
+from zephyr.telemetry.slow_log import SlowRequest, shortened
+
+OTHER_PATH: Final = "(other)"
+"""Stands for a path that is not about keys. It is a client's own text."""
+_ROUTES: Final = (KV_PREFIX, BATCH_PATH, SCAN_PATH)
+
+
+def command_of(request: Request) -> str:
+    """Return the method and the route, such as `GET /kv`. The parser knows only a few dozen methods."""
+    for route in _ROUTES:
+        if request.target.startswith(route):
+            return f"{request.method} {route.decode().rstrip('/')}"
+    return f"{request.method} {OTHER_PATH}".lstrip()
+
+
+def count_problems(troubles: Troubles, address: str, command: str, response: Response) -> None:
+    """Count the error of a response, or those of the operations of a batch."""
+    sender, now_s = Sender("http", address), monotonic_s()
+    for problem, detail in response.problems or []:
+        troubles.count(sender, command, problem.name, detail, now_s)
+
+
+def slow_request(address: str, exchange: Exchange, response: Response) -> SlowRequest:
+    """Return an entry for the slow log, without its times. Headers and the query stay out, as they may hold secrets."""
+    request = exchange.request
+    entry = SlowRequest(Sender("http", address), command_of(request), monotonic_s())
+    entry.key, entry.request_bytes, entry.reply_bytes = exchange.key(), request.body_bytes, response.body_bytes
+    if entry.key is not None:
+        entry.arguments = shortened([key_name(entry.key)])
+    return entry

@@ -1,0 +1,185 @@
+"""CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Final
+
+from zephyr.api.access import Role
+from zephyr.api.errors import RefusedError
+from zephyr.api.resp.failures import succeeded
+from zephyr.api.resp.invalidations import direct
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.tracking import Mode, Tracking
+from zephyr.config import KEY_BYTES_MAX
+from zephyr.protocol import features
+from zephyr.protocol.model import TrackRequest
+from zephyr.protocol.versions import needs_version
+from zephyr.redis.arguments import SYNTAX_ERROR, integer
+from zephyr.redis.replies import OK, CommandError, TooLargeError, one_line
+from zephyr.system.clock import monotonic_s
+
+PREFIXES_MAX: Final = 1000
+"""Limit for one connection."""
+QUOTED_BYTES_MAX: Final = 128
+_FLAGS: Final = (b"bcast", b"optin", b"optout", b"noloop")
+_SWITCH_FIRST: Final = "before disabling tracking for this client, and then re-enabling it with a different mode."
+
+
+class _Options:
+    def __init__(self, session: Session, words: tuple[bytes, ...]) -> None:
+        self.flags: set[bytes] = set()
+        self.prefixes: list[bytes] = []
+        self.redirect = 0
+        if len(words) > 2 * PREFIXES_MAX + 2 * len(_FLAGS):
+            raise _too_many_prefixes()
+        rest = [*words[::-1]]
+        while rest:
+            word = rest.pop().lower()
+            if word in _FLAGS:
+                self.flags.add(word)
+            elif word == b"prefix" and rest:
+                self.prefixes.append(rest.pop())
+            elif word != b"redirect" or not rest:
+                raise CommandError(SYNTAX_ERROR)
+            elif self.redirect:
+                raise CommandError("ERR A client can only redirect to a single other client")
+            else:
+                self.redirect = _receiver_id(session, rest.pop())
+
+    def mode(self, earlier: Tracking | None) -> Mode:
+        """Return the mode of an ON. Raises `CommandError`."""
+        is_broadcast, is_in, is_out = b"bcast" in self.flags, b"optin" in self.flags, b"optout" in self.flags
+        if self.prefixes and not is_broadcast:
+            raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
+        if earlier is not None and (earlier.mode == "bcast") != is_broadcast:
+            raise CommandError(f"ERR You can't switch BCAST mode on/off {_SWITCH_FIRST}")
+        if is_broadcast and (is_in or is_out):
+            raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
+        if is_in and is_out:
+            raise CommandError("ERR You can't use both OPTIN and OPTOUT")
+        if earlier is not None and ((is_in and earlier.mode == "optout") or (is_out and earlier.mode == "optin")):
+            raise CommandError(f"ERR You can't switch OPTIN/OPTOUT mode {_SWITCH_FIRST}")
+        return "bcast" if is_broadcast else "optin" if is_in else "optout" if is_out else ""
+
+
+def _too_many_prefixes() -> CommandError:
+    return TooLargeError(f"ERR a connection tracks at most {PREFIXES_MAX} prefixes")
+
+
+def _receiver_id(session: Session, text: bytes) -> int:
+    receiver = session.api.sessions.get(integer(text))
+    if receiver is None:
+        advice = "Both connections must reach the same node, and so bypass a load balancer or a shared port"
+        raise CommandError(f"ERR The client ID you want redirect to does not exist. {advice}")
+    if receiver.caller.token.role < Role.READ:
+        raise CommandError("NOPERM the client that you redirect to needs the role read, to get the names of keys")
+    return receiver.id
+
+
+def _new_prefixes(held: list[bytes], given: list[bytes]) -> list[bytes]:
+    """Return those to add. Raises `CommandError`."""
+    if not given:
+        return [] if b"" in held else [b""]
+    if len(held) + len(given) > PREFIXES_MAX:
+        raise _too_many_prefixes()
+    if max(map(len, given)) > KEY_BYTES_MAX:
+        raise TooLargeError(f"ERR a prefix has at most {KEY_BYTES_MAX} bytes, like a key")
+    for first, second in pairwise(sorted(held + given)):
+        if second.startswith(first):
+            names = [one_line(prefix[:QUOTED_BYTES_MAX]) for prefix in (first, second)]
+            raise CommandError(f"ERR Prefix '{names[0]}' overlaps with '{names[1]}'. A client's prefixes must not")
+    return given
+
+
+def _check_version(session: Session, subcommand: str) -> None:
+    """Clients that fall back to no caching look for the error of an older Redis."""
+    node = session.commands.served_node()
+    if node.view.owners and not node.calls.has(features.TRACKING):
+        reason = needs_version(features.TRACKING, "Client-side caching")
+        raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try CLIENT HELP. {reason}")
+
+
+async def tracking(session: Session, switch: bytes, *words: bytes) -> object:
+    """CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
+    _check_version(session, "TRACKING")
+    options, earlier, tracker = _Options(session, words), session.tracking, session.commands.served_node().tracker
+    if switch.lower() == b"off":
+        session.stop_tracking()
+        return OK
+    if switch.lower() != b"on":
+        raise CommandError(SYNTAX_ERROR)
+    mode = options.mode(earlier)
+    held = [] if earlier is None else tracker.broadcast.prefixes_of(earlier.reader)
+    prefixes = _new_prefixes(held, options.prefixes) if mode == "bcast" else []
+    if session.caller.is_closed:  # Its transaction may still be running.
+        return OK
+    state = session.tracking = earlier or Tracking(tracker.open(session.wake))
+    direct(session, state, state.redirect)
+    try:
+        await _follow(session, state, prefixes)
+    except (CommandError, RefusedError):
+        if earlier is None:
+            session.stop_tracking()
+        raise
+    if session.tracking is not state:  # The connection has ended, or has lost its role.
+        return OK
+    direct(session, state, options.redirect)
+    state.mode, state.is_broken = mode, False
+    state.reader.skips_own, state.reader.is_broadcast = b"noloop" in options.flags, mode == "bcast"
+    if earlier is None:
+        session.window.ticket = state.ticket()
+    if session.last_command == "exec":  # Reads of the same transaction may have run already.
+        state.reader.tell_all_after(session.window.ticket)
+    return OK
+
+
+async def _follow(session: Session, state: Tracking, prefixes: list[bytes]) -> None:
+    succeeded(await session.commands.ask(session.caller, Role.READ, TrackRequest()))
+    broadcast = session.commands.served_node().tracker.broadcast
+    if prefixes and not (state.reader.is_closed or broadcast.adds(state.reader, prefixes, monotonic_s())):
+        raise CommandError("ERR this node has no memory left for further prefixes (see --memory)")
+
+
+def caching(session: Session, choice: bytes) -> object:
+    """CLIENT CACHING YES | NO. Within a transaction, YES covers all its reads, and NO none."""
+    _check_version(session, "CACHING")
+    state, word = session.tracking, choice.lower()
+    if state is None:
+        modes = "OPTIN or OPTOUT mode enabled"
+        raise CommandError(f"ERR CLIENT CACHING can be called only when the client is in tracking mode with {modes}")
+    if word not in (b"yes", b"no"):
+        raise CommandError(SYNTAX_ERROR)
+    if state.mode != (wanted := "optin" if word == b"yes" else "optout"):
+        title = f"CLIENT CACHING {word.decode().upper()}"
+        raise CommandError(f"ERR {title} is only valid when tracking is enabled in {wanted.upper()} mode.")
+    if session.last_command != "exec":
+        state.is_chosen = True
+    return OK
+
+
+def getredir(session: Session) -> object:
+    """CLIENT GETREDIR."""
+    _check_version(session, "GETREDIR")
+    return -1 if session.tracking is None else session.tracking.redirect
+
+
+def trackinginfo(session: Session) -> object:
+    """CLIENT TRACKINGINFO."""
+    _check_version(session, "TRACKINGINFO")
+    state = session.tracking
+    if state is None:
+        return {b"flags": (b"off",), b"redirect": -1, b"prefixes": []}
+    flags = {
+        b"on": True,
+        state.mode.encode(): state.mode != "",
+        b"caching-yes": state.is_chosen and state.mode == "optin",
+        b"caching-no": state.is_chosen and state.mode == "optout",
+        b"noloop": state.reader.skips_own,
+        b"broken_redirect": state.is_broken,
+    }
+    return {
+        b"flags": tuple([flag for flag, is_set in flags.items() if is_set]),
+        b"redirect": state.redirect,
+        b"prefixes": sorted(session.commands.served_node().tracker.broadcast.prefixes_of(state.reader)),
+    }

@@ -1,0 +1,105 @@
+"""The way of invalidations to their *receiver*: the tracking connection itself, or the one that its REDIRECT names.
+
+They wait in the core until the receiver can write them. When a connection ends, its tracking therefore lives on at the
+receiver, until that has got the names of all its copies.
+"""
+
+from __future__ import annotations
+
+from zephyr.api.access import Role
+from zephyr.api.resp.session import Session, Shared
+from zephyr.api.resp.tracking import Tracking, encode_broken_redirect, encode_invalidations
+
+
+def direct(sender: Session, state: Tracking, redirect: int) -> None:
+    """Choose the receiver. If that is gone, the tracking connection stands in, to learn of the loss."""
+    if sender.receiver is not None:
+        del sender.receiver.senders[state]
+    state.redirect = redirect
+    receiver = sender.receiver = sender.api.sessions.get(redirect, sender)
+    receiver.senders[state], state.reader.wake = sender, receiver.wake
+    if state.reader.has_due():
+        receiver.wake()
+
+
+def take(receiver: Session) -> bytes:
+    """Return what a connection must write now."""
+    pieces: list[bytes] = []
+    for state, sender in [*receiver.senders.items()]:
+        reader, has_ended = state.reader, sender.tracking is not state
+        if has_ended:
+            reader.replied(None)
+        while reader.has_due():
+            pieces.append(_encoded(receiver, sender, state, reader.take()))
+        if has_ended and not reader.awaits_names:
+            receiver.stop_receiving(state)
+    return b"".join(pieces)
+
+
+def _encoded(receiver: Session, sender: Session, state: Tracking, names: list[bytes] | None) -> bytes:
+    if state.redirect not in (0, receiver.id):
+        if sender.protocol == 2:  # Nothing else can tell it.
+            sender.leave("broken-redirect")
+        state.is_broken = True
+        return encode_broken_redirect(state.redirect) if sender.protocol == 3 else b""
+    can_receive = receiver.protocol == 3 or (state.redirect > 0 and receiver.subscription_count > 0)
+    if _ends_revoked(receiver, sender, state) or not can_receive:
+        return b""
+    return encode_invalidations(names, receiver.protocol)
+
+
+def _ends_revoked(receiver: Session, sender: Session, state: Tracking) -> bool:
+    """End both connections if either has lost the role for the names of keys. Return whether it has."""
+    if min(sender.caller.token.role, receiver.caller.token.role) >= Role.READ:
+        return False
+    sender.stop_tracking()
+    receiver.stop_receiving(state)
+    sender.leave("revoked-subscriber")
+    receiver.leave("revoked-subscriber")
+    return True
+
+
+def end_revoked(api: Shared) -> None:
+    """Check the roles of all tracking clients, after the tokens have changed."""
+    for receiver in [*api.sessions.values()]:
+        for state, sender in [*receiver.senders.items()]:
+            _ends_revoked(receiver, sender, state)
+
+
+# --- the end of a connection --------------------------------------------------------------------------
+
+
+def on_leaving(session: Session) -> None:
+    """Invalidate the copies that depend on a connection which the node is about to close."""
+    _hand_over(session)
+    for state, sender in session.senders.items():
+        if sender.tracking is state:
+            session.commands.served_node().tracker.dismiss(state.reader)
+
+
+def awaits_names(receiver: Session) -> bool:
+    """Return whether such a connection has more to get. At a stop, its senders are about to end too."""
+    is_stop = receiver.api.listener.is_draining
+    return any(is_stop or state.reader.awaits_names or state.reader.has_due() for state in receiver.senders)
+
+
+def on_closed(session: Session) -> None:
+    """Part a connection that has left `Shared.sessions` from its receiver and its senders."""
+    _hand_over(session)
+    for state, sender in [*session.senders.items()]:
+        if sender.tracking is state:
+            direct(sender, state, state.redirect)
+        else:
+            session.stop_receiving(state)
+
+
+def _hand_over(session: Session) -> None:
+    """Leave the tracking of a connection that replies no more to its receiver."""
+    state = session.tracking
+    if state is None:
+        return
+    if session.receiver is session and state.redirect not in (0, session.id):
+        session.stop_tracking()
+        return
+    session.tracking = session.receiver = session.window.ticket = None
+    session.commands.served_node().tracker.dismiss(state.reader)

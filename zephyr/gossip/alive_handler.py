@@ -1,0 +1,153 @@
+"""What members say about themselves: that they are alive, or that they leave."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.id_conflicts import Duplicates
+from zephyr.gossip.local import Context
+from zephyr.gossip.suspicion_handler import Verdicts
+from zephyr.gossip.table import Record
+from zephyr.protocol.gossip import (
+    Alive,
+    Left,
+    Packet,
+)
+from zephyr.protocol.model import Address, Instant, Member
+
+
+class Lives:
+    """Orders such statements by boot epoch and incarnation, and applies the new ones."""
+
+    def __init__(self, context: Context, verdicts: Verdicts, duplicates: Duplicates) -> None:
+        self._own = context.own
+        self._table = context.table
+        self._outbox = context.outbox
+        self._verdicts = verdicts
+        self._duplicates = duplicates
+
+    def on_alive(self, message: Alive, now: Instant, packet: Packet | None = None, source: Address = "") -> None:
+        """Handle the statement that a member is alive.
+
+        `packet` and `source` are the packet with the statement and its address. An entry of a push-pull comes without
+        them, because a push-pull gets an answer anyway.
+        """
+        member = message.member
+        if member.version_max < self._own.identity.version_min:
+            return
+        if member.id == self._own.member.id:
+            self._on_alive_about_self(message, now)
+            return
+        record = self._table.members.get(member.id)
+        if record is None:
+            if self._table.is_full:
+                self._outbox.overflows["members"] += 1
+                return
+            is_first = not self._table.live
+            self._add(member, message.incarnation, now)
+            self._outbox.spread(member.id, self._table.members[member.id].alive(), now)
+            if is_first and packet is not None:  # A member found this node, which knows no others.
+                self._outbox.sync_with(member.gossip)
+            return
+        if record.learn_extensions(member):
+            self._table.change_count += 1
+            news = record.alive() if record.state == "alive" else record.accusation(self._own.member.id)
+            self._outbox.spread(member.id, news, now)
+        order = (member.epoch, message.incarnation)
+        known = (record.member.epoch, record.incarnation)
+        if order <= known or (record.state == "left" and member.epoch == record.member.epoch):
+            if packet is not None and packet.sender == member.id:
+                self._answer_stale(record, member.epoch, packet, source, now)
+            return
+        if member.epoch > record.member.epoch and member.gossip != record.member.gossip and record.live_index >= 0:
+            self._duplicates.ask_known_life(record, member.gossip, partial(self._accept_alive, record, message), now)
+            return
+        self._accept_alive(record, message, now)
+
+    def _add(self, member: Member, incarnation: int, now: Instant) -> None:
+        record = Record(member, incarnation, now.monotonic_s)
+        self._table.add(record)
+        self._table.change_count += 1
+        self._outbox.note(now, "member-alive", member.id, f"at {member.gossip}")
+
+    def _accept_alive(self, record: Record, message: Alive, now: Instant) -> None:
+        """Accept a member's statement about itself that is newer than the known one."""
+        member = message.member
+        is_new_life = member.epoch > record.member.epoch
+        before, known = record.state, record.member
+        record.member, record.incarnation, record.alive_message = member, message.incarnation, None
+        record.learn_extensions(known)
+        record.learn_extensions(record.greeting)
+        if is_new_life:
+            record.phi_estimate, record.life_since_s = None, now.monotonic_s
+        record.clear_exit()
+        self._verdicts.set_state(record, "alive", now)
+        self._outbox.spread(member.id, record.alive(), now)
+        if before in ("dead", "left") or is_new_life:
+            self._outbox.note(
+                now, "member-alive", member.id, "restarted" if is_new_life else f"was called {before}, and refuted"
+            )
+        elif before == "suspect":
+            self._outbox.note(now, "member-refuted", member.id, f"incarnation {message.incarnation}")
+
+    def _answer_stale(self, record: Record, epoch: int, packet: Packet, source: Address, now: Instant) -> None:
+        """Answer a member whose statement about itself is out of date.
+
+        The answer contains the later life of its id, or the accusation against this life. Without it, a process would
+        stay dead after it missed an accusation, or restarted with its clock set back.
+        """
+        if epoch < record.member.epoch and record.state != "left":
+            self._duplicates.report(packet, source or record.member.gossip, now)
+            self._outbox.answer(packet, source, [record.alive()])
+        elif record.state != "alive":
+            self._outbox.answer(packet, source, [record.accusation(self._own.member.id)], with_broadcasts=True)
+
+    def _on_alive_about_self(self, message: Alive, now: Instant) -> None:
+        """Handle a statement about this node's id.
+
+        The statement is an echo, a memory of an earlier life, or about another process with the same id.
+        """
+        other, mine = message.member, self._own.member
+        if other.gossip != mine.gossip:
+            self._duplicates.on_other_life(other, now)
+        elif other.epoch > mine.epoch:  # No other process can answer at this socket.
+            self._own.outlive(other.epoch, now)
+        elif other.epoch == mine.epoch and self._hides_own(message):
+            self._own.renew(mine, message.incarnation + 1, now)  # An earlier life had the same epoch.
+
+    def _hides_own(self, message: Alive) -> bool:
+        """Return whether members that hold a statement with this node's epoch would ignore what it says itself."""
+        if message.incarnation != self._own.incarnation:
+            return message.incarnation > self._own.incarnation
+        other, mine = message.member, self._own.member
+        return replace(other, extensions=other.extensions or mine.extensions) != mine
+
+    def on_left(self, message: Left, now: Instant) -> None:
+        """Handle the graceful leave of the known life of a member, or of a later one."""
+        if message.id == self._own.member.id:
+            if (
+                message.epoch >= self._own.member.epoch and not self._own.is_leaving
+            ):  # An earlier process with this id said it.
+                self._own.outlive(message.epoch, now)
+            return
+        record = self._table.members.get(message.id)
+        if record is None or message.epoch < record.member.epoch:
+            return
+        # A later life came and left before this node heard of it.
+        if message.epoch > record.member.epoch and record.live_index >= 0:
+            self._duplicates.ask_known_life(record, "", partial(self._end_life, record, message), now)
+        elif message.epoch > record.member.epoch or record.state != "left":
+            self._end_life(record, message, now)
+
+    def _end_life(self, record: Record, message: Left, now: Instant) -> None:
+        """Accept the goodbye of the known life or of a later one."""
+        if message.epoch > record.member.epoch:
+            record.member, record.incarnation = replace(record.member, epoch=message.epoch), message.incarnation
+            record.phi_estimate, record.alive_message, record.life_since_s = None, None, now.monotonic_s
+        self._verdicts.set_state(record, "left", now)
+        self._outbox.spread(message.id, encode_message(message), now)
+        self._verdicts.schedule_forget(record, now)
+        self._outbox.note(now, "member-left", message.id, "said goodbye")

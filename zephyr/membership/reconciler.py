@@ -1,0 +1,532 @@
+"""This node's view of the cluster: the newest record of the ring, and what etcd and gossip say of each member.
+
+The ring is always that of the newest record that this node knows, whether the record came from etcd or from a peer.
+`Cluster.reconcile` compares the ring with the two witnesses, etcd and gossip:
+
+1. For each member, it finds one word for what etcd says and one for what gossip says. This step needs the time.
+2. The table of `zephyr.membership.policy` has a rule for each combination of these words. The rule says whether the
+   member gets requests, whether the ring should change, and why.
+3. All results together make one `ClusterView`. The wanted changes go to `zephyr.membership.proposals`, which may return
+   the ring's next record.
+
+Invariants, checked by the simulator after each step:
+
+- A node never goes back to an older record.
+- No request goes to a member that gossip calls dead.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from math import inf
+
+from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
+from zephyr.etcd.lease import EtcdMembership, absent_max_s
+from zephyr.gossip.swim import Swim
+from zephyr.membership.absences import Absences
+from zephyr.membership.policy import EtcdWord, Facts, GossipWord, Rule, rule_for
+from zephyr.membership.progress import Progress
+from zephyr.membership.proposals import ANSWER_S, Proposer
+from zephyr.membership.replication_config import difference
+from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
+from zephyr.protocol.events import Effect, Note, Stop
+from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
+from zephyr.protocol.model import (
+    NO_RING,
+    Authority,
+    ClusterView,
+    EtcdStatus,
+    EtcdWitness,
+    Failure,
+    GossipWitness,
+    Instant,
+    Member,
+    MemberView,
+    NodeId,
+    Outcome,
+    TimelineEntry,
+)
+from zephyr.ring.record import NewerRecordError, RingRecord, cluster_version_of, version_of
+
+UPGRADE_ASK_FIRST_S = 0.1
+ISOLATED_MIN = 3
+"""Members of the smallest ring in which a node can find out that it is isolated."""
+ISOLATED_AFTER_S = 5.0
+"""Silence of all other members, by UDP and TCP, after which a node is isolated. Each of them probes a member every
+second."""
+ISOLATED_ASK_S = 2.5
+"""Silence after which the node asks all members by UDP, and a few of them by TCP."""
+ISOLATED_ASK_AGAIN_S = 0.5
+"""Pause between two such questions."""
+
+
+class Cluster:
+    """Combines the two witnesses with the ring's record."""
+
+    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, rng: random.Random) -> None:
+        """Combine these sources. `etcd` is None for a cluster that uses gossip alone."""
+        self.settings = settings
+        self.etcd = etcd
+        self.swim = swim
+        self.record: RingRecord | None = None
+        """The newest record that this node knows."""
+        self.is_isolated = False
+        """Whether this node reaches etcd but no other member."""
+        self.progress = Progress(swim)
+        self.absences = Absences(settings.id, self.progress)
+        self.proposer = Proposer(settings, etcd, swim, self.progress, rng, absences=self.absences)
+        self.upgrade = Upgrade(settings.id)
+        self._due_s = inf
+        """Time at which something changes without an event. Each `reconcile` computes it again."""
+        self._unknown_s: dict[NodeId, float] = {}
+        """Members that gossip has never heard -> monotonic second at which this node began to miss them."""
+        self._asked_s = -inf
+        self._authority: Authority = "none"
+        self._authority_since_s = 0.0
+        self._witness: dict[NodeId, tuple[EtcdWitness, float]] = {}
+        self._drained: frozenset[NodeId] = frozenset()
+        """Members that must own nothing at present."""
+        self._saved_unix_ms = 0
+        self._expected_until_s = -inf
+        """When this node saved its file, and until when it waits for members that may have saved since."""
+
+    def deadline(self) -> float:
+        """Return the time of the next change without an event, or of the next proposal, in monotonic seconds."""
+        return min(self._due_s, self.proposer.deadline())
+
+    def expect_others(self, saved_unix_ms: int, now: Instant) -> None:
+        """Give the members that this node has not heard `restart_grace` to start, until it hears one that stayed up.
+
+        They went on when this node saved. They may have made a full stop since, of which etcd knows nothing.
+        """
+        self._saved_unix_ms, self._expected_until_s = saved_unix_ms, now.monotonic_s + self.settings.restart_grace
+
+    def order_removal(self, node_id: NodeId) -> None:
+        """Follow an operator's eviction. It also ends the wait for other members that may have saved."""
+        self._expected_until_s = -inf
+        self.proposer.order_removal(node_id)
+
+    def learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+        """Use a record if it is newer than the known one."""
+        known = self.record
+        if record is None or record.version == version_of(known):
+            return []
+        if known is not None:
+            winner, loser = (record, known) if record.version > known.version else (known, record)
+            self.upgrade.on_conflict(winner, loser, now)
+            if winner is known:
+                return []
+        if record.cluster_version > self.swim.member.version_max:
+            return [Stop(1, str(NewerRecordError(record.created_unix_ms, f"cluster version {record.cluster_version}")))]
+        if record.shape.hash_version != HASH_VERSION:
+            reason = (
+                f"cluster {self.settings.cluster} places keys by version {record.shape.hash_version}, this program by "
+                f"{HASH_VERSION}: run the same release on all nodes"
+            )
+            return [_note(now, "settings-differ", self.settings.id, "ring", reason), Stop(1, reason)]
+        self.record, self._due_s = record, -inf
+        notes: list[Effect] = [_note(now, "ring-record", "", "ring", str(record))]
+        if (known is None or known.shape != record.shape) and (detail := difference(record, self.settings)):
+            notes.append(_note(now, "settings-differ", self.settings.id, "ring", detail))
+        return notes
+
+    def reconcile(
+        self, connected: dict[NodeId, bool], now: Instant, *, is_asking: bool
+    ) -> tuple[ClusterView, RingRecord | None, list[Effect]]:
+        """Return the view, the record that this member proposes, and the messages to send.
+
+        `connected` says for some members whether a connection to them exists. `is_asking` is true while a peer has not
+        yet answered which record it knows.
+        """
+        self._due_s = inf
+        listed = self._listed()
+        self._follow_absence(listed, now)
+        self._track_unheard(listed, connected, now)
+        self._drained = self._drained_of(listed)
+        rules = {node_id: self._rule(node_id, member, now) for node_id, member in listed.items()}
+        proposed, effects = None, self._check_isolation(now)
+        rows = tuple(self._row(member, rules[node_id], connected, now) for node_id, member in listed.items())
+        if not self.objection() and self.settings.id not in self.absences.away:
+            self.absences.is_cut_short = self._is_absence_cut_short(rows, rules)
+            proposals = {node_id: rule.proposal for node_id, rule in rules.items() if rule.proposal}
+            proposed, questions = self.proposer.poll(
+                self.record, proposals, self._present(listed, connected), connected, now, is_asking=is_asking,
+                upgraded=self._upgraded(rows, now),
+            )  # fmt: skip
+            effects += questions
+        else:
+            self.proposer.rest()
+        self._watch_upgrade(now)
+        authority = self._named_authority()
+        if authority != self._authority:
+            effects.append(_note(now, "authority", "", "authority", f"{self._authority} -> {authority}"))
+            self._authority, self._authority_since_s = authority, now.monotonic_s
+        return self._view(rows), proposed, effects
+
+    def _before(self, at_s: float, now: Instant) -> bool:
+        """Return whether a time lies ahead. If so, `deadline` considers it."""
+        if now.monotonic_s >= at_s:
+            return False
+        self._due_s = min(self._due_s, at_s)
+        return True
+
+    # --- members ----------------------------------------------------------------------------------------
+
+    def _listed(self) -> dict[NodeId, Member]:
+        """Return all members that any source knows, sorted by id, with the data of their newest life.
+
+        A life that gossip hears counts before a later one in etcd, which may be a second process with the same id.
+        """
+        listed: dict[NodeId, Member] = {}
+        for place in self.record.places if self.record is not None else ():
+            listed[place.id] = Member(place.id, "", "", "", 0, place.weight, place.zone)
+        if self.etcd is not None:
+            listed.update((node_id, item.member) for node_id, item in self.etcd.registrations.items())
+        for node_id, record in self.swim.statuses().items():
+            if node_id not in listed or record.is_live or record.member.epoch >= listed[node_id].epoch:
+                listed[node_id] = record.member
+        listed[self.settings.id] = self.swim.member
+        return dict(sorted(listed.items()))
+
+    def _present(self, listed: dict[NodeId, Member], connected: dict[NodeId, bool]) -> dict[NodeId, Member]:
+        """Return the members that may be in a ring.
+
+        Gossip hears such a member, and etcd has its registration, if there is an etcd. It is neither leaving nor
+        drained, and its port for peers does not refuse this node.
+        """
+        return {
+            node_id: member
+            for node_id, member in listed.items()
+            if self._gossip_state(node_id, member) == "alive"
+            and member.state != "leaving"
+            and node_id not in self._drained
+            and (self.record is None or member.version_max >= self.record.cluster_version)
+            and connected.get(node_id, True)
+            and (self.etcd is None or node_id in self.etcd.registrations)
+        }
+
+    def _drained_of(self, listed: dict[NodeId, Member]) -> frozenset[NodeId]:
+        """Return the members that must own nothing, because an operator drains them.
+
+        The order has no effect while no other member of the ring serves.
+        """
+        if self.record is None or not self.record.orders.drained:
+            return frozenset()
+        drained = frozenset(self.record.orders.drained)
+        others = [listed[item] for item in self.record.ids if item not in drained]
+        staying = [item for item in others if item.state != "leaving"]
+        is_served = any(self._gossip_state(item.id, item) in ("alive", "suspect") for item in staying)
+        return drained if is_served else frozenset()
+
+    def _follow_absence(self, listed: dict[NodeId, Member], now: Instant) -> None:
+        """Find the members of the record's absence of which a new process is heard or registered."""
+        absence = None if self.record is None else self.record.absence
+        back, is_held = set(), False
+        for life in () if absence is None else absence.lives:
+            member = listed[life.id]
+            gossip = self._gossip_state(life.id, member)
+            is_registered = self.etcd is not None and life.id in self.etcd.registrations
+            if gossip in ("alive", "suspect") or (gossip == "unknown" and is_registered):
+                if member.epoch != life.epoch:
+                    back.add(life.id)
+                else:
+                    is_held = is_held or (absence is not None and absence.hold)
+        self.absences.follow(self.record, back, now, is_held=is_held)
+
+    def _is_absence_cut_short(self, rows: Sequence[MemberView], rules: dict[NodeId, Rule]) -> bool:
+        """Return whether a member of the ring is drained, dead or about to go, while a machine restarts."""
+        record = self.record
+        if record is None or record.absence is None or record.absence.is_full_stop:
+            return False
+        others = [row for row in rows if row.in_ring and not row.is_restarting]
+        is_going = any(row.gossip == "dead" or rules[row.member.id].proposal for row in others)
+        return is_going or not self._drained.isdisjoint(record.ids)
+
+    def no_ring_detail(self) -> str:
+        """Return the reason to refuse a request while the ring has no members."""
+        return f"this node knows no ring yet: {self.why_no_ring()}"
+
+    def why_no_ring(self) -> str:
+        """Return what a node without a ring waits for."""
+        status = self.etcd.status() if self.etcd is not None else None
+        if status is None or status.state != "unreachable":
+            if self.proposer.expects_others and self.record is None:
+                return "waiting for the members that its state file names, for up to --restart-grace"
+            return "waiting a moment for other nodes that start now"
+        return f"etcd cannot be reached: {status.reason}; retrying (--etcd none runs a cluster without etcd)"
+
+    def objection(self) -> str:
+        """Return why this node cannot change the record; empty if it can."""
+        if self.etcd is None:
+            return ""
+        if not self.etcd.reachable or not self.etcd.listed:
+            return "etcd cannot be reached from here"
+        return str(self.etcd.mirror.newer or "")
+
+    # --- upgrades ---------------------------------------------------------------------------------------
+
+    def upgrade_status(self, rows: Sequence[MemberView], wanted: int = 0) -> UpgradeStatus:
+        """Return how far the members of a view are with an upgrade, to the `wanted` version or the highest."""
+        record, etcd = self.record, self.etcd
+        registrations = {} if etcd is None else etcd.registrations
+        if record is None:
+            return upgrade_status(None, rows, registrations, objection=self.no_ring_detail())
+        objection = self.objection()
+        if etcd is not None and not objection and etcd.ring_version != record.version:
+            objection = "etcd does not have the current ring record yet"
+        lagging = self._lagging(record)
+        return upgrade_status(record, rows, registrations, objection=objection, lagging=lagging, wanted=wanted)
+
+    def _lagging(self, record: RingRecord) -> list[NodeId]:
+        return [
+            node_id
+            for node_id, version in self.progress.rings_of_live_members().items()
+            if version != NO_RING and cluster_version_of(version) < record.cluster_version
+        ]
+
+    def _watch_upgrade(self, now: Instant) -> None:
+        """Find out quickly when all members use a new cluster version, because `zephyr upgrade finish` waits."""
+        if self.record is not None and self._lagging(self.record):
+            self.progress.watch("upgrade", self.record.cluster_version, UPGRADE_ASK_FIRST_S, inf, now)
+            self._before(now.monotonic_s + ANSWER_S, now)
+        else:
+            self.progress.unwatch("upgrade")
+
+    def _upgraded(self, rows: Sequence[MemberView], now: Instant) -> RingRecord | None:
+        if self.record is None:
+            return None
+        if self.upgrade.is_ordered(now):
+            status = self.upgrade_status(rows, self.upgrade.ordered_version)
+            if status.state == "ready":
+                return self.record.upgrade(self.settings.id, status.target_version)
+        return self.upgrade.above_rival(self.record) if self.etcd is None else None
+
+    # --- words for the policy ---------------------------------------------------------------------------
+
+    def _rule(self, node_id: NodeId, member: Member, now: Instant) -> Rule:
+        in_ring = self.record is not None and self.record.place(node_id) is not None
+        return rule_for(Facts(in_ring, self._etcd_word(node_id, member, now), self._gossip_word(node_id, member, now)))
+
+    def _etcd_word(self, node_id: NodeId, member: Member, now: Instant) -> EtcdWord:
+        if node_id in self.absences.away:
+            return "away"
+        if self.etcd is not None and not self.etcd.reachable:
+            return "silent"
+        if self._is_leaving(node_id, member):
+            return "leaving"
+        if node_id in self._drained and self._gossip_state(node_id, member) in ("alive", "suspect"):
+            return "drained"
+        if self.etcd is None:
+            return "off"
+        if node_id in self.etcd.registrations:
+            return "registered"
+        return "lost" if self._before(self.etcd.mirror.wiped_s + absent_max_s(self.settings), now) else "absent"
+
+    def _is_leaving(self, node_id: NodeId, member: Member) -> bool:
+        """Return whether the newest life has announced that it leaves, to etcd or by gossip.
+
+        A node that hears nobody still knows an earlier life by gossip. If that one left, its place must stay.
+        """
+        registration = self.etcd.registrations.get(node_id) if self.etcd is not None else None
+        told = (member, registration.member if registration is not None else member)
+        newest = max(life.epoch for life in told)
+        return any(life.epoch == newest and life.state == "leaving" for life in told)
+
+    def _gossip_state(self, node_id: NodeId, member: Member) -> GossipWitness:
+        """Return what gossip says of a life.
+
+        A life that gossip has not met is unknown, whatever happened to the earlier life.
+        """
+        if node_id == self.settings.id:
+            return "left" if self.swim.is_leaving else "alive"
+        record = self.swim.status(node_id)
+        if record is None or (not record.is_live and record.member.epoch < member.epoch):
+            return "unknown"
+        return record.state
+
+    def _track_unheard(self, listed: dict[NodeId, Member], connected: dict[NodeId, bool], now: Instant) -> None:
+        """Record the time since which each member has not been heard, by UDP or TCP."""
+        if now.monotonic_s < self._expected_until_s and any(
+            item.state == "alive" and item.heard_s > -inf and item.member.epoch <= self._saved_unix_ms
+            for item in self.swim.statuses().values()
+        ):
+            self._expected_until_s = -inf
+        self._unknown_s = {
+            node_id: self._unknown_s.get(node_id, now.monotonic_s)
+            for node_id, member in listed.items()
+            if self._gossip_state(node_id, member) == "unknown"
+            and not connected.get(node_id)
+            and node_id not in self.absences.away
+        }
+
+    def _gossip_word(self, node_id: NodeId, member: Member, now: Instant) -> GossipWord:
+        said = self._gossip_state(node_id, member)
+        if said == "unknown" and node_id in self._unknown_s:
+            is_absent = self.etcd is not None and node_id not in self.etcd.registrations
+            wait_s = absent_max_s(self.settings) if is_absent else self.settings.unknown_timeout
+            is_early = self._before(max(self._unknown_s[node_id] + wait_s, self._expected_until_s), now)
+            return "unknown" if is_early else "overdue"
+        if said == "dead" and (record := self.swim.status(node_id)) is not None:
+            is_copying = self.record is not None and node_id not in self.record.voters  # Nobody reads from it yet.
+            is_urgent = is_copying or (record.is_exit_seen and self._is_quorum_lost())
+            wait_s = 0.0 if is_urgent else self.settings.evict_after - ANSWER_S
+            return "dead" if self._before(record.since_s + wait_s, now) else "gone"
+        return said
+
+    def _is_quorum_lost(self) -> bool:
+        """Return whether so many members are gone that a key may lack its quorum.
+
+        If so, dead members are removed at once, without time to restart.
+        """
+        if self.record is None:
+            return False
+        replicas = min(self.record.shape.replicas, len(self.record.places))
+        need = max(
+            self.settings.quorum(item, replicas) for item in (self.settings.read_quorum, self.settings.write_quorum)
+        )
+        members = self.swim.statuses()
+        gone = sum(item in members and not members[item].is_live for item in self.record.ids)
+        return gone > replicas - min(need, replicas)
+
+    # --- isolation of this node ---------------------------------------------------------------------------
+
+    def _check_isolation(self, now: Instant) -> list[Effect]:
+        """Find out whether this node is isolated: it reaches etcd, but hears no other member.
+
+        After some silence, the node asks all members. Members with a bad local health probe rarely, so their silence
+        alone does not show an isolation.
+        """
+        self.is_isolated = False
+        if (
+            self.etcd is None
+            or not self.etcd.reachable
+            or self.record is None
+            or len(self.record.places) - len(self.absences.away) < ISOLATED_MIN
+        ):
+            return []
+        heard_s = self.swim.heard_s
+        if self._before(heard_s + ISOLATED_ASK_S, now):
+            return []
+        self.is_isolated = not self._before(heard_s + ISOLATED_AFTER_S, now)
+        if self._before(self._asked_s + ISOLATED_ASK_AGAIN_S, now):
+            return []
+        self._asked_s = now.monotonic_s
+        self._before(self._asked_s + ISOLATED_ASK_AGAIN_S, now)
+        return self.swim.request_heartbeat(now)
+
+    def _named_authority(self) -> Authority:
+        """Return the witnesses that this node can rely on."""
+        if self.record is None or self.is_isolated:
+            return "none"
+        if self.etcd is None:
+            return "gossip"
+        members, own = self.swim.statuses(), self.settings.id
+        heard = [item for item in self.record.ids if item in members and members[item].state == "alive"]
+        hears_most = 2 * (len(heard) + (own in self.record.ids)) > len(self.record.places)
+        if not self.etcd.reachable:
+            return "gossip" if hears_most else "none"
+        blocked = sum(members[item].is_udp_blocked for item in heard)
+        return "both" if hears_most and 2 * blocked <= len(self.record.places) - 1 else "etcd"
+
+    # --- operators --------------------------------------------------------------------------------------
+
+    def eviction_objection(self, node_id: NodeId) -> str:
+        """Return the reason why this node cannot propose an operator's eviction; empty if it can."""
+        if self.record is None or self.record.place(node_id) is None:
+            return f"{node_id} is not in the ring"
+        if len(self.record.places) == 1:
+            return f"{node_id} is the only member of the ring"
+        if objection := self.objection():
+            return objection
+        is_member = self.record.place(self.settings.id) is not None
+        return "" if is_member else "this node is not in the ring: ask a member of the ring"
+
+    def drain_objection(self, node_id: NodeId, *, is_drained: bool) -> str:
+        """Return the reason why this node cannot propose to drain a member, or to end that; empty if it can."""
+        if self.record is None or not self.record.places:
+            return self.no_ring_detail()
+        drained = self.record.orders.drained
+        if is_drained and not any(item != node_id and item not in drained for item in self.record.ids):
+            return f"{node_id} is the only member that owns data: add another node first"
+        if is_drained and len(drained) >= DRAINED_MAX:
+            return f"{DRAINED_MAX} members are drained, which is the limit: end the drain of members that are gone"
+        return self.objection()
+
+    def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
+        """Return the reason why a flush cannot start at this node; None if it can."""
+        if self.record is None or not self.record.places:
+            return Outcome(Failure.UNAVAILABLE, self.no_ring_detail())
+        if objection := self.objection():
+            return Outcome(Failure.UNAVAILABLE, objection)
+        if not self.proposer.orders.has_room_for(prefix, self.record.orders, now):
+            first_end_ms = min((mark.ends_unix_ms for mark in self.record.orders.flushes), default=now.unix_ms)
+            detail = (
+                f"{FLUSHES_MAX} prefixes were flushed lately: flush a shorter one that covers several, delete the keys"
+                f" that /scan lists, or wait {max(1, (first_end_ms - now.unix_ms) // 1000)} s"
+            )
+            return Outcome(Failure.OVERLOADED, detail)
+        return None
+
+    # --- the view -------------------------------------------------------------------------------------------
+
+    def _view(self, rows: tuple[MemberView, ...]) -> ClusterView:
+        self._witness = {row.member.id: (row.etcd, row.etcd_since_s) for row in rows}
+        return ClusterView(
+            authority=self._authority,
+            authority_since_s=self._authority_since_s,
+            etcd=self.etcd.status() if self.etcd else EtcdStatus("off", ""),
+            version=version_of(self.record),
+            number=self.record.number if self.record is not None else 0,
+            members=rows,
+            owners=self.record.ids if self.record is not None else (),
+        )
+
+    def _row(self, member: Member, rule: Rule, connected: dict[NodeId, bool], now: Instant) -> MemberView:
+        node_id = member.id
+        is_self = node_id == self.settings.id
+        record = self.swim.status(node_id)
+        gossip = self._gossip_state(node_id, member)
+        verdict = rule.verdict
+        reason = rule.sentence.replace("{gossip}", gossip)
+        reason = reason.replace("{evict_after}", f"{self.settings.evict_after:g} s")
+        wait_s = (
+            self.settings.restart_grace if now.monotonic_s < self._expected_until_s else absent_max_s(self.settings)
+        )
+        reason = reason.replace("{absent_max}", f"{wait_s:g} s")
+        if rule.proposal == "add" and self.record is not None and len(self.record.places) >= MEMBERS_MAX:
+            reason = f"alive; the ring has reached its limit of {MEMBERS_MAX} members, so it joins when one leaves"
+        if node_id in self.absences.away and self.record is not None and self.record.absence is not None:
+            reason += f" for up to {self.record.absence.grace:g} s"
+        is_cut = rule.routed and not is_self and not connected.get(node_id, True)
+        if is_cut:
+            verdict = "unreachable" if verdict == "agree" else verdict
+            reason += f"; it cannot be reached from here at {member.peer}"
+        witness, revision = self._etcd_state(node_id)
+        known_witness, since_s = self._witness.get(node_id, (None, now.monotonic_s))
+        return MemberView(
+            member=member,
+            gossip=gossip,
+            gossip_since_s=0.0 if is_self else record.since_s if record is not None and gossip != "unknown" else None,
+            incarnation=self.swim.incarnation if is_self else record.incarnation if record is not None else 0,
+            etcd=witness,
+            etcd_revision=revision,
+            etcd_since_s=since_s if witness == known_witness else now.monotonic_s,
+            in_ring=self.record is not None and self.record.place(node_id) is not None,
+            routable=rule.routed and not is_cut,
+            verdict=verdict,
+            reason=reason,
+        )
+
+    def _etcd_state(self, node_id: NodeId) -> tuple[EtcdWitness, int]:
+        if self.etcd is None:
+            return "off", 0
+        registration = self.etcd.registrations.get(node_id)
+        revision = registration.mod_revision if registration else 0
+        if not self.etcd.reachable:
+            return "unreachable", revision
+        return ("registered" if registration else "absent"), revision
+
+
+def _note(now: Instant, kind: str, member: NodeId, source: str, detail: str) -> Note:
+    return Note(TimelineEntry(now.unix_ms, kind, member, source, detail))  # type: ignore[arg-type]

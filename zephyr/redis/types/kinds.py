@@ -1,0 +1,12 @@
+"""The types of collections."""
+
+from typing import Final
+
+from zephyr.redis.types.collection import Kind
+from zephyr.redis.types.hashes import HASH
+from zephyr.redis.types.lists import LIST
+from zephyr.redis.types.sets import SET
+from zephyr.redis.types.sorted_sets import ZSET
+from zephyr.store.record import ValueType
+
+KINDS: Final[dict[ValueType, Kind]] = {kind.value_type: kind for kind in (HASH, SET, ZSET, LIST)}

@@ -1,0 +1,195 @@
+"""Lists, as rate limiters and logs use them: without pops, and always packed as a msgpack array of binary items."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.msgpack import encode
+
+from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, Group
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
+from zephyr.redis.types.collection import Collection, Kind
+from zephyr.redis.types.packed import decode_array
+from zephyr.resources.slices import ITEM_WORK, Meter, Work
+from zephyr.store.record import ValueType
+
+MOVE_WORK: Final = 8
+"""The work of moving an item within a list."""
+_ZERO_RANK: Final = (
+    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
+    "or use negative to start from the end of the list"
+)
+
+
+class _Items(Collection):
+    def __init__(self, kind: Kind, items: list[bytes], size_bytes: int) -> None:
+        super().__init__(kind, size_bytes)
+        self.items = items
+
+    def count(self) -> int:
+        return len(self.items)
+
+    def encode(self) -> bytes:
+        return encode(self.items)
+
+
+class _List(Kind):
+    def empty(self) -> Collection:
+        return _Items(self, [], ITEM_BYTES)
+
+    def decode(self, packed: bytes) -> Collection:
+        return _Items(self, decode_array(packed), ITEM_BYTES + len(packed))
+
+    def loading(self, packed: bytes, meter: Meter) -> Work[Collection]:
+        items = decode_array(packed)
+        if meter.pauses(len(items) * ITEM_WORK // 4):
+            yield
+        return _Items(self, items, ITEM_BYTES + sum(map(packed_bytes, items)))
+
+
+LIST: Final[Kind] = _List(ValueType.LIST, b"Zl", version=3)
+LISTS: Final = Group("Lists", LIST)
+
+
+def _list(key: Draft) -> _Items:
+    found = key.open(LIST)
+    assert isinstance(found, _Items)
+    return found
+
+
+def _splice(key: Draft, start: int, stop: int, new: list[bytes]) -> int:
+    """Replace a span of items. Return the length of the list."""
+    found = _list(key)
+    items = found.items
+    key.spend(len(items) * MOVE_WORK + (stop - start) * ITEM_WORK)
+    more_bytes = sum(map(packed_bytes, new)) - sum(map(packed_bytes, items[start:stop]))
+    if new:
+        key.grow(more_bytes)
+    items[start:stop] = new
+    found.size_bytes += more_bytes
+    key.shrank(stop - start)
+    return len(items)
+
+
+@LISTS.command("lpush", -3, FAST_GROW, version=3, is_brief=True)
+def lpush(key: Draft, *items: bytes) -> int:
+    """LPUSH key item [item ...]."""
+    return _splice(key, 0, 0, list(reversed(items)))
+
+
+@LISTS.command("rpush", -3, FAST_GROW, version=3, is_brief=True)
+def rpush(key: Draft, *items: bytes) -> int:
+    """RPUSH key item [item ...]."""
+    end = _list(key).count()
+    return _splice(key, end, end, list(items))
+
+
+@LISTS.command("lpushx", -3, FAST_GROW, version=3, is_brief=True)
+def lpushx(key: Draft, *items: bytes) -> int:
+    """LPUSHX key item [item ...]."""
+    return lpush(key, *items) if key.exists else 0
+
+
+@LISTS.command("rpushx", -3, FAST_GROW, version=3, is_brief=True)
+def rpushx(key: Draft, *items: bytes) -> int:
+    """RPUSHX key item [item ...]."""
+    return rpush(key, *items) if key.exists else 0
+
+
+@LISTS.command("linsert", 5, GROW, version=3, is_brief=True)
+def linsert(key: Draft, where: bytes, pivot: bytes, item: bytes) -> int:
+    """LINSERT key BEFORE | AFTER pivot item."""
+    if where.lower() not in (b"before", b"after"):
+        raise CommandError(SYNTAX_ERROR)
+    found = _positions(key, pivot, 0, is_reverse=False)
+    if not found:
+        return -1 if key.exists else 0
+    at = found[0] + (where.lower() == b"after")
+    return _splice(key, at, at, [item])
+
+
+@LISTS.command("lset", 4, GROW, version=3, is_brief=True)
+def lset(key: Draft, index: bytes, item: bytes) -> Reply:
+    """LSET key index item."""
+    count = _list(key).count()
+    if not count:
+        raise CommandError("ERR no such key")
+    if not -count <= (at := integer(index)) < count:
+        raise CommandError("ERR index out of range")
+    _splice(key, at % count, at % count + 1, [item])
+    return OK
+
+
+@LISTS.command("ltrim", 4, WRITE, version=3, is_brief=True)
+def ltrim(key: Draft, first: bytes, last: bytes) -> Reply:
+    """LTRIM key first last."""
+    start, stop = index_span(integer(first), integer(last), _list(key).count())
+    _splice(key, stop, _list(key).count(), [])
+    _splice(key, 0, start, [])
+    return OK
+
+
+@LISTS.command("lrem", 4, WRITE, version=3, is_brief=True)
+def lrem(key: Draft, count: bytes, item: bytes) -> int:
+    """LREM key count item."""
+    most = integer(count)
+    positions = _positions(key, item, 0, is_reverse=most < 0)[: abs(most) or None]
+    found = _list(key)
+    if positions:
+        start, stop = min(positions[0], positions[-1]), max(positions[0], positions[-1]) + 1
+        found.items[start:stop] = [kept for kept in found.items[start:stop] if kept != item]
+        found.size_bytes -= len(positions) * packed_bytes(item)
+    return key.shrank(len(positions))
+
+
+@LISTS.command("llen", 2, FAST_READ, version=3, is_brief=True)
+def llen(key: Draft) -> int:
+    """LLEN key."""
+    return _list(key).count()
+
+
+@LISTS.command("lindex", 3, READ, version=3)
+def lindex(key: Draft, index: bytes) -> Reply:
+    """LINDEX key index."""
+    items = _list(key).items
+    at = integer(index) if items else 0
+    return items[at] if -len(items) <= at < len(items) else None
+
+
+@LISTS.command("lrange", 4, READ, version=3)
+def lrange(key: Draft, first: bytes, last: bytes) -> Reply:
+    """LRANGE key first last."""
+    start, stop = index_span(integer(first), integer(last), _list(key).count())
+    key.spend((stop - start) * ITEM_WORK)
+    return [*_list(key).items[start:stop]]
+
+
+@LISTS.command("lpos", -3, READ, version=3)
+def lpos(key: Draft, item: bytes, *words: bytes) -> Reply:
+    """LPOS key item [RANK rank] [COUNT count] [MAXLEN length]."""
+    rank, count, length = 1, -1, 0
+    for at in range(0, len(words), 2):
+        option = words[at].lower() if at + 1 < len(words) else b""
+        if option == b"rank":
+            if not (rank := integer(words[at + 1])):
+                raise CommandError(_ZERO_RANK)
+        elif option == b"count":
+            count = count_of(words[at + 1], "ERR COUNT can't be negative")
+        elif option == b"maxlen":
+            length = count_of(words[at + 1], "ERR MAXLEN can't be negative")
+        else:
+            raise CommandError(SYNTAX_ERROR)
+    found = _positions(key, item, length, is_reverse=rank < 0)[abs(rank) - 1 :]
+    return next(iter(found), None) if count < 0 else [*found[: count or None]]
+
+
+def _positions(key: Draft, item: bytes, length: int, *, is_reverse: bool) -> list[int]:
+    """Return where an item is, in the order of a search that ends after `length` items unless that is 0."""
+    items = _list(key).items
+    count = len(items)
+    searched = min(count, length or count)
+    key.spend(searched * ITEM_WORK // 4)
+    order = range(count - 1, count - 1 - searched, -1) if is_reverse else range(searched)
+    return [at for at in order if items[at] == item]

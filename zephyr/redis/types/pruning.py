@@ -1,0 +1,81 @@
+"""Removing a range of ranks from a sorted set, in the cheapest way that the cluster's version allows.
+
+way       the step holds              for
+by name   the members that go         a short range, or any of a packed set
+anew      the members that stay       a short rest, which may become packed again
+a cut     two ranks                   anything else, from cluster version 4 on
+
+Before that version, the smaller side must fit into a step.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Final
+
+from zephyr.protocol import features
+from zephyr.protocol.versions import needs_version
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import ITEM_BYTES, LimitError, packed_bytes
+from zephyr.redis.types.collection import PIECE_BYTES_MAX, PIECE_MEMBERS_MAX, SCORE_BYTES, Ranked
+from zephyr.redis.types.large import LargeMembers, empty_large
+from zephyr.redis.types.members import rank_pieces
+from zephyr.redis.types.packed import PackedRanked
+from zephyr.resources.slices import ITEM_WORK, Work
+
+NAMED_BYTES_MAX: Final = 16 << 10
+"""A range is short while the step would stay below this."""
+
+
+def prune(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:
+    """Remove the members from one rank to before another."""
+    count = members.count()
+    kept = count - (stop - start)
+    if not kept:
+        key.vacate()
+        return
+    if start == stop:
+        return
+    removed_bytes = members.copied_bytes(start, stop, by_rank=True)
+    kept_bytes = 0
+    if kept < stop - start or removed_bytes > NAMED_BYTES_MAX:
+        kept_bytes = members.copied_bytes(0, start, by_rank=True) + members.copied_bytes(stop, count, by_rank=True)
+    if kept < stop - start and kept <= PIECE_MEMBERS_MAX and kept_bytes <= PIECE_BYTES_MAX:
+        left = members.between(0, start) + members.between(stop, count)
+        key.spend(kept * ITEM_WORK)
+        key.keep_only(PackedRanked(members.kind, left, ITEM_BYTES + sum(map(packed_bytes, left))))
+    elif not isinstance(members, LargeMembers) or members.changed_bytes + removed_bytes <= NAMED_BYTES_MAX:
+        yield from _removing(key, members, start, stop)
+    elif key.cluster_version >= features.CUTS:
+        yield from members.cutting(start, stop)
+        key.shrank(stop - start)
+    else:
+        try:
+            if 0 < kept_bytes < removed_bytes - (stop - start) * SCORE_BYTES:  # A removal names no score.
+                yield from _keeping(key, members, start, stop)
+            else:
+                yield from _removing(key, members, start, stop)
+        except LimitError as limit:
+            raise LimitError(f"{limit} ({needs_version(features.CUTS, 'removing any range')})") from None
+
+
+def _removing(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:
+    for sort_keys in rank_pieces(members, start, stop, is_reverse=True):  # The lower ranks stay as they are.
+        for sort_key in sort_keys:
+            members.delete(sort_key[SCORE_BYTES:])
+            if key.pauses(members.set_work()):
+                yield
+        if isinstance(members, LargeMembers) and members.is_behind():
+            yield from members.settling()
+    key.shrank(stop - start)
+
+
+def _keeping(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:
+    left = empty_large(members, key.growth, key.meter)
+    for sort_keys in chain(rank_pieces(members, 0, start), rank_pieces(members, stop, members.count())):
+        for sort_key in sort_keys:
+            left.set(sort_key[SCORE_BYTES:], sort_key[:SCORE_BYTES])
+        if key.pauses(len(sort_keys) * left.set_work()):
+            yield
+    yield from left.settling()
+    key.keep_only(left)

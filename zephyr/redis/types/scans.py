@@ -1,0 +1,59 @@
+"""A page of HSCAN, SSCAN or ZSCAN."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.redis.arguments import SYNTAX_ERROR, integer
+from zephyr.redis.draft import Draft
+from zephyr.redis.globs import STRETCH_BYTES, Glob
+from zephyr.redis.replies import CommandError, Reply
+from zephyr.redis.types.collection import Kind
+from zephyr.redis.types.members import open_members
+from zephyr.resources.slices import ITEM_WORK, Work
+
+PAGE_COUNT: Final = 10
+PAGE_COUNT_MAX: Final = 1000
+"""A higher COUNT is lowered to this."""
+_CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
+
+
+def scan_page(
+    key: Draft, kind: Kind, cursor: bytes, words: tuple[bytes, ...], shown: Callable[[bytes], bytes] | None
+) -> Work[Reply]:
+    """Run `key cursor [MATCH pattern] [COUNT count]`. `shown` turns a value into the item after its member."""
+    if not _CURSOR.fullmatch(cursor) or abs(int(cursor or b"0")) >> 64:
+        raise CommandError("ERR invalid cursor")
+    members = open_members(key, kind)
+    items: list[Reply] = []
+    if not members.count():
+        return [b"0", items]
+    pattern, count = _options(words)
+    glob = Glob(pattern)
+    following, page = members.scan(int(cursor or b"0") % (1 << 64), min(count, PAGE_COUNT_MAX))
+    key.allow(glob.build_work() + sum([ITEM_WORK + glob.test_work(len(member)) for member in page]))
+    for member, value in page.items():
+        if len(member) > STRETCH_BYTES:
+            is_match = yield from glob.matching(member, key.meter)
+        else:
+            key.meter.work += glob.work(len(member))
+            is_match = glob.matches(member)
+        if is_match:
+            items += [member] if shown is None else [member, shown(value)]
+        if key.pauses(2 * ITEM_WORK):
+            yield
+    return [b"%d" % following, items]
+
+
+def _options(words: tuple[bytes, ...]) -> tuple[bytes, int]:
+    pattern, count = b"*", PAGE_COUNT
+    for option, argument in zip(words[::2], words[1::2], strict=False):
+        if option.lower() == b"match":
+            pattern = argument
+        elif option.lower() != b"count" or (count := integer(argument)) < 1:
+            raise CommandError(SYNTAX_ERROR)
+    if len(words) % 2:
+        raise CommandError(SYNTAX_ERROR)
+    return pattern, count

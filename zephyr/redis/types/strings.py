@@ -1,0 +1,187 @@
+"""Commands on strings. Each checks its arguments in the same order as Redis, so that the same error comes first."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.redis.arguments import INTEGER_MIN, SYNTAX_ERROR, add, integer
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, GROW, READ, Group
+from zephyr.redis.draft import Draft
+from zephyr.redis.expiry import EX, PX, SCALES
+from zephyr.redis.floats import long_double, long_sum
+from zephyr.redis.replies import OK, CommandError, Reply
+from zephyr.redis.types.combining import all_ok, joined
+
+STRINGS: Final = Group("Strings")
+_EXPIRY_OPTIONS: Final = dict.fromkeys(SCALES, "expiry")
+_SET_OPTIONS: Final = {**_EXPIRY_OPTIONS, b"keepttl": "expiry", b"nx": "condition", b"xx": "condition", b"get": "get"}
+_GETEX_OPTIONS: Final = {**_EXPIRY_OPTIONS, b"persist": "expiry"}
+"""Option -> its group. The options of a group exclude each other."""
+
+
+def _options(words: tuple[bytes, ...], groups: dict[bytes, str]) -> tuple[dict[str, bytes], bytes]:
+    """Return the chosen option of each group, and the argument of the expiry option."""
+    chosen: dict[str, bytes] = {}
+    time: bytes | None = b""
+    rest = iter(words)
+    for option in map(bytes.lower, rest):
+        if option not in groups or chosen.setdefault(groups[option], option) != option:
+            raise CommandError(SYNTAX_ERROR)
+        if option in SCALES:
+            time = next(rest, None)
+    if time is None:
+        raise CommandError(SYNTAX_ERROR)
+    return chosen, time
+
+
+@STRINGS.command("get", 2, FAST_READ, version=2)
+def get(key: Draft) -> Reply:
+    """GET key."""
+    return key.string()
+
+
+@STRINGS.command("mset", -3, GROW, version=2, is_brief=True, key_step=2, combine=all_ok)
+@STRINGS.command("set", -3, GROW, version=2, is_brief=True)  # But see `has_brief_replies`.
+def set_(key: Draft, value: bytes, *words: bytes) -> Reply:
+    """SET key value [NX | XX] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL]."""
+    chosen, time = _options(words, _SET_OPTIONS)
+    expiry = chosen.get("expiry", b"")
+    expires_unix_ms = key.expires_unix_ms if expiry == b"keepttl" else 0
+    if expiry in SCALES:
+        expires_unix_ms = SCALES[expiry].read(time, key.now_unix_ms, "set")
+    old = key.string() if "get" in chosen else None
+    if chosen.get("condition") == (b"nx" if key.exists else b"xx"):
+        return old
+    key.replace(value, expires_unix_ms)
+    return old if "get" in chosen else OK
+
+
+@STRINGS.command("setex", 4, GROW, version=2, is_brief=True)
+def setex(key: Draft, time: bytes, value: bytes) -> Reply:
+    """SETEX key seconds value."""
+    key.replace(value, EX.read(time, key.now_unix_ms, "setex"))
+    return OK
+
+
+@STRINGS.command("psetex", 4, GROW, version=2, is_brief=True)
+def psetex(key: Draft, time: bytes, value: bytes) -> Reply:
+    """PSETEX key milliseconds value."""
+    key.replace(value, PX.read(time, key.now_unix_ms, "psetex"))
+    return OK
+
+
+@STRINGS.command("msetnx", -3, GROW, version=3, is_brief=True, key_step=2)
+@STRINGS.command("setnx", 3, FAST_GROW, version=2, is_brief=True)
+def setnx(key: Draft, value: bytes) -> int:
+    """SETNX key value."""
+    if key.exists:
+        return 0
+    key.replace(value)
+    return 1
+
+
+@STRINGS.command("getset", 3, FAST_GROW, version=2)
+def getset(key: Draft, value: bytes) -> Reply:
+    """GETSET key value."""
+    old = key.string()
+    key.replace(value)
+    return old
+
+
+@STRINGS.command("getdel", 2, FAST_WRITE, version=2, counts_as="delete")
+def getdel(key: Draft) -> Reply:
+    """GETDEL key."""
+    value = key.string()
+    key.delete()
+    return value
+
+
+@STRINGS.command("getex", -2, FAST_WRITE, version=2, counts_as="patch")
+def getex(key: Draft, *words: bytes) -> Reply:
+    """GETEX key [EX | PX | EXAT | PXAT time | PERSIST]."""
+    chosen, time = _options(words, _GETEX_OPTIONS)
+    value, expiry = key.string(), chosen.get("expiry", b"")
+    if expiry in SCALES:  # Without a value, Redis does not read the time.
+        key.expire(0 if value is None else SCALES[expiry].read(time, key.now_unix_ms, "getex"))
+    elif expiry:
+        key.persist()
+    return value
+
+
+@STRINGS.command("mget", -2, FAST_READ, version=2, key_step=1, combine=joined)
+def mget(key: Draft) -> Reply:
+    """MGET key. Unlike GET, it reports a value of another type as absent."""
+    return [key.string() if key.type_name == "string" else None]
+
+
+@STRINGS.command("strlen", 2, FAST_READ, version=2, is_brief=True)
+def strlen(key: Draft) -> int:
+    """STRLEN key."""
+    return key.string_bytes()
+
+
+@STRINGS.command("append", 3, FAST_GROW, version=2, is_brief=True)
+def append(key: Draft, suffix: bytes) -> int:
+    """APPEND key value."""
+    value = key.string() or b""
+    key.check_size(len(value) + len(suffix))
+    key.edit(value + suffix)
+    return len(value) + len(suffix)
+
+
+@STRINGS.command("getrange", 4, READ, version=2)
+def getrange(key: Draft, start: bytes, end: bytes) -> Reply:
+    """GETRANGE key start end."""
+    first, last = integer(start), integer(end)
+    value = key.string() or b""
+    if last < first < 0:
+        return b""
+    first, last = (max(0, len(value) + index) if index < 0 else index for index in (first, last))
+    return value[first : last + 1]
+
+
+@STRINGS.command("setrange", 4, GROW, version=2, is_brief=True)
+def setrange(key: Draft, offset: bytes, part: bytes) -> int:
+    """SETRANGE key offset value."""
+    start = integer(offset)
+    if start < 0:
+        raise CommandError("ERR offset is out of range")
+    value = key.string() or b""
+    if part:
+        key.check_size(start + len(part))
+        value = value[:start].ljust(start, b"\0") + part + value[start + len(part) :]
+        key.edit(value)
+    return len(value)
+
+
+@STRINGS.command("incrby", 3, FAST_GROW, version=2, is_brief=True, counts_as="incr")
+@STRINGS.command("incr", 2, FAST_GROW, version=2, is_brief=True, counts_as="incr")
+def incrby(key: Draft, step: bytes | None = None) -> int:
+    """INCRBY key step, and INCR."""
+    return _count(key, 1 if step is None else integer(step))
+
+
+@STRINGS.command("decrby", 3, FAST_GROW, version=2, is_brief=True, counts_as="incr")
+@STRINGS.command("decr", 2, FAST_GROW, version=2, is_brief=True, counts_as="incr")
+def decrby(key: Draft, step: bytes | None = None) -> int:
+    """DECRBY key step, and DECR."""
+    number = 1 if step is None else integer(step)
+    if number == INTEGER_MIN:
+        raise CommandError("ERR decrement would overflow")
+    return _count(key, -number)
+
+
+@STRINGS.command("incrbyfloat", 3, FAST_GROW, version=3, counts_as="incr")
+def incrbyfloat(key: Draft, step: bytes) -> Reply:
+    """INCRBYFLOAT key step."""
+    old = key.string()
+    value = long_sum(long_double(key, b"0" if old is None else old), long_double(key, step))
+    key.edit(value)
+    return value
+
+
+def _count(key: Draft, step: int) -> int:
+    value = key.string()
+    number = add(0 if value is None else integer(value), step)
+    key.edit(b"%d" % number)
+    return number

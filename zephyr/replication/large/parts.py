@@ -1,0 +1,221 @@
+"""The owner's side of reads of large collections: it runs their parts, for this node and for its peers.
+
+A peer's part stays in the run queue for a lease, which its heartbeats renew (`_awaited_parts`). A peer before cluster
+version 5 sends none, and the first lease lasts as long as it waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final
+
+from zephyr.protocol import features
+from zephyr.protocol.calls import Later, Services
+from zephyr.protocol.events import AnswerPeer
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.operations import AwaitParts, BodyReplies, QueuedParts, ReadBody, Refusal, bad_request
+from zephyr.protocol.peer import Status
+from zephyr.replication.jobs import Context
+from zephyr.replication.large.sources import NO_BODY
+from zephyr.replication.requests import REQUESTS_MAX
+from zephyr.resources.policy import NO_MEMORY, may_build_answer, takes_forwarded
+from zephyr.resources.scheduler import Deferred, Kind, Task
+from zephyr.resources.slices import Meter, Sliced
+from zephyr.store.large.body import Body
+from zephyr.store.large.head import is_head, state_of
+from zephyr.store.record import record_is_valid
+from zephyr.updates.large_reads import Part, Reading, reading_for
+from zephyr.updates.peaks import decoded_bytes
+
+WORD_S: Final = 20e-6
+"""Time that an owner gets for each word of a command, before the next one is asked. The deadline moves by more."""
+DEADLINE_FACTOR: Final = 10
+LEASE_MIN_S: Final = 1.0
+LOOKUP_BYTES: Final = 100
+"""The memory of a member that a command has looked up."""
+ID_BYTES: Final = 8
+TASKS_MAX: Final = REQUESTS_MAX
+"""Limit of the parts that wait for their slices."""
+TOO_MANY: Final = "too many long reads of large collections are waiting"
+
+
+def work_s(reading: Reading) -> float:
+    """Return the time that the next part may take because its commands are long."""
+    return WORD_S * max([len(words) for words in reading.next_commands()], default=0)
+
+
+def pack_ids(ids: list[int]) -> bytes:
+    """Encode the ids of parts. They may be more than an array of a frame holds."""
+    return b"".join([part_id.to_bytes(ID_BYTES, "big") for part_id in ids])
+
+
+def unpack_ids(packed: bytes) -> list[int]:
+    """Decode them."""
+    return [int.from_bytes(packed[at : at + ID_BYTES], "big") for at in range(0, len(packed), ID_BYTES)]
+
+
+class _Lease:
+    """For how long a peer's part may stay in the run queue."""
+
+    def __init__(self, caller: NodeId, part_id: int, until_s: float, size_bytes: int) -> None:
+        self.size_bytes = size_bytes
+        self.caller = caller
+        self.part_id = part_id
+        self.until_s = until_s
+
+
+class PartTask(Task):
+    """One part of a reading, on a body of this node."""
+
+    def __init__(self, context: Context, reading: Reading, body: Body, now_unix_ms: int) -> None:
+        self._scheduler = context.scheduler
+        self._windows_picks = context.calls.has(features.WINDOWED_PICKS)
+        self.reading = reading
+        self.body = body
+        self.work = 0
+        """That of the last slice. 0 before the first."""
+        self._meter = Meter()
+        self.on_turn: Callable[[Instant], bool] = _always
+        """Returns whether the part is still wanted."""
+        self.on_part: Callable[[Part, Instant], None] | None = None
+        self._now_unix_ms = now_unix_ms
+        self._sliced: Sliced[Part] | None = None
+
+    def next_slice(self) -> Part | None:
+        """Run a slice. Return the part after the last."""
+        meter, work_before = self._meter, self._meter.work
+        sliced = self._sliced = self._sliced or Sliced(
+            self.reading.next_part(self.body, self._now_unix_ms, meter, windows_picks=self._windows_picks)
+        )
+        has_ended = sliced.advance()
+        self.work = meter.work - work_before
+        self._scheduler.spend(self.work)
+        return sliced.result() if has_ended else None
+
+    def is_wanted(self, now: Instant) -> bool:
+        return self.on_turn(now)
+
+    def advance(self, now: Instant) -> bool:
+        part = self.next_slice()
+        if part is not None and self.on_part is not None:
+            self.on_part(part, now)
+        return part is not None
+
+    def peak_bytes(self) -> int:
+        return LOOKUP_BYTES * max([len(words) for words in self.reading.next_commands()], default=0)
+
+    def forget(self) -> None:
+        self._meter, self._sliced = Meter(), None
+
+
+def _always(_now: Instant) -> bool:
+    return True
+
+
+class Parts:
+    """The parts that run at one node."""
+
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self._bodies = context.replica.store.bodies
+        self._scheduler = context.scheduler
+        self._peers = context.ledger.accounts["peers"]
+        self._lease_s = max(context.settings.request_timeout, LEASE_MIN_S)
+        self._leases: dict[int, _Lease] = {}
+        """By the ticket of the answer."""
+
+    def offer(self, services: Services) -> None:
+        """Register the operations that read a body."""
+        services.add(AwaitParts, self._renew_leases)
+        services.add(ReadBody, self._serve, partial(self._serve, is_in_batch=True))
+
+    def _begin(self, task: PartTask, now: Instant) -> None:
+        if task.is_wanted(now) and not task.advance(now):
+            self._scheduler.add(Kind.LONG_READS, task)
+
+    def task(self, key: Key, reading: Reading, now: Instant) -> PartTask | None:
+        """Return the task that runs the next part of a reading here, or None without the body."""
+        body = self._bodies.find(key, state_of(reading.head))
+        return (
+            None if body is None else PartTask(self.context, reading, body, self.context.clock.now_unix_ms(now.unix_ms))
+        )
+
+    def first_slice(self, task: PartTask) -> Part | None:
+        """Return the part, if the turn has time for a slice and that completes it."""
+        return task.next_slice() if self._scheduler.has_time() else None
+
+    def continues(self, task: PartTask) -> bool:
+        """Let a task have further slices. Return False if too many wait."""
+        if self._scheduler.task_count >= TASKS_MAX:
+            return False
+        self.pin(task.reading)
+        if task.work:
+            self._scheduler.add(Kind.LONG_READS, task)
+        else:
+            self._scheduler.add(Kind.READS, Deferred(partial(self._begin, task)))
+        return True
+
+    def pin(self, reading: Reading) -> None:
+        """Keep and count the body for the next slice or part of a reading."""
+        self._bodies.pin(state_of(reading.head))
+
+    def _serve(
+        self, message: ReadBody, _version: RingVersion, now: Instant, *, is_in_batch: bool = False
+    ) -> BodyReplies | Refusal | Later[int]:
+        if not (record_is_valid(message.head) and is_head(message.head)):
+            return bad_request("not a head")
+        context = self.context
+        task = self.task(message.key, reading_for(message, context.settings.value_max), now)
+        if task is None:
+            return NO_BODY
+        part = self.first_slice(task)
+        if part is not None:
+            return self._answer(task.reading, part)
+        if message.caller and not message.part_id:
+            return Refusal(Status.BUSY)
+        if is_in_batch:
+            return Refusal(Status.ALONE)
+        size_bytes = decoded_bytes(task.reading.next_commands(), len(message.commands))
+        if not takes_forwarded(context.ledger, size_bytes):
+            return Refusal(Status.OVERLOADED, (NO_MEMORY,))
+        if not self.continues(task):
+            context.ledger.give_back_forwarded(size_bytes)
+            return Refusal(Status.OVERLOADED, (TOO_MANY,))
+        ticket, lease_s = context.calls.next_id(), self._lease_s + DEADLINE_FACTOR * work_s(task.reading)
+        self._leases[ticket] = _Lease(message.caller, message.part_id, now.monotonic_s + lease_s, size_bytes)
+        task.on_turn, task.on_part = partial(self._keeps, ticket), partial(self._answer_later, ticket, task.reading)
+        return Later(ticket)
+
+    def _keeps(self, ticket: int, now: Instant) -> bool:
+        """Return whether a part still has its lease, and unsent answers do not pile up. Otherwise refuse it."""
+        if may_build_answer(self._peers) and now.monotonic_s < self._leases[ticket].until_s:
+            return True
+        self._end_lease(ticket)
+        self.context.requests.emit(AnswerPeer(ticket, int(Status.OVERLOADED), ()))
+        return False
+
+    def _end_lease(self, ticket: int) -> None:
+        self.context.ledger.give_back_forwarded(self._leases.pop(ticket).size_bytes)
+
+    def _renew_leases(self, message: AwaitParts, _version: RingVersion, now: Instant) -> QueuedParts:
+        awaited = set(unpack_ids(message.ids))
+        kept: list[int] = []
+        for lease in self._leases.values():
+            if lease.caller == message.caller and lease.part_id in awaited:
+                lease.until_s = max(lease.until_s, now.monotonic_s + self._lease_s)
+                kept.append(lease.part_id)
+            elif lease.caller == message.caller and lease.part_id < message.end_id:
+                lease.until_s = -inf
+        return QueuedParts(pack_ids(kept))
+
+    def _answer_later(self, ticket: int, reading: Reading, part: Part, _now: Instant) -> None:
+        self._end_lease(ticket)
+        self.context.requests.answer_later(ticket, self._answer(reading, part))
+
+    def _answer(self, reading: Reading, part: Part) -> BodyReplies:
+        if not reading.is_last(part):
+            self.pin(reading)
+        return part.message()

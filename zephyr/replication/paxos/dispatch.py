@@ -1,0 +1,376 @@
+"""Which node runs an update.
+
+The coordinator offers it to the reachable owners in the ring's order, and skips those that are unfit. If an owner
+declines, nothing was applied, and the next one is asked. If none is left, the coordinator runs the update itself. An
+update without an answer is never offered again, because it may have been applied.
+
+An owner runs what it is offered, and never forwards it back to an owner that the coordinator has passed over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from zephyr.compat.wire import update_texts as texts
+from zephyr.protocol import features
+from zephyr.protocol.calls import Later, Services
+from zephyr.protocol.model import NO_RING, Failure, Instant, NodeId, Outcome, RingVersion, UpdateRequest
+from zephyr.protocol.operations import (
+    MALFORMED,
+    AskBusy,
+    Call,
+    ForwardUpdate,
+    ForwardUpdates,
+    Message,
+    Refusal,
+    UpdateOutcome,
+    UpdateOutcomes,
+)
+from zephyr.protocol.peer import Operation, Status
+from zephyr.protocol.requests import Signal
+from zephyr.protocol.versions import needs_version
+from zephyr.replication.jobs import BODY_PAUSE_S, FAILURES, Context, refused
+from zephyr.replication.large.borrowing import Borrowing
+from zephyr.replication.paxos.evaluation import EXTRA_S
+from zephyr.replication.paxos.forwarding import Forwarder
+from zephyr.replication.paxos.late_writes import SIGNED_FROM_S
+from zephyr.replication.paxos.outliers import DOUBT_S, SLOW_S, Fitness
+from zephyr.replication.paxos.proposer import Rounds
+from zephyr.replication.paxos.queue import QueuedUpdate
+from zephyr.replication.placement import Placement
+from zephyr.resources.policy import NO_MEMORY, takes_forwarded
+from zephyr.resources.scheduler import Kind, WorkTask
+from zephyr.ring.slots import key_slot
+from zephyr.store.large.loans import Loan
+from zephyr.updates.codec import (
+    LONG_REPLIES_BYTES,
+    decode_outcome,
+    decode_update,
+    decoding_outcome,
+    encode_outcome,
+    state_to_borrow,
+)
+from zephyr.updates.peaks import decoded_bytes
+
+DECLINED: Final = (Failure.UNAVAILABLE, Failure.CLOCK_SKEW)
+"""Failures after which nothing was applied, and another owner may succeed."""
+_FORWARDED: Final[Call] = (Operation.UPDATE, ())
+
+
+class Updates:
+    """The updates of one node: those of its clients, and those that peers forward to it."""
+
+    def __init__(self, context: Context, rounds: Rounds, is_restoring: Callable[[], bool]) -> None:
+        self.context = context
+        self.rounds = rounds
+        self.forwarder = Forwarder(context)
+        self.fitness = Fitness(context, lambda: rounds.has_long_work() or is_restoring())
+
+    def offer(self, services: Services) -> None:
+        """Register the operations that forward updates."""
+        services.add(AskBusy, self.fitness.serve_busy)
+        services.add(ForwardUpdate, self._serve_one)
+        services.add(ForwardUpdates, lambda many, version, now: self._serve(many.updates, UpdateOutcomes, version, now))
+
+    def check_invariants(self) -> None:
+        """Assert what must hold between any two calls."""
+        self.rounds.check_invariants()
+
+    def job(self, request: UpdateRequest, slot: int, deadline_s: float) -> Update:
+        """Return an update that has not started."""
+        return Update(self.context, request, slot, deadline_s, updates=self)
+
+    def _serve_one(self, message: ForwardUpdate, version: RingVersion, now: Instant) -> Refusal | Later[int]:
+        return self._serve([message], partial(self.fitness.answer, message.key), version, now)
+
+    def _serve(
+        self,
+        messages: Sequence[ForwardUpdate],
+        reply: Callable[[tuple[UpdateOutcome, ...]], Message],
+        version: RingVersion,
+        now: Instant,
+    ) -> Refusal | Later[int]:
+        """Run a peer's updates, and answer when all have ended. A refusal means that none has started."""
+        context, call = self.context, _ForwardedCall(self.context, reply)
+        updates: list[Update] = []
+        size_bytes = 0
+
+        for message in messages:
+            slot, deadline_s = key_slot(message.key), now.monotonic_s + message.left_ms / 1000
+            refusal = context.replica.refusal(slot, version, now)
+            if refusal is not None:
+                return refusal
+            request = decode_update(message)
+            if message.late_unix_ms:
+                request.late_s = now.monotonic_s + (message.late_unix_ms - now.unix_ms) / 1000
+            request.signature = message.signature
+            size_bytes += decoded_bytes(request.commands, len(message.value))
+            updates.append(Update(context, request, slot, deadline_s, call.take, updates=self, offered_by_ring=version))
+            updates[-1].has_room_command = texts.take_room_command(request)
+            if message.extra_ms:
+                updates[-1].limit_s = deadline_s + message.extra_ms / 1000
+        if not takes_forwarded(context.ledger, size_bytes):
+            return Refusal(Status.OVERLOADED, (NO_MEMORY,))
+        call.start(updates, size_bytes, now)
+        context.requests.is_turn_open = True
+        return Later(call.ticket)
+
+    def end_turn(self, now: Instant) -> None:
+        """Start the rounds, and forward the updates of this turn."""
+        self.rounds.waits.end_turn(now)
+        self.forwarder.end_turn()
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return min(self.rounds.waits.deadline(), self.fitness.deadline())
+
+    def poll(self, now: Instant) -> None:
+        """Continue paused rounds, and probe unfit owners."""
+        self.rounds.waits.end_pauses(now.monotonic_s)
+        self.fitness.poll(now)
+
+
+class _ForwardedCall:
+    """The updates of one call of a peer, until all have ended."""
+
+    def __init__(self, context: Context, reply: Callable[[tuple[UpdateOutcome, ...]], Message]) -> None:
+        self.ticket = context.calls.next_id()
+        self._requests = context.requests
+        self._reply = reply
+        self._ledger = context.ledger
+        self._updates: list[Update] = []
+        self._outcomes: dict[Update, UpdateOutcome] = {}
+        self._size_bytes = 0
+
+    def start(self, updates: list[Update], size_bytes: int, now: Instant) -> None:
+        self._updates, self._size_bytes = updates, size_bytes
+        for update in updates:
+            update.start(now)
+
+    def take(self, update: Update, outcome: Outcome, _now: Instant) -> None:
+        if update.has_room_command:
+            texts.answer_room_command(outcome)
+        if outcome.failure is Failure.LATE and not update.context.calls.has(features.LATE_WRITES):
+            outcome.failure = Failure.OVERLOADED  # Older coordinators know that one, and ask no other owner after it.
+        self._outcomes[update], update.done = encode_outcome(outcome), None  # The callback would form a cycle.
+        if len(self._outcomes) == len(self._updates):
+            self._ledger.give_back_forwarded(self._size_bytes)
+            self._requests.answer_later(
+                self.ticket, self._reply(tuple([self._outcomes[item] for item in self._updates]))
+            )
+
+
+class Update(QueuedUpdate):
+    """One update. It is `asking` while another owner has it, and `idle` while it is in a queue here."""
+
+    def __init__(
+        self,
+        context: Context,
+        request: UpdateRequest,
+        slot: int,
+        deadline_s: float,
+        done: Callable[[Any, Outcome, Instant], None] | None = None,
+        *,
+        updates: Updates,
+        offered_by_ring: RingVersion = NO_RING,
+    ) -> None:
+        super().__init__(context, request, slot, deadline_s, done)
+        self.updates = updates
+        self.offered_by_ring = offered_by_ring
+        """The ring by which a peer chose this node. Only a newer ring sends the update elsewhere."""
+        self.passed_over: tuple[NodeId, ...] = ()
+        """Owners that have declined the update, or are known to be silent."""
+        self.limit_s = 0.0
+        """Monotonic second to which long rounds may move the deadline. 0 until one has asked for it."""
+        self.has_room_command = False
+        """Whether it has come in the form of cluster version 4."""
+        self._sent = request
+        """The form in which it was last forwarded."""
+        self._loan: Loan | None = None
+        self._answer: tuple[NodeId, Message | Refusal] = ("", MALFORMED)
+
+    def admit(self, placement: Placement) -> Outcome | None:
+        """Refuse an update whose read or write cannot succeed, so that it does not fail a whole round."""
+        if self.request.commands:
+            if (
+                placement.owners
+                and self.offered_by_ring == NO_RING
+                and not self.context.calls.has(features.REDIS_UPDATES)
+            ):
+                return refused(needs_version(features.REDIS_UPDATES, "this Redis command"))
+            if reason := self.updates.rounds.updater.objection(self.request):
+                return refused(reason)
+        self.need = max(placement.write_need(self.request.quorum), placement.read_need())
+        return self.context.refusal(placement, self.need, is_write=True)
+
+    def begin(self, now: Instant) -> None:
+        """Forward the update, or put it into the queue of its key."""
+        owner = self.context.id if self._must_stay(now) else self.choose_owner()
+        if self.limit_s:  # Only the node that runs it can tell whether it makes progress.
+            own_s = min(self.limit_s, now.monotonic_s + self.context.settings.request_timeout)
+            self.deadline_s = own_s if owner == self.context.id else self.limit_s
+        if owner == self.context.id:
+            self.state = "idle"
+            source = state_to_borrow(self.request)
+            if source is None:
+                self.updates.rounds.add(self, now)
+            else:
+                Borrowing(self.context, source[0], source[1], self.deadline_s, self._on_borrowed).start(now)
+            if self.outcome is None and self.state == "idle":
+                self.wake_at(self.deadline_s)
+        else:
+            self.waiting[owner] = _FORWARDED
+            self._trace(owner, now)
+            has_signals = not self.request.room_bytes or self.context.calls.has(features.SIGNALS)
+            self._sent = self.request if has_signals else texts.with_room_command(self.request)
+            self.updates.forwarder.add(self, self._sent, owner, now, is_long=self.limit_s > 0)
+            self.wake_at(now.monotonic_s + DOUBT_S)
+
+    def _must_stay(self, now: Instant) -> bool:
+        """Return whether the update needs what no owner can be told: its deadline, or for a pipeline its signature."""
+        left_s = self.request.late_s - now.monotonic_s
+        if left_s > SIGNED_FROM_S or self.context.calls.has(features.LATE_WRITES):
+            return False
+        return left_s < (self.context.settings.request_timeout / 2 if self.request.commands else 0.0)
+
+    def _on_borrowed(self, borrowing: Borrowing, outcome: Outcome, now: Instant) -> None:
+        borrowing.done = None  # The callback would form a cycle.
+        self._loan = borrowing.loan
+        if self.outcome is not None:
+            self._close_loan()
+        elif outcome.failure is not None:
+            self.fail(outcome, now)
+        else:
+            self.request.borrowed = borrowing.loan.body
+            self.updates.rounds.add(self, now)
+
+    def retire(self, now: Instant) -> None:
+        """Return the memory of a borrowed body, unless this node's replica has taken it over."""
+        if self._loan is not None:
+            self._close_loan()
+        QueuedUpdate.retire(self, now)
+
+    def _close_loan(self) -> None:
+        loan, bodies, self._loan, self.request.borrowed = self._loan, self.context.replica.store.bodies, None, None
+        assert loan is not None
+        bodies.loans.close(loan)
+        if loan.body is not None:
+            bodies.unfreed.add(loan.body.entries, loan.size_bytes)
+
+    def pass_on(self, now: Instant) -> None:
+        """Decline a peer's update. Offer an own one to the next owner, or to all again after a pause."""
+        context, refusal = self.context, refused("the owners are still fetching this large collection")
+        if self.offered_by_ring != NO_RING:
+            self.fail(refusal, now)
+        elif context.id in self.passed_over or not self.placement.is_owner:
+            self.passed_over = ()
+            self.wait(now, refusal, BODY_PAUSE_S)
+        else:
+            self.passed_over += (context.id,)
+            self.start(now)
+
+    def prolong(self, until_s: float, took_s: float, now: Instant) -> None:
+        """Move the deadline of a Redis command. One of HTTP keeps the deadline that its client has chosen.
+
+        A coordinator of cluster version 3 may not offer it again, so there it is only returned if it would be late.
+        """
+        if self._has_limit():
+            self.deadline_s = max(self.deadline_s, min(until_s, self.limit_s))
+        elif self.request.commands and (
+            self.context.calls.has(features.PROLONGED_UPDATES) or now.monotonic_s + took_s >= self.deadline_s
+        ):
+            self.fail(refused(texts.TAKES_LONG, Failure.OVERLOADED, Signal.TAKES_LONG), now)
+
+    def _has_limit(self) -> bool:
+        """Grant the extra time, if this node is the coordinator. Return whether the update has it."""
+        if not self.limit_s and self.request.commands and self.offered_by_ring == NO_RING:
+            self.limit_s = self.deadline_s + EXTRA_S
+        return self.limit_s > 0
+
+    def choose_owner(self) -> NodeId:
+        """Return the node that should run the update now."""
+        context, owners = self.context, self.placement.reachable
+        if self.offered_by_ring < self.placement.version:
+            for owner in owners:
+                is_passed_over = owner in self.passed_over or owner in self.updates.fitness.unfit
+                if not is_passed_over and (owner == owners[0] or owner not in context.routes.without_takeover):
+                    return owner
+            if (
+                not self.placement.is_owner
+                and not context.calls.has(features.LENDING)
+                and state_to_borrow(self.request)
+            ):
+                # Owners of release 0.3 would not ask this node for the body.
+                return next((owner for owner in owners if owner not in self.passed_over), context.id)
+        return context.id
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
+        """Keep the owner's answer."""
+        self._answer = node_id, reply
+        if type(reply) is UpdateOutcome and reply.failure and not self.context.calls.has(features.SIGNALS):
+            texts.read_signal(reply)
+
+    def advance(self, now: Instant) -> None:
+        """End with the owner's answer, or ask the next owner."""
+        reply = self._answer[1]
+        if type(reply) is not UpdateOutcome:
+            self._take_outcome(None, now)
+        elif len(reply.replies) <= LONG_REPLIES_BYTES:
+            self._take_outcome(decode_outcome(reply, self._sent), now)
+        else:
+            self.state, self.may_be_applied = "idle", True
+            self._decodes(now)
+            scheduler, decoding = self.context.scheduler, partial(decoding_outcome, reply, self._sent)
+            scheduler.add(Kind.LONG_UPDATES, WorkTask(scheduler, decoding, self._decodes, self._take_outcome))
+
+    def _decodes(self, now: Instant) -> bool:
+        """Move the deadline while long replies are decoded. Return whether the client still waits."""
+        if self.outcome is None:
+            self.deadline_s = max(self.deadline_s, now.monotonic_s + self.context.settings.request_timeout)
+            self.wake_at(self.deadline_s)
+        return self.outcome is None
+
+    def _take_outcome(self, outcome: Outcome | None, now: Instant) -> None:
+        owner, reply = self._answer
+        if outcome is None:
+            refusal = reply if isinstance(reply, Refusal) else MALFORMED
+            outcome = Outcome(FAILURES.get(refusal.status, Failure.UNAVAILABLE), refusal.describe(owner), answered=0)
+        elif self._sent is not self.request:
+            texts.read_room_command(outcome)
+        if outcome.signal is Signal.TAKES_LONG:
+            self.context.routes.busy_s[owner] = now.monotonic_s
+        if (
+            outcome.signal is Signal.TAKES_LONG
+            and not self.limit_s
+            and now.monotonic_s < self.deadline_s
+            and self._has_limit()
+        ):
+            self.start(now)
+        elif outcome.failure in DECLINED and now.monotonic_s < self.deadline_s:
+            self.updates.fitness.doubt(owner, now)
+            self.passed_over += (owner,)
+            self.start(now)
+        else:
+            self.end(outcome, now)
+
+    def wake(self, now: Instant) -> None:
+        """Doubt an owner that is slow, and end when it is gone, or at the deadline."""
+        for owner in self.waiting:
+            if self.context.routes.is_gone(owner):
+                self.fail(Outcome(Failure.UNKNOWN, f"{owner}, which ran the update, is dead", answered=0), now)
+                return
+            self.updates.fitness.doubt(owner, now)
+        if self.state == "idle" and now.monotonic_s < self.deadline_s:
+            self.wake_at(self.deadline_s)  # A long round has moved it.
+        elif self.state == "idle":
+            self.fail(refused("the replicas did not complete the updates of this key in time"), now)
+        elif self.state == "asking" and now.monotonic_s < self.deadline_s:
+            self.wake_at(now.monotonic_s + SLOW_S)
+        else:
+            super().wake(now)
+
+    def timed_out(self) -> Outcome:
+        """Return the outcome of a forwarded update after its deadline."""
+        return Outcome(Failure.UNKNOWN, "the owner that runs the update did not answer in time", answered=0)

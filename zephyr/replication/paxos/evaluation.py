@@ -1,0 +1,88 @@
+"""A round that decides in slices (docs/decisions/0065-long-work-in-slices.md).
+
+For its first turns, it is like one that waits for its turn: it keeps its promises, and its updates their deadlines.
+After that, it is *long*:
+
+- Each turn moves the deadlines of the key's updates, so a node that pauses or loses its quorum still ends them in time.
+- It reads the key again before it writes, under a new version. If it finds another value, it decides again;
+  or it passes its updates on, if a round of the key's first owner has written that value.
+
+A coordinator waits only until the deadline that it has sent. So the owner returns its update with
+`Signal.TAKES_LONG`, without any effect, and the coordinator offers it again with `EXTRA_S`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.protocol.model import Instant
+from zephyr.replication.paxos.queue import QueuedUpdate, in_time
+from zephyr.resources.scheduler import Task
+from zephyr.updates.updater import Decision
+
+SHORT_TURNS_MAX: Final = 3
+EXTRA_S: Final = 30.0
+"""The most by which long rounds move the deadline of an update."""
+WRITE_FACTOR: Final = 3
+"""The write gets this many times as long as the slices took, because each replica needs as many for the delta."""
+
+
+class Deciding(Task):
+    """The decision of one round, from its first pause to the end of the round."""
+
+    def __init__(
+        self,
+        decision: Decision,
+        now: Instant,
+        on_turn: Callable[[Deciding, Instant], bool],
+        on_slice: Callable[[Deciding, Instant], None],
+    ) -> None:
+        """`on_turn` returns whether the round still needs the decision."""
+        self.decision = decision
+        self.began_s = now.monotonic_s
+        self.reserved_bytes = 0
+        """What the round holds of the account `work` once the decision is made. Its record and leaves live on."""
+        self._turns = 0
+        self._on_turn = on_turn
+        self._on_slice = on_slice
+
+    @property
+    def is_long(self) -> bool:
+        """Whether the round has outlasted a usual wait."""
+        return self._turns > SHORT_TURNS_MAX
+
+    def is_wanted(self, now: Instant) -> bool:  # noqa: D102
+        self._turns += 1
+        return self._on_turn(self, now)
+
+    def advance(self, now: Instant) -> bool:  # noqa: D102
+        self.decision.advance()
+        self._on_slice(self, now)
+        return self.decision.is_made
+
+    def peak_bytes(self) -> int:  # noqa: D102
+        return self.decision.peak_bytes()
+
+    def forget(self) -> None:  # noqa: D102
+        self.decision = self.decision.anew()
+
+
+class Overtime:
+    """The time that a long round needs beyond the deadlines of its key's updates, as of its last turn."""
+
+    def __init__(self, began_s: float, request_timeout_s: float, now: Instant) -> None:
+        self._took_s = now.monotonic_s - began_s
+        self._request_timeout_s = request_timeout_s
+        self._busy_until_s = now.monotonic_s
+
+    def add_write(self) -> None:
+        """Allow for the second phase, after the last slice."""
+        self._busy_until_s += WRITE_FACTOR * self._took_s
+
+    def grant(self, updates: list[QueuedUpdate], now: Instant) -> list[QueuedUpdate]:
+        """Give updates that time, and their own after it. Return those that still wait."""
+        until_s = max(self._busy_until_s, now.monotonic_s) + self._request_timeout_s
+        for update in in_time(updates, now):
+            update.prolong(until_s, self._took_s, now)
+        return in_time(updates, now)

@@ -1,0 +1,263 @@
+"""Fitness: which owners are alive but cannot run updates, for example with a wrong clock or without CPU time.
+
+A slow or refused update only raises a doubt, because its quorum or its deadline may be the cause. A *probe* decides: an
+update of a key of its own, in a frame that needs full-sized packets. It deletes that key if it is absent.
+
+    state         updates go to     and the owner becomes
+    fit           the owner         doubted, after a slow or refused update
+    doubted       the owner         unfit by one failed probe, or when late probes lead by `LATE_MAX`; otherwise fit
+    unfit         the next owner    fit, after `PASSES_MIN` good probes in a row; twice as many after each relapse
+
+More probes are sent in the same time. While coordinators disagree, two nodes compete for the owner's keys, and that
+must end soon after the fault.
+
+An owner that gets the CPU in short bursts answers each probe, but most of them *late*: long after the time that
+distance and the latency of the other peers explain. One stall is no reason to pass it over, because two nodes then
+compete for its keys. Nor is a load that slows all peers, because the next owner would be no faster. And an owner that
+is late because it is *busy* says so in its answer: it runs many updates, and each would meet a rival. So does one
+with long work in slices, which a rival would make start again.
+
+Long work, or the check of a state file, can delay that answer beyond the probe's deadline. So a question goes with each
+probe, which the owner answers at once. If it has such work, only a probe with `PROBE_BUSY_S` can fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Final
+
+from zephyr.compat.wire.update_texts import OWNER_IS_BUSY, read_signal
+from zephyr.protocol import features
+from zephyr.protocol.events import Effect, LoopWorked, Note, PeerAnswered
+from zephyr.protocol.keys import Key, key_name
+from zephyr.protocol.model import (
+    UNANSWERED,
+    Condition,
+    Failure,
+    Instant,
+    NodeId,
+    RingVersion,
+    TimelineEntry,
+    UpdateRequest,
+)
+from zephyr.protocol.operations import AskBusy, BusyReport, Refusal, UpdateOutcome, reply_of
+from zephyr.protocol.requests import Signal
+from zephyr.replication.jobs import Context
+from zephyr.ring.slots import key_slot
+from zephyr.updates.codec import encode_update
+
+SLOW_S: Final = 0.25
+"""An owner that has not answered for this long may be silent."""
+DOUBT_S: Final = 0.06
+"""A forwarded update without an answer raises a doubt after this time. A probe is late if it takes this much longer
+than `LATE_ROUND_TRIPS` to the farthest peer."""
+LATE_ROUND_TRIPS: Final = 4
+LATE_LOADED_ROUND_TRIPS: Final = 16
+"""Nor is a probe late within this many calls to a usual peer. It waits for more turns of saturated event loops than a
+call does, and often takes five to ten times as long."""
+LATE_MAX: Final = 3
+BUSY_SHARE: Final = 0.25
+"""A node that works for this share of the time is busy. Under a container's usual CPU period of 100 ms, it then never
+waits much longer than `DOUBT_S`."""
+PROBE_S: Final = 0.75
+"""The deadline of a probe, and the time between two."""
+PROBE_LOADED_S: Final = 2.0
+"""The most to which a load on all peers extends it."""
+PROBE_BUSY_S: Final = 4.0
+BUSY_AFTER_S: Final = 1.0
+"""Long work counts for this long after its last slice, because the next long command is often being received."""
+JITTER_STEPS: Final = 5
+PROBE_BYTES: Final = 16 << 10
+"""More than a jumbo frame."""
+PROBE_KEYS_MAX: Final = 4096
+"""Limit of keys that are tried to find one whose first owner is a given member."""
+PASSES_MIN: Final = 3
+PASSES_LATE: Final = 6
+"""For an owner that was late. Three probes in a row can all meet one of its bursts by chance."""
+PASSES_MAX: Final = 24
+RELAPSE_S: Final = 60.0
+"""An owner that is unfit again within this time has relapsed."""
+_KEY_PREFIX: Final = b"\0zephyr-probe-"
+_IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
+_PASSED: Final = ("", Failure.PRECONDITION.value)
+
+
+@dataclass(slots=True)
+class _Probe:
+    sent_s: float
+    ends_s: float
+    wait_s: float
+    next_s: float
+    """When it ends if it has a verdict."""
+    has_verdict: bool = False
+
+
+@dataclass(slots=True)
+class _Recovery:
+    """How an owner gets, or got, over the last time that it was unfit."""
+
+    passes_needed: int
+    passes: int = 0
+    recovered_s: float = inf
+
+
+class Fitness:
+    """This node's opinion of the other owners, and its answers to their probes."""
+
+    def __init__(self, context: Context, has_long_work: Callable[[], bool]) -> None:
+        self._has_long_work = has_long_work
+        self.unfit = context.routes.unfit
+        """The owners that are passed over."""
+        self._is_busy = False
+        self._context = context
+        self._probes: dict[NodeId, _Probe] = {}
+        self._recoveries: dict[NodeId, _Recovery] = {}
+        self._late: dict[NodeId, int] = {}
+        """Doubted owner -> by how many its late probes lead."""
+        self._sent_count = 0
+        self._news: list[TimelineEntry] = []
+
+    def on_worked(self, event: LoopWorked, _now: Instant) -> list[Effect]:
+        """Note whether this node is busy."""
+        self._is_busy = event.share >= BUSY_SHARE
+        return []
+
+    def serve_busy(self, _question: AskBusy, _version: RingVersion, now: Instant) -> BusyReport:
+        """Say whether this node has long work."""
+        return BusyReport(self._has_long_work() or now.monotonic_s < self._context.scheduler.busy_s + BUSY_AFTER_S)
+
+    def _on_busy_report(self, node_id: NodeId, event: PeerAnswered, now: Instant) -> None:
+        report = reply_of(event, BusyReport)
+        if isinstance(report, BusyReport) and report.is_busy:
+            self._context.routes.busy_s[node_id] = now.monotonic_s
+
+    def answer(self, key: Key, outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
+        """Return the answer to a peer's single update. If that is a probe, say whether this node is busy."""
+        [outcome] = outcomes
+        is_probe = key_name(key).startswith(_KEY_PREFIX)
+        if is_probe and outcome.failure in _PASSED and (self._is_busy or self._has_long_work()):
+            if self._context.calls.has(features.SIGNALS):
+                outcome.signal = Signal.OWNER_IS_BUSY.value
+            else:
+                outcome.detail = OWNER_IS_BUSY
+        return outcome
+
+    def doubt(self, node_id: NodeId, now: Instant) -> None:
+        """Probe an owner, unless that has just been done."""
+        if node_id in self._probes:
+            return
+        context, key = self._context, self._key_of(node_id)
+        if key is None:  # The owner has died or left. If it returns, all coordinators should agree on it at once.
+            self.unfit.discard(node_id)
+            self._recoveries.pop(node_id, None)
+            self._late.pop(node_id, None)
+            return
+        self._sent_count += 1
+        jitter_s = self._jitter_s() if node_id in self._late else 0.0
+        next_s = now.monotonic_s + self._period_s(node_id) + jitter_s
+        wait_s = self._wait_s(node_id, now) + jitter_s
+        probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + wait_s, wait_s, next_s)
+        message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
+        on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
+        call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
+        context.requests.emit(call)
+        if context.calls.has(features.BUSY_OWNERS):
+            on_report = partial(self._on_busy_report, node_id)
+            context.requests.emit(context.calls.open(node_id, AskBusy(), probe.ends_s, on_report, is_control=False))
+        context.requests.wake_by(probe.ends_s)
+
+    def _jitter_s(self) -> float:
+        """Return the time to add before the next probe of a late owner.
+
+        An owner with a CPU quota runs in periodic bursts. Evenly spaced probes could all arrive during a burst, and
+        the owner would seem quick. So their spacing cycles through several lengths.
+        """
+        return DOUBT_S * (self._sent_count % JITTER_STEPS)
+
+    def _loaded_s(self, node_id: NodeId) -> float:
+        """Return how long a probe of an owner may take because the other peers are slow too."""
+        return LATE_LOADED_ROUND_TRIPS * self._context.routes.latencies.usual_s(without=node_id)
+
+    def _wait_s(self, node_id: NodeId, now: Instant) -> float:
+        return PROBE_BUSY_S if self._context.routes.is_busy(node_id, now) else self._period_s(node_id)
+
+    def _period_s(self, node_id: NodeId) -> float:
+        return min(max(PROBE_S, self._loaded_s(node_id)), PROBE_LOADED_S)
+
+    def _key_of(self, node_id: NodeId) -> bytes | None:
+        if node_id in self._context.routes.unreachable or node_id not in self._context.replica.member_ids():
+            return None
+        for number in range(PROBE_KEYS_MAX):
+            key = b"%b%d" % (_KEY_PREFIX, number)
+            if self._context.placements.of(key_slot(key)).reachable[:1] == (node_id,):
+                return key
+        return None
+
+    def _on_answered(self, node_id: NodeId, probe: _Probe, event: PeerAnswered, now: Instant) -> None:
+        if self._probes.get(node_id) is not probe or event.status == UNANSWERED:
+            return
+        if now.monotonic_s >= probe.ends_s and probe.wait_s < self._wait_s(node_id, now):
+            return  # It had too little time.
+        probe.has_verdict, probe.ends_s = True, probe.next_s
+        self._context.requests.wake_by(probe.ends_s)
+        reply = reply_of(event, UpdateOutcome)
+        if isinstance(reply, Refusal):
+            return  # Another ring or a missing connection says nothing, and makes no update fail.
+        if reply.failure not in _PASSED:
+            self._failed(node_id, reply.detail, now)
+            return
+        took_s, late = now.monotonic_s - probe.sent_s, self._late.pop(node_id, 0)
+        distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.farthest_s()
+        if not self._context.calls.has(features.SIGNALS):
+            read_signal(reply)
+        is_busy = reply.signal == Signal.OWNER_IS_BUSY.value or self._context.routes.is_busy(node_id, now)
+        if took_s > max(distant_s, self._loaded_s(node_id)) and not is_busy:
+            self._late[node_id] = min(late + 1, LATE_MAX)
+            if late + 1 >= LATE_MAX or node_id in self.unfit:
+                self._failed(node_id, f"it answers late again and again, now after {took_s * 1000:.0f} ms", now)
+            return
+        if late > 1:
+            self._late[node_id] = late - 1
+        if node_id in self.unfit:
+            self._passed(node_id, probe, now)
+
+    def _passed(self, node_id: NodeId, probe: _Probe, now: Instant) -> None:
+        recovery = self._recoveries[node_id]
+        recovery.passes += 1
+        probe.ends_s -= PROBE_S * (1 - PASSES_MIN / recovery.passes_needed)
+        self._context.requests.wake_by(probe.ends_s)
+        if recovery.passes >= recovery.passes_needed:
+            recovery.recovered_s = now.monotonic_s
+            self.unfit.remove(node_id)
+            self._news.append(TimelineEntry(now.unix_ms, "owner-fit", node_id, "node", "runs updates again"))
+
+    def _failed(self, node_id: NodeId, reason: str, now: Instant) -> None:
+        if node_id not in self.unfit:
+            since_s = now.monotonic_s - RELAPSE_S
+            self._recoveries = {owner: item for owner, item in self._recoveries.items() if item.recovered_s > since_s}
+            last = self._recoveries.get(node_id)
+            first = PASSES_LATE if self._late.get(node_id) == LATE_MAX else PASSES_MIN
+            self._recoveries[node_id] = _Recovery(first if last is None else min(2 * last.passes_needed, PASSES_MAX))
+            detail = f"is passed over for updates; its probe failed: {reason}"
+            self._news.append(TimelineEntry(now.unix_ms, "owner-unfit", node_id, "node", detail))
+        self._recoveries[node_id].passes = 0
+        self.unfit.add(node_id)
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return min(probe.ends_s for probe in self._probes.values()) if self._probes else inf
+
+    def poll(self, now: Instant) -> None:
+        """End overdue probes, probe unfit and late owners again, and add the verdicts to the timeline."""
+        for node_id in [node_id for node_id, probe in self._probes.items() if probe.ends_s <= now.monotonic_s]:
+            probe = self._probes.pop(node_id)
+            # If the load has grown since, the probe had too little time, and is repeated.
+            if not probe.has_verdict and probe.wait_s >= self._wait_s(node_id, now):
+                self._failed(node_id, f"no answer within {probe.wait_s:.2f} s", now)
+            if not probe.has_verdict or node_id in self.unfit or node_id in self._late:
+                self.doubt(node_id, now)
+        while self._news:
+            self._context.requests.emit(Note(self._news.pop(0)))

@@ -1,0 +1,85 @@
+"""Rounds: all updates that wait for a key share one round of Paxos (docs/write-protocol.md).
+
+1. The round chooses its ballot, and `Prepare` reads the key from a quorum.
+2. The `Updater` computes the new record and the outcomes, if need be in slices.
+3. `Accept` stores the record.
+
+Most rounds take the *fast path*: they build on this node's record, and the peers do the first step with the third.
+
+A conflict or a change of the ring makes the round start again. But once a replica may have its record, others may have
+built on it. From then on its proposal is *in doubt*, and the round only tries to complete it.
+
+This module gives each key one round at a time. `zephyr.replication.paxos.transitions` has the states of a round.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from zephyr.protocol.events import Note
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Failure, Instant, TimelineEntry
+from zephyr.replication.jobs import Context, refused
+from zephyr.replication.large.fetcher import BodyFetcher
+from zephyr.replication.large.sources import BodySource
+from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX, QueuedUpdate, UpdateQueue
+from zephyr.replication.paxos.round import Proposer, Round
+from zephyr.replication.paxos.states import Ready, attempt_at_once
+from zephyr.replication.paxos.values import RoundValues
+from zephyr.updates.updater import Decision, Updater
+
+REPORT_PERIOD_S: Final = 10.0
+
+
+class Rounds(Proposer):
+    """The rounds of the keys that have updates on this node."""
+
+    def __init__(self, context: Context, updater: Updater, body_fetcher: BodyFetcher, body_source: BodySource) -> None:
+        super().__init__(context, updater, RoundValues(context, body_fetcher, body_source))
+        self.current: dict[Key, Round] = {}
+        self._reported_s = -inf
+
+    def add(self, update: QueuedUpdate, now: Instant) -> None:
+        """Let the next round of its key take an update."""
+        key, update.is_queued_late = update.request.key, now.monotonic_s > update.late_s
+        round_ = self.current.get(key)
+        if round_ is None:
+            round_ = self.current[key] = Round(self, UpdateQueue(update))
+            if update.placement.is_alone:
+                attempt_at_once(round_, now)  # There are no calls to share.
+            else:
+                round_.enter(Ready(round_), now)
+        elif round_.queue.is_full():
+            detail = f"{QUEUED_UPDATES_MAX} updates of this key are already waiting"
+            update.fail(refused(detail, Failure.OVERLOADED), now)
+        else:
+            round_.queue.waiting += [update] if round_.overtime is None else round_.overtime.grant([update], now)
+
+    def on_round_ended(self, queue: UpdateQueue, now: Instant) -> None:
+        """Begin the key's next round, or forget the key."""
+        if queue.waiting:
+            round_ = self.current[queue.key] = Round(self, queue)
+            round_.enter(Ready(round_), now)
+        else:
+            del self.current[queue.key]
+
+    def account(self, decision: Decision, now: Instant) -> None:
+        """Count the work of a slice, and log a bug that it has met. Clients may repeat that at any rate."""
+        self.context.scheduler.spend(decision.work)
+        if decision.fault and now.monotonic_s >= self._reported_s + REPORT_PERIOD_S:
+            self._reported_s = now.monotonic_s
+            self.context.requests.emit(Note(TimelineEntry(now.unix_ms, "update-failed", "", "node", decision.fault)))
+
+    def has_long_work(self) -> bool:
+        """Return whether slices are due, or a long round waits for its replicas."""
+        return self.context.scheduler.task_count > 0 or any(item.overtime is not None for item in self.current.values())
+
+    def check_invariants(self) -> None:
+        """Assert what must hold between any two calls."""
+        for round_ in self.current.values():
+            queue, state = round_.queue, round_.state.name
+            assert queue.batch or queue.waiting, "an empty queue was left behind"
+            assert not any(update.may_be_applied for update in queue.waiting), "an update would be applied again"
+            assert state not in ("new", "ended"), "nothing would continue the round"
+            assert state not in (("fetching", "evaluating") if round_.in_doubt else ("recovering", "accepting"))

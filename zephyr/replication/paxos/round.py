@@ -1,0 +1,114 @@
+"""A round: its state, what it keeps from one attempt to the next, and how it ends for its updates."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zephyr.protocol.model import Failure, Instant, Outcome
+from zephyr.replication.jobs import Context, Job
+from zephyr.replication.paxos.evaluation import Deciding, Overtime
+from zephyr.replication.paxos.proposal import Proposal
+from zephyr.replication.paxos.queue import UpdateQueue, in_time
+from zephyr.replication.paxos.transitions import ENDED, NEW, TRANSITIONS, State
+from zephyr.replication.paxos.values import RoundValues
+from zephyr.replication.paxos.waits import RoundWaits
+from zephyr.updates.updater import Decision, Updater
+
+
+class Proposer:
+    """A node as its rounds see it."""
+
+    def __init__(self, context: Context, updater: Updater, values: RoundValues) -> None:
+        self.context = context
+        self.updater = updater
+        self.values = values
+        self.waits = RoundWaits(context)
+        self.round_count = 0
+        self.update_count = 0
+        self.retry_count = 0
+
+    def account(self, decision: Decision, now: Instant) -> None:
+        """Hear that a slice of a decision has run."""
+        raise NotImplementedError
+
+    def on_round_ended(self, queue: UpdateQueue, now: Instant) -> None:
+        """Hear that a queue has no round any more."""
+        raise NotImplementedError
+
+
+class Round:
+    """The round of one batch of updates. It makes *attempts*, each with a ballot of its own."""
+
+    def __init__(self, proposer: Proposer, queue: UpdateQueue) -> None:
+        self.proposer = proposer
+        self.queue = queue
+        self.state = NEW
+        self.retries = 0
+        self.in_doubt: Proposal | None = None
+        """The proposal that an owner may have. While there is one, the batch and its outcomes are fixed."""
+        self.unchanging: Decision | None = None
+        self.sliced: Deciding | None = None
+        """Decisions that hold if a later read finds their base: one of the fast path that changes nothing, and one that
+        has taken several slices."""
+        self.overtime: Overtime | None = None
+
+    def move_to(self, state: State) -> None:
+        """Make a transition."""
+        assert state.name in TRANSITIONS[self.state.name], f"a round that is {self.state.name} cannot be {state.name}"
+        self.state = state
+
+    def enter(self, state: State, now: Instant) -> None:
+        """Make a transition, and let the state begin. It may have ended on return."""
+        self.move_to(state)
+        state.begin(now)
+
+    def set_in_doubt(self, proposal: Proposal | None) -> None:
+        """Note which proposal an owner may have, if any."""
+        self.in_doubt = proposal
+        for update in self.queue.batch:
+            update.may_be_applied = proposal is not None
+
+    def drop_sliced(self) -> None:
+        """Give up the decision that was made in slices, with its memory."""
+        if self.sliced is not None:
+            self.proposer.context.scheduler.account.add(-self.sliced.reserved_bytes)
+            self.sliced = None
+            self.proposer.values.count_draft(self.queue.key, 0)
+
+    # --- the end --------------------------------------------------------------------------------------
+
+    def succeed(self, outcomes: list[Outcome], last_phase: Job[Any], now: Instant) -> None:
+        """End with an outcome for each update of the batch."""
+        quorum, batch = last_phase.outcome, self.queue.batch
+        assert quorum is not None
+        assert len(outcomes) == len(batch)
+        self.proposer.round_count += 1
+        self.proposer.update_count += len(outcomes)
+        for update, outcome in zip(batch, outcomes):  # noqa: B905  # only this form is compiled
+            if update.outcome is None:
+                outcome.answered, outcome.asked, outcome.hinted = quorum.answered, quorum.asked, quorum.hinted
+                update.end(outcome, now)
+        self.end(now)
+
+    def fail(self, cause: Outcome, now: Instant) -> None:
+        """End with a failure of the batch. `QueuedUpdate.fail` knows whether the outcome is unknown."""
+        failure = Failure.UNAVAILABLE if cause.failure is Failure.UNKNOWN else cause.failure
+        for update in self.queue.batch:
+            if update.outcome is None:
+                update.fail(Outcome(failure, cause.detail, answered=cause.answered, asked=cause.asked), now)
+        self.end(now)
+
+    def pass_on(self, now: Instant) -> None:
+        """End, and leave all updates of the key to another node."""
+        updates = self.queue.take_all()
+        self.end(now)
+        for update in in_time(updates, now):
+            update.pass_on(now)
+
+    def end(self, now: Instant) -> None:
+        """Make way for the next round. The updates of the batch have ended, or are queued again."""
+        self.move_to(ENDED)
+        self.queue.batch = []
+        self.drop_sliced()
+        self.proposer.values.unstage(self.queue.key)
+        self.proposer.on_round_ended(self.queue, now)

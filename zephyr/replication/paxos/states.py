@@ -1,0 +1,452 @@
+"""What a round does in each state. `zephyr.replication.paxos.transitions` has the table.
+
+A state takes its callback from a job that has ended. They would form a cycle, and a tail would keep the round's memory.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol import features
+from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, Version, WriteRequest
+from zephyr.replication.jobs import OTHER_RING_PAUSE_S, refused
+from zephyr.replication.paxos import late_writes
+from zephyr.replication.paxos.evaluation import Deciding, Overtime
+from zephyr.replication.paxos.lineage import Inquiry, is_applied
+from zephyr.replication.paxos.phases import Accept, FastAccept, Prepare
+from zephyr.replication.paxos.proposal import Proposal, Recovery
+from zephyr.replication.paxos.queue import QueuedUpdate, in_time
+from zephyr.replication.paxos.round import Round
+from zephyr.replication.paxos.transitions import Name, State
+from zephyr.replication.paxos.waits import SMALL_RECORD_BYTES
+from zephyr.replication.placement import Placement
+from zephyr.replication.write_states import OwnerState
+from zephyr.replication.writes import new_version, outbid
+from zephyr.resources.scheduler import Kind
+from zephyr.store.record import (
+    VERSION_BYTES,
+    pack_record,
+    record_expanded_bytes,
+    record_is_tombstone,
+    version_is_of_update,
+)
+from zephyr.store.signatures import signature_of, signed
+from zephyr.updates.updater import Base, Decision
+
+RETRIES_MAX: Final = 32
+"""Limit of times that one round starts again."""
+CONFLICT_PAUSE_S: Final = 0.01
+"""Longest pause after a round's first conflict. It depends on the node, so that two nodes do not keep colliding."""
+BODY_POLL_S: Final = 0.005
+_CAME_BETWEEN: Final = "another write came in between, which may include this one"
+
+
+class Ready(State):
+    """The next attempt begins at the end of the turn, with the updates that arrive until then."""
+
+    def __init__(self, round_: Round) -> None:
+        super().__init__("ready")
+        self.round = round_
+
+    def begin(self, _now: Instant) -> None:
+        self.round.proposer.waits.await_turn_end(self)
+
+    def resume(self, now: Instant) -> None:
+        round_, queue = self.round, self.round.queue
+        placement = round_.proposer.context.placements.of(queue.slot)
+        if round_.in_doubt is None:
+            queue.gather(placement, now)
+            if queue.batch and self._leaves_for_fetch(now):
+                return
+        self._read(placement, now)
+
+    def _leaves_for_fetch(self, now: Instant) -> bool:
+        """Give way while this node or a peer fetches the value. A promise would disturb rounds at other nodes."""
+        round_, values, key = self.round, self.round.proposer.values, self.round.queue.key
+        if not values.is_missing(key):
+            due_s = values.round_due_s(key, now)
+            if due_s <= now.monotonic_s:
+                return False
+            round_.enter(Paused("backing off", round_, due_s), now)
+        elif values.is_near(key, now):
+            round_.enter(Paused("fetching", round_, now.monotonic_s + BODY_POLL_S), now)
+        else:
+            round_.pass_on(now)
+        return True
+
+    def _read(self, placement: Placement, now: Instant) -> None:
+        round_, queue, context = self.round, self.round.queue, self.round.proposer.context
+        deadline_s = 0.0
+        trace: Trace | None = None
+        for update in queue.batch:
+            deadline_s = max(deadline_s, update.deadline_s)
+            if update.request.trace is not None:
+                trace = {}
+        if deadline_s <= now.monotonic_s:
+            round_.fail(refused("the deadline passed while other writes came in between"), now)
+            return
+        ballot, proposal = new_version(context, placement, now, is_update=True), round_.in_doubt
+        if proposal is None:
+            ballot = signed(ballot, late_writes.batch_signature(queue.batch, now))
+        else:  # Under another signature, its own promises would look like those of a rival.
+            ballot = signed(ballot, signature_of(proposal.ballots[0]))
+        request = ReadRequest(queue.key, None, None, trace)
+        replaced = b"" if proposal is None or proposal.is_unconfirmed else proposal.ballots[-1]
+        read = Prepare(context, request, queue.slot, deadline_s, ballot=ballot, replaced=replaced)
+        if self._has_fast_path(placement) and read.read_locally(placement, now):
+            _take_promises(round_, read, now)
+        else:
+            round_.enter(Preparing(round_, read), now)
+
+    def _has_fast_path(self, placement: Placement) -> bool:
+        """Return whether this node and any one peer are a quorum for reads, and nothing speaks against trying."""
+        round_, context, updater = self.round, self.round.proposer.context, self.round.proposer.updater
+        if round_.retries or round_.sliced is not None or not placement.is_owner or placement.second:
+            return False
+        if placement.default_read_need != 2 or not 2 <= placement.default_write_need <= len(placement.reachable):
+            return False
+        for update in round_.queue.batch:
+            if update.request.quorum or update.request.sent_version or updater.is_slow(update.request):
+                return False
+        for peer in placement.peers:
+            if context.routes.is_suspected(peer) or peer in context.routes.latencies.overdue:
+                return False
+        return context.calls.has(features.SHORT_ROUNDS)
+
+
+class Paused(State):
+    """The round is *fetching* or *backing off* until a monotonic second."""
+
+    def __init__(self, name: Name, round_: Round, until_s: float) -> None:
+        super().__init__(name)
+        self.round = round_
+        self.until_s = until_s
+
+    def begin(self, _now: Instant) -> None:
+        self.round.proposer.waits.pause(self, self.until_s)
+
+    def resume(self, now: Instant) -> None:
+        attempt_at_once(self.round, now)
+
+
+class Preparing(State):
+    """The first phase is under way."""
+
+    def __init__(self, round_: Round, read: Prepare) -> None:
+        super().__init__("preparing")
+        self.round = round_
+        self.read = read
+
+    def begin(self, now: Instant) -> None:
+        self.read.done = self._on_read
+        self.read.start(now)
+
+    def _on_read(self, read: Prepare, outcome: Outcome, now: Instant) -> None:
+        read.done = None
+        _share_trace(read.request.trace, self.round.queue.batch)
+        if outcome.failure is None:
+            _take_promises(self.round, read, now)
+        else:
+            self.round.fail(outcome, now)
+
+
+class Promised(State):
+    """What the two states between the phases share: they `act` on a read as soon as there is room and time."""
+
+    def __init__(self, name: Name, round_: Round, read: Prepare) -> None:
+        super().__init__(name)
+        self.round = round_
+        self.read = read
+        self.inquiry: Inquiry | None = None
+
+    def begin(self, now: Instant) -> None:
+        self.resume(now)
+
+    def resume(self, now: Instant) -> None:
+        context, waits = self.round.proposer.context, self.round.proposer.waits
+        if self.read.placement.version != context.replica.version:
+            _retry(self.round, now)  # The promises count only for a write by the same ring.
+        elif not waits.has_room(record_expanded_bytes(self.read.best)):
+            waits.await_room(self)
+        elif not context.scheduler.has_time():
+            waits.await_time(self)
+        else:
+            self.act(now)
+
+    def act(self, now: Instant) -> None:
+        """Leave the state, or begin an inquiry or slices, after which this is called again."""
+        raise NotImplementedError
+
+    def is_costly(self) -> bool:
+        updater, batch = self.round.proposer.updater, self.round.queue.batch
+        return record_expanded_bytes(self.read.best) > SMALL_RECORD_BYTES or any(
+            updater.is_slow(update.request) for update in batch
+        )
+
+    def inquires(self, versions: tuple[Version, ...], now: Instant) -> bool:
+        """Start an inquiry, unless the attempt has made one or cannot. Return whether it has started."""
+        if self.inquiry is not None or not self.round.proposer.context.calls.has(features.RECALL):
+            return False
+        self.inquiry = Inquiry(self.read, versions, self._on_inquired)
+        self.inquiry.start(now)
+        return True
+
+    def _on_inquired(self, inquiry: Inquiry, _outcome: Outcome, now: Instant) -> None:
+        inquiry.done = None
+        self.resume(now)
+
+
+class Evaluating(Promised):
+    """The round applies its updates to the value that it has read."""
+
+    def __init__(self, round_: Round, read: Prepare) -> None:
+        super().__init__("evaluating", round_, read)
+
+    def act(self, now: Instant) -> None:
+        round_, values = self.round, self.round.proposer.values
+        base = values.base(round_.queue, self.read)
+        if base is None and values.fetch(self.read, now):
+            _retry(round_, now)
+        elif base is None:
+            round_.pass_on(now)
+        elif self._sorts_out_contested(base, now) and self._sorts_out_late(base, now):
+            self._decide(base, now)
+
+    def _sorts_out_contested(self, base: Base, now: Instant) -> bool:
+        """Note the plain writes that have been applied. Return False if the round must wait for an inquiry."""
+        unknown: list[QueuedUpdate] = []
+        for update in self.round.queue.batch:
+            if version := update.request.sent_version:
+                verdict = is_applied(version, self.read, base.record, self.inquiry)
+                if verdict is None:
+                    unknown.append(update)
+                elif verdict:
+                    base.applied += (version,)
+        if unknown and self.inquires(tuple(update.request.sent_version for update in unknown), now):
+            return False
+        for update in unknown:
+            if update.outcome is None:
+                update.end(Outcome(Failure.UNKNOWN, _CAME_BETWEEN), now)
+        return True
+
+    def _sorts_out_late(self, base: Base, now: Instant) -> bool:
+        """Refuse the late writes that could undo another. Return False if the round must ask the owners first."""
+        queue, read = self.round.queue, self.read
+        queue.note_found(read.newest())
+        for update in queue.batch:
+            if now.monotonic_s <= update.late_s or update.outcome or update.request.sent_version in base.applied:
+                continue
+            is_safe = not late_writes.is_overtaken(update, queue, read, now)
+            if is_safe and late_writes.needs_inquiry(update, base.record):
+                if read.is_local:
+                    self.round.enter(Preparing(self.round, read), now)
+                    return False
+                if self.inquires((), now):
+                    return False
+                is_safe = late_writes.is_cleared_by(self.inquiry, update, base.record, now)
+            if not is_safe and now.monotonic_s < update.deadline_s:
+                update.fail(late_writes.too_late(), now)
+            elif is_safe and not base.record:
+                base.origin = min(base.origin, late_writes.latest_origin(update, read, now))
+        return True
+
+    def _decide(self, base: Base, now: Instant) -> None:
+        """Run the first slice of the updates, unless the round has already decided on the same base."""
+        round_, read, proposer = self.round, self.read, self.round.proposer
+        batch = round_.queue.batch = in_time(round_.queue.batch, now)
+        if not batch:
+            round_.end(now)
+            return
+        if base.record and not read.is_local:  # Nobody has seen what the fast path builds on until it is stored.
+            proposer.context.replica.history.note_use(base.record)
+        requests, now_unix_ms = [update.request for update in batch], proposer.context.clock.now_unix_ms(now.unix_ms)
+        earlier = round_.unchanging if round_.sliced is None else round_.sliced.decision
+        if earlier is not None and earlier.holds_for(base, requests, read.ballot):
+            self._follow(earlier, now)
+        elif self._has_lost_to_first_owner(base):
+            round_.pass_on(now)
+        else:
+            round_.drop_sliced()
+            decision = proposer.updater.apply(base, requests, read.ballot, now_unix_ms)
+            proposer.account(decision, now)
+            self._follow(decision, now)
+
+    def _has_lost_to_first_owner(self, base: Base) -> bool:
+        """Return whether a round of the first owner has undone long work here. Its next rounds would do so again."""
+        sliced = self.round.sliced
+        if sliced is None or not sliced.is_long or not base.record or sliced.decision.builds_on(base):
+            return False
+        version = base.record[:VERSION_BYTES]
+        writer = self.round.proposer.context.routes.writer_of(version)
+        return version_is_of_update(version) and self.read.placement.reachable[:1] == (writer,)
+
+    def _follow(self, decision: Decision, now: Instant) -> None:
+        round_, read = self.round, self.read
+        if read.is_local and not (decision.is_made and decision.record and decision.body is None):
+            round_.unchanging = decision if decision.is_made and not decision.record else None
+            round_.enter(Preparing(round_, read), now)  # Only the write of a small record confirms a local read.
+            return
+        round_.queue.shorten_batch(decision.count())
+        if not decision.is_made:
+            round_.sliced = Deciding(decision, now, self._on_turn, self._on_slice)
+            round_.proposer.context.scheduler.add(Kind.LONG_UPDATES, round_.sliced)
+        elif decision.record:
+            round_.proposer.values.stage(round_.queue.key, decision)
+            proposal = Proposal(read.best[:VERSION_BYTES], decision.record, decision.outcomes, [])
+            round_.enter(Accepting(round_, read, proposal), now)
+        else:
+            round_.succeed(decision.outcomes, read, now)
+
+    def _on_turn(self, sliced: Deciding, now: Instant) -> bool:
+        """Keep the updates of a long round waiting. If one of the batch has ended, the others get a new round."""
+        round_, queue = self.round, self.round.queue
+        overtime: Overtime | None = None
+        if sliced.is_long:
+            overtime = round_.overtime = Overtime(sliced.began_s, round_.proposer.context.settings.request_timeout, now)
+        left = in_time(queue.batch, now) if overtime is None else overtime.grant(queue.batch, now)
+        if len(left) < len(queue.batch):
+            queue.waiting = left + queue.waiting
+            round_.end(now)
+            return False
+        if overtime is not None:
+            queue.waiting = overtime.grant(queue.waiting, now)
+        return True
+
+    def _on_slice(self, sliced: Deciding, now: Instant) -> None:
+        round_, queue, decision = self.round, self.round.queue, sliced.decision
+        round_.proposer.account(decision, now)
+        round_.proposer.values.count_draft(queue.key, decision.new_bytes())
+        if decision.is_writing():
+            round_.proposer.context.replica.store.memory.evict_slice()
+        if decision.is_made and decision.record:
+            sliced.reserved_bytes = round_.proposer.context.scheduler.hand_over(sliced)
+        if decision.is_made and sliced.is_long:
+            assert round_.overtime is not None
+            round_.overtime.add_write()
+            round_.overtime.grant(queue.batch + queue.waiting, now)
+            round_.enter(Ready(round_), now)
+        elif decision.is_made:
+            self.resume(now)
+
+
+class Recovering(Promised):
+    """The round finds out what has become of its in-doubt proposal, and completes it if it can."""
+
+    def __init__(self, round_: Round, read: Prepare, proposal: Proposal) -> None:
+        super().__init__("recovering", round_, read)
+        self.proposal = proposal
+
+    def act(self, now: Instant) -> None:
+        round_, read, proposal = self.round, self.read, self.proposal
+        had_no_rival = self.inquiry is not None and self.inquiry.excludes_rivals(proposal.ballots[0])
+        recovery = proposal.recovery(read.best[:VERSION_BYTES], read.mark, had_no_rival=had_no_rival)
+        if recovery is Recovery.WRITE_AGAIN:
+            round_.enter(Accepting(round_, read, proposal), now)
+        elif recovery is Recovery.WRITE_TOMBSTONE:
+            proposal.record = pack_record(proposal.ballots[-1], b"", tombstone=True)
+            round_.enter(Accepting(round_, read, proposal), now)
+        elif recovery is Recovery.SUCCEED:
+            round_.succeed(proposal.outcomes, read, now)
+        elif not self.inquires((), now):
+            round_.fail(Outcome(Failure.UNKNOWN, _CAME_BETWEEN), now)
+
+
+class Accepting(State):
+    """The second phase is under way, with the ballot of the read."""
+
+    def __init__(self, round_: Round, read: Prepare, proposal: Proposal) -> None:
+        super().__init__("accepting")
+        self.round = round_
+        self.read = read
+        self.proposal = proposal
+
+    def begin(self, now: Instant) -> None:
+        round_, read, proposal = self.round, self.read, self.proposal
+        proposal.add_ballot(read.ballot)
+        round_.set_in_doubt(proposal)
+        record = proposal.record
+        request = WriteRequest(round_.queue.key, None if record_is_tombstone(record) else b"")
+        request.quorum, request.trace = _strictest_quorum(round_.queue.batch, read.placement), read.request.trace
+        round_.proposer.waits.reserve(record_expanded_bytes(record))
+        if read.is_local:
+            FastAccept(read, request, self._on_written, record).start(now)
+        else:
+            Accept(read.context, request, read.slot, read.deadline_s, self._on_written, record=record).start(now)
+
+    def _on_written(self, write: Accept, outcome: Outcome, now: Instant) -> None:
+        round_, proposal = self.round, self.proposal
+        write.done = None
+        round_.proposer.waits.release(record_expanded_bytes(write.record))
+        _share_trace(write.request.trace, round_.queue.batch)
+        if outcome.failure is None:
+            round_.queue.written = self.read.ballot
+            round_.succeed(proposal.outcomes, write, now)
+            return
+        proposal.is_unconfirmed = isinstance(write, FastAccept) and not write.is_confirmed
+        if not write.may_be_applied:
+            proposal.ballots.pop()
+            if not proposal.ballots:
+                round_.set_in_doubt(None)
+        if outcome.failure is Failure.CONFLICT:
+            _retry(round_, now, self._pause_s(write))
+        else:
+            round_.fail(outcome, now)
+
+    def _pause_s(self, write: Accept) -> float:
+        """Return for how long to back off after a conflict."""
+        if self.proposal.is_unconfirmed and OwnerState.NEWER_ROUND not in write.states.values():
+            return 0.0
+        if write.awaits_ring:
+            return OTHER_RING_PAUSE_S if write.placement.version == write.context.replica.version else 0.0
+        return CONFLICT_PAUSE_S * (self.round.retries + 1) * write.version[-1] / 255
+
+
+# --- transitions that several states make -------------------------------------------------------------
+
+
+def attempt_at_once(round_: Round, now: Instant) -> None:
+    """Make a round ready, and do not wait for the end of the turn."""
+    round_.move_to(Ready(round_))
+    round_.state.resume(now)
+
+
+def _take_promises(round_: Round, read: Prepare, now: Instant) -> None:
+    context = round_.proposer.context
+    if read.best >= read.ballot or (read.mark >= read.ballot and context.clock.observe(read.mark, now.unix_ms)):
+        outbid(context, round_.retries, now)  # The promises count only above all that the key has held.
+        _retry(round_, now)
+    elif round_.in_doubt is None:
+        round_.enter(Evaluating(round_, read), now)
+    else:
+        round_.enter(Recovering(round_, read, round_.in_doubt), now)
+
+
+def _retry(round_: Round, now: Instant, pause_s: float = 0.0) -> None:
+    round_.retries += 1
+    round_.proposer.retry_count += 1
+    if round_.retries > RETRIES_MAX:
+        round_.fail(refused("other writes of this key came in between, again and again", Failure.CONFLICT), now)
+    elif pause_s:
+        round_.enter(Paused("backing off", round_, now.monotonic_s + pause_s), now)
+    else:
+        round_.enter(Ready(round_), now)
+
+
+# --- one phase for many updates -----------------------------------------------------------------------
+
+
+def _strictest_quorum(batch: list[QueuedUpdate], placement: Placement) -> str | None:
+    first = batch[0].request.quorum
+    if all(update.request.quorum == first for update in batch):
+        return first
+    quorums = {update.request.quorum: None for update in batch}
+    needs = {(placement.write_need(quorum), placement.second_need(quorum)): quorum for quorum in quorums}
+    # While the ring changes, a different one may be the strictest for each group of owners.
+    return needs.get((max(first for first, _ in needs), max(second for _, second in needs)), "all")
+
+
+def _share_trace(trace: Trace | None, batch: list[QueuedUpdate]) -> None:
+    if trace:
+        for update in batch:
+            if update.request.trace is not None:
+                update.request.trace.update(trace)

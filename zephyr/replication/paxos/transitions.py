@@ -1,0 +1,85 @@
+"""The state machine of a round (docs/write-protocol.md). `zephyr.replication.paxos.states` does the work.
+
+    state         waits for                                                  holds
+    ready         the end of the turn, to begin an attempt
+    fetching      the body of a large collection, without any promise        the time of its next look
+    backing off   the end of a pause, or another ring                        the end of the pause
+    preparing     the promises of a quorum                                   the read
+    evaluating    room, time, an inquiry, or the next slice of its updates   the read and the inquiry
+    recovering    room, time, or an inquiry about rivals                     the same, and the in-doubt proposal
+    accepting     the acknowledgements of a quorum                           the read and the proposal
+
+Each state ends in time by itself, and nothing else changes it. So no answer and no timer finds a round in another state
+than the one that has asked for it.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+from zephyr.protocol.model import Instant
+
+Name: TypeAlias = Literal[
+    "new", "ready", "fetching", "backing off", "preparing", "evaluating", "recovering", "accepting", "ended"
+]
+
+TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
+    "new": {"ready": "updates wait, and their key has no other round"},
+    "ready": {
+        "evaluating": "the fast path is open, and the local replica has promised",
+        "preparing": "the fast path is closed",
+        "fetching": "this node lacks the body, and expects it soon",
+        "backing off": "a peer that fetches the body cannot keep up",
+        "ready": "the local record is not below the ballot",
+        "ended": "no time or retry is left, or the updates are passed on",
+    },
+    "fetching": {"ready": "it is time to look again"},
+    "backing off": {"ready": "the pause is over, or the ring has changed"},
+    "preparing": {
+        "evaluating": "a quorum has promised",
+        "recovering": "a quorum has promised, and a proposal is in doubt",
+        "ready": "the newest record is not below the ballot",
+        "ended": "there is no quorum, or no retry is left",
+    },
+    "evaluating": {
+        "accepting": "the updates give a new record",
+        "preparing": "the fast path has no small record to write, or a late write to a collection",
+        "ready": "the ring has changed, the body is missing, or the slices took long",
+        "ended": "nothing changes, no time or retry is left, or the updates are passed on",
+    },
+    "recovering": {
+        "accepting": "the proposal can be written again",
+        "ready": "the ring has changed",
+        "ended": "a plain write has replaced the proposal, or its outcome stays unknown",
+    },
+    "accepting": {
+        "ended": "a quorum has the record, there is no quorum, or no retry is left",
+        "ready": "no peer confirms the fast path, or the ring has changed",
+        "backing off": "a rival has a higher ballot, or the ring is about to change",
+    },
+    "ended": {},
+}
+"""State -> the states that may follow -> when. `Round.move_to` allows no others."""
+
+
+class State:
+    """One stay of a round in a state."""
+
+    def __init__(self, name: Name) -> None:
+        self.name = name
+
+    def begin(self, now: Instant) -> None:
+        """Do the work of the state, or begin to wait."""
+        raise NotImplementedError
+
+    def resume(self, now: Instant) -> None:
+        """Continue after a wait in `zephyr.replication.paxos.waits`."""
+        raise NotImplementedError
+
+    def is_costly(self) -> bool:
+        """Return whether `resume` will probably take much time or room."""
+        return False
+
+
+NEW: Final = State("new")
+ENDED: Final = State("ended")

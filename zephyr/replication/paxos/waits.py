@@ -1,0 +1,97 @@
+"""What rounds wait for at their own node: the end of the turn or of a pause, room for a record, or time to compute."""
+
+from __future__ import annotations
+
+from functools import partial
+from math import inf
+from typing import Final
+
+from zephyr.protocol.model import Instant
+from zephyr.replication.jobs import Context
+from zephyr.replication.paxos.transitions import State
+from zephyr.resources.scheduler import Deferred, Kind
+
+SMALL_RECORD_BYTES: Final = 4096
+
+
+class RoundWaits:
+    """The waiting rounds of one node. Each wait ends with one call of `State.resume`."""
+
+    def __init__(self, context: Context) -> None:
+        self.proposals = context.ledger.accounts["proposals"]
+        """The records that no quorum has acknowledged yet. Admission sees only the bytes of the commands."""
+        self._context = context
+        self._ready: list[State] = []
+        self._without_room: list[State] = []
+        self._paused: dict[State, float] = {}
+        """State -> the monotonic second at which it resumes."""
+
+    def await_turn_end(self, state: State) -> None:
+        """Resume at the end of this turn."""
+        self._ready.append(state)
+        self._context.requests.is_turn_open = True
+
+    def end_turn(self, now: Instant) -> None:
+        """Resume the rounds that waited for room, the cheap ones first, and then those that are ready."""
+        if self._without_room:
+            stalled, self._without_room = sorted(self._without_room, key=lambda state: state.is_costly()), []
+            for state in stalled:
+                state.resume(now)
+        while self._ready:
+            ready, self._ready = self._ready, []
+            for state in ready:
+                state.resume(now)
+
+    # --- pauses ---------------------------------------------------------------------------------------
+
+    def pause(self, state: State, until_s: float) -> None:
+        """Resume at that monotonic second, or with the next ring."""
+        self._paused[state] = until_s
+        self._context.requests.wake_by(until_s)
+
+    def end_pauses(self, due_s: float = inf) -> None:
+        """End the pauses that last until this monotonic second at most."""
+        for state in [state for state, until_s in self._paused.items() if until_s <= due_s]:
+            del self._paused[state]
+            self.await_turn_end(state)
+
+    def deadline(self) -> float:
+        """Return the end of the next pause."""
+        return min(self._paused.values()) if self._paused else inf
+
+    # --- room -----------------------------------------------------------------------------------------
+
+    def has_room(self, record_bytes: int) -> bool:
+        """Return whether a round may send a record of this size."""
+        bytes_max = self.proposals.bytes_max // (2 if record_bytes > SMALL_RECORD_BYTES else 1)
+        # Even the largest record gets its turn beside a steady flow of small ones.
+        return self.proposals.used_bytes + min(record_bytes, bytes_max // 2) <= bytes_max
+
+    def await_room(self, state: State) -> None:
+        """Resume when there may be room."""
+        self._without_room.append(state)
+
+    def reserve(self, record_bytes: int) -> None:
+        """Count the record of a write that begins."""
+        self.proposals.add(record_bytes)
+
+    def release(self, record_bytes: int) -> None:
+        """Stop counting the record of a write that has ended."""
+        self.proposals.add(-record_bytes)
+        if self._without_room:
+            self._context.requests.is_turn_open = True
+
+    # --- time -----------------------------------------------------------------------------------------
+
+    def await_time(self, state: State) -> None:
+        """Resume in a later turn, as a task of the scheduler."""
+        if state.is_costly():
+            self._context.scheduler.add(Kind.COSTLY_ROUNDS, Deferred(state.resume))
+        else:
+            self._context.scheduler.add(Kind.ROUNDS, Deferred(partial(self._resume_if_cheap, state)))
+
+    def _resume_if_cheap(self, state: State, now: Instant) -> None:
+        if state.is_costly():  # Its script has proved slow meanwhile.
+            self.await_time(state)
+        else:
+            state.resume(now)

@@ -1,0 +1,1 @@
+"""Queries that ask all members and change nothing. Start with `zephyr.replication.queries.coverage`."""

@@ -1,0 +1,106 @@
+"""Explanations: what each member has of one key, and why a read would miss it, for `/cluster/explain`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from zephyr.protocol import features
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import ExplainRequest, Explanation, Instant, Miss, NodeId, ReplicaState, RingVersion
+from zephyr.protocol.operations import Explain, KeyState
+from zephyr.replication.jobs import Context
+from zephyr.replication.miss_causes import Copy, agreed_ending
+from zephyr.replication.queries.coverage import Survey
+from zephyr.ring.slots import key_slot
+from zephyr.store.large.head import value_bytes
+from zephyr.store.record import (
+    VERSION_ZERO,
+    record_expires_unix_ms,
+    record_is_tombstone,
+    record_type,
+    record_version,
+)
+from zephyr.store.removals import (
+    CAUSES,
+    DELETED,
+    EVICTED,
+    UNKNOWN,
+    ending_cause,
+    ending_unix_ms,
+    is_retold,
+)
+from zephyr.store.signatures import is_stamped_by
+
+TIMEOUT_S: Final = 1.0
+"""The result names the owners that did not answer within this time."""
+
+
+def explain(context: Context, request: ExplainRequest, is_living: Callable[[NodeId], bool], now: Instant) -> Survey:
+    """Return the survey that asks each member of the ring for its state of a key."""
+    conclude = partial(_explanation, context, request.key)
+    return Survey(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living)
+
+
+def _explanation(context: Context, key: Key, replies: dict[NodeId, KeyState]) -> Explanation:
+    slot = key_slot(key)
+    owners = context.placements.of(slot).owners
+    holders = [node_id for node_id, reply in replies.items() if reply.state != "absent" or reply.hinted]
+    rows = [_row(node_id, replies.get(node_id)) for node_id in dict.fromkeys((*owners, *sorted(holders)))]
+    return Explanation(key, slot, owners, tuple(rows), miss=_miss(context, slot, replies))
+
+
+def _miss(context: Context, slot: int, replies: dict[NodeId, KeyState]) -> Miss | None:
+    """Judge the owners' states as a read of all of them would."""
+    placement = context.placements.of(slot)
+    copies = {node_id: _copy(replies[node_id]) for node_id in placement.owners if node_id in replies}
+    if sum(copy.counts for copy in copies.values()) < placement.default_read_need:
+        return None  # A read would fail, and the other owners may have the value.
+    newest = max([copy.version or copy.mark for copy in copies.values() if copy.counts or copy.version], default=b"")
+    searched = [replies[node_id] for node_id in (*placement.owners, *placement.second) if node_id in replies]
+    if any(reply.state == "value" and reply.version >= newest for reply in searched):
+        return None
+    ending = agreed_ending(copies, newest, placement.default_read_need)
+    cause = ending_cause(ending)
+    if cause == UNKNOWN:
+        return Miss(CAUSES[cause])
+    nodes: list[NodeId] = []
+    if cause == EVICTED and not is_retold(ending):
+        nodes = [node_id for node_id, copy in copies.items() if copy.ending == ending]
+    elif cause == DELETED and not is_retold(ending):
+        nodes = [node_id for node_id in context.replica.member_ids() if is_stamped_by(newest, node_id)]
+    return Miss(CAUSES[cause], ending_unix_ms(ending), nodes[0] if nodes else "")
+
+
+def _copy(reply: KeyState) -> Copy:
+    if reply.state in ("value", "tombstone"):
+        return Copy(reply.version, reply.mark, reply.is_in_sync)
+    return Copy(b"", reply.mark or reply.version, reply.is_in_sync)
+
+
+def _row(node_id: NodeId, reply: KeyState | None) -> ReplicaState:
+    if reply is None:
+        return ReplicaState(node_id, "unreachable", b"", 0, is_in_sync=False, is_owner=True, hinted=())
+    entry = reply.state, reply.version, reply.expires_unix_ms
+    role = reply.is_in_sync, reply.is_owner, reply.hinted
+    return ReplicaState(node_id, *entry, *role, reply.value_type, reply.size_bytes)
+
+
+def serve_explain(context: Context, request: Explain, _version: RingVersion, now: Instant) -> KeyState:
+    """Return this node's state of a key."""
+    replica, key, slot = context.replica, request.key, key_slot(request.key)
+    is_owner = context.placements.of(slot).is_owner
+    role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
+    record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms), with_ending=True)
+    mark = mark if mark != VERSION_ZERO and context.calls.has(features.ENDINGS) else b""
+    if record is None:
+        ghost = replica.store.ghost(slot, key)
+        return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role, mark=mark)
+    version, expires_unix_ms = record_version(record), record_expires_unix_ms(record)
+    if record_is_tombstone(record):
+        return KeyState("tombstone", version, expires_unix_ms, *role, mark=mark)
+    if not context.calls.has(features.GROWING_MESSAGES):  # A node of version 1 refuses a reply with more fields.
+        return KeyState("value", version, expires_unix_ms, *role)
+    size_bytes = value_bytes(record)
+    return KeyState("value", version, expires_unix_ms, *role, record_type(record).name.lower(), size_bytes)

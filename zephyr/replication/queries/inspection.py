@@ -1,0 +1,103 @@
+"""Inspections: the type, size, expiry and perhaps the preview of some keys, for the key browser.
+
+An inspection finds what a read would (`zephyr.replication.reads`): the newest version among the owners, unless that is
+a deletion, has expired, or is below an owner's mark. It needs as many owners in sync. Unlike a read, it asks all
+owners, repairs none, and does not count as a use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from zephyr.protocol.keys import Key, in_database
+from zephyr.protocol.model import (
+    Failure,
+    Inspection,
+    InspectRequest,
+    Instant,
+    NodeId,
+    Preview,
+    RingVersion,
+    ValueFacts,
+)
+from zephyr.protocol.operations import Inspect, Inspected, KeyFacts, Refusal, bad_request
+from zephyr.replication.jobs import Context
+from zephyr.replication.queries.coverage import Survey, ring_refusal
+from zephyr.ring.slots import key_slot
+from zephyr.store.large.body import Body
+from zephyr.store.large.head import is_head, state_of, value_bytes
+from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_type, record_version
+
+TIMEOUT_S: Final = 1.0
+"""The answers that have come by then must do."""
+
+
+def inspect(context: Context, request: InspectRequest, is_routable: Callable[[NodeId], bool], now: Instant) -> Survey:
+    """Return the survey that asks the owners of the keys."""
+    slots = [key_slot(name) for name in request.names]
+
+    def is_asked(node_id: NodeId) -> bool:
+        return is_routable(node_id) and any(node_id in context.placements.of(slot).owners for slot in slots)
+
+    question = Inspect(request.database, request.names, request.wants_preview)
+    return Survey(question, now.monotonic_s + TIMEOUT_S, partial(_inspection, context, slots), is_asked)
+
+
+def _inspection(context: Context, slots: list[int], replies: dict[NodeId, Inspected]) -> Inspection:
+    values: list[ValueFacts | None] = []
+    for at, slot in enumerate(slots):
+        placement = context.placements.of(slot)
+        found: list[KeyFacts] = []
+        for owner in placement.owners:
+            reply = replies.get(owner)
+            if reply is not None and len(reply.keys) == len(slots) and (facts := reply.keys[at]) is not None:
+                found.append(facts)
+        if len([copy for copy in found if copy.is_in_sync]) < max(1, placement.read_need()):
+            return Inspection((), Failure.UNAVAILABLE, "too few replicas of some keys answered")
+        values.append(_newest_value(found))
+    return Inspection(tuple(values))
+
+
+def _newest_value(found: list[KeyFacts]) -> ValueFacts | None:
+    """Return the value with the highest version. At an owner that has only lost it, that version has no value."""
+    newest = max([copy.version for copy in found])
+    best: ValueFacts | None = None
+    for copy in found:
+        if copy.version == newest and copy.value is not None and (best is None or best.preview is None):
+            best = copy.value
+    return best
+
+
+def serve_inspect(
+    context: Context,
+    preview_of: Callable[[bytes, Body | None], Preview | None],
+    request: Inspect,
+    version: RingVersion,
+    now: Instant,
+) -> Inspected | Refusal:
+    """Return what this node has of the keys that it owns."""
+    if request.wants_preview and len(request.names) > 1:
+        return bad_request("a preview is of one key")
+    if refusal := ring_refusal(context, version, now):
+        return refusal
+    replica = context.replica
+    rows: list[KeyFacts | None] = []
+    for name in request.names:
+        key, slot = in_database(request.database, name), key_slot(name)
+        if not context.placements.of(slot).is_owner:
+            rows.append(None)
+            continue
+        record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms))
+        facts = KeyFacts(mark if record is None else record_version(record), replica.knows(slot, key, record or mark))
+        if record is not None and not record_is_tombstone(record):
+            preview = preview_of(record, _body(context, key, record)) if request.wants_preview else None
+            type_name = record_type(record).name.lower()
+            facts.value = ValueFacts(type_name, value_bytes(record), record_expires_unix_ms(record), preview)
+        rows.append(facts)
+    return Inspected(tuple(rows))
+
+
+def _body(context: Context, key: Key, record: bytes) -> Body | None:
+    return context.replica.store.bodies.find(key, state_of(record)) if is_head(record) else None

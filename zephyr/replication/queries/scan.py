@@ -1,0 +1,178 @@
+"""Scans: the keys of the cluster, page by page.
+
+A page covers a range of slots, from a cursor on. Each member lists its keys in the slots that it owns, until its part
+of the page is full (`zephyr.replication.queries.scan_part`). The combined page ends where the first of these parts ended.
+
+Each slot of the page needs answers from as many owners in sync as a quorum read does. The page ends before the first
+slot with fewer answers. A key that exists during the whole scan is therefore never left out. The newest version of a
+key decides whether it is listed.
+
+A reply does not name the slots that it covers: they follow from the ring. So a member lists keys only for a caller with
+the same ring, and only while that ring is confirmed.
+
+Within a slot, keys are in the order of their *rank*, which is a hash, and then of their bytes. So a member finds a page
+without reading the whole slot, and a number can stand for a place in it. Before cluster version 3, all ranks are 0. A
+cursor from that time finishes its slot in that order.
+
+To count keys, members send only a number for each slot. The median of a slot's owners in sync counts, which hides one
+replica that lags behind or has evicted more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, TypeAlias
+
+from zephyr.config import SLOTS
+from zephyr.protocol import features
+from zephyr.protocol.keys import in_database
+from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ScanCursor, ScanPage, ScanRequest, Version
+from zephyr.protocol.operations import KeyList, ListKeys
+from zephyr.replication.jobs import Context
+from zephyr.replication.queries.coverage import Survey
+from zephyr.replication.queries.scan_part import FIRST_RANK, key_rank
+from zephyr.ring.slots import key_slot
+
+Place: TypeAlias = tuple[int, int, bytes]
+"""(slot, rank, key), which sorts in the order of a scan."""
+_NOWHERE: Final = (0, 0, b"")
+
+
+def scan_refusal(context: Context, request: ScanRequest) -> Outcome | None:
+    """Refuse a scan for keys that the cluster's version cannot hold."""
+    if request.database:
+        return context.version_refusal()
+    return context.version_refusal("a type other than string") if request.value_type else None
+
+
+def scan(context: Context, request: ScanRequest, is_routable: Callable[[NodeId], bool], now: Instant) -> Survey:
+    """Return the survey that asks each reachable member of the ring for its part of a page."""
+    deadline_s = now.monotonic_s + (request.timeout_s or context.settings.request_timeout)
+    question = _question(request, context.calls.cluster_version())
+    return Survey(question, deadline_s, partial(_page, context, request, question), is_routable)
+
+
+def _question(request: ScanRequest, cluster_version: int) -> ListKeys:
+    """Encode a request. Version 1 has only strings in database 0, and counts by listing."""
+    slot, after_key, rank = request.cursor
+    end_slot = min(slot + LIST_PAGE_SLOTS_MAX, request.slots[-1] + 1 if request.slots else request.end_slot)
+    question = ListKeys(slot, after_key, end_slot, request.prefix, min(request.limit, LIST_PAGE_KEYS_MAX))
+    if cluster_version >= features.DATABASES:
+        question.database, question.value_type = request.database, request.value_type
+        question.is_counting = request.is_counting and not request.prefix and request.value_type is None
+    if cluster_version < features.RANKED_SCANS:
+        question.after_key = b"" if rank else after_key  # Keys may come twice then, but none is left out.
+    elif after_key and not rank:
+        question.end = slot + 1
+    else:
+        question.rank = rank or FIRST_RANK
+        question.slots = tuple([wanted for wanted in request.slots if wanted < end_slot])
+    return question
+
+
+def _page(context: Context, request: ScanRequest, question: ListKeys, replies: dict[NodeId, KeyList]) -> ScanPage:
+    start: Place = (question.first, question.rank, question.after_key)
+    ends: list[Place] = [(reply.slot, reply.rank, reply.after_key) for reply in replies.values()]
+    end = min(min(ends, default=_NOWHERE), (question.end, 0, b""))
+    answered_slot = _first_unanswered(context, question.first, min(end[0] + 1, question.end), replies)
+    end = min(end, (answered_slot, 0, b""))
+    if end <= start:
+        if replies and question.is_counting and question.rank and answered_slot > question.first:
+            return ScanPage(cursor=request.cursor)
+        return ScanPage(Failure.UNAVAILABLE, _shortfall(context, question.first))
+    places = [place for place in _live_places(question, replies) if start < place <= end]
+    counts = _counts(context, question.first, end[0], replies) if question.is_counting else {}
+    if request.covered is not None or request.slots:
+        covered = _covered(request, {place[0] for place in places}.union(counts))
+        places = [place for place in places if place[0] in covered]
+        counts = {slot: count for slot, count in counts.items() if slot in covered}
+    places.sort()
+    if len(places) > request.limit:
+        places = places[: request.limit]
+        end = places[-1]
+    cursor = ScanCursor(end[0], end[2], end[1]) if end[0] < request.end_slot else None
+    page = ScanPage(keys=tuple([place[2] for place in places]), cursor=cursor, count=len(places) + sum(counts.values()))
+    if request.is_counting:
+        page.slots = tuple(counts or dict.fromkeys([place[0] for place in places]))
+    return page
+
+
+def _live_places(question: ListKeys, replies: dict[NodeId, KeyList]) -> list[Place]:
+    """Return the places of the keys whose newest version is a value, in no order."""
+    versions: dict[bytes, Version] = {}
+    hidden: set[bytes] = set()
+    for reply in replies.values():
+        for name, version, is_hidden in reply.entries:
+            known = versions.get(name)
+            if known is None or (known != version and known < version):
+                versions[name] = version
+                if is_hidden:
+                    hidden.add(name)
+                elif hidden:
+                    hidden.discard(name)
+    database, is_ranked = question.database, question.rank > 0
+    return [
+        (key_slot(name), key_rank(in_database(database, name)) if is_ranked else 0, name)
+        for name in versions
+        if name not in hidden
+    ]
+
+
+def _covered(request: ScanRequest, slots: set[int]) -> set[int]:
+    """Return those of the slots that a request is about."""
+    if request.slots:
+        slots = slots.intersection(request.slots)
+    bits = request.covered
+    return slots if bits is None else {slot for slot in slots if bits >> slot & 1}
+
+
+def _counts(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> dict[int, int]:
+    """Return the count of each slot in which any owner has counted a value."""
+    counts = {node_id: _counts_from(first_slot, end_slot, reply) for node_id, reply in replies.items()}
+    out_of_sync = {(node_id, slot) for node_id, reply in replies.items() for slot in reply.out_of_sync}
+    medians: dict[int, int] = {}
+    for slot in range(first_slot, end_slot):
+        found: list[int] = []
+        is_occupied = False
+        for owner in context.placements.of(slot).owners:
+            if (by_slot := counts.get(owner)) is not None:
+                count = by_slot[slot - first_slot]
+                is_occupied = is_occupied or count > 0
+                if not out_of_sync or (owner, slot) not in out_of_sync:
+                    found.append(count)
+        if is_occupied:
+            found.sort()
+            medians[slot] = found[len(found) // 2] if found else 0
+    return medians
+
+
+def _counts_from(first_slot: int, end_slot: int, reply: KeyList) -> list[int]:
+    """Return a member's count for each of these slots."""
+    counts = [*reply.all_counts] + [0] * (end_slot - first_slot - len(reply.all_counts))
+    for slot, count in reply.counts:
+        if first_slot <= slot < end_slot:
+            counts[slot - first_slot] = count
+    return counts
+
+
+def _shortfall(context: Context, slot: int) -> str:
+    """Say why a page cannot begin at a slot."""
+    if not context.replica.ring.members:
+        return context.no_ring_detail()
+    absent = ", ".join(context.placements.of(slot).unreachable) if slot < SLOTS else ""
+    return "too few replicas of some keys answered" + (f"; absent: {absent}" if absent else "")
+
+
+def _first_unanswered(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> int:
+    """Return the first of these slots for which too few owners in sync have answered. `SLOTS` if there is none."""
+    out_of_sync = {node_id: {*reply.out_of_sync} for node_id, reply in replies.items()}
+    if len(replies) == len(context.replica.member_ids()) and not any(out_of_sync.values()):
+        return SLOTS
+    for slot in range(first_slot, end_slot):
+        placement = context.placements.of(slot)
+        answered = sum(owner in replies and slot not in out_of_sync[owner] for owner in placement.owners)
+        if answered < placement.read_need():
+            return slot
+    return SLOTS

@@ -1,0 +1,144 @@
+"""One member's part of a page of keys (`zephyr.replication.queries.scan`).
+
+It reads the store leaf by leaf (`zephyr.store.ranges`), so its work is bounded however many keys share a hash tag. Only
+a page in the order of bytes has to read a whole slot.
+"""
+
+from __future__ import annotations
+
+import heapq
+from typing import Final
+
+from zephyr.protocol.keys import DatabaseKey, Key, in_database
+from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_SLOTS_MAX
+from zephyr.protocol.model import Instant, RingVersion, Version
+from zephyr.protocol.operations import KeyList, ListKeys, Refusal, bad_request
+from zephyr.replication.jobs import Context
+from zephyr.replication.queries.coverage import ring_refusal
+from zephyr.store.ranges import POSITIONS, key_position, range_positions
+from zephyr.store.record import VERSION_BYTES, record_expires_unix_ms, record_is_tombstone, record_type, record_version
+from zephyr.store.store import Store
+
+LOOKED_MAX: Final = 5000
+"""Limit of examined entries in a page, which then ends with the current leaf. Few of them may match a prefix."""
+FIRST_RANK: Final = 1
+LAST_RANK: Final = POSITIONS
+
+
+def key_rank(key: Key) -> int:
+    """Return the rank of a key in its slot."""
+    return FIRST_RANK + key_position(key)
+
+
+def serve_list(context: Context, request: ListKeys, version: RingVersion, now: Instant) -> KeyList | Refusal:
+    """Return this node's part of a page."""
+    replica = context.replica
+    if not request.first < request.end <= request.first + LIST_PAGE_SLOTS_MAX:
+        return bad_request("no range of slots")
+    if request.is_counting and (request.prefix or request.value_type is not None):
+        return bad_request("a count has no filter")
+    if refusal := ring_refusal(context, version, now):
+        return refusal
+    part, wanted = _Part(replica.store, request, replica.clock.now_unix_ms(now.unix_ms)), {*request.slots}
+    for slot in range(request.first, request.end):
+        if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
+            continue
+        if not replica.knows_all_of(slot):
+            part.out_of_sync.append(slot)
+        if (full := part.add(slot)) is not None:
+            return full
+    return part.ending_at(request.end)
+
+
+class _Part:
+    """A part, while it is being filled."""
+
+    def __init__(self, store: Store, request: ListKeys, unix_ms: int) -> None:
+        self.out_of_sync: list[int] = []
+        self._store = store
+        self._request = request
+        self._first, self._database = request.first, request.database
+        self._unix_ms = unix_ms
+        self._entries: list[tuple[bytes, Version, bool]] = []
+        self._counts = [0] * (request.end - request.first) if request.is_counting else []
+        self._size_bytes = 0
+        self._looked = 0
+
+    def ending_at(self, slot: int, rank: int = 0, after_key: bytes = b"") -> KeyList:
+        first = self._first
+        part = KeyList(tuple(self._entries), slot, after_key, tuple(self.out_of_sync), (), rank)
+        if self._request.rank:
+            part.all_counts = tuple(self._counts[: slot - first])
+        else:
+            part.counts = tuple([(first + index, count) for index, count in enumerate(self._counts) if count])
+        return part
+
+    def add(self, slot: int) -> KeyList | None:
+        """Add a slot. Return the part if it is full before the end of the slot."""
+        request, size = self._request, self._store.size(slot)
+        if not size:
+            return None
+        if self._looked >= LOOKED_MAX or len(self._entries) == request.limit:
+            return self.ending_at(slot)
+        if request.is_counting:
+            return self._count(slot, size)
+        rank, after_key = (request.rank, request.after_key) if slot == request.first else (FIRST_RANK, b"")
+        if not request.rank:
+            return self._list(slot, slot, 0, after_key)
+        while (full := self._list(slot, leaf := self._store.leaf_at(slot, rank - FIRST_RANK), rank, after_key)) is None:
+            rank, after_key = FIRST_RANK + range_positions(leaf)[1], b""
+            if rank > LAST_RANK:
+                return None
+            if self._looked >= LOOKED_MAX:
+                return self.ending_at(slot, rank)
+        return full
+
+    def _count(self, slot: int, size: int) -> KeyList | None:
+        """Count a slot. That reads its entries only while a flush is being swept."""
+        if self._store.may_hold_flushed(slot):
+            if size > LOOKED_MAX and self._request.rank:
+                return self.ending_at(slot)  # The caller lists it instead.
+            self._looked += size
+        self._counts[slot - self._first] = self._store.count(slot, self._database)
+        return None
+
+    def _list(self, slot: int, key_range: int, rank: int, after_key: bytes) -> KeyList | None:
+        """List the keys of a range that follow a place. Return the part if it is full before the last."""
+        request = self._request
+        self._looked += 1 + self._store.size(key_range)
+        records = _by_name(self._store.entries(key_range), request.database, request.prefix)
+        room = request.limit - len(self._entries)
+        is_from_start = not after_key and rank <= FIRST_RANK + range_positions(key_range)[0]
+        size_bytes = self._size_bytes + sum(map(len, records)) + VERSION_BYTES * len(records)
+        if is_from_start and len(records) <= room and size_bytes <= LIST_PAGE_BYTES_MAX:  # The caller sorts them.
+            for name, record in records.items():
+                self._append(name, record)
+            return None
+        places = [(key_rank(in_database(request.database, name)) if rank else 0, name) for name in records]
+        last = rank, after_key
+        for place in heapq.nsmallest(room + 1, [place for place in places if place > last]):
+            if len(self._entries) == request.limit or self._size_bytes > LIST_PAGE_BYTES_MAX:
+                return self.ending_at(slot, last[0], last[1])
+            self._append(place[1], records[place[1]])
+            last = place
+        return None
+
+    def _append(self, name: bytes, record: bytes) -> None:
+        self._entries.append((name, record_version(record), not self._is_listed(record)))
+        self._size_bytes += len(name) + VERSION_BYTES
+
+    def _is_listed(self, record: bytes) -> bool:
+        """Return whether a record is a live value of the wanted type. Any other one hides older versions of its key."""
+        if record_is_tombstone(record) or 0 < record_expires_unix_ms(record) <= self._unix_ms:
+            return False
+        return self._request.value_type is None or self._request.value_type == record_type(record)
+
+
+def _by_name(entries: dict[Key, bytes], database: int, prefix: bytes) -> dict[bytes, bytes]:
+    if not database:
+        return {key: record for key, record in entries.items() if type(key) is bytes and key.startswith(prefix)}
+    return {
+        key.name: record
+        for key, record in entries.items()
+        if type(key) is DatabaseKey and key.database == database and key.name.startswith(prefix)
+    }

@@ -1,0 +1,78 @@
+"""The steps that a store keeps: a log of all that came by, and the backlogs of those that lacking keys must take."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from zephyr.resources.limits import STORE_PARTS
+from zephyr.store.large.head import base_of, state_of
+from zephyr.store.large.holding import Holding, Lack
+from zephyr.store.large.revisions import KEPT_BYTES
+
+LOG_MS: Final = 60_000
+
+
+class Log:
+    """The limits of age and memory that the logs of all holdings share. The oldest step goes first."""
+
+    def __init__(self, memory_bytes: int) -> None:
+        self.bytes_used = 0
+        self._bytes_max = STORE_PARTS["deltas"].of(memory_bytes)
+        self._now_ms = 0
+        self._queue: deque[tuple[Holding, bytes, int, int]] = deque()
+        """(holding, state, size, unix ms) for each step."""
+
+    def add(self, holding: Holding, step: bytes) -> None:
+        """Keep a step, if it tells anything new and fits."""
+        state, size_bytes = state_of(step), len(step) + KEPT_BYTES
+        if state != base_of(step) and state not in holding.log and size_bytes <= self._bytes_max:
+            holding.log[state] = step
+            self._queue.append((holding, state, size_bytes, self._now_ms))
+            self.bytes_used += size_bytes
+            self.expire(self._now_ms)
+
+    def expire(self, now_ms: int) -> None:
+        """Set the clock, and drop what is beyond the limits."""
+        queue, self._now_ms = self._queue, now_ms
+        while queue and (self.bytes_used > self._bytes_max or abs(now_ms - queue[0][3]) > LOG_MS):
+            holding, state, size_bytes, _ = queue.popleft()
+            self.bytes_used -= size_bytes
+            holding.log.pop(state, None)
+
+
+class Backlogs:
+    """The memory of all backlogs."""
+
+    def __init__(self, memory_bytes: int) -> None:
+        self.bytes_used = 0
+        self._bytes_max = STORE_PARTS["backlogs"].of(memory_bytes)
+
+    def has_room(self) -> bool:
+        """Return whether the step of another head may wait."""
+        return self.bytes_used < self._bytes_max
+
+    def add(self, lack: Lack, step: bytes) -> None:
+        """Keep a step, in place of any other to the same state."""
+        self.remove(lack, state_of(step))
+        lack.backlog[state_of(step)] = step
+        self._count(lack, len(step) + KEPT_BYTES)
+
+    def remove(self, lack: Lack, state: bytes) -> None:
+        """Forget the step to a state."""
+        if (step := lack.backlog.pop(state, None)) is not None:
+            self._count(lack, -len(step) - KEPT_BYTES)
+
+    def remove_up_to(self, lack: Lack, reached: bytes) -> None:
+        """Forget the steps that lead to a state. Later states have higher names."""
+        for state in [state for state in lack.backlog if state <= reached]:
+            self.remove(lack, state)
+
+    def clear(self, lack: Lack) -> None:
+        """Forget all steps of a key."""
+        lack.backlog = {}
+        self._count(lack, -lack.backlog_bytes)
+
+    def _count(self, lack: Lack, growth_bytes: int) -> None:
+        lack.backlog_bytes += growth_bytes
+        self.bytes_used += growth_bytes

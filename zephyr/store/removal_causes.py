@@ -1,0 +1,76 @@
+"""The watch: which endings a store can vouch for (`zephyr.store.removals`).
+
+A ghost, a tombstone or a flush mark tells why a key *once* lost its value. The key may have had another value since,
+which has gone without a trace here. So an ending counts only if none of these has happened after it:
+
+    this node became an owner of the slot    it has not seen the writes before that
+    a flush mark that has ended was set      flushed values leave no ghosts, and a ghost does not know its prefix
+    a write whose ghost is forgotten         it may have been of this key
+
+The last does not apply to a ghost, which the key's next one would have replaced. It does to a tombstone, which may be a
+copy from an owner that has missed that write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from zephyr.config import SLOTS
+from zephyr.protocol.keys import Key
+from zephyr.store.flush_marks import FlushMarks
+from zephyr.store.ghosts import Ghosts
+from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, version_unix_ms
+from zephyr.store.removals import ENDING_BYTES, after_all_endings, expiry_ending, flush_ending, tombstone_ending
+
+_NEVER: Final = b"\xff" * ENDING_BYTES
+
+
+class Watch:
+    """Since when one store has seen all that became of the keys of each slot."""
+
+    def __init__(self, ghosts: Ghosts, flushes: FlushMarks) -> None:
+        self._ghosts = ghosts
+        self._flushes = flushes
+        self._since = [_NEVER] * SLOTS
+
+    def begin(self, slots: Iterable[int], unix_ms: int) -> None:
+        """Vouch only for later endings in these slots, which this node has owned since that time."""
+        for mark in self._flushes.marks:  # Their versions may be ahead of this node's clock.
+            unix_ms = max(unix_ms, version_unix_ms(mark.version))
+        since = after_all_endings(unix_ms)
+        for slot in slots:
+            self._since[slot] = since
+
+    def mark_with_ending(self, slot: int, key: Key) -> bytes:
+        """Return the mark of a key without an entry, followed by its ending if that counts."""
+        ghost, flushes = self._ghosts.version_with_ending(slot, key), self._flushes
+        if len(flushes.marks) > 0 and (flushed := flushes.version(key)) > (ghost or VERSION_ZERO):
+            ending = flush_ending(flushed)
+            return flushed + ending if self._is_last(slot, ending) else flushed
+        if len(ghost) == 0:
+            return VERSION_ZERO
+        return ghost if self._is_watched(slot, ghost[VERSION_BYTES:]) else ghost[:VERSION_BYTES]
+
+    def ending_of_absent(self, slot: int, key: Key) -> bytes:
+        """Return that ending alone, or empty bytes."""
+        if len(self._flushes.marks) > 0:
+            return self.mark_with_ending(slot, key)[VERSION_BYTES:]
+        ending = self._ghosts.ending(slot, key)
+        return ending if len(ending) > 0 and self._is_watched(slot, ending) else b""
+
+    def ending_of_expired(self, slot: int, record: bytes) -> bytes:
+        """Return the same for a value that has expired, and is not a ghost yet."""
+        ending = expiry_ending(record)
+        return ending if self._is_watched(slot, ending) else b""
+
+    def ending_of_deleted(self, slot: int, tombstone: bytes) -> bytes:
+        """Return the same for a tombstone."""
+        ending = tombstone_ending(tombstone)
+        return ending if self._is_last(slot, ending) else b""
+
+    def _is_watched(self, slot: int, ending: bytes) -> bool:
+        return ending > self._since[slot] and (len(self._flushes.ended) == 0 or ending > self._flushes.ended)
+
+    def _is_last(self, slot: int, ending: bytes) -> bool:
+        return self._is_watched(slot, ending) and self._ghosts.forgotten.is_all_before(slot, ending)

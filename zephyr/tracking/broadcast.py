@@ -1,0 +1,127 @@
+"""The readers of `BCAST`, which hear of every key under their prefixes.
+
+This node does not know what they have read, nor through which node. A line from one owner may come before a quorum has
+the write, so they need the lines of all owners. While any journal is not followed, they therefore drop everything,
+again and again, and once more when all are back.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from math import inf
+from typing import Final
+
+from zephyr.protocol.model import Version
+from zephyr.resources.ledger import Account
+from zephyr.tracking.readers import Reader, Reason
+
+REPEAT_S: Final = 2.0
+PREFIX_BYTES: Final = 480
+"""The memory of a prefix beyond its length."""
+OWN_VERSIONS_MAX: Final = 4096
+"""So many of the latest writes with NOLOOP are remembered. The lines of an earlier one cause an invalidation."""
+OWN_VERSION_BYTES: Final = 160
+
+
+class Broadcast:
+    """The prefixes of all readers."""
+
+    def __init__(self, account: Account) -> None:
+        self.cleared_s: OrderedDict[Reader, float] = OrderedDict()
+        """When each reader last had no copies, the earliest first."""
+        self._account = account
+        self._prefixes: dict[Reader, list[bytes]] = {}
+        self._prefixes_bytes = 0
+        """They may take half of the account, and displace copies."""
+        self._by_prefix: dict[bytes, dict[Reader, None]] = {}
+        self._lengths: Counter[int] = Counter()
+        self._own: OrderedDict[Version, Reader] = OrderedDict()
+        self._doubt: Reason | None = None
+        self._repeat_s = -inf
+
+    @property
+    def prefix_count(self) -> int:
+        """The number of different prefixes."""
+        return len(self._by_prefix)
+
+    @property
+    def lookup_count(self) -> int:
+        """The lookups that one key takes."""
+        return len(self._lengths)
+
+    def prefixes_of(self, reader: Reader) -> list[bytes]:
+        """Return a reader's prefixes."""
+        return self._prefixes.get(reader, [])
+
+    def adds(self, reader: Reader, prefixes: list[bytes], now_s: float) -> bool:
+        """Give a reader further prefixes, of which none overlaps another of its own. Return False without room."""
+        size_bytes = sum([PREFIX_BYTES + len(prefix) for prefix in prefixes])
+        if self._prefixes_bytes + size_bytes > self._account.bytes_max // 2:
+            return False
+        if not self.cleared_s:
+            self._doubt = None
+        self.cleared_s.setdefault(reader, now_s)
+        self._prefixes.setdefault(reader, []).extend(prefixes)
+        for prefix in prefixes:
+            self._by_prefix.setdefault(prefix, {})[reader] = None
+            self._lengths[len(prefix)] += 1
+        self._count(size_bytes)
+        return True
+
+    def _count(self, size_bytes: int) -> None:
+        self._prefixes_bytes += size_bytes
+        self._account.add(size_bytes)
+
+    def remove(self, reader: Reader) -> None:
+        """Forget a reader, if it has prefixes."""
+        self.cleared_s.pop(reader, None)
+        for prefix in self._prefixes.pop(reader, []):
+            self._count(-PREFIX_BYTES - len(prefix))
+            del self._by_prefix[prefix][reader]
+            if not self._by_prefix[prefix]:
+                del self._by_prefix[prefix]
+            self._lengths[len(prefix)] -= 1
+            if not self._lengths[len(prefix)]:
+                del self._lengths[len(prefix)]
+        if not self.cleared_s:
+            self._account.add(-OWN_VERSION_BYTES * len(self._own))
+            self._own.clear()
+
+    def note_own(self, reader: Reader, version: Version) -> None:
+        """Keep the lines of a write from the reader that has made it."""
+        if version not in self._own:
+            self._own[version] = reader
+            if len(self._own) > OWN_VERSIONS_MAX:
+                self._own.popitem(last=False)
+            else:
+                self._account.add(OWN_VERSION_BYTES)
+
+    def listeners(self, name: bytes, version: Version) -> list[Reader]:
+        """Return who must hear of a line."""
+        found: list[Reader] = []
+        writer = self._own.get(version)
+        for length in self._lengths:
+            if length <= len(name) and (readers := self._by_prefix.get(name[:length])) is not None:
+                found += [reader for reader in readers if reader is not writer]
+        return found
+
+    def doubt(self, reason: Reason) -> None:
+        """Note that lines may be missing, or may have come before their change could be read everywhere."""
+        self._doubt = reason
+
+    def poll(self, now_s: float, aged_s: float, *, is_whole: bool) -> None:
+        """Let readers drop everything. `is_whole` says that all members are followed, and use this node's ring."""
+        reason = self._doubt or (None if is_whole else "gap")
+        if reason is not None and (is_whole or now_s >= self._repeat_s):
+            self._doubt, self._repeat_s = None if is_whole else reason, now_s + REPEAT_S
+            for reader in [*self.cleared_s]:
+                self._clear(reader, reason, now_s)
+        else:
+            self._doubt = reason
+        while self.cleared_s and self.cleared_s[oldest := next(iter(self.cleared_s))] < aged_s:
+            self._clear(oldest, "age", now_s)
+
+    def _clear(self, reader: Reader, reason: Reason, now_s: float) -> None:
+        self.cleared_s[reader] = now_s
+        self.cleared_s.move_to_end(reader)
+        reader.tell_all(reason)

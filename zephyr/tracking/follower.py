@@ -1,0 +1,175 @@
+"""Asks the members for their journals in turn, and reads the answers in slices.
+
+A page counts as heard only when its last line has been reported. So a node that cannot keep up loses the journal, as if
+the member were silent.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final, TypeAlias
+
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import NO_RING, Instant, Version
+from zephyr.protocol.operations import AskChanges, Changes, reply_of
+from zephyr.replication.jobs import Context
+from zephyr.resources.scheduler import Kind, Worker
+from zephyr.ring.transition import AnyRing
+from zephyr.store.journal import line_end, line_is_tombstone, line_key
+from zephyr.store.record import VERSION_BYTES
+from zephyr.tracking.feeds import SILENCE_S, Feed, Feeds
+from zephyr.tracking.source import Source
+
+TICK_S: Final = 0.02
+"""In each tick, a node reads its own journal and that of one peer, or of enough to ask all in `ROUND_TICKS_MAX`."""
+ROUND_TICKS_MAX: Final = 25
+ASK_AGAIN_S: Final = 0.5
+"""A question without an answer is repeated after this time. Either answer counts."""
+LINE_WORK: Final = 1024
+Report: TypeAlias = Callable[[Key, Version, bool], int]
+"""Takes a line, with whether it is a tombstone's, and returns the work that this has cost."""
+
+assert ROUND_TICKS_MAX * TICK_S + ASK_AGAIN_S <= SILENCE_S / 2
+
+
+class _Page:
+    def __init__(self, feed: Feed, asked_s: float, answer: Changes) -> None:
+        self.feed = feed
+        self.asked_s = asked_s
+        self.answer = answer
+        self.at = 0
+        """The offset of the next line."""
+
+
+class Follower:
+    """It exists while the node has tracking clients."""
+
+    def __init__(self, context: Context, source: Source, feeds: Feeds, report: Report) -> None:
+        self.feeds = feeds
+        self.ring_version = NO_RING
+        """The one that the feeds belong to."""
+        self.evicted_s = -inf
+        """Keys that no owner has served since this monotonic second begin to look cold to eviction."""
+        self._context = context
+        self._source = source
+        self._report = report
+        self._rings: tuple[AnyRing, ...] = ()
+        self._tick_count = 0
+        self._pages: deque[_Page] = deque()
+        """At most one for each member."""
+        self._share = context.scheduler.shares[Kind.INVALIDATIONS]
+        self._worker = Worker(context.scheduler, Kind.INVALIDATIONS, self._reads_pages)
+
+    def stop(self) -> None:
+        """Drop the pages, and ignore later answers."""
+        self.feeds.forget()
+        while self._pages:
+            self._next_page()
+
+    def follow_ring(self, now: Instant) -> None:
+        """Use the node's current ring, and ask all its members at once."""
+        replica, settings = self._context.replica, self._context.settings
+        self.ring_version = replica.version
+        if self._rings != replica.rings():
+            self._rings = replica.rings()
+            owners = min([ring.owners_per_slot for ring in self._rings])
+            write_need = min(owners, settings.quorum(settings.write_quorum, owners))
+            self.feeds.follow(replica.member_ids(), write_need, now.monotonic_s)
+        for feed in self.feeds.all:
+            self._ask(feed, now)
+
+    def tick(self, now: Instant) -> None:
+        """Ask the members whose turn it is."""
+        own_id = self._context.id
+        peers = [feed for feed in self.feeds.all if feed.node_id != own_id]
+        period = max(1, min(len(peers), ROUND_TICKS_MAX))
+        self._tick_count += 1
+        own = [feed for feed in self.feeds.all if feed.node_id == own_id]
+        for feed in own + peers[self._tick_count % period :: period]:
+            self._ask(feed, now)
+        self.feeds.check(now.monotonic_s)
+
+    def is_whole(self) -> bool:
+        """Return whether all members are followed, and have this node's ring, with its flushes."""
+        feeds = self.feeds
+        return feeds.covers([]) and all(
+            feed.gap_until_s < inf and feed.ring_version == self.ring_version for feed in feeds.all
+        )
+
+    def follows_reachable(self) -> bool:
+        """Return whether no further journal can be expected soon."""
+        unreachable = self._context.routes.unreachable
+        return self.feeds.covers([feed.node_id for feed in self.feeds.all if feed.node_id not in unreachable])
+
+    def _ask(self, feed: Feed, now: Instant) -> None:
+        context, now_s = self._context, now.monotonic_s
+        if now_s < feed.ask_s:
+            return
+        question, feed.ask_s = AskChanges(feed.epoch, feed.position), now_s + ASK_AGAIN_S
+        if feed.node_id == context.id:
+            self._take(feed, now_s, self._source.serve(question, NO_RING, now), now)
+        else:
+            on_answered = partial(self._on_answered, feed, question, now_s)
+            call = context.calls.open(feed.node_id, question, now_s + SILENCE_S, on_answered, is_control=False)
+            context.requests.emit(call)
+
+    def _on_answered(self, feed: Feed, question: AskChanges, asked_s: float, event: PeerAnswered, now: Instant) -> None:
+        is_next = feed.ask_s < inf and (question.epoch, question.position) == (feed.epoch, feed.position)
+        if is_next and self.feeds.has(feed):
+            answer = reply_of(event, Changes)
+            if isinstance(answer, Changes):
+                self._take(feed, asked_s, answer, now)
+            else:
+                feed.ask_s = -inf
+
+    def _take(self, feed: Feed, asked_s: float, answer: Changes, now: Instant) -> None:
+        if answer.has_gap:
+            self.feeds.lose(feed)
+        if answer.turnover != feed.turnover:
+            if answer.is_full and answer.epoch == feed.epoch:
+                self.evicted_s = max(self.evicted_s, feed.turned_s)
+            feed.turnover, feed.turned_s = answer.turnover, now.monotonic_s
+        feed.epoch, feed.position, feed.ask_s = answer.epoch, answer.position, inf
+        self._pages.append(_Page(feed, asked_s, answer))
+        self._context.ledger.accounts["journal"].add(len(answer.lines))
+        if not self._worker.is_queued and not self._reads_pages(now):
+            self._worker.wake()
+
+    def _reads_pages(self, now: Instant) -> bool:
+        """Report lines while the turn has time. Return whether none is left."""
+        while self._pages:
+            page = self._pages[0]
+            lines = page.answer.lines
+            while (end := line_end(lines, page.at)) <= len(lines):
+                if not self._share.has_time():
+                    return False
+                at, page.at = page.at, end
+                key, version = line_key(lines, at, end), lines[at : at + VERSION_BYTES]
+                self._share.spend(LINE_WORK + self._report(key, version, line_is_tombstone(lines, at)))
+            self._end(self._next_page(), now)
+        return True
+
+    def _next_page(self) -> _Page:
+        self._context.ledger.accounts["journal"].add(-len(self._pages[0].answer.lines))
+        return self._pages.popleft()
+
+    def _end(self, page: _Page, now: Instant) -> None:
+        """A member with a newer ring may know owners that this node does not follow, so it does not count as heard."""
+        context, feed, answer = self._context, page.feed, page.answer
+        feed.ask_s, feed.ring_version = -inf, answer.ring_version
+        if not self.feeds.has(feed):
+            return
+        if page.at != len(answer.lines):
+            self.feeds.lose(feed)
+        elif not answer.is_last:
+            self._worker.wake()  # This node's own next page is then read in a slice, and not by recursion.
+            self._ask(feed, now)
+        elif answer.ring_version > self.ring_version:
+            context.newer_rings[feed.node_id] = None
+            context.requests.wake_by(now.monotonic_s)
+        else:
+            self.feeds.heard(feed, page.asked_s, now.monotonic_s, is_confirmed=answer.is_confirmed)

@@ -1,0 +1,72 @@
+"""The copies that a reader was told to drop all at once, until it has got the name of each.
+
+Lettuce and Redisson ignore "drop everything", and would keep those copies for ever. The names leave as fast as the
+reader takes them. Until then they stay where they were, in the memory of the table, so a slow reader needs no other.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from zephyr.tracking.entries import Copies, Entry
+from zephyr.tracking.readers import Reader, Ticket
+
+
+class Forgotten:
+    """Those of all readers."""
+
+    def __init__(self) -> None:
+        self._by_reader: dict[Reader, list[Copies]] = {}
+        """The last are named first."""
+        self._ready: OrderedDict[Reader, None] = OrderedDict()
+        """The readers that may take further names."""
+
+    def add(self, copies: Copies) -> None:
+        """Take copies that are not empty."""
+        queue = self._by_reader.setdefault(copies.reader, [])
+        queue.insert(len(queue) if copies.ticket is None else 0, copies)
+        copies.reader.awaits_names = True
+        self.resume(copies.reader)
+
+    def of(self, ticket: Ticket) -> Copies | None:
+        """Return the latest copies that wait for a reply, if it is that to this command."""
+        queue = self._by_reader.get(ticket.reader)
+        return queue[0] if queue is not None and queue[0].ticket is ticket else None
+
+    def resume(self, reader: Reader) -> None:
+        """Try a reader again."""
+        if reader.awaits_names:
+            self._ready[reader] = None
+
+    def resume_all(self) -> None:
+        """Try all readers again."""
+        for reader in self._by_reader:
+            self.resume(reader)
+
+    def name_one(self) -> Entry | None:
+        """Name and remove a copy, and return its entry. None if all must wait."""
+        while self._ready:
+            reader = next(iter(self._ready))
+            ticket = self._by_reader[reader][-1].ticket
+            if reader.takes_names() and (ticket is None or ticket.is_replied):
+                entry = self._pop(reader)
+                reader.name(entry.key)
+                return entry
+            del self._ready[reader]
+        return None
+
+    def drop_one(self) -> Entry | None:
+        """Remove a copy without naming it, of the reader that has been behind for the longest time."""
+        return self._pop(next(iter(self._by_reader))) if self._by_reader else None
+
+    def _pop(self, reader: Reader) -> Entry:
+        queue = self._by_reader[reader]
+        entry = queue[-1].pop()
+        if not queue[-1].by_key:
+            queue.pop()
+        if not queue:
+            del self._by_reader[reader]
+            self._ready.pop(reader, None)
+            reader.awaits_names = False
+            reader.wake()
+        return entry

@@ -1,0 +1,74 @@
+"""The requests of readers that are under way, and what was reported of their keys meanwhile."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Version
+from zephyr.store.record import VERSION_ZERO
+from zephyr.tracking.readers import Reader, Ticket
+
+HELD_MAX_S: Final = 0.5
+"""With NOLOOP, an invalidation waits this long for the outcome that tells whether the change is the reader's own."""
+
+
+class Flight:
+    """One request."""
+
+    def __init__(self, ticket: Ticket, key: Key, generation: int, *, is_read: bool, is_quiet: bool) -> None:
+        self.ticket = ticket
+        self.key = key
+        self.generation = generation
+        """That of the feeds and the placements at its start."""
+        self.is_read = is_read
+        self.is_quiet = is_quiet
+        """Whether it may write, and its reader does not want to hear of that."""
+        self.newest = VERSION_ZERO
+        """The highest version that was reported."""
+
+
+class Flights:
+    """All of them, by key."""
+
+    def __init__(self) -> None:
+        self._by_key: dict[Key, dict[Flight, None]] = {}
+        self._held_s: dict[Flight, float] = {}
+        """Those that hold an invalidation back -> the tick after which they began to; infinite before it."""
+
+    def add(self, flight: Flight) -> None:
+        """Note a request, before any owner is asked."""
+        self._by_key.setdefault(flight.key, {})[flight] = None
+
+    def remove(self, flight: Flight) -> bool:
+        """Note its end. Return whether it has held an invalidation back."""
+        del self._by_key[flight.key][flight]
+        if not self._by_key[flight.key]:
+            del self._by_key[flight.key]
+        return self._held_s.pop(flight, None) is not None
+
+    def report(self, key: Key, version: Version) -> int:
+        """Note a version, and return the number of its key's requests."""
+        flights = self._by_key.get(key)
+        if flights is None:
+            return 0
+        for flight in flights:
+            flight.newest = max(flight.newest, version)
+        return len(flights)
+
+    def holds_back(self, reader: Reader, key: Key) -> bool:
+        """Return whether a write of the reader takes over the duty to tell it of a change."""
+        for flight in self._by_key.get(key) or {}:
+            if flight.is_quiet and flight.ticket.reader is reader:
+                self._held_s.setdefault(flight, inf)
+                return True
+        return False
+
+    def poll(self, now_s: float) -> None:
+        """Release the invalidations that slow writes hold back."""
+        for flight, since_s in [*self._held_s.items()]:
+            self._held_s[flight] = min(since_s, now_s)
+            if now_s > since_s + HELD_MAX_S:
+                del self._held_s[flight]
+                flight.ticket.reader.tell(flight.key, "change")

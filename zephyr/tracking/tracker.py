@@ -1,0 +1,327 @@
+"""The tracking clients of one node: it watches their requests, and applies the rules of `zephyr.tracking`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
+
+from zephyr.protocol import features
+from zephyr.protocol.calls import Services
+from zephyr.protocol.events import CompleteRequest
+from zephyr.protocol.keys import Key, key_name
+from zephyr.protocol.model import (
+    FlushMark,
+    Instant,
+    Outcome,
+    ReadRequest,
+    Request,
+    UpdateRequest,
+    Version,
+    WriteRequest,
+)
+from zephyr.protocol.operations import AskChanges
+from zephyr.protocol.requests import READ_AFTER_WRITE, READ_BEFORE_WRITE
+from zephyr.protocol.versions import needs_version
+from zephyr.replication.coordinator import Coordinator
+from zephyr.replication.jobs import refused
+from zephyr.resources.scheduler import Kind, Worker
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_expires_unix_ms, record_is_tombstone
+from zephyr.tracking.broadcast import Broadcast
+from zephyr.tracking.entries import Entry
+from zephyr.tracking.feeds import SILENCE_S, Feeds
+from zephyr.tracking.follower import TICK_S, Follower
+from zephyr.tracking.in_flight import HELD_MAX_S, Flight, Flights
+from zephyr.tracking.readers import REASONS, Reader, Reason, Ticket
+from zephyr.tracking.source import Source
+from zephyr.tracking.table import Table
+
+TOLD_WITHIN_S: Final = 3.0
+"""Guarantee 11."""
+LATE_S: Final = 0.5
+"""If invalidating single copies takes longer, all readers drop everything."""
+WARM_UP_MAX_S: Final = 0.5
+"""A new reader waits this long for the journals. Until they are followed, each read is invalidated at once."""
+UNSURE_S: Final = 1.0
+"""The life of what an update has read, while an owner is not followed. Its round may have asked that owner."""
+FULL_NOTICE_S: Final = 60.0
+FULL_NOTICE: Final = "it lacks the memory to track all near caches; raise --memory, or cache fewer keys"
+TELL_WORK: Final = 8192
+LOOKUP_WORK: Final = 128
+
+assert SILENCE_S + max(LATE_S, HELD_MAX_S) + 4 * TICK_S < TOLD_WITHIN_S
+
+
+class TrackingStatus(NamedTuple):
+    """The figures for people."""
+
+    clients: int
+    keys: int
+    prefixes: int
+    invalidations: dict[str, int]
+    """By reason. Dropping everything counts once for each client."""
+    lag_s: float
+    """The age of the oldest news from a member that is followed."""
+    unfollowed: tuple[str, ...]
+
+
+class Tracker:
+    """Without readers, it only answers other nodes."""
+
+    def __init__(self, coordinator: Coordinator, epoch: int) -> None:
+        context = self._context = coordinator.context
+        self.readers: dict[Reader, None] = {}
+        self.broadcast = Broadcast(context.ledger.accounts["tracking"])
+        self._coordinator = coordinator
+        self._source = Source(context, epoch)
+        self._follower: Follower | None = None
+        self._table = Table(context.ledger.accounts["tracking"], self._tell)
+        self._flights = Flights()
+        self._counts = dict.fromkeys(REASONS, 0)
+        self._flushes: tuple[FlushMark, ...] = ()
+        self._warming: dict[int, float] = {}
+        """The requests that wait for the journals, with their deadlines."""
+        self._tick_s = inf
+        self._urgent_s = inf
+        """Since when the table has had urgent work."""
+        self._worker = Worker(context.scheduler, Kind.INVALIDATIONS, self._sweeps)
+
+    def offer(self, services: Services) -> None:
+        """Serve the peers."""
+        services.add(AskChanges, self._source.serve)
+
+    def status(self, now: Instant) -> TrackingStatus:
+        """Take a snapshot."""
+        feeds = [] if self._follower is None else self._follower.feeds.all
+        heard_s = min([now.monotonic_s, *[feed.heard_s for feed in feeds if feed.gap_until_s < inf]])
+        return TrackingStatus(
+            len(self.readers),
+            len(self._table.listed.by_key),
+            self.broadcast.prefix_count,
+            dict(self._counts),
+            now.monotonic_s - heard_s,
+            tuple([feed.node_id for feed in feeds if feed.gap_until_s == inf]),
+        )
+
+    def notices(self, now: Instant) -> list[str]:
+        """Return the sentences for health."""
+        return [FULL_NOTICE] if now.monotonic_s < self._table.full_s + FULL_NOTICE_S else []
+
+    # --- readers --------------------------------------------------------------------------------------
+
+    def open(self, wake: Callable[[], object]) -> Reader:
+        """Return a new reader. A `TrackRequest` must follow."""
+        reader = Reader(self._context.ledger.accounts["invalidations"], self._counts, wake)
+        self.readers[reader] = None
+        return reader
+
+    def dismiss(self, reader: Reader) -> None:
+        """Invalidate all copies of a reader, because a connection ends."""
+        self._table.forget(reader)
+        reader.tell_all(None)
+
+    def close(self, reader: Reader) -> None:
+        """Forget a reader. After the last one, no journal is followed."""
+        reader.close()
+        del self.readers[reader]
+        self.broadcast.remove(reader)
+        self._table.forget(reader)
+        if not self.readers and self._follower is not None:
+            self._follower.stop()
+            self._follower = None
+            self._doubt(-inf)
+
+    def warm_up(self, now: Instant) -> Outcome | int:
+        """Follow the journals. Return success, or the id of a request that succeeds when reads can be tracked."""
+        context = self._context
+        if not context.calls.has(features.TRACKING):
+            has_ring = len(context.replica.ring.members) > 0
+            return refused(needs_version(features.TRACKING, "tracking") if has_ring else context.no_ring_detail())
+        if self._follower is None and self.readers:
+            feeds = Feeds(context.settings.request_timeout, self._doubt)
+            self._follower = Follower(context, self._source, feeds, self._report)
+            self._follower.follow_ring(now)
+            self._flushes, self._tick_s = context.replica.store.flush_marks, now.monotonic_s + TICK_S
+        if self._follower is None or self._follower.follows_reachable():
+            return Outcome()
+        request_id = context.calls.next_id()
+        self._warming[request_id] = now.monotonic_s + WARM_UP_MAX_S
+        return request_id
+
+    # --- requests -------------------------------------------------------------------------------------
+
+    def submit(self, request: Request, now: Instant) -> Outcome | int:
+        """Like `Coordinator.submit`, for the requests of all clients while some of them track."""
+        flight = None if request.ticket is None else self._begin(request, request.ticket)
+        result = self._coordinator.submit(request, now)
+        if flight is None and type(request) is ReadRequest:
+            return result
+        is_deletion = type(request) is WriteRequest and request.value is None
+        if type(result) is Outcome:
+            if flight is not None and flight.is_read and result.record is None:  # This node's store has answered.
+                found = self._context.replica.store.stored(key_slot(request.key), request.key)
+                result.seen = found if found and record_is_tombstone(found) else b""
+            self._end(request.key, is_deletion, flight, result, now)
+        else:
+            assert type(result) is int
+            self._coordinator.observers[result] = partial(self._end, request.key, is_deletion, flight)
+        return result
+
+    def _begin(self, request: Request, ticket: Ticket) -> Flight | None:
+        reader, is_read = ticket.reader, type(request) is ReadRequest
+        if reader.is_closed:
+            return None
+        is_update = type(request) is UpdateRequest and len(request.commands) > 0
+        is_kept = ticket.is_cached and (is_read or is_update)
+        if is_kept:
+            reader.note_read(ticket, request.key)
+        is_tracked, is_quiet = is_kept and not reader.is_broadcast, reader.skips_own and not is_read
+        if type(request) is UpdateRequest:
+            request.is_tracked = is_tracked
+        if not (is_tracked or is_quiet):
+            return None
+        flight = Flight(ticket, request.key, self._generation(), is_read=is_read, is_quiet=is_quiet)
+        self._flights.add(flight)
+        return flight
+
+    def _generation(self) -> int:
+        return self._context.placements.generation + (0 if self._follower is None else self._follower.feeds.generation)
+
+    def _end(self, key: Key, is_deletion: bool, flight: Flight | None, outcome: Outcome, now: Instant) -> None:  # noqa: FBT001
+        """Take an outcome before its client does. So this node's readers hear of a write before its writer."""
+        is_success = outcome.failure is None and not outcome.missing_bytes
+        written = outcome.version if is_success and len(outcome.version) == VERSION_BYTES else b""
+        if written:
+            self._report(key, written, is_deletion)
+        if flight is None:
+            return
+        reader, is_own = flight.ticket.reader, flight.is_quiet and len(written) > 0
+        if self._flights.remove(flight) and not (is_own and flight.newest == written):
+            reader.tell(key, "change")
+        if reader.is_closed:
+            return
+        if is_own and reader.is_broadcast:
+            self.broadcast.note_own(reader, written)
+        if is_success and flight.is_read:
+            self._hold(flight, outcome.record or outcome.seen, b"", now)
+        elif is_success and outcome.reads:
+            if written and outcome.reads & READ_BEFORE_WRITE and not is_own:
+                reader.tell_after(flight.ticket, key, "change")
+            if not written or outcome.reads & READ_AFTER_WRITE:
+                self._hold(flight, outcome.seen, written, now)
+
+    def _hold(self, flight: Flight, record: bytes, written: Version, now: Instant) -> None:
+        """Remember what a request has read. `record` is a value, a tombstone, or empty."""
+        context, ticket, key, now_s = self._context, flight.ticket, flight.key, now.monotonic_s
+        version = written or record[:VERSION_BYTES] or VERSION_ZERO
+        is_value = len(record) > 0 and not record_is_tombstone(record)
+        read = Entry(key, version, now_s, is_miss=not is_value)
+        if ticket.drops_all or self._follower is None:
+            ticket.reader.tell_after(ticket, key, "unfollowed")
+            if ticket.drops_all and key not in ticket.keys:
+                self._table.name_after(ticket, read)
+            return
+        expires_unix_ms = record_expires_unix_ms(record) if is_value else 0
+        placement, feeds = context.placements.of(key_slot(key)), self._follower.feeds
+        entry = self._table.hold(ticket.reader, read)
+        if entry is None:
+            ticket.reader.tell_after(ticket, key, "table-full")
+        elif flight.newest > version:
+            ticket.reader.tell_after(ticket, key, "change")
+        elif flight.generation != self._generation() or not feeds.covers(placement.reachable):
+            ticket.reader.tell_after(ticket, key, "unfollowed")
+        elif is_value and context.replica.store.after_flushes(key, record) != record:
+            ticket.reader.tell_after(ticket, key, "flush")  # Its owners have yet to learn of that.
+        else:
+            left_s = 0.0 if context.skew.is_off else (expires_unix_ms - context.clock.now_unix_ms(now.unix_ms)) / 1000
+            if expires_unix_ms and left_s < context.settings.tracking_max_age:
+                self._table.listed.end_at(entry, now_s + left_s, "expiry")
+            if not flight.is_read and not feeds.covers(placement.writers):
+                self._table.listed.end_at(entry, now_s + UNSURE_S, "unfollowed")
+
+    # --- changes and doubts ---------------------------------------------------------------------------
+
+    def _report(self, key: Key, version: Version, is_tombstone: bool) -> int:  # noqa: FBT001
+        """Tell those who may have an older version, and return the work.
+
+        A repeated report counts too: after the first owner's line, a quorum can still return the old value.
+        """
+        lookup_count = self._flights.report(key, version) + self.broadcast.lookup_count
+        told_count = self._table.report(key, version, is_tombstone=is_tombstone)
+        if self.broadcast.lookup_count:
+            for reader in self.broadcast.listeners(key_name(key), version):
+                self._tell(reader, key, "expiry" if version == VERSION_ZERO else "change")
+                told_count += 1
+        return lookup_count * LOOKUP_WORK + told_count * TELL_WORK
+
+    def _tell(self, reader: Reader, key: Key, reason: Reason) -> None:
+        if not (reader.skips_own and reason == "change" and self._flights.holds_back(reader, key)):
+            reader.tell(key, reason)
+
+    def _doubt(self, since_s: float, reason: Reason = "lost") -> None:
+        """Invalidate the reads from a monotonic second on."""
+        if since_s > -inf:
+            self._table.doubted_s = min(self._table.doubted_s, since_s)
+            self.broadcast.doubt("gap")
+        else:
+            self._table.clear()
+            self.broadcast.doubt(reason)
+            for reader in self.readers:
+                reader.tell_all(reason)
+        self._worker.wake()
+
+    def _sweeps(self, now: Instant) -> bool:
+        """Invalidate the copies that are due, while the turn has time. Return whether none is left."""
+        share = self._context.scheduler.shares[Kind.INVALIDATIONS]
+        while share.has_time():
+            if not (steps := self._table.step(now.monotonic_s)):
+                return True
+            share.spend(steps * TELL_WORK)
+        return False
+
+    # --- time -----------------------------------------------------------------------------------------
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return min(self._tick_s, self._source.due_s)
+
+    def poll(self, now: Instant) -> None:
+        """Follow the ring and its flushes, and do the work that is due. Call this after each event."""
+        follower, replica, now_s = self._follower, self._context.replica, now.monotonic_s
+        if now_s >= self._source.due_s:
+            self._source.poll(now_s)
+        if follower is not None:
+            if replica.store.flush_marks is not self._flushes:
+                known, self._flushes = {mark.version for mark in self._flushes}, replica.store.flush_marks
+                if any(mark.version not in known for mark in self._flushes):
+                    self._doubt(-inf, "flush")
+            if follower.ring_version != replica.version:
+                self.broadcast.doubt("gap")
+                follower.follow_ring(now)
+        if now_s >= self._tick_s:
+            self._tick_s = inf if follower is None else now_s + TICK_S
+            if follower is not None:
+                self._tick(follower, now)
+            self._end_warm_ups(now_s)
+
+    def _tick(self, follower: Follower, now: Instant) -> None:
+        table, now_s = self._table, now.monotonic_s
+        follower.tick(now)
+        table.forgotten.resume_all()
+        table.aged_s = max(now_s - self._context.settings.tracking_max_age, follower.evicted_s)
+        if not self._worker.is_queued and not self._sweeps(now):
+            self._worker.wake()
+        self._urgent_s = min(self._urgent_s, now_s) if table.is_urgent(now_s) else inf
+        if now_s > self._urgent_s + LATE_S:
+            self._doubt(-inf, "backlog")
+        self._flights.poll(now_s)
+        if self.broadcast.cleared_s:
+            self.broadcast.poll(now_s, table.aged_s, is_whole=follower.is_whole())
+
+    def _end_warm_ups(self, now_s: float) -> None:
+        for request_id, deadline_s in [*self._warming.items()]:
+            if now_s >= deadline_s or self._follower is None or self._follower.follows_reachable():
+                del self._warming[request_id]
+                self._context.requests.emit(CompleteRequest(request_id, Outcome()))
