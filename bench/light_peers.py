@@ -39,7 +39,7 @@ from zephyr.protocol.events import (
 )
 from zephyr.protocol.model import Instant, Member
 from zephyr.protocol.peer import Operation, Status
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.system.clock import monotonic_s
 
 SEEDS = 3
@@ -72,7 +72,7 @@ class LightPeer:
             identity=lambda: self.swim.member, ring_version=lambda: bytes(8), serve=self._serve, replied=_ignore,
             failed=_ignore, dispatch=_ignore,
         )  # fmt: skip
-        self.peers = PeerTransport(settings, host, self.rng, Ledger(settings))
+        self.peers = PeerTransport(settings, host, self.rng, MemoryLedger(settings))
         self._carry_out: dict[type, Callable[[Any], None]] = dict.fromkeys((Note, SendBroadcasts, Stop), _ignore)
         self._carry_out |= dict.fromkeys((SendDatagram, OpenStream, ReplyStream, ResolveSeeds), self.gossip.execute)
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from bench.keys import key_of, value_of
 from bench.rows import ROUNDS, Measured, median, rounded, row
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -31,7 +31,7 @@ def make_store(*, memory_bytes_max: int = 8 << 30, eviction: str = "slru", ghost
         ghosts_max=ghosts_max,
         eviction=eviction,
         slot_of=key_slot,
-        scheduler=Scheduler(Ledger(Settings())),
+        scheduler=Scheduler(MemoryLedger(Settings())),
     )
 
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from zephyr.protocol.model import Version
 from zephyr.store.large.body import Body, empty_body
-from zephyr.store.large.head import pack_step
+from zephyr.store.large.head import pack_delta
 from zephyr.store.record import ValueType, head_extensions, pack_record
 from zephyr.store.store import Store
 
@@ -24,7 +24,7 @@ class Revision(NamedTuple):
     def head(self, base: Revision) -> bytes:
         """Return the head with the delta from a revision that has no other fields."""
         changed = [member for member in self.members if member not in base.members]
-        delta = pack_step(base.version, self.version, dict(changed), self.body())
+        delta = pack_delta(base.version, self.version, dict(changed), self.body())
         return pack_record(self.version, delta, extensions=head_extensions(ValueType.HASH))
 
 

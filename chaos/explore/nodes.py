@@ -24,7 +24,7 @@ from zephyr.protocol.model import UNSENT, Instant, NodeId, Outcome, Request, Ver
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.replica import Replica
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.ring.slots import key_slot
@@ -123,7 +123,7 @@ def build_coordinator(setup: Setup) -> Coordinator:
         ghosts_max=10,
         eviction=settings.eviction,
         slot_of=key_slot,
-        scheduler=Scheduler(Ledger(settings)),
+        scheduler=Scheduler(MemoryLedger(settings)),
     )
     record, ghost, is_in_sync, revision = setup.content
     replica = Replica(settings, RING, store, HybridLogicalClock(settings.id), lambda _slot: is_in_sync, calls=calls)

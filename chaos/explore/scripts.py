@@ -22,7 +22,7 @@ from zephyr.chaos.explore.verdict import Judge
 from zephyr.chaos.explore.world import FAULTS, State, Step, World
 from zephyr.protocol.operations import OK, OPERATIONS
 from zephyr.protocol.peer import Operation
-from zephyr.store.large.head import is_head, state_of
+from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.record import (
     VERSION_BYTES,
     VERSION_ZERO,
@@ -96,7 +96,7 @@ def _shown(value: object) -> str:
     if value == version:
         return text
     if is_head(value):
-        return f"head of {_shown(state_of(value))}@{text}"
+        return f"head of {_shown(revision_of(value))}@{text}"
     return f"{'tombstone' if record_is_tombstone(value) else repr(record_value(value))[2:-1]}@{text}"
 
 

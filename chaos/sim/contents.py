@@ -13,7 +13,7 @@ from zephyr.redis.types.kinds import KINDS
 from zephyr.redis.types.packed import decode_array
 from zephyr.redis.types.score_ranges import unpack_score
 from zephyr.store.large.body import Body
-from zephyr.store.large.head import state_of
+from zephyr.store.large.head import revision_of
 
 
 def product_key(key: str) -> Key:
@@ -24,7 +24,7 @@ def product_key(key: str) -> Key:
 
 def find_body(simulation: Simulation, key: Key, step: bytes) -> Body | None:
     """Return the body that a head or a reference names, from any node."""
-    bodies = (item.node.store.bodies.find(key, state_of(step)) for item in simulation.nodes.values())
+    bodies = (item.node.store.bodies.find(key, revision_of(step)) for item in simulation.nodes.values())
     return next((body for body in bodies if body is not None), None)
 
 

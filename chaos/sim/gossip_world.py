@@ -27,12 +27,12 @@ from zephyr.errors import WireError
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.local import LocalHealth, LocalMember
-from zephyr.gossip.pings import Pings
-from zephyr.gossip.probes import Relays
+from zephyr.gossip.pings import PingHandler
+from zephyr.gossip.probes import IndirectProbes
 from zephyr.gossip.suspicion import Suspicion
-from zephyr.gossip.suspicion_handler import Verdicts
+from zephyr.gossip.suspicion_handler import SuspicionHandler
 from zephyr.gossip.swim import LIFEGUARD, Swim, Variant
-from zephyr.gossip.table import Record
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.events import (
     DatagramReceived,
     Effect,
@@ -109,27 +109,27 @@ class _PlainHealth(LocalHealth):
         """Keep the best health, because plain SWIM always trusts this node."""
 
 
-class _PlainPings(Pings):
-    def messages(self, target: Record, sequence: int) -> list[bytes]:
+class _PlainPings(PingHandler):
+    def messages(self, target: MemberEntry, sequence: int) -> list[bytes]:
         return [encode_message(Ping(sequence, target.member.id))]
 
-    def _accusations(self, record: Record) -> list[bytes]:
+    def _accusations(self, record: MemberEntry) -> list[bytes]:
         return [] if record.state == "suspect" else super()._accusations(record)
 
 
-class _PlainRelays(Relays):
+class _PlainRelays(IndirectProbes):
     def _relay_late(self, sequence: int, _now: Instant) -> None:
         """Send no nack, because plain SWIM has none."""
 
 
-class _PlainVerdicts(Verdicts):
+class _PlainVerdicts(SuspicionHandler):
     def _confirmations_expected(self) -> int:
         return 0
 
-    def _show_suspicion(self, argument: tuple[Record, Suspicion], _now: Instant) -> None:
+    def _show_suspicion(self, argument: tuple[MemberEntry, Suspicion], _now: Instant) -> None:
         """Ask no member about a suspicion. Only gossip spreads it."""
 
-    def _correct_sender(self, record: Record, packet: Packet | None, source: Address) -> None:
+    def _correct_sender(self, record: MemberEntry, packet: Packet | None, source: Address) -> None:
         """Send no correction. Gossip updates members with an old state."""
 
 

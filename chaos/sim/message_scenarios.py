@@ -28,7 +28,7 @@ from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.simulator import SimulatedNode
 from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.model import Failure, Outcome, PublishRequest, SubscribeRequest, UpdateRequest
-from zephyr.protocol.pubsub import CHANNEL, PATTERN, UNKNOWN_POSTS, Post
+from zephyr.protocol.pubsub import CHANNEL, PATTERN, UNKNOWN_PUBLICATIONS, Publication
 from zephyr.redis.replies import Publishing
 from zephyr.ring.slots import key_slot
 
@@ -149,7 +149,7 @@ class MessagesRun(RandomFaults):
             self._run_script(simulated, self._new_message(simulated), go_on)
         else:
             messages = [self._new_message(simulated) for _ in range(rng.choice((1, 1, 3)))]
-            posts: list[Post] = [(CHANNEL, sent.channel, sent.name.encode()) for sent in messages]
+            posts: list[Publication] = [(CHANNEL, sent.channel, sent.name.encode()) for sent in messages]
             simulation.submit_then(simulated, PublishRequest(posts), lambda outcome: self._complete(messages, outcome))
             go_on()
 
@@ -190,7 +190,7 @@ class MessagesRun(RandomFaults):
                 sent.is_owed = True
                 simulation.submit_then(simulated, PublishRequest(reply.posts, is_owed=True), on_published)
             elif outcome.failure is Failure.UNKNOWN:
-                simulation.submit_then(simulated, PublishRequest([UNKNOWN_POSTS], is_owed=True), on_published)
+                simulation.submit_then(simulated, PublishRequest([UNKNOWN_PUBLICATIONS], is_owed=True), on_published)
             else:
                 simulated.node.hub.settle()
                 sent.outcome = "fail"

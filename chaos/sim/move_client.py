@@ -33,7 +33,7 @@ from zephyr.protocol.model import Failure, Outcome, Request, UpdateRequest
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import reference_in
-from zephyr.redis.moves import NO_SUCH_KEY, Move, MoveError, advance
+from zephyr.redis.moves import NO_SUCH_KEY, KeyMove, MoveError, advance
 from zephyr.redis.replies import CommandError, Error
 
 EVICTED_ONE_IN = 4
@@ -66,7 +66,7 @@ class MoveClient:
         self._call = call
         self._answer = answer
         name, self._new = call.steps[0]
-        self._move = move = Move(
+        self._move = move = KeyMove(
             product_key(call.key), product_key(self._new), simulation.settings, simulated.node.calls.cluster_version(),
             lambda: simulation.instant(simulated.host).unix_ms,
         )  # fmt: skip

@@ -21,14 +21,14 @@ import pytest
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S, WAIT_MAX_S
 
-from zephyr.api.admission.controller import Admission
+from zephyr.api.admission.controller import AdmissionController
 from zephyr.api.client_socket import Step
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
 from zephyr.node import Node
-from zephyr.protocol.events import CompleteRequest, CompleteSurvey, Event, Started, TimerFired
+from zephyr.protocol.events import CompleteQuery, CompleteRequest, Event, Started, TimerFired
 from zephyr.protocol.model import AnyRequest, Instant, Member, Outcome, SurveyRequest
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.slots import key_slot
 from zephyr.runtime.client_security import ClientSecurity
 from zephyr.store.record import (
@@ -119,7 +119,7 @@ class TappedNode:
         while not isinstance(result, Outcome):
             assert time.monotonic() < give_up_s, f"no result for {request}"
             for effect in node.end_turn(now())[0] if node.has_output() else node.handle(TimerFired(), now()):
-                if isinstance(effect, CompleteRequest | CompleteSurvey) and effect.request_id == result:
+                if isinstance(effect, CompleteRequest | CompleteQuery) and effect.request_id == result:
                     return effect.outcome if isinstance(effect, CompleteRequest) else effect.result
         return result
 
@@ -225,7 +225,7 @@ class Served:
         return parse_address(self.api.bound_address)
 
     @property
-    def admission(self) -> Admission:
+    def admission(self) -> AdmissionController:
         return self.api.commands.admission
 
     async def connect(self, receive_buffer_bytes: int = 0) -> Client:
@@ -276,7 +276,7 @@ async def serving(
         now=clock,
         metrics=metrics,
         limits=limits,
-        ledger=Ledger(config),
+        ledger=MemoryLedger(config),
     )
     await api.bind()
     api.serve(node.core)
@@ -310,7 +310,7 @@ def a_member() -> Member:
 
 
 def _a_new_node(settings: Settings, ledger=None) -> Node:
-    ledger = ledger or Ledger(settings)
+    ledger = ledger or MemoryLedger(settings)
     return Node(replace(settings, etcd=()), a_member(), random.Random(1), _before(now(), START_STEPS), ledger)
 
 

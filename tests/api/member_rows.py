@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from zephyr.config import Settings, format_address
 from zephyr.node import Node
 from zephyr.protocol.model import MemberView
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 
 
 def a_row(node_id: str, http: str, **values: Any) -> MemberView:
@@ -29,7 +29,7 @@ def a_row(node_id: str, http: str, **values: Any) -> MemberView:
 def a_node(*rows: MemberView) -> Node:
     """A node n1 whose member list has these rows besides its own."""
     settings = Settings(id="n1", etcd=())
-    node = Node(settings, a_member(), random.Random(1), now(), Ledger(settings))
+    node = Node(settings, a_member(), random.Random(1), now(), MemoryLedger(settings))
     mine = a_row("n1", "127.0.0.1:1")
     node._rings.view = replace(node.view, members=(mine, *rows), owners=tuple(row.member.id for row in (mine, *rows)))
     return node

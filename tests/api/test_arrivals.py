@@ -2,11 +2,11 @@
 
 import pytest
 
-from zephyr.api.arrivals import IN_TRANSIT_BYTES_MAX, Arrivals
+from zephyr.api.arrivals import IN_TRANSIT_BYTES_MAX, ArrivalTimes
 
 
 def behind(request_count=9):
-    arrivals = Arrivals(timeout_s=2)
+    arrivals = ArrivalTimes(timeout_s=2)
     arrivals.fall_behind(100)
     arrivals.request_count = request_count
     return arrivals

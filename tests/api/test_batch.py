@@ -17,16 +17,16 @@ from zephyr.api import batch as order
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
 from zephyr.api.http.batch import JsonBatch
-from zephyr.api.http.requests import Requests
-from zephyr.api.http.responses import Responses, entity_tag
-from zephyr.api.http.targets import Target, key_text
+from zephyr.api.http.requests import KeyRequestBuilder
+from zephyr.api.http.responses import ResponseBuilder, entity_tag
+from zephyr.api.http.targets import RequestTarget, key_text
 from zephyr.config import Settings
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 from zephyr.runtime.memory_guard import PEAK_FACTOR
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 
-REQUESTS = Requests(Settings(id="n1", replicas=3, value_max=1000))
-RESPONSES = Responses(Settings(id="n1"))
+REQUESTS = KeyRequestBuilder(Settings(id="n1", replicas=3, value_max=1000))
+RESPONSES = ResponseBuilder(Settings(id="n1"))
 TIMEOUT_S = 2.0
 
 
@@ -46,8 +46,8 @@ def delete(key: str) -> dict[str, Any]:
     return {"op": "delete", "key": key}
 
 
-def read(body: Any, query: bytes = b"", contract: Requests = REQUESTS) -> JsonBatch:
-    operations = JsonBatch(contract, Target(b"/batch", query), TIMEOUT_S)
+def read(body: Any, query: bytes = b"", contract: KeyRequestBuilder = REQUESTS) -> JsonBatch:
+    operations = JsonBatch(contract, RequestTarget(b"/batch", query), TIMEOUT_S)
     operations.read(body if isinstance(body, bytes) else json.dumps(body).encode())
     return operations
 
@@ -262,7 +262,7 @@ def test_a_response_takes_the_place_of_its_values_within_what_the_guard_allows_f
 
 
 def test_a_long_batch_of_strings_is_read():
-    large = Requests(Settings(id="n1"))
+    large = KeyRequestBuilder(Settings(id="n1"))
     strings = "\\u0041" * 1000 + '\\"' * 1000 + ",:{}[]" * 1000
     body = b"[" + b",".join(b'{"op": "put", "key": "%d", "value": "%b"}' % (n, b"QUFB" * 1500) for n in range(999))
     operations = read(body + b', "' + strings.encode() + b'"]', contract=large)
@@ -287,7 +287,7 @@ def test_a_batch_has_its_bounds():
 )
 def test_a_query_that_cannot_be_obeyed_is_refused(query):
     with pytest.raises(RefusedError) as refused:
-        JsonBatch(REQUESTS, Target(b"/batch", query), TIMEOUT_S)
+        JsonBatch(REQUESTS, RequestTarget(b"/batch", query), TIMEOUT_S)
     assert refused.value.problem.status == 400
 
 

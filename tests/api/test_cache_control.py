@@ -6,7 +6,7 @@ import pytest
 
 from zephyr.api.http import openapi
 from zephyr.api.http.headers import parse_content
-from zephyr.api.http.responses import Responses
+from zephyr.api.http.responses import ResponseBuilder
 from zephyr.config import Settings
 from zephyr.protocol.model import Condition, Outcome
 from zephyr.store.record import pack_record
@@ -48,8 +48,8 @@ DESCRIBED = openapi.document(SETTINGS)["components"]["headers"]["Cache-Control"]
 def test_the_strictest_directive_of_the_writer_reaches_the_reader(written, served):
     content = parse_content({"Cache-Control": written, "Content-Type": "a/b", "Content-Encoding": "gzip"})
     outcome = Outcome(record=pack_record(bytes(16), b"v", 100_000, content))
-    found = Responses(SETTINGS).outcome_of_read(outcome, 0)
-    unchanged = Responses(SETTINGS).outcome_of_read(outcome, 0, (Condition(False, ()),))
+    found = ResponseBuilder(SETTINGS).outcome_of_read(outcome, 0)
+    unchanged = ResponseBuilder(SETTINGS).outcome_of_read(outcome, 0, (Condition(False, ()),))
     for response in (found, unchanged):
         assert [value for name, value in response.headers if name == b"Cache-Control"] == [served.encode()]
     assert found.headers[:2] == ((b"Content-Type", b"a/b"), (b"Content-Encoding", b"gzip"))

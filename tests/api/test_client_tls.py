@@ -17,12 +17,12 @@ from http_served import PATIENT, now, reloading, serving, stored, until
 from steady_loops import SteadyUvloop
 
 from zephyr.api import tls
-from zephyr.api.admission.queues import Window
+from zephyr.api.admission.queues import InFlightLimit
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.etcd.tls import Certificates
-from zephyr.resources.ledger import Ledger
+from zephyr.etcd.tls import EtcdCertificates
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.runtime.client_security import ClientSecurity
 from zephyr.telemetry.metrics import Metrics
 
@@ -156,7 +156,7 @@ async def test_handshakes_wait_for_their_turn_while_established_clients_are_serv
     async with secured(files) as served:
         established, gate = await connect(served, files), served.api.listener.tls.gate
         assert await established.is_usable()
-        gate.window, room = Window(0, 0, float("inf")), gate.window
+        gate.window, room = InFlightLimit(0, 0, float("inf")), gate.window
         storm = asyncio.gather(*(connect(served, files) for _ in range(20)))
         await until(lambda: gate.waiting == 20, "all wait")
         assert await established.is_usable()
@@ -229,7 +229,7 @@ async def test_a_certificate_of_the_chain_that_expires_first_counts_but_stops_no
     expiry = datetime(2001, 1, 1, tzinfo=UTC)
     expired = files.ca.issue_cert("intermediate", not_after=expiry).cert_chain_pems[0].bytes()
     settings = Settings(**files.tls_settings, etcd_cert=str(files.cert), etcd_key=str(files.key))
-    api = HttpApi(settings, backend=None, dispatch=id, now=now, metrics=Metrics(), ledger=Ledger(settings))
+    api = HttpApi(settings, backend=None, dispatch=id, now=now, metrics=Metrics(), ledger=MemoryLedger(settings))
     security = ClientSecurity(settings, api)
     watch = asyncio.create_task(security.watch())
     files.cert.write_bytes(files.cert.read_bytes() + expired)
@@ -239,7 +239,7 @@ async def test_a_certificate_of_the_chain_that_expires_first_counts_but_stops_no
     watch.cancel()
     assert notice == "a certificate in the chain of --tls-cert expired on 2001-01-01 00:00 UTC"
     assert security.metrics()["zephyr_certificate_expires_timestamp_seconds"] == {"tls-cert": expiry.timestamp()}
-    assert Certificates(settings).expiries == {"etcd-cert": expiry.timestamp()}
+    assert EtcdCertificates(settings).expiries == {"etcd-cert": expiry.timestamp()}
 
 
 def test_pem_files_are_read_as_editors_save_them(files):

@@ -12,26 +12,26 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.api import errors
-from zephyr.api.commands import Commands
+from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
 from zephyr.api.http.headers import parse_conditions, parse_content_type
 from zephyr.api.http.parameters import lenient_parameter, parse_ttl_ms, parse_unix_ms
-from zephyr.api.http.requests import Requests
-from zephyr.api.http.response import Response
-from zephyr.api.http.responses import Responses, entity_tag, http_date
-from zephyr.api.http.targets import KV_METHODS, Target, key_text, parse_key, parse_target
+from zephyr.api.http.requests import KeyRequestBuilder
+from zephyr.api.http.response import HttpResponse
+from zephyr.api.http.responses import ResponseBuilder, entity_tag, http_date
+from zephyr.api.http.targets import KV_METHODS, RequestTarget, key_text, parse_key, parse_target
 from zephyr.api.limits import TTL_MS_MAX
 from zephyr.config import Settings
 from zephyr.protocol.limits import TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.store.record import HybridLogicalClock, pack_record
 from zephyr.system.pauses import Pauses
 from zephyr.telemetry.metrics import Metrics
 
-REQUESTS = Requests(Settings(id="n1", replicas=3, value_max=1000))
-RESPONSES = Responses(Settings(id="n1"))
+REQUESTS = KeyRequestBuilder(Settings(id="n1", replicas=3, value_max=1000))
+RESPONSES = ResponseBuilder(Settings(id="n1"))
 NOW_MS = 1_700_000_000_500
 VERSION = (NOW_MS - 10_000).to_bytes(6, "big") + b"\x00\x07" + b"writertg"
 
@@ -46,13 +46,13 @@ def status_of(refused: pytest.ExceptionInfo) -> int:
     return refused.value.problem.status
 
 
-def header(response: Response, name: bytes) -> bytes | None:
+def header(response: HttpResponse, name: bytes) -> bytes | None:
     found = [value for given_name, value in response.headers if given_name == name]
     assert len(found) <= 1, f"{name!r} stands twice"
     return found[0] if found else None
 
 
-def problem(response: Response) -> dict:
+def problem(response: HttpResponse) -> dict:
     assert header(response, b"Content-Type") == b"application/problem+json"
     assert header(response, b"Content-Length") == b"%d" % len(response.body)
     assert header(response, b"Cache-Control") == b"no-store"
@@ -88,7 +88,7 @@ def problem(response: Response) -> dict:
     ],
 )
 def test_a_target_is_cut_in_two_and_left_as_it_came(raw, path, query):
-    assert parse_target(raw) == Target(path, query)
+    assert parse_target(raw) == RequestTarget(path, query)
 
 
 @pytest.mark.parametrize("raw", [b"/kv/a#b", b"/kv/a?ttl=1#", b"#", b"http://h/kv/#"])
@@ -188,7 +188,7 @@ def test_no_path_makes_anything_but_a_key_or_a_refusal(path):
     ],
 )
 def test_a_ttl_is_read_in_whole_milliseconds(text, ttl_ms):
-    request = REQUESTS.write_request("PUT", Target(b"/kv/a", b"ttl=" + text.encode()))
+    request = REQUESTS.write_request("PUT", RequestTarget(b"/kv/a", b"ttl=" + text.encode()))
     assert request.ttl_ms == ttl_ms
 
 
@@ -201,7 +201,7 @@ def test_a_ttl_is_read_in_whole_milliseconds(text, ttl_ms):
 )  # fmt: skip
 def test_a_ttl_that_is_none_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        REQUESTS.write_request("PUT", Target(b"/kv/a", b"ttl=" + text.encode()))
+        REQUESTS.write_request("PUT", RequestTarget(b"/kv/a", b"ttl=" + text.encode()))
     assert status_of(refused) == 400
 
 
@@ -223,13 +223,13 @@ def test_no_text_makes_anything_but_a_ttl_within_bounds_or_a_refusal(text):
 
 @pytest.mark.parametrize(("text", "timeout_s"), [("2", 2.0), ("60", 60.0), ("1m", 60.0), ("250ms", 0.25)])
 def test_a_timeout_is_read_like_a_ttl(text, timeout_s):
-    assert REQUESTS.read_request("GET", Target(b"/kv/a", b"timeout=" + text.encode())).timeout_s == timeout_s
+    assert REQUESTS.read_request("GET", RequestTarget(b"/kv/a", b"timeout=" + text.encode())).timeout_s == timeout_s
 
 
 @pytest.mark.parametrize("text", ["0", "60.001", "61", "2m", "x", "-1", "9" * 400])
 def test_a_timeout_out_of_bounds_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        REQUESTS.read_request("GET", Target(b"/kv/a", b"timeout=" + text.encode()))
+        REQUESTS.read_request("GET", RequestTarget(b"/kv/a", b"timeout=" + text.encode()))
     assert status_of(refused) == 400
 
 
@@ -249,7 +249,7 @@ def test_a_timeout_out_of_bounds_is_refused(text):
     ],
 )
 def test_a_quorum_is_one_two_all_or_a_number_up_to_the_replicas(method, name, text, quorum):
-    target = Target(b"/kv/a", f"{name}={text}".encode())
+    target = RequestTarget(b"/kv/a", f"{name}={text}".encode())
     understand = REQUESTS.read_request if name == "r" else REQUESTS.write_request
     assert understand(method, target).quorum == quorum
 
@@ -257,7 +257,7 @@ def test_a_quorum_is_one_two_all_or_a_number_up_to_the_replicas(method, name, te
 @pytest.mark.parametrize("text", ["0", "4", "99", "-1", "1.5", "most", "9" * 5000, "%C2%B2", "+"])
 def test_a_quorum_that_no_cluster_of_this_setting_can_meet_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        REQUESTS.read_request("GET", Target(b"/kv/a", b"r=" + text.encode()))
+        REQUESTS.read_request("GET", RequestTarget(b"/kv/a", b"r=" + text.encode()))
     assert status_of(refused) == 400
     assert len(refused.value.detail) < 200, "a client's text is quoted shortened"
 
@@ -301,21 +301,21 @@ def test_a_quorum_that_no_cluster_of_this_setting_can_meet_is_refused(text):
 def test_a_parameter_that_is_unknown_empty_or_twice_is_refused(method, query):
     understand = REQUESTS.read_request if method == "GET" else REQUESTS.write_request
     with pytest.raises(RefusedError) as refused:
-        understand(method, Target(b"/kv/a", query))
+        understand(method, RequestTarget(b"/kv/a", query))
     assert status_of(refused) == 400
 
 
 def test_all_parameters_together_make_one_request():
-    target = Target(b"/kv/a%20b", b"w=all&timeout=1.5s&ttl=7d")
+    target = RequestTarget(b"/kv/a%20b", b"w=all&timeout=1.5s&ttl=7d")
     expected = WriteRequest(b"a b", None, content_type=b"text/plain", ttl_ms=604_800_000, quorum="all", timeout_s=1.5)
     assert REQUESTS.write_request("PUT", target, b"text/plain") == expected
-    assert REQUESTS.read_request("GET", Target(b"/kv/a", b"")) == ReadRequest(b"a")
+    assert REQUESTS.read_request("GET", RequestTarget(b"/kv/a", b"")) == ReadRequest(b"a")
 
 
 @pytest.mark.parametrize("text", ["true", "false"])
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
 def test_a_write_is_sloppy_when_it_says_so(method, text):
-    request = REQUESTS.write_request(method, Target(b"/kv/a", b"sloppy=" + text.encode()))
+    request = REQUESTS.write_request(method, RequestTarget(b"/kv/a", b"sloppy=" + text.encode()))
     assert isinstance(request, WriteRequest)
     assert request.is_sloppy == (text == "true")
 
@@ -338,12 +338,12 @@ MET = Condition(True, ())
     ],
 )  # fmt: skip
 def test_a_change_that_depends_on_what_stands_is_an_update(method, query, conditions, expected):
-    assert REQUESTS.write_request(method, Target(b"/kv/a", query), b"t", conditions) == expected
+    assert REQUESTS.write_request(method, RequestTarget(b"/kv/a", query), b"t", conditions) == expected
 
 
 def test_a_change_that_depends_on_what_stands_is_never_sloppy():
     with pytest.raises(RefusedError) as refused:
-        REQUESTS.write_request("PUT", Target(b"/kv/a", b"sloppy=true"), b"", (MET,))
+        REQUESTS.write_request("PUT", RequestTarget(b"/kv/a", b"sloppy=true"), b"", (MET,))
     assert status_of(refused) == 400
 
 
@@ -355,7 +355,7 @@ def test_a_change_that_depends_on_what_stands_is_never_sloppy():
     ],
 )  # fmt: skip
 def test_a_step_is_an_integer_of_64_bits(text, step):
-    request = REQUESTS.write_request("POST", Target(b"/kv/a", b"incr=" + text.encode()))
+    request = REQUESTS.write_request("POST", RequestTarget(b"/kv/a", b"incr=" + text.encode()))
     assert isinstance(request, UpdateRequest)
     assert request.step == step
 
@@ -369,13 +369,13 @@ def test_a_step_is_an_integer_of_64_bits(text, step):
 )  # fmt: skip
 def test_a_step_that_is_none_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        REQUESTS.write_request("POST", Target(b"/kv/a", b"incr=" + text.encode()))
+        REQUESTS.write_request("POST", RequestTarget(b"/kv/a", b"incr=" + text.encode()))
     assert status_of(refused) == 400
     assert len(refused.value.detail) < 200
 
 
 def test_a_deletion_takes_no_content_type():
-    assert REQUESTS.write_request("DELETE", Target(b"/kv/a", b""), b"x" * 300) == WriteRequest(b"a", None)
+    assert REQUESTS.write_request("DELETE", RequestTarget(b"/kv/a", b""), b"x" * 300) == WriteRequest(b"a", None)
 
 
 def test_pages_take_the_first_parameter_of_a_name_and_ignore_the_others():
@@ -642,13 +642,13 @@ def test_an_increment_is_answered_with_the_new_number():
     ],
 )
 def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, value_bytes, timeout_s):
-    answers = Requests(Settings(id="n1", request_timeout=2.0))
-    write = answers.write_request("PUT", Target(b"/kv/a", query))
+    answers = KeyRequestBuilder(Settings(id="n1", request_timeout=2.0))
+    write = answers.write_request("PUT", RequestTarget(b"/kv/a", query))
     write.value = bytes(value_bytes)
     node = TappedNode()
     node.decide = lambda _request: Outcome()
     settings = Settings(id="n1", value_max=64 << 20)
-    commands = Commands(settings, node, now, Metrics(), Pauses(), ledger=Ledger(settings))
+    commands = CommandLayer(settings, node, now, Metrics(), Pauses(), ledger=MemoryLedger(settings))
     commands.node = node.started()
     commands.submit(commands.admission.new_caller(commands.access.anonymous), write, now(), print)
     assert write.timeout_s == timeout_s

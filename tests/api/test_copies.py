@@ -9,7 +9,7 @@ import pytest
 from member_rows import a_row
 
 from zephyr.api.admin import gather
-from zephyr.api.admin.copies import LACKING, Copies, lacking_page
+from zephyr.api.admin.copies import LACKING, ReplicaCounter, lacking_page
 from zephyr.config import SLOTS
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.ring.transition import SurvivingRing
@@ -45,7 +45,7 @@ def counted(holders_of, replicas=3):
 
 
 async def count(node, *nodes):
-    return await Copies(lambda: node).count(nodes)
+    return await ReplicaCounter(lambda: node).count(nodes)
 
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from zephyr.api.admin import gather
-from zephyr.api.admin.history import RECENT_STEPS, STEP_S, STEPS_MAX, History, seconds_to_next_step
+from zephyr.api.admin.history import RECENT_STEPS, STEP_S, STEPS_MAX, LoadHistory, seconds_to_next_step
 from zephyr.api.http import openapi
 from zephyr.protocol.model import Instant
 from zephyr.telemetry.request_counts import GET, PAGE, RequestCounts
@@ -20,7 +20,7 @@ def at(second: float) -> Instant:
 
 def test_a_step_has_the_growth_of_the_counters_without_admin_requests():
     counts, store = RequestCounts(), SimpleNamespace(evictions=7, bytes_used=100)
-    history = History(counts)
+    history = LoadHistory(counts)
     counts.observe(GET, 200, 5.0)
     history.sample(store, at(10))
     counts.observe(GET, 200, 0.0009, count=3)
@@ -34,7 +34,7 @@ def test_a_step_has_the_growth_of_the_counters_without_admin_requests():
 
 
 def test_the_history_is_bounded_and_a_peer_passes_all_of_it_on():
-    history = History(RequestCounts())
+    history = LoadHistory(RequestCounts())
     for number in range(STEPS_MAX + 10):
         history.sample(SimpleNamespace(evictions=0, bytes_used=number), at(STEP_S * number))
     page = {"id": "n1", "steps": list(history.steps)}
@@ -49,7 +49,7 @@ def test_steps_of_all_nodes_end_at_the_same_moments(second, next_second):
 
 
 def test_compaction_replaces_the_steps_by_equal_ones():
-    history, store = History(RequestCounts()), Mock(evictions=3, bytes_used=7)
+    history, store = LoadHistory(RequestCounts()), Mock(evictions=3, bytes_used=7)
     for second in range(3):
         history.sample(store, Instant(second, 1000 * second))
     before, causes = [*history.steps], history.recent_causes()

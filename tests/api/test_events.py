@@ -13,15 +13,15 @@ from http_served import DEADLINE_S, QUICK, Client, a_lonely_node, a_member, now,
 from msgspec.structs import replace as changed
 from waiting import NEVER_S
 
-from zephyr.api.admin.events import ENTRIES_MAX, Follower
+from zephyr.api.admin.events import ENTRIES_MAX, EventStreamCursor
 from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.node import Node
 from zephyr.node.timeline import TIMELINE_MAX
 from zephyr.protocol.events import DatagramReceived, DrainRequested, EvictionRequested, Started
 from zephyr.protocol.gossip import Dead, Packet, Suspect
 from zephyr.protocol.model import Instant, Member, TimelineEntry
-from zephyr.resources.ledger import Ledger
-from zephyr.ring.record import ClusterShape, Orders, Place, first_record
+from zephyr.resources.ledger import MemoryLedger
+from zephyr.ring.record import AdminCommands, Place, ReplicationConfig, first_record
 
 
 @dataclass
@@ -69,7 +69,7 @@ async def next_events(client: Client, count: int) -> list[Event]:
 
 def test_a_new_follower_receives_the_view_and_then_each_event():
     node = a_lonely_node()
-    follower = Follower(node, None)
+    follower = EventStreamCursor(node, None)
     view = {"authority": "gossip", "digest": node.view.version.hex()[-12:], "disagreements": 0}
     assert parsed(follower.take()) == [Event("view", view, None)]
     assert follower.take() == b""
@@ -86,22 +86,22 @@ def test_a_new_follower_receives_the_view_and_then_each_event():
 def test_a_follower_goes_on_after_the_last_event_that_it_has_seen():
     node = a_lonely_node()
     noted(node, "one", "two", "three")
-    events = parsed(Follower(node, node.timeline.end - 3).take())
+    events = parsed(EventStreamCursor(node, node.timeline.end - 3).take())
     assert [event.data.get("detail") for event in events] == ["two", "three", None]
-    assert [event.kind for event in parsed(Follower(node, node.timeline.end - 1).take())] == ["view"]
+    assert [event.kind for event in parsed(EventStreamCursor(node, node.timeline.end - 1).take())] == ["view"]
 
 
 @pytest.mark.parametrize("shift", [-1, -(10**6), 10**6])
 def test_a_number_of_another_life_brings_all_that_is_kept(shift):
     node = a_lonely_node()
     last_id = (node.timeline.first if shift < 0 else node.timeline.end) + shift
-    events = parsed(Follower(node, last_id).take())
+    events = parsed(EventStreamCursor(node, last_id).take())
     assert [event.kind for event in events] == [*(entry.kind for entry in node.timeline), "view"]
 
 
 def test_a_slow_follower_receives_the_number_of_lost_events_and_then_the_later_ones():
     node = a_lonely_node()
-    follower = Follower(node, None)
+    follower = EventStreamCursor(node, None)
     follower.take()
     noted(node, *map(str, range(TIMELINE_MAX + 7)))
     events = parsed(follower.take())
@@ -114,7 +114,7 @@ def test_a_slow_follower_receives_the_number_of_lost_events_and_then_the_later_o
 
 def test_a_view_that_changed_twice_between_reads_is_sent_once():
     node = a_lonely_node()
-    follower = Follower(node, None)
+    follower = EventStreamCursor(node, None)
     follower.take()
     node._rings.view = changed(node.view, authority="both")
     node._rings.view = changed(node.view, authority="etcd")
@@ -274,7 +274,7 @@ async def test_head_asks_for_no_events():
 def a_witness() -> tuple[Node, float]:
     """Return a node without etcd that knows n2, n3 and n4, and the second it lives in."""
     settings = Settings(id="n1", etcd=())
-    node = Node(settings, a_member(), random.Random(1), Instant(0.0, 1_000_000), Ledger(settings))
+    node = Node(settings, a_member(), random.Random(1), Instant(0.0, 1_000_000), MemoryLedger(settings))
     others = [Member(f"n{number}", f"h{number}:1", f"h{number}:2", f"h{number}:3", 1) for number in (2, 3, 4)]
     node.swim.assume(others, Instant(0.0, 1_000_000))
     node.handle(Started(), Instant(0.0, 1_000_000))
@@ -368,7 +368,7 @@ async def test_no_death_and_no_id_are_404():
 def a_node_in_a_ring() -> Node:
     """A node whose ring has n1 and n2, and that has no objection to the removal of n2."""
     settings = Settings(id="n1")
-    node = Node(settings, a_member(), random.Random(1), now(), Ledger(settings))
+    node = Node(settings, a_member(), random.Random(1), now(), MemoryLedger(settings))
     node._rings.view = changed(node.view, owners=("n1", "n2"))
     node.eviction_objection = lambda node_id: "" if node_id == "n2" else f"{node_id} is not in the ring"
     return node
@@ -410,7 +410,7 @@ async def test_an_order_to_drain_is_proposed_once_and_can_be_ended():
     [own] = node.view.members
     node._rings.view = changed(node.view, members=(own, changed(own, member=changed(a_member(), id="n2"))))
     places = [Place("n1", 1.0, "", 0), Place("n2", 1.0, "", 0)]
-    settled = first_record(1000, places, ClusterShape(3, 1024), "n1", "the first ring")
+    settled = first_record(1000, places, ReplicationConfig(3, 1024), "n1", "the first ring")
     node._rings.record = settled
     node.drain_objection = lambda node_id, *, is_drained: f"{node_id} is the last" if node_id == "n1" else ""
     async with serving(real_node=node) as served:
@@ -421,7 +421,7 @@ async def test_an_order_to_drain_is_proposed_once_and_can_be_ended():
         assert (await client.ask("DELETE", "/cluster/drain/n2")).problem == "unknown-member", "it is not drained yet"
         answer = await client.ask("POST", "/cluster/drain/n1", b"")
         assert (answer.status, answer.problem) == (409, "cannot-drain")
-        node._rings.record = settled.amend("n1", "an operator drains n2", Orders(drained=("n2",)))
+        node._rings.record = settled.amend("n1", "an operator drains n2", AdminCommands(drained=("n2",)))
         assert json.loads((await client.ask("POST", "/cluster/drain/n2", b"")).body)["proposed"] is False
         assert json.loads((await client.ask("DELETE", "/cluster/drain/n2")).body)["drained"] is False
         assert served.node.dispatched == [DrainRequested("n2", True), DrainRequested("n2", False)]

@@ -181,7 +181,7 @@ def test_missing_copies_are_counted_over_all_members():
 def test_an_outage_of_etcd_is_one_problem_and_not_one_for_each_member():
     rows = [(name, "etcd cannot be reached") for name in NAMES]
     first = said("n1", etcd="refused", verdict="unconfirmed", doubts=rows)
-    assert health.doubts(first) == {}
+    assert health.disputed_members(first) == {}
     assert health_page("n1", [first], [])["problems"] == ["n1 cannot reach etcd: refused"]
 
 

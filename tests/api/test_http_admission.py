@@ -110,7 +110,7 @@ async def test_batches_fill_only_their_own_window():
 @on_both_loops
 async def test_a_long_pipeline_does_not_hold_up_another_connection():
     async with patient_server() as served:
-        served.admission.light._turn = queues.Turn(slice_s=0.001, new_max=100)
+        served.admission.light._turn = queues.TurnBudget(slice_s=0.001, new_max=100)
         pipeline, other = await served.connect(), await served.connect()
         assert await other.is_usable()
         assert await pipeline.is_usable()

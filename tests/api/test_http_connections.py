@@ -24,7 +24,7 @@ from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.protocol.model import Failure, Instant, Outcome
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.telemetry.metrics import Metrics
 
 
@@ -594,7 +594,7 @@ async def test_before_the_node_is_there_only_the_process_answers():
     node, metrics = TappedNode(), Metrics()
     config = Settings(id="n1", http="127.0.0.1:0")
     api = HttpApi(
-        config, backend=node, dispatch=node.dispatched.append, now=now, metrics=metrics, ledger=Ledger(config)
+        config, backend=node, dispatch=node.dispatched.append, now=now, metrics=metrics, ledger=MemoryLedger(config)
     )
     await api.bind()
     served = Served(api, node, metrics)
@@ -633,7 +633,9 @@ async def test_before_the_node_is_there_only_the_process_answers():
 async def test_a_taken_port_is_one_line():
     async with serving() as served:
         config = Settings(id="n2", http=served.api.bound_address)
-        second = HttpApi(config, backend=served.node, dispatch=print, now=now, metrics=Metrics(), ledger=Ledger(config))
+        second = HttpApi(
+            config, backend=served.node, dispatch=print, now=now, metrics=Metrics(), ledger=MemoryLedger(config)
+        )
         with pytest.raises(ConfigError) as caught:
             await second.bind()
         assert str(caught.value) == f"--http: {served.api.bound_address} is taken by another program"

@@ -12,7 +12,7 @@ from zephyr.api.http import openapi
 from zephyr.config import Settings
 from zephyr.node import Node
 from zephyr.protocol.model import ReadRequest
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.store.record import record_version
 
 
@@ -115,7 +115,7 @@ async def test_the_api_describes_itself():
 @on_both_loops
 async def test_a_node_that_is_not_ready_says_what_is_missing():
     settings = Settings(id="n1")
-    node = Node(settings, a_member(), random.Random(1), now(), Ledger(settings))
+    node = Node(settings, a_member(), random.Random(1), now(), MemoryLedger(settings))
     async with serving(real_node=node) as served:
         client = await served.connect()
         answer = await client.ask("GET", "/readyz")

@@ -8,10 +8,10 @@ import pytest
 
 from zephyr.api.admission import memory_queue, queues
 from zephyr.api.admission.memory_queue import MemoryQueues
-from zephyr.api.admission.queues import BEHIND_TRANSFERS_S_MAX, Stage, Waiter
+from zephyr.api.admission.queues import BEHIND_TRANSFERS_S_MAX, QueuedWork, RequestStage
 from zephyr.api.admission.reservation import Reservation
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import MIB
 from zephyr.resources.policy import may_track, reserves_work, resize, taken_from_store_bytes
 from zephyr.resources.request_policy import saturation, take
@@ -25,7 +25,7 @@ class World:
     now_s = 100.0
 
     def __init__(self):
-        self.ledger = Ledger(SETTINGS)
+        self.ledger = MemoryLedger(SETTINGS)
         self.memory = MemoryQueues(self.ledger, Counter(), id)
 
     def tick(self, seconds=0.0):
@@ -53,10 +53,10 @@ class Request:
             queue = getattr(self.world.memory, name)
             if not take(queue.account, self.holder, int(mebibytes * MIB)):
                 self.state = "waiting"
-                waiter = Waiter(
+                waiter = QueuedWork(
                     bool, self.resume, lambda no: self.end(no.problem.name), World.now_s, 2, self.is_patient
                 )
-                queue.claim(Stage.NEW, waiter, self.holder, int(mebibytes * MIB))
+                queue.claim(RequestStage.NEW, waiter, self.holder, int(mebibytes * MIB))
         return self
 
     def resume(self):
@@ -72,9 +72,9 @@ class Request:
 def _clock(monkeypatch):
     for module in queues, memory_queue:
         monkeypatch.setattr(module, "monotonic_s", lambda: World.now_s)
-    monkeypatch.setattr(queues.Queue, "wake", lambda _self: None)
-    monkeypatch.setattr(queues.Queue, "_sweep_later", lambda _self: None)
-    monkeypatch.setattr(queues._Pace, "allowance", lambda _self: 100)
+    monkeypatch.setattr(queues.SheddingQueue, "wake", lambda _self: None)
+    monkeypatch.setattr(queues.SheddingQueue, "_sweep_later", lambda _self: None)
+    monkeypatch.setattr(queues._SheddingBudget, "allowance", lambda _self: 100)
 
 
 @pytest.mark.slow
@@ -135,7 +135,7 @@ def lend_to_tracking(ledger):
 
 @pytest.mark.parametrize("store_unused_mib", [0, 180])
 def test_tracking_borrows_neither_the_reserve_nor_the_memory_of_the_store(store_unused_mib):
-    ledger = Ledger(SETTINGS)
+    ledger = MemoryLedger(SETTINGS)
     resize(ledger, store_unused_mib * MIB, 1 << 40)
     recalls = lend_to_tracking(ledger)
     assert ledger.tracking.bytes_max < ledger.tracking.used_bytes == 43 * MIB
@@ -158,7 +158,7 @@ def test_the_largest_request_gets_the_memory_that_tracking_has_borrowed():
 
 
 def test_a_long_command_recalls_a_loan_instead_of_overdrawing_the_total():
-    ledger = Ledger(SETTINGS)
+    ledger = MemoryLedger(SETTINGS)
     recalls = lend_to_tracking(ledger)
     assert not reserves_work(ledger, 30 * MIB)
     ledger.tracking.add(-recalls.pop())
@@ -186,7 +186,7 @@ def test_slow_readers_borrow_what_is_unused_but_not_from_the_store(store_unused_
 
 def test_bodies_of_a_known_size_borrow_more_than_those_that_may_grow():
     def count(is_last):
-        bodies = Ledger(SETTINGS).bodies
+        bodies = MemoryLedger(SETTINGS).bodies
         return sum(take(bodies, holder, MIB, is_last=is_last) for holder in range(100))
 
     assert (count(is_last=False), count(is_last=True)) == (7, 43)

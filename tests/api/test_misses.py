@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from zephyr.api.admin.history import MINUTE_STEPS, History
+from zephyr.api.admin.history import MINUTE_STEPS, LoadHistory
 from zephyr.api.admin.misses import misses_summary
 from zephyr.cli.top import miss_lines
 from zephyr.protocol.model import Instant
-from zephyr.store.removals import eviction_ending
+from zephyr.store.removals import eviction_removal
 from zephyr.telemetry.request_counts import RequestCounts
 
 
@@ -35,7 +35,7 @@ def test_the_conclusion_follows_from_the_sum_of_the_nodes_that_count_causes(coun
 
 def test_top_shows_the_last_minute_unless_it_has_too_few_misses():
     counts = RequestCounts()
-    history, store = History(counts), SimpleNamespace(evictions=0, bytes_used=0)
+    history, store = LoadHistory(counts), SimpleNamespace(evictions=0, bytes_used=0)
 
     def shown(steps):
         for step in range(steps):
@@ -49,7 +49,7 @@ def test_top_shows_the_last_minute_unless_it_has_too_few_misses():
     assert shown(MINUTE_STEPS - 1)[0] == "Misses (last minute): 100 % not known"
     assert shown(1)[0] == "Misses (since start): 100 % not known"
     for _ in range(10):
-        counts.count_miss(eviction_ending(1))
+        counts.count_miss(eviction_removal(1))
     assert shown(1) == [
         "Misses (last minute): 100 % evicted",
         "100 % of the misses are of evicted keys; more memory would help",

@@ -21,7 +21,7 @@ from zephyr.api.server import HttpApi
 from zephyr.compat import routes as old_routes
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.telemetry.metrics import Metrics
 
 DOCUMENT = openapi.document(Settings(id="n1"))
@@ -84,7 +84,7 @@ def free_standing_api() -> HttpApi:
         dispatch=print,
         now=lambda: Instant(0.0, 0),
         metrics=Metrics(),
-        ledger=Ledger(settings),
+        ledger=MemoryLedger(settings),
     )
 
 

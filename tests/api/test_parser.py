@@ -4,13 +4,13 @@ import tracemalloc
 
 import pytest
 
-from zephyr.api.http.parser import Parser, Request
+from zephyr.api.http.parser import HttpParser, HttpRequest
 
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: h2c\r\n"
 
 
-def parsed(data: bytes) -> list[Request]:
-    parser = Parser(32 << 10, 128)
+def parsed(data: bytes) -> list[HttpRequest]:
+    parser = HttpParser(32 << 10, 128)
     parser.feed(data)
     return list(parser.requests)
 

@@ -7,7 +7,7 @@ from member_rows import a_node, a_row
 from waiting import until
 
 from zephyr.api.admin import reservations
-from zephyr.api.admin.reservations import Outcome, Reservations
+from zephyr.api.admin.reservations import DiskReservationResult, DiskReservations
 from zephyr.protocol.model import UNSENT
 from zephyr.protocol.operations import PageText, Refusal, bad_request
 
@@ -46,27 +46,30 @@ def test_only_members_that_own_data_and_run_are_asked():
         a_row("slow", "", gossip="suspect"),
         a_row("drained", "", in_ring=False),
     )
-    assert [member.id for member in Reservations(node, Disk(), None).members()] == ["n1", "back", "slow"]
+    assert [member.id for member in DiskReservations(node, Disk(), None).members()] == ["n1", "back", "slow"]
 
 
 @pytest.mark.parametrize(
     ("answer", "outcome"),
     [
-        (PageText(b'{"obstacle": "", "doubt": "", "later": 1}'), Outcome("")),
-        (PageText(b'{"obstacle": "full"}'), Outcome("full")),
-        (bad_request("it has no such page"), Outcome("", "its release cannot reserve room")),
-        (Refusal(UNSENT, ("not connected",)), Outcome("it did not answer: not connected")),
-        (None, Outcome("it did not answer within 8 s")),
-        *((PageText(text), Outcome("its answer cannot be read")) for text in (b"", b"{}", b"[]", b'{"obstacle": 0}')),
+        (PageText(b'{"obstacle": "", "doubt": "", "later": 1}'), DiskReservationResult("")),
+        (PageText(b'{"obstacle": "full"}'), DiskReservationResult("full")),
+        (bad_request("it has no such page"), DiskReservationResult("", "its release cannot reserve room")),
+        (Refusal(UNSENT, ("not connected",)), DiskReservationResult("it did not answer: not connected")),
+        (None, DiskReservationResult("it did not answer within 8 s")),
+        *(
+            (PageText(text), DiskReservationResult("its answer cannot be read"))
+            for text in (b"", b"{}", b"[]", b'{"obstacle": 0}')
+        ),
     ],
 )
 async def test_only_a_clear_answer_or_an_old_release_is_no_obstacle(answer, outcome):
     row = a_row("n2", "")
-    assert await Reservations(a_node(row), Disk(), Links(answer)).reserve_at([row.member]) == {"n2": outcome}
+    assert await DiskReservations(a_node(row), Disk(), Links(answer)).reserve_at([row.member]) == {"n2": outcome}
 
 
 async def test_the_room_is_kept_until_the_last_order_is_given_up():
-    room = Reservations(a_node(), disk := Disk(), None)
+    room = DiskReservations(a_node(), disk := Disk(), None)
     for verb, by in (("reserve", "n2"), ("reserve", "n3"), ("release", "n2"), ("release", "n4")):
         await room.serve(verb, by)
         assert disk.reserved_bytes
@@ -76,7 +79,7 @@ async def test_the_room_is_kept_until_the_last_order_is_given_up():
 
 async def test_the_room_is_given_back_if_no_stop_follows(monkeypatch):
     monkeypatch.setattr(reservations, "KEPT_S", 0.01)
-    room = Reservations(a_node(), disk := Disk(), None)
+    room = DiskReservations(a_node(), disk := Disk(), None)
     await room.serve("reserve", "n2")
     assert disk.reserved_bytes
     await until(lambda: not disk.reserved_bytes)
@@ -84,7 +87,7 @@ async def test_the_room_is_given_back_if_no_stop_follows(monkeypatch):
 
 async def test_a_release_does_not_overtake_a_slow_reservation(monkeypatch):
     monkeypatch.setattr(reservations, "RESERVE_MAX_S", 0.01)
-    room = Reservations(a_node(), disk := Disk(), None)
+    room = DiskReservations(a_node(), disk := Disk(), None)
     disk.answers.clear()
     assert (await room.reserve_at(room.members()))["n1"].obstacle
     release = asyncio.create_task(room.serve("release", "n1"))

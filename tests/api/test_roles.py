@@ -10,12 +10,12 @@ from client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets, bearer
 from http_served import a_lonely_node, reloading, serving, stored, until
 from structlog.testing import capture_logs
 
-from zephyr.api.admin.pages import Pages
+from zephyr.api.admin.pages import AdminEndpoints
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
 from zephyr.api.http.roles import ROUTE_ROLES
 from zephyr.api.keyspace import Selection, count_keys
-from zephyr.api.scan import BEGINNING, Scan
+from zephyr.api.scan import BEGINNING, ClientScan
 from zephyr.config import parse_setting
 from zephyr.protocol.model import ReadRequest, ScanRequest
 
@@ -85,11 +85,11 @@ async def follow(served, role):
 
 
 async def test_a_route_without_a_role_is_refused_even_for_admin(files, monkeypatch):
-    async def start(pages, start=Pages.start):
+    async def start(pages, start=AdminEndpoints.start):
         pages.application.add_routes([web.get("/debug/new", pages._alive)])
         await start(pages)
 
-    monkeypatch.setattr(Pages, "start", start)
+    monkeypatch.setattr(AdminEndpoints, "start", start)
     async with locked(files) as served:
         assert (await (await served.connect()).ask("GET", "/debug/new", **bearer("admin"))).problem == "forbidden"
 
@@ -159,7 +159,7 @@ async def test_the_command_layer_checks_roles_without_any_front_end(files):
         caller = commands.admission.new_caller(commands.access.find(SECRETS["monitor"].encode()))
         for command in (
             lambda: commands.outcome(caller, ReadRequest(b"k")),
-            lambda: commands.scan(caller, Scan(ScanRequest(b"", 10, BEGINNING), 60)),
+            lambda: commands.scan(caller, ClientScan(ScanRequest(b"", 10, BEGINNING), 60)),
             lambda: count_keys(commands, caller, Selection(0)),
             lambda: commands.flush(caller, b"", 1),
         ):

@@ -9,22 +9,22 @@ from hypothesis import strategies as st
 
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import scan
-from zephyr.api.http.requests import Requests
-from zephyr.api.http.responses import Responses
+from zephyr.api.http.requests import KeyRequestBuilder
+from zephyr.api.http.responses import ResponseBuilder
 from zephyr.api.http.scan import cursor_text, parse_cursor
 from zephyr.api.http.targets import key_text
-from zephyr.api.scan import ROUNDS_MAX, Scan
+from zephyr.api.scan import ROUNDS_MAX, ClientScan
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import Failure, ScanCursor, ScanPage, ScanRequest
 from zephyr.ring.slots import key_slot
 
-REQUESTS = Requests(Settings(id="n1"))
-RESPONSES = Responses(Settings(id="n1"))
+REQUESTS = KeyRequestBuilder(Settings(id="n1"))
+RESPONSES = ResponseBuilder(Settings(id="n1"))
 TIMEOUT_S = 2.0
 
 
-def listing(query: bytes = b"") -> Scan:
-    return Scan(scan.scan_request(REQUESTS.options("/scan", query)), TIMEOUT_S)
+def listing(query: bytes = b"") -> ClientScan:
+    return ClientScan(scan.scan_request(REQUESTS.options("/scan", query)), TIMEOUT_S)
 
 
 def after(key: bytes) -> ScanCursor:
@@ -35,7 +35,7 @@ def base64url(raw: bytes) -> str:
     return urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
-def document(answered: Scan) -> dict:
+def document(answered: ClientScan) -> dict:
     response = scan.scan_response(RESPONSES, answered)
     assert response.status == 200
     assert dict(response.headers)[b"Content-Type"] == b"application/json"

@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.parameters import lenient_parameter
-from zephyr.api.http.requests import Requests
-from zephyr.api.http.responses import Responses
-from zephyr.api.http.targets import Target
+from zephyr.api.http.requests import KeyRequestBuilder
+from zephyr.api.http.responses import ResponseBuilder
+from zephyr.api.http.targets import RequestTarget
 from zephyr.config import Settings
 from zephyr.protocol.model import ReadRequest, WriteRequest
 
-REQUESTS = Requests(Settings(id="n1", replicas=3))
+REQUESTS = KeyRequestBuilder(Settings(id="n1", replicas=3))
 PUT = {"op": "put", "key": "a", "value": "dg=="}
 BINARY = bytes(range(256))
 
@@ -97,7 +97,7 @@ async def test_a_plan_takes_a_list_of_members():
 
 
 def requests_of(body) -> list[ReadRequest | WriteRequest]:
-    operations = JsonBatch(REQUESTS, Target(b"/batch", b""), 2.0)
+    operations = JsonBatch(REQUESTS, RequestTarget(b"/batch", b""), 2.0)
     operations.read(body if isinstance(body, bytes) else json.dumps([body]).encode())
     return operations.batch.due(0)
 
@@ -177,6 +177,6 @@ async def test_a_flush_without_its_slash_is_pointed_to_the_right_path():
 
 
 def test_the_error_for_a_number_as_ttl_shows_it_without_added_digits():
-    batch = JsonBatch(Requests(Settings()), Target(b"/batch", b""), 1)
+    batch = JsonBatch(KeyRequestBuilder(Settings()), RequestTarget(b"/batch", b""), 1)
     batch.read(b'[{"op": "put", "key": "a", "text": "v", "ttl": 0}]')
-    assert b"ttl: '0' is not" in batch.response(Responses(Settings())).body
+    assert b"ttl: '0' is not" in batch.response(ResponseBuilder(Settings())).body

@@ -8,10 +8,12 @@ from member_rows import a_node, a_row
 
 from zephyr.api.admin import pages
 from zephyr.protocol.events import StopRequested
-from zephyr.ring.absence import Absence, Life
-from zephyr.ring.record import ClusterShape, Place, first_record
+from zephyr.ring.absence import Absence, MemberGeneration
+from zephyr.ring.record import Place, ReplicationConfig, first_record
 
-RING = first_record(1000, [Place("n1", 1.0, "", 0)], ClusterShape(3, 16), "n1", "the first ring", cluster_version=3)
+RING = first_record(
+    1000, [Place("n1", 1.0, "", 0)], ReplicationConfig(3, 16), "n1", "the first ring", cluster_version=3
+)
 
 
 @pytest.mark.parametrize(("query", "hold"), [("", False), ("?hold=true", True)])
@@ -21,7 +23,9 @@ async def test_the_answer_comes_when_the_record_has_the_full_stop(query, hold):
 
     def dispatch(event):
         assert event == StopRequested(hold)
-        node.cluster.record = RING.with_absence("n1", "full stop", Absence((Life("n1", 1),), 60, hold=event.hold))
+        node.cluster.record = RING.with_absence(
+            "n1", "full stop", Absence((MemberGeneration("n1", 1),), 60, hold=event.hold)
+        )
 
     async with serving(real_node=node) as served:
         served.api.pages.dispatch = dispatch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from zephyr.cli.top import COLUMNS, Table, quantile_s, rows_of
+from zephyr.cli.top import COLUMNS, NodeTable, quantile_s, rows_of
 
 
 def node(node_id, *, gets=0, hits=0, misses=0, epoch=1, copying=0, authority="both", slow=0, size=50):
@@ -26,7 +26,7 @@ def answer(at_ms, *nodes, not_asked=()):
 SILENT = {"id": "n9", "reason": "nothing came within 1 s", "views": None, "info": None}
 
 
-def shown(table: Table) -> list[str]:
+def shown(table: NodeTable) -> list[str]:
     return [row.node for row in table.shown()]
 
 
@@ -51,7 +51,7 @@ def test_the_quantile_is_the_bound_below_which_99_of_100_stay(durations, expecte
 
 @pytest.fixture
 def table():
-    made = Table()
+    made = NodeTable()
     before = answer(0, node("a1"), node("b2"), node("a3"), SILENT)
     made.take(answer(1000, node("a1", gets=5), node("b2", gets=90, copying=3), node("a3", gets=7), SILENT), before)
     return made
@@ -95,13 +95,13 @@ def test_nothing_is_wider_than_80_characters_or_higher_than_the_terminal(table):
 def test_a_hot_key_is_shown_with_the_node_that_it_burdens_most():
     one, two = node("n1"), node("n2")
     one["info"]["hot_keys"], two["info"]["hot_keys"] = {"a%20b": 0.2, "c": 0.1}, {"a%20b": 0.4}
-    table = Table()
+    table = NodeTable()
     table.take(answer(0, one, two, SILENT), None)
     assert [line for line, _ in table.lines(24)][-1] == "Hot keys: a%20b (40 % at n2), c (10 % at n1)"
 
 
 def test_the_database_of_a_hot_key_is_not_escaped_like_its_name():
-    one, table = node("n1"), Table()
+    one, table = node("n1"), NodeTable()
     one["info"]["hot_keys"] = {"a%3A%20b (database 1)": 0.2}
     table.take(answer(0, one), None)
     assert table.hot_keys == "a:%20b (database 1) (20 % at n1)"
@@ -117,7 +117,7 @@ def test_the_number_of_the_ring_does_not_read_as_a_share_of_its_owners(table):
 
 @pytest.mark.parametrize(("since_s", "words"), [(20, "1 of 1 nodes answer, n4 died;"), (3600, "1 of 1 nodes answer;")])
 def test_the_summary_names_a_recent_death_after_its_row_has_gone(since_s, words):
-    survivor, table = node("n1"), Table()
+    survivor, table = node("n1"), NodeTable()
     survivor["views"]["members"] = [{"id": "n4", "gossip": {"state": "dead", "since_s": since_s}}]
     table.take(answer(0, survivor), None)
     assert table.summary.startswith(words)
@@ -138,7 +138,7 @@ def troubled(node_id, *, recent=5, age_s=1.0, key="big%1B%5B2J%E2%80%AE", took_s
 
 
 def test_errors_and_slow_requests_are_summed_over_the_nodes_and_large_ones_come_first():
-    table = Table()
+    table = NodeTable()
     table.take(answer(0, troubled("n1", age_s=8.0, took_s=0.004), troubled("n2", recent=7), node("old"), SILENT), None)
     assert [" ".join(line.split()) for line, _ in table.lines(24)][-5:] == [
         "Errors/min Ago Command Reason Last client",
@@ -150,7 +150,7 @@ def test_errors_and_slow_requests_are_summed_over_the_nodes_and_large_ones_come_
 
 
 def test_errors_that_have_stopped_share_one_line_and_a_summary_replaces_the_reason():
-    said, table = troubled("n1"), Table()
+    said, table = troubled("n1"), NodeTable()
     lpop = said["info"]["troubles"][0]
     stopped = [{**lpop, "command": f"X{number}", "recent": 0, "age_s": 70.0} for number in range(20)]
     said["info"] |= {"slow": [], "troubles": [{**lpop, "summary": "not supported"}, *stopped]}
@@ -164,7 +164,7 @@ def test_errors_that_have_stopped_share_one_line_and_a_summary_replaces_the_reas
 @pytest.mark.parametrize("is_terminal", [False, True])
 def test_many_nodes_leave_room_for_both_lists_and_their_text_stays_text(monkeypatch, is_terminal):
     monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
-    nodes, table = [troubled(f"n{number}", key=f"%0A%1B%E2%80%AE{number}" * 50) for number in range(50)], Table()
+    nodes, table = [troubled(f"n{number}", key=f"%0A%1B%E2%80%AE{number}" * 50) for number in range(50)], NodeTable()
     nodes[0]["info"]["troubles"][0] |= {"command": "\x1b[2J\n\u202e", "client": None}
     table.take(answer(0, *nodes), None)
     lines = [line for line, _ in table.lines(24)]

@@ -27,9 +27,9 @@ from zephyr.etcd.registration import decode_registration, encode_registration
 from zephyr.protocol.events import EtcdSnapshotRead, KeyValue, Stop
 from zephyr.protocol.keys import ALL_DATABASES
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, FlushMark, Instant, Member, Registration
-from zephyr.ring.record import ClusterShape, NewerRecordError, Orders, Place, decode_record, first_record
+from zephyr.ring.record import AdminCommands, NewerRecordError, Place, ReplicationConfig, decode_record, first_record
 
-FIRST = first_record(1_700_000_000_000, [Place("n1", 1.0, "east", 0)], ClusterShape(3, 1024), "n1", "begin")
+FIRST = first_record(1_700_000_000_000, [Place("n1", 1.0, "east", 0)], ReplicationConfig(3, 1024), "n1", "begin")
 NEWER = {"cluster_version": CLUSTER_VERSION_MAX + 1}
 
 
@@ -42,7 +42,7 @@ def changed(text, **fields):
 
 
 def test_a_record_of_version_1_is_read_and_written_as_the_release_did():
-    orders = Orders(("n3",), (FlushMark(b"a/", bytes(range(16)), 1_700_000_060_000),))
+    orders = AdminCommands(("n3",), (FlushMark(b"a/", bytes(range(16)), 1_700_000_060_000),))
     record = FIRST.next("n1", "n2 joined", put=[Place("n2", 2.0, "", 0)]).amend("n1", "orders", orders)
     assert decode_record(RECORD_1) == record
     assert record.version.hex() == "fe74301a97ff00000003db3e337fff45"
@@ -53,7 +53,7 @@ def test_a_record_of_version_2_fences_the_release_out_and_places_keys_as_before(
     assert record == FIRST.upgrade("n1", 2)
     assert record.version.hex() == "fe74301a97ffc20000000206b7d1288a"
     assert record.shape == FIRST.shape
-    assert json.loads(record.next("n1", "reshaped", shape=ClusterShape(2, 64)).text)["hash_version"] == 2
+    assert json.loads(record.next("n1", "reshaped", shape=ReplicationConfig(2, 64)).text)["hash_version"] == 2
     assert record.version > FIRST.next("n1", "much later", above=1 << 31).version
 
 
@@ -94,7 +94,7 @@ def test_a_flush_mark_names_its_database_unless_that_is_0():
         FlushMark(b"", bytes([number] * 16), 1_700_000_060_000, database)
         for number, database in enumerate([ALL_DATABASES, 0, 15], 1)
     )
-    assert FIRST.upgrade("n1", 2).amend("n1", "orders", Orders((), marks)).text == RECORD_2_FLUSHED
+    assert FIRST.upgrade("n1", 2).amend("n1", "orders", AdminCommands((), marks)).text == RECORD_2_FLUSHED
     assert decode_record(RECORD_2_FLUSHED).orders.flushes == marks
 
 

@@ -30,7 +30,7 @@ from zephyr.protocol.gossip import (
     Sync,
     SyncEntry,
 )
-from zephyr.protocol.identity import CLUSTER_IDS_MAX, Identity
+from zephyr.protocol.identity import CLUSTER_IDS_MAX, ClusterIdentity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.member import EXTENSION_BYTES_MAX, EXTENSIONS_MAX, checked_member
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Member
@@ -53,7 +53,7 @@ def golden(version, name):
 
 
 def envelope(version, keyring=None):
-    return Envelope("dev", "n1", keyring, bytes, lambda: Identity(version, (ID,)))
+    return Envelope("dev", "n1", keyring, bytes, lambda: ClusterIdentity(version, (ID,)))
 
 
 def one_of_each(member, payload):
@@ -113,7 +113,7 @@ def test_the_longest_member_fits_into_a_packet_beside_an_ack_or_a_ping_and_an_ac
     name = "n" * 64
     extensions = {f"{number:02}": "x" * (EXTENSION_BYTES_MAX // EXTENSIONS_MAX - 2) for number in range(EXTENSIONS_MAX)}
     member = Member(name, *["h" * 135 + ":1"] * 3, COUNT_MAX).extended(**extensions)
-    sender = Envelope(name, name, KEYRING, bytes, lambda: Identity(2, (ID,) * CLUSTER_IDS_MAX))
+    sender = Envelope(name, name, KEYRING, bytes, lambda: ClusterIdentity(2, (ID,) * CLUSTER_IDS_MAX))
     ack, dead = Ack(COUNT_MAX, bytes(PAYLOAD_BYTES_MAX), 600_000), Dead(name, COUNT_MAX, COUNT_MAX, name)
     for others in ((ack,), (Ping(COUNT_MAX, name), dead)):
         messages = (*others, Alive(member, COUNT_MAX))

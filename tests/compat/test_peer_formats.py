@@ -16,7 +16,15 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.frames import decode_frame, encode_reply, encode_request
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.loss_report import LossReport, pack_reports
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, PrefixSum, Preview, UpdateRequest, ValueFacts, Word
+from zephyr.protocol.model import (
+    CLUSTER_VERSION_MAX,
+    Outcome,
+    PrefixSum,
+    Preview,
+    PreviewText,
+    UpdateRequest,
+    ValueFacts,
+)
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.redis.draft import Draft
@@ -25,9 +33,9 @@ from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING
 from zephyr.ring.ring import RingMember, build_ring
-from zephyr.store.entry import Entry
+from zephyr.store.entry import UnpackedEntry
 from zephyr.store.large.body import Span, empty_body
-from zephyr.store.large.head import pack_cut, pack_pair, pack_step, step_of, without_change
+from zephyr.store.large.head import delta_of, pack_cut, pack_delta, pack_pair, without_change
 from zephyr.store.record import (
     VERSION_MAX,
     VERSION_ZERO,
@@ -37,7 +45,7 @@ from zephyr.store.record import (
     pack_record,
     type_extension,
 )
-from zephyr.store.removals import DELETION, eviction_ending
+from zephyr.store.removals import DELETION, eviction_removal
 from zephyr.updates.codec import encode_outcome, encode_update
 
 NOW_MS, EXPIRY_MS = 1_700_000_004_000, 1_800_000_000_000
@@ -45,10 +53,10 @@ VERSION = HybridLogicalClock("n2").stamp(1_700_000_000_000)
 RECORD = pack_record(VERSION, b"value", EXPIRY_MS, b"text/plain")
 KEY, SLOT, PACKED_SLOT = b"key", 12539, b"\x30\xfb"
 RING = bytes.fromhex("fe74301a902000000001c3a0ad7a2f6e")
-FOUND, DIGEST = op.Found(RECORD, True, VERSION_ZERO), op.Found(VERSION, True, VERSION_ZERO)
+FOUND, DIGEST = op.FoundRecord(RECORD, True, VERSION_ZERO), op.FoundRecord(VERSION, True, VERSION_ZERO)
 
 VERSION_1 = {
-    "read of an absent key": (op.ReadRecord(KEY), op.Found(None, True, VERSION_ZERO)),
+    "read of an absent key": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION_ZERO)),
     "write": (op.WriteRecord(KEY, RECORD), op.Written(applied=True, existed=False, newest=VERSION, unix_ms=NOW_MS)),
     "read": (op.ReadRecord(KEY), FOUND),
     "digest": (op.ReadVersion(KEY), DIGEST),
@@ -108,12 +116,12 @@ VERSION_2 = {
 }
 BALLOT = HybridLogicalClock("n3").stamp_update(NOW_MS)
 BODY = empty_body(is_ranked=False).changed({b"field": b"value"})
-STEP = pack_step(VERSION, BALLOT, {b"field": b"value", b"gone": None}, BODY)
+STEP = pack_delta(VERSION, BALLOT, {b"field": b"value", b"gone": None}, BODY)
 HEAD = pack_record(BALLOT, STEP, extensions=head_extensions(ValueType.HASH), origin=VERSION)
 VERSION_3 = {
     "write of a head": (op.WriteRecord(KEY, HEAD), op.Refusal(Status.NO_BODY)),
     "repair of a head": (op.RepairRecord(KEY, HEAD), op.Repaired(has_changed=True, lacks_body=True)),
-    "brief read": (op.ReadRecord(KEY, is_brief=True), op.Found(without_change(HEAD), True, VERSION_ZERO)),
+    "brief read": (op.ReadRecord(KEY, is_brief=True), op.FoundRecord(without_change(HEAD), True, VERSION_ZERO)),
     "pull body": (op.PullBody(KEY, HEAD, (VERSION,)), op.BodyNews(BALLOT, False, STEP, HEAD)),
     "pull snapshot": (op.PullSnapshot(KEY, BALLOT, 0), op.SnapshotPage(*BODY.page(0))),
     "read body": (op.ReadBody(KEY, HEAD, b"\x90", 5, 1500), op.BodyReplies(b"\x90", 3000)),
@@ -142,20 +150,23 @@ VERSION_3 = {
         op.ListKeys(SLOT, b"", SLOT + 2, b"", 10, is_counting=True, rank=1),
         op.KeyList((), SLOT + 2, b"", (), all_counts=(0, 300)),
     ),
-    "posts": (op.PassPosts("n1", "n1/17", 5, 250, ((0, b"news", b"text"), (3, b"", b""))), op.Receivers((2, 0), False)),
+    "posts": (
+        op.PassPublications("n1", "n1/17", 5, 250, ((0, b"news", b"text"), (3, b"", b""))),
+        op.Receivers((2, 0), False),
+    ),
     "streams": (op.AskStreams(), op.Streams((("n1/17", 6, 40),), ("n3",))),
     "subscribers": (op.CountSubscribers(0, b"n*", ()), op.SubscriberCounts(msgpack.packb({b"news": 2}))),
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
     "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }
 RANKED = empty_body(is_ranked=True).changed({b"member": bytes(8)})
-CUT = step_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000, Span(b"a", b"bc"))], RANKED)
+CUT = delta_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000, Span(b"a", b"bc"))], RANKED)
 VERSION_4 = {
     "write guess": (op.WriteGuess(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
-    "read with an ending": (op.ReadRecord(KEY), op.Found(None, True, VERSION + eviction_ending(NOW_MS))),
+    "read with an ending": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION + eviction_removal(NOW_MS))),
     "explain with an ending": (
         op.Explain(KEY),
-        op.KeyState("ghost", VERSION, 0, True, True, (), mark=VERSION + eviction_ending(NOW_MS)),
+        op.KeyState("ghost", VERSION, 0, True, True, (), mark=VERSION + eviction_removal(NOW_MS)),
     ),
     "write of a deletion": (
         op.WriteRecord(KEY, pack_record(BALLOT, DELETION, tombstone=True)),
@@ -165,7 +176,9 @@ VERSION_4 = {
     "readiness": (op.ReportReadiness("n1", NOW_MS, is_ready=True), op.Done()),
     "inspect": (
         op.Inspect(15, (KEY,), wants_preview=True),
-        op.Inspected((op.KeyFacts(VERSION, True, ValueFacts("set", 9, EXPIRY_MS, Preview(2, (Word(b"a", 300),)))),)),
+        op.Inspected(
+            (op.KeyFacts(VERSION, True, ValueFacts("set", 9, EXPIRY_MS, Preview(2, (PreviewText(b"a", 300),)))),)
+        ),
     ),
     "sample": (op.SampleKeys(15, b"k", 2048, ("n1", "n2"), 256), op.Sampled(700, 256, (PrefixSum(b"ey:", 5, 900),))),
     "write of a cut": (
@@ -178,7 +191,9 @@ VERSION_4 = {
     ),
     "lend": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[LEND], [b"del", KEY]]), b"", None, 0, None, 1500),
-        op.UpdateOutcome("", "", None, VERSION, True, 2, 3, (), pack_reply([lend(Draft(Entry(b"v"), 0, 1)), 1])),
+        op.UpdateOutcome(
+            "", "", None, VERSION, True, 2, 3, (), pack_reply([lend(Draft(UnpackedEntry(b"v"), 0, 1)), 1])
+        ),
     ),
 }
 VERSION_5 = {
@@ -260,7 +275,7 @@ def test_each_cluster_version_has_a_file_with_its_own_cases():
 
 def test_fields_of_a_later_release_are_skipped():
     for message in [message for pair in CASES.values() for message in pair if isinstance(message, op.Message)]:
-        if not isinstance(message, op._List):
+        if not isinstance(message, op._ListMessage):
             fields = [getattr(message, name) for name in message.__struct_fields__]
             grown = decode_frame(encode_reply(7, op.OK, (*fields, b"later", {"also": 1}))[LENGTH_BYTES:])
             assert type(message).decode(grown.payload) == message

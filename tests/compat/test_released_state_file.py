@@ -13,7 +13,7 @@ from zephyr.protocol.model import Outcome
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_content_type
-from zephyr.store.removals import DELETED, EXPIRED, ending_cause, tombstone_ending
+from zephyr.store.removals import DELETED, EXPIRED, removal_cause, tombstone_removal
 
 SAVED_UNIX_MS = {"db55e03d": 1_798_306_716_897, "9fef630c": 1_798_417_270_584, "28e12a76": 1_798_592_334_620}
 COUNTS = {"db55e03d": (14, 3, 3), "9fef630c": (19, 6, 6), "28e12a76": (19, 6, 6)}
@@ -99,7 +99,7 @@ def test_what_was_gone_stays_gone_and_tombstones_keep_their_causes(restored):
     assert [ask(restored, b"get %b" % key, 2) for key in (b"flushed", b"after-flush")] == [None, b"b"]
     assert [ask(restored, b"exists %b" % key) for key in (b"expired", b"retold", b"former-set")] == [0, 0, 0]
     records = [stored(restored, key) for key in (b"deleted", b"retold")]
-    assert [ending_cause(tombstone_ending(record)) for record in records] == [DELETED, EXPIRED]
+    assert [removal_cause(tombstone_removal(record)) for record in records] == [DELETED, EXPIRED]
 
 
 @SINCE_0_4

@@ -6,7 +6,7 @@ from zephyr.config import SLOTS, Settings
 from zephyr.protocol.events import Departure
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.pages import SlotPart, unpack_page
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import hash_key
@@ -44,7 +44,7 @@ def test_format_1_is_read():
 def written():
     store = Store(
         memory_bytes_max=1 << 20, tombstone_bytes_max=1 << 16, tombstone_grace_ms=60_000, ghosts_max=10,
-        eviction="slru", slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
+        eviction="slru", slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
     )  # fmt: skip
     for key, record in {**ENTRIES, b"ghost": EXPIRED}.items():
         store.apply(key_slot(key), key, record, NOW_MS - 2000)

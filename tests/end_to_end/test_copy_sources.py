@@ -14,7 +14,7 @@ from copy_servers import ADDERS, add, client, contents, dump, fill, redis_server
 from stand_in import refused
 from waiting import block_until
 
-from zephyr.client.copy.resp import Connection, ErrorReply
+from zephyr.client.copy.resp import ErrorReply, RespConnection
 from zephyr.client.copy.urls import split_sides
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
@@ -179,13 +179,13 @@ def test_a_source_that_can_leave_the_order_of_eviction_alone_is_asked_to(
 @pytest.fixture
 def replies(monkeypatch):
     """Map the name of a command to a function of its words and its real reply, to imitate another server."""
-    changes, exchange = {}, Connection.exchange
+    changes, exchange = {}, RespConnection.exchange
 
     def changed(connection, *commands):
         pairs = zip(commands, exchange(connection, *commands), strict=True)
         return [changes[words[0]](words, reply) if words[0] in changes else reply for words, reply in pairs]
 
-    monkeypatch.setattr(Connection, "exchange", changed)
+    monkeypatch.setattr(RespConnection, "exchange", changed)
     return changes
 
 

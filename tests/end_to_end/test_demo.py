@@ -23,7 +23,7 @@ from real_etcd import require_etcd
 from waiting import WAIT_MAX_S, block_until, promised
 
 from zephyr.config import parse_address
-from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, Plan
+from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, DemoOptions
 from zephyr.local.etcd import claim_ports
 
 NODES = 3
@@ -213,7 +213,7 @@ async def test_every_failure_of_concurrent_requests_is_counted():
         await asyncio.sleep(0)
         return number % 5 != 0
 
-    plan = Plan(nodes=1, base_port=8080, cluster="demo", with_etcd=False, run_for_s=None, seed=1, tour=True)
+    plan = DemoOptions(nodes=1, base_port=8080, cluster="demo", with_etcd=False, run_for_s=None, seed=1, tour=True)
     assert await Demo(plan, print, print)._each(fail_every_fifth, range(100)) == 20
 
 

@@ -17,7 +17,7 @@ from zephyr.config import Settings
 from zephyr.etcd.client import EtcdClient, _rpc_error
 from zephyr.local.etcd import EmbeddedEtcd, find_program, free_port
 from zephyr.protocol.events import EtcdSnapshotRead, ReadSnapshot
-from zephyr.ring.record import ClusterShape, Place, first_record
+from zephyr.ring.record import Place, ReplicationConfig, first_record
 
 pytestmark = pytest.mark.slow
 
@@ -171,7 +171,7 @@ async def test_a_starting_client_reads_only_the_etcd_with_the_ring_directly_or_b
     proxies = [await scene.stack.enter_async_context(grpc_proxy(etcd)) for etcd in (ours, stranger)]
     early = scene.client(ours.endpoint, stranger.endpoint)
     await early.until_it_reads("--etcd names different etcd clusters")
-    record = first_record(500, [Place("n1", 1.0, "", 0)], ClusterShape(3, 1024), "n1", "first")
+    record = first_record(500, [Place("n1", 1.0, "", 0)], ReplicationConfig(3, 1024), "n1", "first")
     await etcdctl(ours, "put", "/zephyrcache/ring", record.text.decode())
     orders = [*itertools.permutations((ours.endpoint, stranger.endpoint)), *itertools.permutations(proxies)]
     for client in (early, *(scene.client(*order) for order in orders)):

@@ -5,13 +5,13 @@ import itertools
 import pytest
 
 from zephyr.config import Settings
-from zephyr.etcd.choice import NAMELESS, SILENT_WAIT_S, Holding, Knowledge, choose
+from zephyr.etcd.choice import NAMELESS, SILENT_WAIT_S, KnownRing, StoredRing, choose
 from zephyr.etcd.endpoints import SURVEYS_BEFORE_CHANGE, Endpoints
 
 OURS, OTHER, THIRD, DEAD = 0xA1, 0xB2, 0xC3, "connection refused"
 ADDRESSES = A, B, C = "a:2379", "b:2379", "c:2379"
-OWN, FOREIGN, EMPTY, LOCKED = Holding("own"), Holding("foreign"), Holding(), Holding(failure="locked")
-NOTHING, KNOWS, RESTORES = Knowledge(), Knowledge(frozenset({"own"})), Knowledge(frozenset({"own"}), can_restore=True)
+OWN, FOREIGN, EMPTY, LOCKED = StoredRing("own"), StoredRing("foreign"), StoredRing(), StoredRing(failure="locked")
+NOTHING, KNOWS, RESTORES = KnownRing(), KnownRing(frozenset({"own"})), KnownRing(frozenset({"own"}), can_restore=True)
 CASES = list(
     itertools.product(
         itertools.product((OURS, OTHER, DEAD), repeat=3),

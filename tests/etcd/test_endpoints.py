@@ -3,7 +3,7 @@
 import pytest
 
 from zephyr.config import Settings
-from zephyr.etcd.choice import Knowledge
+from zephyr.etcd.choice import KnownRing
 from zephyr.etcd.endpoints import LEARNED_MAX, NAMELESS, SURVEYS_BEFORE_CHANGE, Endpoints
 
 OURS, OTHER = 0xA1, 0xB2
@@ -14,7 +14,7 @@ DEAD = {A: f"{A}: connection refused", B: f"{B}: connection refused"}
 def following(*urls, etcd=(A, B), **settings):
     endpoints = Endpoints(Settings(id="n1", etcd=etcd, **settings), 0)
     if endpoints.undecided:
-        endpoints.decide(dict.fromkeys(etcd, OURS), {}, Knowledge(), 0.0)
+        endpoints.decide(dict.fromkeys(etcd, OURS), {}, KnownRing(), 0.0)
     assert endpoints.admit(etcd[0], OURS) == ""
     endpoints.learn(OURS, urls or [f"http://{address}" for address in (A, C, D)])
     return endpoints

@@ -33,13 +33,13 @@ from zephyr.protocol.events import (
     WatchKeys,
 )
 from zephyr.protocol.model import Instant, Member, Registration
-from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
+from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_record
 
 SETTINGS = Settings(id="n1")
 MEMBER = Member("n1", "h:1", "h:2", "h:3", epoch=1000)
 KEYS = Keyspace("dev")
 SHAPE = (3, 1024)
-RING = first_record(500, [Place("n1", 1.0, "", 0)], ClusterShape(*SHAPE), "n1", "first")
+RING = first_record(500, [Place("n1", 1.0, "", 0)], ReplicationConfig(*SHAPE), "n1", "first")
 
 
 def at(second: float) -> Instant:

@@ -12,7 +12,7 @@ from api.http_served import TappedNode, now
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.protocol.model import FlushRequest
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.telemetry.metrics import Metrics
 
 HEAD = re.compile(rb"HTTP/1\.1 \d{3} [\w' -]*(?=\r\n).*?(?=\r\n\r\n)", re.DOTALL)
@@ -74,7 +74,7 @@ def server() -> tuple[asyncio.AbstractEventLoop, HttpApi, TappedNode]:
     atexit.register(loop.close)
     settings = Settings(id="n1")
     api = HttpApi(
-        settings, backend=backend, dispatch=lambda _: None, now=now, metrics=Metrics(), ledger=Ledger(settings)
+        settings, backend=backend, dispatch=lambda _: None, now=now, metrics=Metrics(), ledger=MemoryLedger(settings)
     )
     api.serve(backend.started())
     loop.run_until_complete(api.pages.start())

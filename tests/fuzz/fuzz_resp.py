@@ -3,7 +3,7 @@
 import zlib
 
 from zephyr.api.resp.wire.encoding import encode
-from zephyr.api.resp.wire.parser import COMMANDS_MAX, LINE_BYTES_MAX, Parser
+from zephyr.api.resp.wire.parser import COMMANDS_MAX, LINE_BYTES_MAX, RespParser
 
 BYTES_MAX = 20_000
 RESP_SEEDS = [
@@ -15,7 +15,7 @@ RESP_SEEDS = [
 
 
 def parsed(data, step, bytes_max=BYTES_MAX):
-    parser, commands = Parser(bytes_max, bytes_max), []
+    parser, commands = RespParser(bytes_max, bytes_max), []
     for at in range(0, len(data), step):
         rest = data[at : at + step]
         while rest:

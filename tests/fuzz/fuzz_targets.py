@@ -25,14 +25,14 @@ from fuzz_resp import RESP_SEEDS, resp
 from msgspec import ValidationError
 
 from zephyr import config
-from zephyr.api.access import Access
-from zephyr.api.admission.controller import Admission
+from zephyr.api.access import AccessControl
+from zephyr.api.admission.controller import AdmissionController
 from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import JsonBatch
-from zephyr.api.http.guard import Guard
-from zephyr.api.http.requests import Requests
-from zephyr.api.http.responses import Responses
-from zephyr.api.http.targets import Target
+from zephyr.api.http.guard import RequestGuard
+from zephyr.api.http.requests import KeyRequestBuilder
+from zephyr.api.http.responses import ResponseBuilder
+from zephyr.api.http.targets import RequestTarget
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.cli.settings_file import parse_settings_file
 from zephyr.client.urls import parse_url, split_urls
@@ -40,26 +40,26 @@ from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import STREAM_BYTES_MAX, Envelope
-from zephyr.peer.tls import PeerKeys, Session
+from zephyr.peer.tls import PeerKeys, PeerTlsSession
 from zephyr.protocol import frames
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
 from zephyr.protocol.model import RING_VERSION_BYTES, Member, UpdateRequest
 from zephyr.protocol.operations import OPERATIONS, ForwardUpdate, UpdateOutcome
 from zephyr.protocol.tokens import parse_tokens
 from zephyr.redis.replies import Error, pack_reply
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.record import decode_record
 from zephyr.system.pauses import Pauses
 from zephyr.text import readers
 from zephyr.text.redact import redact
 from zephyr.updates.codec import decode_outcome, decode_update
 
-REQUESTS = Requests(config.Settings(id="n1"))
-RESPONSES = Responses(config.Settings(id="n1"))
+REQUESTS = KeyRequestBuilder(config.Settings(id="n1"))
+RESPONSES = ResponseBuilder(config.Settings(id="n1"))
 MEMBER = Member("n1", "127.0.0.1:1", "[::1]:2", "localhost:3", epoch=1, zone="a")
 NODE = TappedNode()
 RING_VERSION = bytes(RING_VERSION_BYTES)
@@ -67,7 +67,7 @@ SETTING_OF_KIND = {spec.kind: name for name, spec in config.SPECS.items()}
 
 
 def batch(data: bytes) -> bool:
-    operations = JsonBatch(REQUESTS, Target(b"/batch", b""), 2.0)
+    operations = JsonBatch(REQUESTS, RequestTarget(b"/batch", b""), 2.0)
     NODE.forget()
     try:
         operations.read(data)
@@ -153,10 +153,10 @@ def token_file(data: bytes) -> bool:
 
 
 TOKEN_SEEDS = [b"\xef\xbb\xbf# tokens\r\napp write 0123456789abcdef # new\n\n'ann';Admin;fedcba9876543210;"]
-ACCESS = Access(is_locked=True)
+ACCESS = AccessControl(is_locked=True)
 ACCESS.load(parse_tokens(TOKEN_SEEDS[0]))
-ADMISSION = Admission(config.Settings(), Ledger(config.Settings()), Pauses(), Counter())
-GUARD = Guard(config.Settings(allowed_hosts=("*.test",)), ACCESS)
+ADMISSION = AdmissionController(config.Settings(), MemoryLedger(config.Settings()), Pauses(), Counter())
+GUARD = RequestGuard(config.Settings(allowed_hosts=("*.test",)), ACCESS)
 CREDENTIAL_SEEDS = [b"a.test:80\nBearer 0123456789abcdef", b"[::1]\nBasic " + base64.b64encode(b"u:0123456789abcdef")]
 
 
@@ -181,7 +181,7 @@ ENCRYPTED, STREAM, COMPRESSED, DEFLATE, UNSEALED, VERSION_2 = 1, 2, 4, 8, 16, 32
 def gossip(data: bytes) -> bool:
     """The first byte says how to wrap the rest, so that changed bodies get past checksum, cipher and zlib."""
     mode, body = int.from_bytes(data[:1]), data[1:]
-    identity = Identity(2 if mode & VERSION_2 else 1)
+    identity = ClusterIdentity(2 if mode & VERSION_2 else 1)
     envelope = Envelope("dev", "n2", KEYRING if mode & ENCRYPTED else None, bytes, lambda: identity)
     body = zlib.compress(body) if mode & DEFLATE else body
     packet = (
@@ -198,7 +198,7 @@ def gossip(data: bytes) -> bool:
 
 
 def sender(version: int = 2) -> Envelope:
-    return Envelope("dev", "n1", None, bytes, lambda: Identity(version, ("ab" * 8,)))
+    return Envelope("dev", "n1", None, bytes, lambda: ClusterIdentity(version, ("ab" * 8,)))
 
 
 def gossip_seeds() -> list[bytes]:
@@ -235,7 +235,7 @@ PEER_KEYS.load(KEYRING)
 
 def peer_tls(data: bytes) -> bool:
     """A handshake cannot be replayed, so no input may yield plaintext."""
-    session = Session(PEER_KEYS, lambda _data: None)
+    session = PeerTlsSession(PEER_KEYS, lambda _data: None)
     try:
         assert session.receive(data[:3]) + session.receive(data[3:]) == b""
     except WireError:
@@ -245,7 +245,7 @@ def peer_tls(data: bytes) -> bool:
 
 def client_hellos() -> list[bytes]:
     written: list[bytes] = []
-    Session(PEER_KEYS, written.append, PEER_KEYS.name_for(MEMBER))
+    PeerTlsSession(PEER_KEYS, written.append, PEER_KEYS.name_for(MEMBER))
     return written
 
 

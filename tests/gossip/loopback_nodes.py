@@ -27,7 +27,7 @@ from zephyr.protocol.events import (
     StreamReceived,
 )
 from zephyr.protocol.gossip import Ack, GossipMessage, Ping, Sync, SyncEntry
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import Address, Member, NodeId
 from zephyr.system.dns import Resolver
@@ -55,12 +55,12 @@ class Node:
         resolver: Resolver | None = None,
         keyring: Keyring | None = None,
         *,
-        identity: Identity | None = None,
+        identity: ClusterIdentity | None = None,
     ) -> None:
         self.events: list[Event] = []
         self.answer: Callable[[StreamReceived], tuple[bytes, ...] | None] = lambda _event: None
         self.envelope = Envelope(
-            cluster, node_id, keyring, random.Random(node_id).randbytes, lambda: identity or Identity()
+            cluster, node_id, keyring, random.Random(node_id).randbytes, lambda: identity or ClusterIdentity()
         )
         settings = Settings(id=node_id, cluster=cluster, gossip=gossip)
         self.transport = GossipTransport(settings, self.envelope, GossipHost(self._dispatch, lambda: 41), resolver)

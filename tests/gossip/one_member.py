@@ -12,7 +12,7 @@ from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.swim import Swim
 from zephyr.protocol.events import DatagramReceived, Note, OpenStream, SendDatagram, StreamReplied
 from zephyr.protocol.gossip import Ack, Packet, Ping
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.model import Instant, Member
 
 PACE = GOSSIP_PACES["lan"]
@@ -78,7 +78,7 @@ class One:
         for effect in effects:
             if isinstance(effect, SendDatagram):
                 packet = self.reader.open(
-                    Envelope("dev", "me", None, bytes, lambda: Identity(2)).seal(effect.messages, EPOCH)
+                    Envelope("dev", "me", None, bytes, lambda: ClusterIdentity(2)).seal(effect.messages, EPOCH)
                 )
                 found += [(effect.address, message) for message in packet.messages]
         return found

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 
-from zephyr.gossip.broadcasts import BROADCASTS_MAX, MISFITS_MAX, Broadcasts
+from zephyr.gossip.broadcasts import BROADCASTS_MAX, MISFITS_MAX, BroadcastQueue
 
 
 def test_the_latest_word_about_a_subject_replaces_the_one_before() -> None:
-    news = Broadcasts()
+    news = BroadcastQueue()
     news.put("a", b"old")
     news.put("b", b"other")
     news.put("a", b"new")
@@ -17,7 +17,7 @@ def test_the_latest_word_about_a_subject_replaces_the_one_before() -> None:
 
 
 def test_the_message_sent_least_often_goes_first_and_then_the_newest() -> None:
-    news = Broadcasts()
+    news = BroadcastQueue()
     news.put("a", b"a")
     news.take(1, 9)
     news.put("b", b"b")
@@ -26,14 +26,14 @@ def test_the_message_sent_least_often_goes_first_and_then_the_newest() -> None:
 
 
 def test_a_message_is_sent_as_often_as_asked_and_then_forgotten() -> None:
-    news = Broadcasts()
+    news = BroadcastQueue()
     news.put("a", b"a")
     assert [news.take(1000, 3) for _ in range(4)] == [[b"a"], [b"a"], [b"a"], []]
     assert len(news) == 0
 
 
 def test_a_message_that_does_not_fit_lets_shorter_ones_pass_and_is_not_counted_as_sent() -> None:
-    news = Broadcasts()
+    news = BroadcastQueue()
     news.put("short", b"s")
     news.put("long", b"l" * 9)
     assert news.take(5, 1) == [b"s"]
@@ -41,7 +41,7 @@ def test_a_message_that_does_not_fit_lets_shorter_ones_pass_and_is_not_counted_a
 
 
 def test_filling_a_packet_ends_after_some_misfits() -> None:
-    news = Broadcasts()
+    news = BroadcastQueue()
     news.put("short", b"s")
     for number in range(MISFITS_MAX):
         news.put(f"long {number}", b"l" * 9)
@@ -50,7 +50,7 @@ def test_filling_a_packet_ends_after_some_misfits() -> None:
 
 
 def test_the_cap_pushes_out_what_was_sent_most_often() -> None:
-    news = Broadcasts()
+    news = BroadcastQueue()
     news.put("often", b"often")
     news.take(1000, 9)
     for number in range(BROADCASTS_MAX):
@@ -64,7 +64,7 @@ def test_the_cap_pushes_out_what_was_sent_most_often() -> None:
 def test_any_order_of_puts_and_takes_is_that_of_a_list_sorted_again_each_time() -> None:
     for seed in range(50):
         rng = random.Random(seed)
-        news = Broadcasts()
+        news = BroadcastQueue()
         model: dict[str, tuple[int, int, bytes]] = {}
         for step in range(300):
             if rng.random() < 0.4:

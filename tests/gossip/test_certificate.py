@@ -7,7 +7,14 @@ import random
 import pytest
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.gossip.death_certificates import CERTIFICATES_MAX, PROBES_MAX, Certificate, Certificates, FailedProbe, Stub
+from zephyr.gossip.death_certificates import (
+    CERTIFICATES_MAX,
+    PROBES_MAX,
+    DeathCertificate,
+    DeathCertificates,
+    FailedProbe,
+    ReportedDeath,
+)
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.pings import HELPERS
 from zephyr.gossip.swim import PAUSE_S, Swim
@@ -61,9 +68,9 @@ class One:
     def hear(self, sender: str, *messages: object) -> None:
         self.event(DatagramReceived(f"{sender}:2", Packet(sender, EPOCH, messages)))
 
-    def certificate(self, node_id: str) -> Certificate:
+    def certificate(self, node_id: str) -> DeathCertificate:
         held = self.swim.certificates.of(node_id)
-        assert isinstance(held, Certificate)
+        assert isinstance(held, DeathCertificate)
         return held
 
 
@@ -171,28 +178,28 @@ def test_evidence_of_a_refuted_suspicion_is_not_used_for_the_next_one():
 def test_a_node_that_hears_of_a_death_knows_where_its_certificate_is():
     one = One("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"), Dead("a", EPOCH, 0, "b"))
-    assert one.swim.certificates.of("a") == Stub(member("a"), "b", "b:1", UNIX_MS)
+    assert one.swim.certificates.of("a") == ReportedDeath(member("a"), "b", "b:1", UNIX_MS)
     assert one.swim.certificates.open == ()
 
 
 def test_an_accuser_that_is_not_known_has_no_address():
     one = One("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "somebody"))
-    assert one.swim.certificates.of("a") == Stub(member("a"), "somebody", "", UNIX_MS)
+    assert one.swim.certificates.of("a") == ReportedDeath(member("a"), "somebody", "", UNIX_MS)
 
 
 def test_an_echo_of_a_verdict_from_an_earlier_life_of_this_node_is_no_certificate():
     one = One("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     one.hear("b", Dead("a", EPOCH, 0, "me"))
-    assert isinstance(one.swim.certificates.of("a"), Stub)
+    assert isinstance(one.swim.certificates.of("a"), ReportedDeath)
 
 
 def test_the_latest_death_of_a_member_replaces_the_one_before():
     one = One("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     one.hear("a", Alive(member("a"), 1))
-    assert isinstance(one.swim.certificates.of("a"), Stub), "it says why the member was gone for a while"
+    assert isinstance(one.swim.certificates.of("a"), ReportedDeath), "it says why the member was gone for a while"
     one.hear("b", Suspect("a", EPOCH, 1, "b"))
     one.until(MIN_S * 6 + 1)
     assert one.certificate("a").incarnation == 1
@@ -211,7 +218,7 @@ def test_a_node_that_was_paused_says_so_in_the_certificate():
 
 
 def test_the_newest_certificates_are_kept():
-    certificates = Certificates()
+    certificates = DeathCertificates()
     for number in range(CERTIFICATES_MAX + 10):
         certificates.heard(member(f"m{number}"), "b", "b:1", at(number))
     assert certificates.of("m9") is None
@@ -223,7 +230,7 @@ def test_the_newest_certificates_are_kept():
 
 
 def test_failed_probes_of_one_suspicion_are_bounded_and_the_newest_kept():
-    certificates = Certificates()
+    certificates = DeathCertificates()
     certificates.suspected("a", "b", min_s=1.0, timeout_s=6.0, expected=2, pause_s=0.0, now=at(0))
     for number in range(PROBES_MAX + 5):
         certificates.probe_failed("a", FailedProbe(number, 0.5, (), (), True))

@@ -22,7 +22,7 @@ from zephyr.protocol.events import (
     StreamReplied,
 )
 from zephyr.protocol.gossip import Ack, Alive, Dead, Ping
-from zephyr.protocol.identity import ForeignClusterError, Identity
+from zephyr.protocol.identity import ClusterIdentity, ForeignClusterError
 from zephyr.protocol.keyring import Keyring
 
 A, B = "a" * 16, "b" * 16
@@ -30,7 +30,7 @@ OLD = replace(member("old"), protocol=(3, 4))
 
 
 def cluster(*ids, **fields):
-    return Identity(2, ids, trusts_strangers=False, **fields)
+    return ClusterIdentity(2, ids, trusts_strangers=False, **fields)
 
 
 async def test_datagrams_and_streams_of_another_id_are_refused_counted_and_reported():

@@ -9,28 +9,28 @@ from itertools import pairwise
 import pytest
 
 from zephyr.gossip.phi import PhiEstimate
-from zephyr.gossip.table import LOOKAHEAD, PHI_PROBE, Record, Table
+from zephyr.gossip.table import LOOKAHEAD, PHI_PROBE, MemberEntry, MemberTable
 from zephyr.protocol.model import Member
 
 
-def record(node_id: str) -> Record:
-    return Record(Member(node_id, "h:1", f"{node_id}:2", "h:3", 1), 0, 0.0)
+def record(node_id: str) -> MemberEntry:
+    return MemberEntry(Member(node_id, "h:1", f"{node_id}:2", "h:3", 1), 0, 0.0)
 
 
-def a_table(count: int, seed: int = 1) -> Table:
-    table = Table(random.Random(seed), 1.0)
+def a_table(count: int, seed: int = 1) -> MemberTable:
+    table = MemberTable(random.Random(seed), 1.0)
     for number in range(count):
         table.add(record(f"n{number}"))
     return table
 
 
-def round_of(table: Table, count: int) -> list[str]:
+def round_of(table: MemberTable, count: int) -> list[str]:
     chosen = [table.next_target(0.0) for _ in range(count)]
     table.check_invariants()
     return [item.member.id for item in chosen if item is not None]
 
 
-def set_state(table: Table, node_id: str, state: str) -> None:
+def set_state(table: MemberTable, node_id: str, state: str) -> None:
     item = table.members[node_id]
     item.state = state
     table.move(item)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from witnesses import SETTINGS, Etcd, Gossip, at, member, ring
 
 from zephyr.membership.proposals import (
-    Proposer,
+    RingProposer,
 )
 from zephyr.ring.record import Place, RingRecord
 
@@ -24,7 +24,7 @@ class Side:
         self.etcd = Etcd(self.record, *ids)
         self.present = {item: member(item) for item in ids}
         self.connected = dict.fromkeys(self.present, True)
-        self.proposer = Proposer(
+        self.proposer = RingProposer(
             replace(SETTINGS, id=own, state_dir=state_dir),
             self.etcd,
             self.gossip,

@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from zephyr.config import MEMBERS_MAX, Settings
-from zephyr.membership.warm_restart import Comeback
+from zephyr.membership.warm_restart import WarmRestart
 from zephyr.protocol.events import Departure
 from zephyr.protocol.member import EPOCH_MAX
 from zephyr.protocol.model import Instant
-from zephyr.ring.absence import Absence, Life
-from zephyr.ring.record import ClusterShape, Place, decode_record, first_record
+from zephyr.ring.absence import Absence, MemberGeneration
+from zephyr.ring.record import Place, ReplicationConfig, decode_record, first_record
 
 IDS = ("n1", "n2", "n3")
 NOW = Instant(0.0, 10_000_000)
@@ -19,11 +19,13 @@ NOW = Instant(0.0, 10_000_000)
 
 def ring(ids=IDS, cluster_id="0123456789abcdef"):
     places = [Place(item, 1.0, "", 0) for item in ids]
-    return first_record(1000, places, ClusterShape(3, 16), "n1", "first", cluster_version=3, cluster_id=cluster_id)
+    return first_record(1000, places, ReplicationConfig(3, 16), "n1", "first", cluster_version=3, cluster_id=cluster_id)
 
 
 def stopped(record, epoch=7):
-    return record.with_absence("n1", "full stop", Absence(tuple(Life(item, epoch) for item in record.ids), 60))
+    return record.with_absence(
+        "n1", "full stop", Absence(tuple(MemberGeneration(item, epoch) for item in record.ids), 60)
+    )
 
 
 STOPPED = stopped(ring())
@@ -31,7 +33,7 @@ FILE = Departure("n1", STOPPED.cluster_id, STOPPED.absence.stop, STOPPED.text, N
 
 
 def found(departure=FILE, *records):
-    comeback = Comeback(Settings(id="n1"))
+    comeback = WarmRestart(Settings(id="n1"))
     comeback.on_found(departure, NOW)
     for record in records:
         comeback.observe(record)
@@ -118,7 +120,9 @@ def test_the_file_of_an_unrecorded_stop_is_current_while_the_record_is_the_same(
 def test_a_full_stop_settles_the_ring_that_has_the_data():
     copying = ring().next("n1", "changed", put=[Place("n4", 1.0, "", 0)], lost=["n3"])
     for record, ids in (copying, ("n1", "n2")), (copying.advance("n1"), ("n1", "n2", "n4")):
-        stop = record.with_absence("n1", "stop", Absence(tuple(Life(item, 7) for item in record.holder_ids), 60))
+        stop = record.with_absence(
+            "n1", "stop", Absence(tuple(MemberGeneration(item, 7) for item in record.holder_ids), 60)
+        )
         assert (decode_record(stop.text).ids, stop.step) == (ids, "settled")
         assert found(replace(FILE, record=stop.text)).newest(record) == stop
 

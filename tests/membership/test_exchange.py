@@ -2,21 +2,21 @@
 
 import pytest
 
-from zephyr.membership.exchange import CALL_TIMEOUT_S, CALLS_MAX, Exchange
+from zephyr.membership.exchange import CALL_TIMEOUT_S, CALLS_MAX, RingRecordExchange
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import NO_RING, Instant
 from zephyr.protocol.operations import RingText
 from zephyr.protocol.peer import Operation, Status
-from zephyr.ring.record import ClusterShape, Place, first_record
+from zephyr.ring.record import Place, ReplicationConfig, first_record
 
 NOW = Instant(1.0, 1000)
-RING = first_record(1000, [Place("n1", 1.0, "", 0)], ClusterShape(3, 64), "n1", "begin")
+RING = first_record(1000, [Place("n1", 1.0, "", 0)], ReplicationConfig(3, 64), "n1", "begin")
 NEXT = RING.next("n1", "a change")
 
 
-def new_exchange() -> Exchange:
-    return Exchange(Calls(), lambda *_: None)
+def new_exchange() -> RingRecordExchange:
+    return RingRecordExchange(Calls(), lambda *_: None)
 
 
 def test_a_peer_is_asked_once_it_is_connected_and_its_record_is_taken():

@@ -4,11 +4,11 @@ from proposers import COPY, IDS, SWITCH, Side, changing
 from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import confirmed_for_s
-from zephyr.membership.admin_commands import PendingOrders
+from zephyr.membership.admin_commands import PendingAdminCommands
 from zephyr.membership.proposals import RETRY_S
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushRequest, Outcome
-from zephyr.ring.record import Orders, RingRecord
+from zephyr.ring.record import AdminCommands, RingRecord
 
 
 def test_an_order_to_drain_changes_the_record_and_not_the_ring():
@@ -47,14 +47,14 @@ def test_an_order_is_proposed_again_until_the_record_shows_it():
 
 
 def test_an_order_waits_until_etcd_holds_the_newest_record():
-    orders = PendingOrders(SETTINGS, Etcd(ring("n1")), Gossip(), Gossip().progress)
+    orders = PendingAdminCommands(SETTINGS, Etcd(ring("n1")), Gossip(), Gossip().progress)
     orders.drain("n2", is_drained=True)
     assert orders.next_record(ring("n1", "n2"), at(0)) is None
     assert orders
 
 
 def test_an_order_can_be_ended():
-    drained = ring(*IDS).amend("n1", "", Orders(drained=("n2", "n4")))
+    drained = ring(*IDS).amend("n1", "", AdminCommands(drained=("n2", "n4")))
     side = Side(*IDS, record=drained)
     side.proposer.orders.drain("n4", is_drained=False)
     record = side.poll(1)
@@ -62,7 +62,7 @@ def test_an_order_can_be_ended():
 
 
 def drained_without_etcd():
-    orders = PendingOrders(SETTINGS, None, Gossip(), Gossip().progress)
+    orders = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress)
     orders.drain("n4", is_drained=True)
     record = orders.next_record(ring(*IDS), at(0))
     assert orders.next_record(record, at(0)) is None
@@ -79,7 +79,7 @@ def test_a_drain_that_loses_to_a_concurrent_record_is_proposed_again():
 
 def test_a_drain_that_another_member_has_undone_is_not_proposed_again():
     orders, record = drained_without_etcd()
-    assert orders.next_record(record.amend("n2", "", Orders()), at(0)) is None
+    assert orders.next_record(record.amend("n2", "", AdminCommands()), at(0)) is None
 
 
 # --- flushes --------------------------------------------------------------------------------------------------
@@ -90,7 +90,7 @@ class Flushing:
 
     def __init__(self) -> None:
         self.gossip, before = Gossip(*IDS[1:]), ring(*IDS)
-        self.orders = PendingOrders(SETTINGS, Etcd(before), self.gossip, self.gossip.progress)
+        self.orders = PendingAdminCommands(SETTINGS, Etcd(before), self.gossip, self.gossip.progress)
         self.orders.flush(1, FlushRequest(b"a/", b"v" * 16, timeout_s=20), at(0))
         self.before = before
         self.record = self.orders.next_record(before, at(0))
@@ -162,7 +162,7 @@ def test_a_flush_that_another_change_overtook_is_proposed_again():
 
 def test_there_is_room_for_so_many_flushes_and_then_for_one_that_contains_others():
     gossip, record = Gossip(), ring("n1")
-    orders = PendingOrders(SETTINGS, Etcd(record), gossip, gossip.progress)
+    orders = PendingAdminCommands(SETTINGS, Etcd(record), gossip, gossip.progress)
     for number in range(FLUSHES_MAX):
         assert orders.has_room_for(b"a/%d/" % number, record.orders, at(0))
         orders.flush(number, FlushRequest(b"a/%d/" % number, b"%016d" % number, timeout_s=20), at(0))
@@ -176,7 +176,7 @@ def test_there_is_room_for_so_many_flushes_and_then_for_one_that_contains_others
 
 def test_the_flush_of_a_database_stays_out_of_a_record_of_version_1():
     """Release 0.1 skips the field `database`, and would remove all its keys."""
-    orders = PendingOrders(SETTINGS, None, Gossip(), Gossip().progress)
+    orders = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress)
     orders.flush(1, FlushRequest(b"", b"v" * 16, timeout_s=20, database=3), at(0))
     assert orders.next_record(ring(*IDS), at(0)) is None
     assert orders.next_record(ring(*IDS).upgrade("n1", 2), at(1)).orders.flushes[0].database == 3

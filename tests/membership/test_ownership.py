@@ -7,7 +7,7 @@ import pytest
 from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import SILENCE_MIN_S, confirmed_for_s
-from zephyr.membership.ownership import SPARE_MEMBERS, Ownership
+from zephyr.membership.ownership import SPARE_MEMBERS, OwnershipLease
 from zephyr.membership.progress import PINGS_PER_S
 from zephyr.ring.record import Place
 
@@ -23,7 +23,7 @@ class Side:
     def __init__(self, *, has_etcd: bool = True) -> None:
         self.gossip = Gossip(*IDS[1:])
         self.etcd = Etcd(RING, *IDS) if has_etcd else None
-        self.ownership = Ownership(SETTINGS, self.etcd, self.gossip, self.gossip.progress, at(0))
+        self.ownership = OwnershipLease(SETTINGS, self.etcd, self.gossip, self.gossip.progress, at(0))
         self.gossip.on_report = self.ownership.on_report
 
     def state(self, second: float, record=RING) -> str:
@@ -235,7 +235,7 @@ def test_the_only_member_is_its_own_majority():
 
 def test_only_a_gap_of_more_than_half_a_lease_is_a_pause():
     gossip = Gossip()
-    ownership = Ownership(replace(SETTINGS, lease_ttl=5.0), None, gossip, gossip.progress, at(100))
+    ownership = OwnershipLease(replace(SETTINGS, lease_ttl=5.0), None, gossip, gossip.progress, at(100))
     assert [ownership.was_paused(at(second)) for second in (101, 103.5, 106.25, 107)] == [False, False, True, False]
 
 

@@ -6,11 +6,11 @@ from typing import get_args
 
 import pytest
 
-from zephyr.membership.policy import POLICY, EtcdWord, Facts, GossipWord, rule_for
+from zephyr.membership.policy import POLICY, EtcdFact, GossipFact, MemberFacts, rule_for
 
 COMBINATIONS = [
-    Facts(in_ring, etcd, gossip)
-    for in_ring, etcd, gossip in product((True, False), get_args(EtcdWord), get_args(GossipWord))
+    MemberFacts(in_ring, etcd, gossip)
+    for in_ring, etcd, gossip in product((True, False), get_args(EtcdFact), get_args(GossipFact))
     if etcd != "drained" or gossip in ("alive", "suspect")  # An order to drain counts for members that are heard.
 ]
 
@@ -44,7 +44,7 @@ COMBINATIONS = [
     ],
 )
 def test_the_witnesses_words_lead_to_a_proposal(in_ring, etcd, gossip, proposal):
-    assert rule_for(Facts(in_ring, etcd, gossip)).proposal == proposal
+    assert rule_for(MemberFacts(in_ring, etcd, gossip)).proposal == proposal
 
 
 @pytest.mark.parametrize("facts", COMBINATIONS)
@@ -78,6 +78,6 @@ def test_a_sentence_names_only_what_is_known(rule):
 
 def test_requests_go_to_members_that_gossip_hears_and_to_few_that_it_has_not_heard_yet():
     heard = {facts for facts in COMBINATIONS if facts.gossip in ("alive", "suspect") and facts.etcd != "away"}
-    unheard = {Facts(True, etcd, "unknown") for etcd in ("registered", "leaving", "silent", "off")}
-    unheard |= {Facts(False, "registered", "unknown"), Facts(True, "silent", "overdue")}
+    unheard = {MemberFacts(True, etcd, "unknown") for etcd in ("registered", "leaving", "silent", "off")}
+    unheard |= {MemberFacts(False, "registered", "unknown"), MemberFacts(True, "silent", "overdue")}
     assert {facts for facts in COMBINATIONS if rule_for(facts).routed} == heard | unheard

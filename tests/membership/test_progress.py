@@ -5,7 +5,14 @@ from math import inf
 import pytest
 from witnesses import Gossip, at
 
-from zephyr.membership.progress import ASK_ONCE_PAUSE_S, BURST_S, OVERDRAFT_S, PINGS_PER_S, Report, decode_report
+from zephyr.membership.progress import (
+    ASK_ONCE_PAUSE_S,
+    BURST_S,
+    OVERDRAFT_S,
+    PINGS_PER_S,
+    ProgressReport,
+    decode_report,
+)
 
 RING = b"r" * 16
 
@@ -13,10 +20,10 @@ RING = b"r" * 16
 @pytest.mark.parametrize(
     ("payload", "report"),
     [
-        (b"", Report()),
-        (b"short", Report()),
-        (RING + b"\x01", Report(RING, True, 0, 5)),
-        (RING + b"\x00\x00\x00\x01\x02 and later fields", Report(RING, False, 258, 5)),
+        (b"", ProgressReport()),
+        (b"short", ProgressReport()),
+        (RING + b"\x01", ProgressReport(RING, True, 0, 5)),
+        (RING + b"\x00\x00\x00\x01\x02 and later fields", ProgressReport(RING, False, 258, 5)),
     ],
 )
 def test_payloads_of_all_versions_are_read(payload, report):

@@ -20,7 +20,7 @@ from zephyr.membership.proposals import (
     TURN_S,
 )
 from zephyr.protocol.model import Registration
-from zephyr.ring.record import ClusterShape
+from zephyr.ring.record import ReplicationConfig
 
 
 def test_a_ring_that_is_as_it_should_be_stays():
@@ -459,7 +459,7 @@ def test_the_ring_gets_other_replicas_when_all_members_want_them():
     for node_id in IDS:
         assert side.poll(1) is None
         side.etcd.registrations[node_id] = Registration(member(node_id), 1, 1, (2, SHAPE.virtual_nodes))
-    assert side.poll(1).shape == ClusterShape(2, SHAPE.virtual_nodes)
+    assert side.poll(1).shape == ReplicationConfig(2, SHAPE.virtual_nodes)
 
 
 # --- whole rings ------------------------------------------------------------------------------------------

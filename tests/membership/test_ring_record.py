@@ -14,17 +14,17 @@ from zephyr.protocol.model import NO_RING, RING_VERSION_BYTES, FlushMark
 from zephyr.ring.record import (
     RING_RECORD_BYTES_MAX,
     RING_WHY_CHARACTERS_MAX,
-    ClusterShape,
-    Orders,
+    AdminCommands,
     Place,
     PreviousRing,
+    ReplicationConfig,
     RingRecord,
     decode_record,
     first_record,
     version_of,
 )
 
-SHAPE = ClusterShape(3, 1024, 1)
+SHAPE = ReplicationConfig(3, 1024, 1)
 
 
 def first(*ids: str, created: int = 1000) -> RingRecord:
@@ -279,7 +279,7 @@ def test_a_field_of_any_value_in_the_ring_before_is_read_or_refused(field, value
 
 
 def test_drained_members_stay_drained_through_every_change_of_the_ring():
-    drained = first("n1", "n2").amend("n9", "an operator drains n2", Orders(drained=("n2",)))
+    drained = first("n1", "n2").amend("n9", "an operator drains n2", AdminCommands(drained=("n2",)))
     assert (drained.number, drained.step, drained.places) == (2, "settled", first("n1", "n2").places)
     copy = drained.next("n1", "n2 removed", remove=["n2"])
     switch = copy.amend("n1", "another order", copy.orders).advance("n1")
@@ -290,7 +290,7 @@ def test_drained_members_stay_drained_through_every_change_of_the_ring():
 
 def test_a_record_without_orders_has_the_text_that_older_programs_wrote():
     assert b"drained" not in first("n1").text
-    assert decode_record(first("n1").text).orders == Orders()
+    assert decode_record(first("n1").text).orders == AdminCommands()
 
 
 @pytest.mark.parametrize("drained", [None, "n1", [1], ["a/b"], ["n2", "n1"], ["n1", "n1"], ["x"] * 1000])
@@ -314,13 +314,15 @@ def mark(prefix: bytes, version: int, ends_unix_ms: int = 1000) -> FlushMark:
 
 @given(st.binary(max_size=1024), st.binary(min_size=16, max_size=16), st.integers(0, 1 << 40))
 def test_a_flush_mark_survives_its_text(prefix, version, ends_unix_ms):
-    orders = Orders().with_flush(FlushMark(prefix, version, ends_unix_ms), 0)
+    orders = AdminCommands().with_flush(FlushMark(prefix, version, ends_unix_ms), 0)
     record = first("n1").amend("n1", "an operator removed keys", orders)
     assert decode_record(record.text).orders == orders
 
 
 def test_a_flush_replaces_marks_of_the_same_keys_and_marks_that_have_ended():
-    orders = Orders().with_flush(mark(b"a/b", 1), 0).with_flush(mark(b"c", 2, 50), 0).with_flush(mark(b"a/c", 3), 0)
+    orders = (
+        AdminCommands().with_flush(mark(b"a/b", 1), 0).with_flush(mark(b"c", 2, 50), 0).with_flush(mark(b"a/c", 3), 0)
+    )
     assert len(orders.flushes) == 3
     orders = orders.with_flush(mark(b"a/", 4), 50)
     assert [item.prefix for item in orders.flushes] == [b"a/"]
@@ -329,7 +331,7 @@ def test_a_flush_replaces_marks_of_the_same_keys_and_marks_that_have_ended():
 
 
 def test_a_flush_is_done_when_a_mark_of_at_least_its_keys_and_version_is_there():
-    orders = Orders().with_flush(mark(b"a/", 4), 0)
+    orders = AdminCommands().with_flush(mark(b"a/", 4), 0)
     assert orders.has_flushed(mark(b"a/", 4))
     assert orders.has_flushed(mark(b"a/b", 3))
     assert not orders.has_flushed(mark(b"a/b", 5))

@@ -4,12 +4,12 @@ from math import inf
 
 from zephyr.config import Settings
 from zephyr.gossip.table import MemberStatus
-from zephyr.membership.progress import Progress, Report
+from zephyr.membership.progress import ProgressReport, RingProgress
 from zephyr.protocol.model import Instant, Member, NodeId, Registration, RingVersion
-from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record, version_of
+from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_record, version_of
 
 SETTINGS = Settings(id="n1", lease_ttl=10.0, evict_after=5.0, unknown_timeout=30.0, confirm_max=3.0)
-SHAPE = ClusterShape(SETTINGS.replicas, SETTINGS.virtual_nodes)
+SHAPE = ReplicationConfig(SETTINGS.replicas, SETTINGS.virtual_nodes)
 
 
 def at(second: float) -> Instant:
@@ -31,7 +31,7 @@ class Gossip:
     def __init__(self, *ids: NodeId) -> None:
         self.member, self.is_leaving, self.is_id_contested = member("n1"), False, False
         self.slowness = 1
-        self.progress, self.on_report = Progress(self), lambda _node_id: None
+        self.progress, self.on_report = RingProgress(self), lambda _node_id: None
         self.asked: list[set[NodeId]] = []
         """The live members that each question went to."""
         self.rolls: list[tuple[NodeId, ...]] = []
@@ -62,7 +62,7 @@ class Gossip:
 
     def show(self, record: RingRecord, second: float, *ids: NodeId) -> None:
         for node_id in ids:
-            self.change(node_id, payload=Report(record.version).encode(), payload_s=second)
+            self.change(node_id, payload=ProgressReport(record.version).encode(), payload_s=second)
             self.on_report(node_id)
 
     def copies(self, node_id: NodeId = "", *, is_copying: bool = True) -> None:

@@ -18,7 +18,7 @@ from zephyr.peer.tcp import LINKS_KEPT, PeerTransport
 from zephyr.protocol.frames import encode_hello
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member, NodeId
 from zephyr.protocol.peer import Goodbye, Hello, Operation, Status
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.system.clock import monotonic_s
 
 # --- refused connections ------------------------------------------------------------------------------
@@ -412,13 +412,13 @@ async def test_a_link_that_is_not_kept_is_made_again_after_it_was_lost(world, mo
 
 def test_the_kept_links_hardly_change_when_a_member_comes():
     settings = Settings(id="n0")
-    transport = PeerTransport(settings, Mock(), random.Random(1), Ledger(settings))
+    transport = PeerTransport(settings, Mock(), random.Random(1), MemoryLedger(settings))
     ids = [f"n{number}" for number in range(1, 101)]
     before = transport._kept(dict.fromkeys(ids))
     after = transport._kept(dict.fromkeys([*ids, "n101"]))
     assert len(before) == len(after) == LINKS_KEPT
     assert len(before - after) <= 1
     settings = Settings(id="n101")
-    other = PeerTransport(settings, Mock(), random.Random(1), Ledger(settings))
+    other = PeerTransport(settings, Mock(), random.Random(1), MemoryLedger(settings))
     assert other._kept(dict.fromkeys(ids)) != before
     assert transport._kept(dict.fromkeys(ids[:64])) == set(ids[:64])

@@ -13,9 +13,9 @@ from transports import VALUE_MAX, polled, request
 from zephyr.errors import WireError
 from zephyr.peer.authority import derive_credentials
 from zephyr.peer.late import LateAnswer
-from zephyr.peer.tls import PeerKeys, Session
+from zephyr.peer.tls import PeerKeys, PeerTlsSession
 from zephyr.protocol.frames import encode_hello
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.keyring import PLAINTEXT, Keyring
 from zephyr.protocol.model import PROTOCOL_MAX, Member
 from zephyr.protocol.peer import Hello, Operation, Status
@@ -77,7 +77,7 @@ def exchange(client_context=None):
     real = derive_credentials(OLD, "dev")
     caller.credentials = {real.name: real._replace(client=client_context or real.client)}
     up, down, read = bytearray(), bytearray(), b""
-    client, server = Session(caller, up.extend, real.name), Session(callee, down.extend)
+    client, server = PeerTlsSession(caller, up.extend, real.name), PeerTlsSession(callee, down.extend)
     client.send(b"hello")
     while up or down:
         read += server.receive(bytes([up.pop(0)])) if up else client.receive(bytes([down.pop(0)]))
@@ -178,9 +178,9 @@ async def test_a_stalled_handshake_is_closed_in_time(world, monkeypatch):
 
 async def test_a_link_ends_and_stays_refused_when_one_side_learns_that_it_has_another_cluster_id(world):
     one, two = await nodes(world, None, None)
-    one.identity = Identity(2, ("a" * 16,), trusts_strangers=False)
+    one.identity = ClusterIdentity(2, ("a" * 16,), trusts_strangers=False)
     await one.join(two)
-    two.identity = Identity(2, ("b" * 16,), trusts_strangers=False)
+    two.identity = ClusterIdentity(2, ("b" * 16,), trusts_strangers=False)
     reason = f"cluster id {'b' * 16} here, {'a' * 16} there"
     await polled(lambda: one.disconnections() == [f"said goodbye: {reason}", f"turned away: {reason}"])
     assert two.transport.counters.connections["foreign-id"] >= 2
@@ -188,12 +188,12 @@ async def test_a_link_ends_and_stays_refused_when_one_side_learns_that_it_has_an
 
 async def test_links_stay_up_when_a_merged_cluster_gives_up_its_former_id(world):
     one, two = await nodes(world, None, None)
-    one.identity = two.identity = Identity(2, ("b" * 16,), trusts_strangers=False)
+    one.identity = two.identity = ClusterIdentity(2, ("b" * 16,), trusts_strangers=False)
     await one.join(two)
     former = {*one.transport.connections, *two.transport.connections}
-    one.identity = two.identity = Identity(2, ("a" * 16, "b" * 16), trusts_strangers=False)
+    one.identity = two.identity = ClusterIdentity(2, ("a" * 16, "b" * 16), trusts_strangers=False)
     await polled(lambda: not any(connection.open for connection in former))
-    one.identity = two.identity = Identity(2, ("a" * 16,), trusts_strangers=False)
+    one.identity = two.identity = ClusterIdentity(2, ("a" * 16,), trusts_strangers=False)
     for connection in (*one.transport.connections, *two.transport.connections):
         assert not connection.open or connection.admit(connection.greeted)
     assert (await one.call("n2", Operation.WRITE, b"key", b"value"))[0] == Status.OK
@@ -202,7 +202,7 @@ async def test_links_stay_up_when_a_merged_cluster_gives_up_its_former_id(world)
 
 async def test_a_node_of_version_1_is_refused_at_version_2_with_the_requests_behind_its_hello(world):
     [node] = await nodes(world, None)
-    node.identity = Identity(2)
+    node.identity = ClusterIdentity(2)
     raw = await world.raw(node)
     raw.writer.write(HELLO_1 + request(1, b"key"))
     assert [frame.reason for frame in await raw.rest()] == [f"protocol 5 to {PROTOCOL_MAX} here, 3 to 4 there"]

@@ -6,7 +6,7 @@ from msgspec.structs import replace as changed
 from transports import VALUE_MAX, VERSION, polled
 from waiting import WAIT_MAX_S
 
-from zephyr.peer.connection import Connection
+from zephyr.peer.connection import PeerConnection
 from zephyr.peer.link import _LinkConnection
 from zephyr.peer.served import ServedConnection
 from zephyr.protocol.peer import ALLOWANCE_MS_MAX, Operation, Status
@@ -85,8 +85,8 @@ async def test_requests_of_one_turn_are_one_write_and_so_are_their_answers(world
     n1, n2 = await world.node("n1"), await world.node("n2")
     await n1.join(n2)
     writes: list[type] = []
-    write = Connection.write
-    monkeypatch.setattr(Connection, "write", lambda self, data: (writes.append(type(self)), write(self, data)))
+    write = PeerConnection.write
+    monkeypatch.setattr(PeerConnection, "write", lambda self, data: (writes.append(type(self)), write(self, data)))
     for number in range(100):
         n1.send("n2", Operation.READ, b"%d" % number)
     await world.changes.until(lambda: len(n1.replies) == 100)

@@ -20,12 +20,12 @@ from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
 from zephyr.protocol.frames import FrameDecoder, encode_hello, encode_reply, encode_request
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
 from zephyr.protocol.operations import Relay
 from zephyr.protocol.peer import Frame, Hello, Operation, Request, Status
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Pauses
 
@@ -77,7 +77,7 @@ class Node:
         self.connections: list[Member | tuple[NodeId, str]] = []
         self.refusals: list[tuple[NodeId, int]] = []
         self.call_id = 0
-        self.identity = Identity()
+        self.identity = ClusterIdentity()
         self.serves_version_1 = False
         self.in_call = False
         self.pauses = Pauses()
@@ -96,7 +96,7 @@ class Node:
             cluster=lambda: self.identity,
             serves_version_1=lambda: self.serves_version_1,
         )
-        return PeerTransport(self.settings, host, random.Random(7), Ledger(self.settings))
+        return PeerTransport(self.settings, host, random.Random(7), MemoryLedger(self.settings))
 
     async def start(self, address: Address = ANY_PORT) -> Node:
         self.settings = replace(self.settings, peer=address)

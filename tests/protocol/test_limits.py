@@ -13,7 +13,7 @@ from zephyr.protocol.limits import (
 )
 from zephyr.protocol.model import Instant
 from zephyr.protocol.peer import Status
-from zephyr.ring.record import ClusterShape, Place, decode_record, first_record
+from zephyr.ring.record import Place, ReplicationConfig, decode_record, first_record
 
 NOW = Instant(1000.0, 1_700_000_000_000)
 SETTINGS = Settings(id="n1", value_max=1)
@@ -22,7 +22,7 @@ SMALLEST = frame_bytes_max(SETTINGS.value_max)
 
 def test_the_record_of_the_largest_ring_fits_into_a_frame_that_a_peer_reads():
     places = [Place(f"{number:064}", 1.234567, "z" * 64, 0) for number in range(MEMBERS_MAX)]
-    record = first_record(NOW.unix_ms, places, ClusterShape(7, 4096), "n" * 64, "\u20ac" * 1000)
+    record = first_record(NOW.unix_ms, places, ReplicationConfig(7, 4096), "n" * 64, "\u20ac" * 1000)
     assert decode_record(record.text).version == record.version
     assert len(encode_reply(1, Status.OK, (record.text,))) <= SMALLEST
 

@@ -13,7 +13,7 @@ from zephyr.node import Node
 from zephyr.protocol.events import DatagramReceived, Started, TimerFired
 from zephyr.protocol.gossip import Alive, Dead, Packet
 from zephyr.protocol.model import Instant, Member
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 
 START, NOW = Instant(0.9, 1_699_999_999_900), Instant(1.0, 1_700_000_000_000)
 
@@ -24,7 +24,7 @@ def member(node_id: str) -> Member:
 
 def a_node() -> Node:
     settings = Settings(id="me", etcd=(), memory=1 << 24)
-    node = Node(settings, member("me"), random.Random(1), START, Ledger(settings))
+    node = Node(settings, member("me"), random.Random(1), START, MemoryLedger(settings))
     node.handle(Started(), START)
     node.handle(DatagramReceived("a:2", Packet("a", 1, (Alive(member("a"), 0), Alive(member("b"), 0)))), NOW)
     while node.deadline() <= NOW.monotonic_s:

@@ -9,8 +9,8 @@ from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.head import is_head
 from zephyr.store.record import HybridLogicalClock, pack_compressed, pack_record
-from zephyr.updates.large_reads import Reading
-from zephyr.updates.updater import Base, Updater
+from zephyr.updates.large_reads import LargeRead
+from zephyr.updates.updater import BaseValue, Updater
 
 KEY = b"key"
 
@@ -39,7 +39,7 @@ class OneKey:
             pack = pack_compressed if self.updater.compresses() else pack_record
             self.record = pack(version, request.value, now + request.ttl_ms if request.ttl_ms else 0, b"")
         elif type(request) is not ReadRequest:
-            base = Base(self.record)
+            base = BaseValue(self.record)
             base.body = self.body if is_head(self.record) else None
             decision = self.updater.apply(base, [request], version, now)
             self.works = [decision.work]
@@ -51,7 +51,7 @@ class OneKey:
             self.record, [outcome] = decision.record or self.record, decision.outcomes
             outcome.replies = unpack_reply(pack_reply(outcome.replies))
         elif request.commands and is_head(self.record):
-            reading, self.works = Reading(request, self.record, value_max), []
+            reading, self.works = LargeRead(request, self.record, value_max), []
             while not reading.completes(outcome):
                 meter = Meter()
                 sliced, before = Sliced(reading.next_part(self.body, now, meter)), 0

@@ -8,7 +8,7 @@ from one_key import KEY, OneKey
 from zephyr.redis.types import pruning
 from zephyr.resources.slices import Meter, at_once
 from zephyr.store.large.body import empty_body
-from zephyr.store.large.head import NO_STATE, applying, base_of, is_head, pairs_in
+from zephyr.store.large.head import NO_REVISION, applying, base_of, is_head, pairs_in
 from zephyr.store.record import record_value
 
 COUNT = 2000
@@ -38,7 +38,9 @@ def run_and_replicate(key, *block):
     replies = key.block([*block])
     if is_head(key.record) and key.body is not before:
         step = record_value(key.record)
-        replica = at_once(applying(step, empty_body(is_ranked=True) if base_of(step) == NO_STATE else before, Meter()))
+        replica = at_once(
+            applying(step, empty_body(is_ranked=True) if base_of(step) == NO_REVISION else before, Meter())
+        )
         assert replica.entries.between(0, 1 << 30) == key.body.entries.between(0, 1 << 30)
     return replies
 

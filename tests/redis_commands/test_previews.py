@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 from msgspec.msgpack import encode
 
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX, PREVIEW_STRING_BYTES_MAX, PREVIEW_WORD_BYTES_MAX
-from zephyr.protocol.model import Preview, Word
+from zephyr.protocol.model import Preview, PreviewText
 from zephyr.redis.previews import COPIED_BYTES_MAX, preview_of
 from zephyr.redis.types.kinds import KINDS
 from zephyr.redis.types.score_ranges import pack_score
 from zephyr.store.large.body import empty_body
-from zephyr.store.large.head import NO_STATE, pack_step
+from zephyr.store.large.head import NO_REVISION, pack_delta
 from zephyr.store.record import ValueType, head_extensions, pack_record, type_extension
 
 VERSION = bytes(range(16))
@@ -26,11 +26,13 @@ def packed(value_type, value):
 
 def large(value_type, items):
     body = empty_body(is_ranked=value_type is ZSET).changed(items)
-    return pack_record(VERSION, pack_step(NO_STATE, VERSION, {}, body), extensions=head_extensions(value_type)), body
+    return pack_record(
+        VERSION, pack_delta(NO_REVISION, VERSION, {}, body), extensions=head_extensions(value_type)
+    ), body
 
 
 def word(data):
-    return Word(data[:PREVIEW_WORD_BYTES_MAX], len(data))
+    return PreviewText(data[:PREVIEW_WORD_BYTES_MAX], len(data))
 
 
 @pytest.mark.parametrize("member_bytes", [3, 248, 255, 256, 257, 65_536])

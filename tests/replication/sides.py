@@ -14,7 +14,7 @@ from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.replica import Replica
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
@@ -38,7 +38,7 @@ def ring(*ids: str, replicas: int = 3):
 def empty_store(memory: int = 64 << 20, ghosts: int = 1000, tombstone_bytes: int = 1 << 20) -> Store:
     return Store(
         memory_bytes_max=memory, tombstone_bytes_max=tombstone_bytes, tombstone_grace_ms=3_600_000, ghosts_max=ghosts,
-        eviction="slru", slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
+        eviction="slru", slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
     )  # fmt: skip
 
 

@@ -2,7 +2,7 @@
 
 from sides import UNIX_MS, empty_store
 
-from zephyr.replication.repair.cleanup import SLICE_SLOTS, DepartedSlots
+from zephyr.replication.repair.cleanup import SLICE_SLOTS, SlotCleanup
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -19,7 +19,7 @@ class Node:
         self.store = empty_store()
         self.clock = HybridLogicalClock("n1")
         self.write(*KEYS)
-        self.departed = DepartedSlots("n1", self.store)
+        self.departed = SlotCleanup("n1", self.store)
 
     def write(self, *keys: bytes) -> None:
         for key in keys:

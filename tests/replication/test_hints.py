@@ -13,9 +13,9 @@ from zephyr.protocol.limits import HINT_PAGE_CALLS_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Instant
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
-from zephyr.replication.repair.hints import Hints
+from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.slots import key_slot
-from zephyr.store.forgotten import Forgotten
+from zephyr.store.forgotten import ForgottenGhosts
 from zephyr.store.record import HybridLogicalClock, pack_record, record_version
 
 IDS = ("n1", "n2", "n3", "n4")
@@ -26,8 +26,10 @@ def record(second: float, value: bytes = b"v", **more: object) -> bytes:
     return pack_record(HybridLogicalClock("n1").stamp(UNIX_MS + int(second * 1000)), value, **more)
 
 
-def bounded(in_all: int, of_target: int, **settings: object) -> Hints:
-    hints = Hints(Settings(id="n1", **settings), Calls(), lambda *_: None, lambda _growth: None, Forgotten())
+def bounded(in_all: int, of_target: int, **settings: object) -> HintedHandoff:
+    hints = HintedHandoff(
+        Settings(id="n1", **settings), Calls(), lambda *_: None, lambda _growth: None, ForgottenGhosts()
+    )
     hints._bytes_max, hints._bytes_of_target_max = in_all, of_target
     return hints
 
@@ -39,7 +41,7 @@ def taken():
 
 @pytest.fixture
 def forgotten():
-    return Forgotten()
+    return ForgottenGhosts()
 
 
 @pytest.fixture
@@ -47,7 +49,7 @@ def hints(taken, forgotten):
     def take(key, content, _now):
         taken.append((key, content))
 
-    return Hints(Settings(id="n1"), Calls(), take, lambda _growth: None, forgotten)
+    return HintedHandoff(Settings(id="n1"), Calls(), take, lambda _growth: None, forgotten)
 
 
 def answer(call, statuses):

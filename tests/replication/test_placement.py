@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from zephyr.config import Settings
-from zephyr.replication.placement import NOWHERE, Placements
+from zephyr.replication.placement import NOWHERE, PlacementCache
 
 MAJORITY_OF = {1: 1, 2: 2, 3: 2, 4: 3, 5: 3, 6: 4}
 
@@ -16,7 +16,7 @@ def ring(owners, replicas=3):
 
 
 def placed(owners, second="", *, unreachable="", replicas=3, **settings):
-    placements = Placements(Settings(id="c", **settings), ring(""))
+    placements = PlacementCache(Settings(id="c", **settings), ring(""))
     placements.use(ring(owners, replicas), b"version", ring(second) if second else None)
     placements.set_unreachable(frozenset(unreachable))
     return placements.of(0)
@@ -63,7 +63,7 @@ def test_the_writers_are_the_same_only_if_both_groups_are():
 
 
 def test_placements_are_computed_anew_exactly_when_reachability_changes():
-    placements = Placements(Settings(id="c"), ring("abc"))
+    placements = PlacementCache(Settings(id="c"), ring("abc"))
     for unreachable, is_change in (("a", True), ("a", False), ("b", True), ("", True)):
         before = placements.generation
         placements.set_unreachable(frozenset(unreachable))
@@ -72,7 +72,7 @@ def test_placements_are_computed_anew_exactly_when_reachability_changes():
 
 
 def test_slots_with_the_same_owners_share_one_placement():
-    placements = Placements(Settings(id="c"), ring("abc"))
+    placements = PlacementCache(Settings(id="c"), ring("abc"))
     assert len({placements.of(0), placements.of(1)}) == 1
 
 

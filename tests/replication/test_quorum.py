@@ -9,7 +9,7 @@ from zephyr.protocol.model import UNANSWERED, Failure, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.paxos.phases import Accept, Prepare
 from zephyr.replication.plain_writes import PlainWrite
-from zephyr.replication.reads import NO_VERSION, Read
+from zephyr.replication.reads import NO_VERSION, QuorumRead
 from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
 from zephyr.replication.write_states import RESTAMPS_MAX
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, version_after
@@ -88,7 +88,7 @@ class Played:
 
 
 def read_of(need: int) -> Played:
-    return Played(Read, ReadRequest(b"key", str(need)))
+    return Played(QuorumRead, ReadRequest(b"key", str(need)))
 
 
 def write_to(need: int, *groups, **fields) -> Played:

@@ -29,8 +29,8 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
 from zephyr.replication.repair.rebalancing import SCAN_SLOTS, Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
-from zephyr.resources.ledger import Ledger
-from zephyr.ring.record import ClusterShape, Place, first_record
+from zephyr.resources.ledger import MemoryLedger
+from zephyr.ring.record import Place, ReplicationConfig, first_record
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing, SurvivingRing
@@ -576,7 +576,7 @@ class Loner:
     def __init__(self) -> None:
         self.members = {node_id: Member(node_id, "h:1", "h:2", "h:3", epoch=1) for node_id in ("n1", *"abcde")}
         settings = Settings(id="n1", etcd=(), memory=1 << 24)
-        self.node = Node(settings, self.members["n1"], random.Random(1), at(1), Ledger(settings))
+        self.node = Node(settings, self.members["n1"], random.Random(1), at(1), MemoryLedger(settings))
         self.second = 1.0
         self.node.handle(Started(), at(1))
         self.settle(1)
@@ -619,7 +619,7 @@ def test_without_etcd_a_node_that_was_alone_fetches_what_an_older_cluster_has():
     node = Loner()
     assert node.hears_of("a", "b") == 0, "they joined its ring"
     places = [Place(node_id, 1.0, "", 0) for node_id in ("n1", "a", "b")]
-    older = first_record(UNIX_MS - 1, places, ClusterShape(3, 64), "a", "an older cluster")
+    older = first_record(UNIX_MS - 1, places, ReplicationConfig(3, 64), "a", "an older cluster")
     node.node.serve_peer(Operation.RING, (older.text,), older.version, at(node.second))
     pages = 0
     while node.node.view.version != older.version or not node.node.rebalancing.is_done:

@@ -15,8 +15,8 @@ from zephyr.chaos.explore.cases import Operation, parse_case
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING, RING_VERSION, SLOT, Memo, Shell, instant
 from zephyr.protocol.model import UNANSWERED
 from zephyr.protocol.operations import ReadRecord
-from zephyr.replication.paxos.round import Round
-from zephyr.replication.paxos.transitions import TRANSITIONS, Name, State
+from zephyr.replication.paxos.round import PaxosRound
+from zephyr.replication.paxos.transitions import TRANSITIONS, Name, RoundState
 from zephyr.store.record import HybridLogicalClock, pack_record
 
 ROWS = [(state, following, when) for state, row in TRANSITIONS.items() for following, when in row.items()]
@@ -99,7 +99,7 @@ def play(story, path):
 
 @pytest.mark.parametrize("name", STORIES)
 def test_a_round_takes_its_path_and_is_freed_without_the_collector(name, monkeypatch):
-    story, move_to, path, alive = STORIES[name], Round.move_to, ["new"], weakref.WeakSet()
+    story, move_to, path, alive = STORIES[name], PaxosRound.move_to, ["new"], weakref.WeakSet()
 
     def record(round_, state):
         if round_.proposer.context.id == "n1":
@@ -107,7 +107,7 @@ def test_a_round_takes_its_path_and_is_freed_without_the_collector(name, monkeyp
         alive.add(round_)
         move_to(round_, state)
 
-    monkeypatch.setattr(Round, "move_to", record)
+    monkeypatch.setattr(PaxosRound, "move_to", record)
     gc.disable()
     try:
         _nodes, outcome = play(story, path)
@@ -123,10 +123,10 @@ def test_those_paths_have_every_transition():
 def test_any_other_transition_is_refused():
     for state, following in product(get_args(Name), repeat=2):
         if following not in TRANSITIONS[state]:
-            round_ = Round(None, None)
-            round_.state = State(state)
+            round_ = PaxosRound(None, None)
+            round_.state = RoundState(state)
             with pytest.raises(AssertionError, match=f"is {state} cannot be {following}"):
-                round_.move_to(State(following))
+                round_.move_to(RoundState(following))
 
 
 def test_the_manual_has_the_same_table():

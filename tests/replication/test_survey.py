@@ -8,7 +8,7 @@ from sides import at, build, sends
 from zephyr.protocol.model import ExplainRequest, Failure, ScanCursor, ScanRequest
 from zephyr.protocol.operations import Explain, ListKeys
 from zephyr.protocol.peer import Status
-from zephyr.replication.queries.coverage import SURVEYS_MAX, Surveys
+from zephyr.replication.queries.coverage import SURVEYS_MAX, CoverageQueries
 from zephyr.replication.queries.explain import TIMEOUT_S, explain, serve_explain
 from zephyr.replication.queries.scan import scan
 from zephyr.replication.queries.scan_part import serve_list
@@ -23,7 +23,7 @@ class Asking:
         context, services = self.coordinator.context, self.coordinator.services
         services.add(ListKeys, partial(serve_list, context))
         services.add(Explain, partial(serve_explain, context))
-        self.surveys = Surveys(context, services)
+        self.surveys = CoverageQueries(context, services)
 
     def begin(self, kind, request):
         self.surveys.begin(kind(self.coordinator.context, request, lambda _: True, NOW), NOW)

@@ -11,11 +11,11 @@ from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.peer import Operation
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
-from zephyr.store.entry import Entry, unpack_entry
+from zephyr.store.entry import UnpackedEntry, unpack_entry
 from zephyr.store.record import ValueType, pack_record, type_extension
 from zephyr.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
 from zephyr.updates.http import COUNTER_MAX, COUNTER_MIN
-from zephyr.updates.updater import ROUND_WORK_MAX, Base, Updater
+from zephyr.updates.updater import ROUND_WORK_MAX, BaseValue, Updater
 
 NOW_UNIX_MS = 1_700_000_000_000
 VERSION = (5).to_bytes(8, "big") + bytes(8)
@@ -25,7 +25,7 @@ UPDATER = Updater(Settings(), is_too_large=lambda _key, record: len(record) > 2 
 
 
 def apply_updates(record, requests, now_unix_ms=NOW_UNIX_MS):
-    decision = UPDATER.apply(Base(record), requests, OTHER, now_unix_ms)
+    decision = UPDATER.apply(BaseValue(record), requests, OTHER, now_unix_ms)
     return decision.record, decision.outcomes
 
 
@@ -62,7 +62,7 @@ def put(*conditions: Condition) -> UpdateRequest:
 def test_a_condition_is_about_what_stands(condition, record, is_met):
     decided = decide(put(condition), record, NOW_UNIX_MS)
     if is_met:
-        assert decided == Entry(b"new", b"text/plain", 0)
+        assert decided == UnpackedEntry(b"new", b"text/plain", 0)
     else:
         assert decided.failure is Failure.PRECONDITION
 
@@ -109,7 +109,9 @@ def test_only_a_string_can_be_a_counter():
 
 def test_a_counter_keeps_its_deadline_and_type_and_begins_at_zero():
     record = standing(b"1", expires_unix_ms=NOW_UNIX_MS + 9, content_type=b"text/plain")
-    assert decide(increment(1, ttl_ms=60_000), record, NOW_UNIX_MS) == Entry(b"2", b"text/plain", NOW_UNIX_MS + 9)
+    assert decide(increment(1, ttl_ms=60_000), record, NOW_UNIX_MS) == UnpackedEntry(
+        b"2", b"text/plain", NOW_UNIX_MS + 9
+    )
     created = decide(increment(-7, ttl_ms=60_000), None, NOW_UNIX_MS)
     assert (created.value, created.expires_unix_ms) == (b"-7", NOW_UNIX_MS + 60_000)
 
@@ -117,7 +119,7 @@ def test_a_counter_keeps_its_deadline_and_type_and_begins_at_zero():
 def test_a_deadline_is_set_and_taken_away_and_needs_a_value():
     record = standing(b"v", expires_unix_ms=NOW_UNIX_MS + 9, content_type=b"text/plain")
     later = UpdateRequest(b"key", "expire", ttl_ms=1000)
-    assert decide(later, record, NOW_UNIX_MS) == Entry(b"v", b"text/plain", NOW_UNIX_MS + 1000)
+    assert decide(later, record, NOW_UNIX_MS) == UnpackedEntry(b"v", b"text/plain", NOW_UNIX_MS + 1000)
     assert decide(UpdateRequest(b"key", "expire"), record, NOW_UNIX_MS).expires_unix_ms == 0
     assert decide(later, None, NOW_UNIX_MS).failure is Failure.ABSENT
 

@@ -12,14 +12,14 @@ import pytest
 
 from zephyr.config import Settings
 from zephyr.replication.paxos.proposal import Proposal, Recovery
-from zephyr.replication.placement import Placement
+from zephyr.replication.placement import ReplicaPlacement
 from zephyr.replication.replica import confirms_guess
 from zephyr.replication.write_states import (
     RESTAMPS_AGAINST_ROUND_MAX,
     RESTAMPS_MAX,
-    Facts,
     OwnerState,
-    Step,
+    WriteFacts,
+    WriteStep,
     is_unseen,
     next_step,
 )
@@ -30,8 +30,8 @@ ASKED, STORED, NEWER_WRITE, NEWER_ROUND = (
 YES = {STORED, NEWER_WRITE, OwnerState.STAND_IN_STORED}
 PERHAPS = {ASKED, OwnerState.DEFERRED, OwnerState.FETCHING, OwnerState.DISAGREES, OwnerState.STAND_IN_ASKED}
 FAILED = {OwnerState.MISSED, OwnerState.EXCLUDED}
-NEW_VERSION = {Step.RESTAMP, Step.RESTAMP_BLINDLY, Step.HAND_OVER}
-BY_COUNTING = {Step.DONE, Step.WAIT, Step.AWAIT_RING, Step.FAIL}
+NEW_VERSION = {WriteStep.RESTAMP, WriteStep.RESTAMP_BLINDLY, WriteStep.HAND_OVER}
+BY_COUNTING = {WriteStep.DONE, WriteStep.WAIT, WriteStep.AWAIT_RING, WriteStep.FAIL}
 FIRST = ("a", "b", "c")
 
 FLAGS = ("can_hand_over", "is_informed", "has_same_owners", "has_stray_copies", "may_wait")
@@ -41,9 +41,9 @@ OF_PLAIN_WRITES = [
     for restamps in (RESTAMPS_MAX - 1, RESTAMPS_MAX, RESTAMPS_AGAINST_ROUND_MAX)
 ]
 FACTS = [
-    *[Facts(**fields) for fields in ({}, *OF_PLAIN_WRITES)],
+    *[WriteFacts(**fields) for fields in ({}, *OF_PLAIN_WRITES)],
     *[
-        Facts(**fields, **trouble)
+        WriteFacts(**fields, **trouble)
         for fields in ({}, OF_PLAIN_WRITES[0], OF_PLAIN_WRITES[-1])
         for trouble in ({"is_late": True}, {"ring_may_help": False})
     ],
@@ -60,7 +60,7 @@ class Answers:
     """What the states of the owners imply, whatever the facts are."""
 
     states: dict
-    placement: Placement
+    placement: ReplicaPlacement
     need: int
 
     def __post_init__(self):
@@ -89,59 +89,61 @@ def check_quorums(answers, facts, step):
     if meets_nothing:
         assert step in BY_COUNTING, "a write without competition takes one round trip"
     if step in BY_COUNTING:
-        assert (step is Step.DONE) == answers.has_quorums, "it succeeds with a quorum of each group"
-        assert (step in (Step.DONE, Step.WAIT)) == all(answers.may_get_quorum), "it gives up only without a chance"
+        assert (step is WriteStep.DONE) == answers.has_quorums, "it succeeds with a quorum of each group"
+        assert (step in (WriteStep.DONE, WriteStep.WAIT)) == all(answers.may_get_quorum), (
+            "it gives up only without a chance"
+        )
         is_ring_to_blame = answers.may_get_quorum == [True, False] and facts.ring_may_help
-        assert (step is Step.AWAIT_RING) == is_ring_to_blame, "only the second group can go away"
-    if step is Step.WAIT:
+        assert (step is WriteStep.AWAIT_RING) == is_ring_to_blame, "only the second group can go away"
+    if step is WriteStep.WAIT:
         assert answers.present & PERHAPS, "it waits for somebody"
-    assert (step is Step.TIME_OUT) == (facts.is_late and not meets_nothing), "nothing is sent after the deadline"
+    assert (step is WriteStep.TIME_OUT) == (facts.is_late and not meets_nothing), "nothing is sent after the deadline"
 
 
 def check_round(answers, facts, step):
-    assert step in BY_COUNTING | {Step.CONFLICT, Step.TIME_OUT}, "a round's record never gets another version"
+    assert step in BY_COUNTING | {WriteStep.CONFLICT, WriteStep.TIME_OUT}, "a round's record never gets another version"
     is_beaten = NEWER_ROUND in answers.present and not answers.has_quorums and not facts.is_late
-    assert (step is Step.CONFLICT) == is_beaten, "a round yields to a newer round at once, and to nothing else"
+    assert (step is WriteStep.CONFLICT) == is_beaten, "a round yields to a newer round at once, and to nothing else"
 
 
 def check_at_most_once(answers, facts, step):
     is_nowhere = not answers.present & {STORED, ASKED} and not facts.has_stray_copies
     is_invisible = is_nowhere or (answers.is_hidden and facts.has_same_owners)
-    if step is Step.RESTAMP:
+    if step is WriteStep.RESTAMP:
         assert is_invisible, "a write that somebody may see gets no second version"
-    if step is Step.HAND_OVER:
+    if step is WriteStep.HAND_OVER:
         assert is_unseen(answers.states, answers.placement, facts) == is_invisible, "the round is told if it must look"
-    if step is Step.RESTAMP_BLINDLY:
+    if step is WriteStep.RESTAMP_BLINDLY:
         assert not facts.can_hand_over, "a round is better than a guess"
     if answers.is_in_every_majority and answers.is_found_by_any_round:
         assert step not in NEW_VERSION, "a write that everybody finds keeps its version"
 
 
 def check_at_least_once(answers, facts, step):
-    if step is Step.REPAIR:
+    if step is WriteStep.REPAIR:
         assert NEWER_ROUND in answers.present
         assert answers.is_found_by_any_round, "no promise is overridden whose round can have missed the write"
-    if step is Step.DONE and (facts.can_hand_over or facts.restamps < RESTAMPS_MAX):
+    if step is WriteStep.DONE and (facts.can_hand_over or facts.restamps < RESTAMPS_MAX):
         assert NEWER_ROUND not in answers.present, "no round undoes an acknowledged write"
         is_overwritten = NEWER_WRITE in answers.present and not answers.is_readable
         assert not is_overwritten or facts.is_informed, "a write that had ended before does not win over this one"
-    if step is Step.DONE and NEWER_ROUND in answers.present:
+    if step is WriteStep.DONE and NEWER_ROUND in answers.present:
         assert facts.restamps >= RESTAMPS_AGAINST_ROUND_MAX
 
 
 def check_progress(answers, facts, step):
-    assert step is not Step.CONFLICT
-    if step in (Step.RESTAMP, Step.RESTAMP_BLINDLY):
-        is_against_round = step is Step.RESTAMP_BLINDLY and NEWER_ROUND in answers.present
+    assert step is not WriteStep.CONFLICT
+    if step in (WriteStep.RESTAMP, WriteStep.RESTAMP_BLINDLY):
+        is_against_round = step is WriteStep.RESTAMP_BLINDLY and NEWER_ROUND in answers.present
         assert facts.restamps < (RESTAMPS_AGAINST_ROUND_MAX if is_against_round else RESTAMPS_MAX), (
             "attempts are bounded"
         )
-    if step is Step.WAIT_BRIEFLY:
+    if step is WriteStep.WAIT_BRIEFLY:
         assert facts.may_wait
-    if step is Step.HAND_OVER:
+    if step is WriteStep.HAND_OVER:
         assert facts.can_hand_over
     if facts.can_hand_over and not answers.present & FAILED:
-        assert step not in (Step.FAIL, Step.AWAIT_RING), "competition alone fails no write"
+        assert step not in (WriteStep.FAIL, WriteStep.AWAIT_RING), "competition alone fails no write"
 
 
 def combinations_of_states(second):
@@ -153,7 +155,7 @@ def combinations_of_states(second):
 
 
 def placement_of(second=(), read_need=2):
-    return Placement(Settings(), b"", FIRST, second, read_majority=2, default_read_need=read_need)
+    return ReplicaPlacement(Settings(), b"", FIRST, second, read_majority=2, default_read_need=read_need)
 
 
 def slow(*values):
@@ -185,8 +187,8 @@ def test_every_step_keeps_the_rules(second, need, read_need):
             except AssertionError as error:
                 error.add_note(f"{step} for {states} and {vars(facts)}")
                 raise
-    impossible = {Step.AWAIT_RING: not second, Step.REPAIR: read_need == 1, Step.INSIST: True}
-    assert {*steps} == {step for step in Step if not impossible.get(step)}
+    impossible = {WriteStep.AWAIT_RING: not second, WriteStep.REPAIR: read_need == 1, WriteStep.INSIST: True}
+    assert {*steps} == {step for step in WriteStep if not impossible.get(step)}
 
 
 @pytest.mark.parametrize("need", [2, 3])
@@ -194,13 +196,13 @@ def test_every_step_keeps_the_rules(second, need, read_need):
 def test_a_guess_is_given_up_only_after_the_last_answer_and_is_an_ordinary_write_once_it_is_stored(need, is_late):
     for states in combinations_of_states(()):
         answers = Answers(states, placement_of(), need)
-        step = answers.step(Facts(is_fast_path=True, is_late=is_late))
+        step = answers.step(WriteFacts(is_fast_path=True, is_late=is_late))
         if STORED not in answers.present:
-            assert step is (Step.WAIT if ASKED in answers.present else Step.CONFLICT)
+            assert step is (WriteStep.WAIT if ASKED in answers.present else WriteStep.CONFLICT)
         elif OwnerState.DISAGREES in answers.present:
-            assert step is Step.INSIST
+            assert step is WriteStep.INSIST
         else:
-            assert step is answers.step(Facts(is_late=is_late))
+            assert step is answers.step(WriteFacts(is_late=is_late))
 
 
 def test_an_owner_confirms_a_guess_exactly_if_a_read_of_both_would_find_the_same():
@@ -225,7 +227,7 @@ def test_an_unconfirmed_proposal_is_written_again_only_over_what_it_has_built_on
 
 
 def test_the_order_of_owners_and_of_answers_does_not_matter():
-    placement, facts = placement_of(), Facts(is_plain=True, can_hand_over=True, may_wait=True)
+    placement, facts = placement_of(), WriteFacts(is_plain=True, can_hand_over=True, may_wait=True)
     for states in combinations_with_replacement(OwnerState, 3):
         orders = product(permutations(FIRST), permutations(states))
         steps = {next_step(dict(zip(*order, strict=True)), placement, 2, 0, facts) for order in orders}

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from zephyr.config import Settings
 from zephyr.protocol.limits import GHOST_BYTES, key_list_bytes_max, memory_shares
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import BUFFERS, MIB, SMALL_HOLDER_BYTES_MAX, excess_bytes
 from zephyr.resources.request_policy import request_bytes_max, take
 from zephyr.runtime.memory_guard import PRIVATE_BYTES
@@ -15,7 +15,7 @@ from zephyr.runtime.memory_guard import PRIVATE_BYTES
 @given(memory=st.integers(8 * MIB, 1 << 40), value_max=st.integers(1, 64 * MIB))
 def test_the_store_and_all_buffers_fit_the_formula_and_the_largest_requests_fit_the_buffers(memory, value_max):
     settings = Settings(id="n1", memory=memory, value_max=value_max)
-    ledger, shares = Ledger(settings), memory_shares(settings)
+    ledger, shares = MemoryLedger(settings), memory_shares(settings)
     planned_bytes = PRIVATE_BYTES + shares.store + shares.ghosts_max * GHOST_BYTES + ledger.total.bytes_max
     assert planned_bytes <= 100 * MIB + memory * 4 // 3 + excess_bytes(settings)
     assert not excess_bytes(settings) or value_max > max(3 * MIB, memory // 40)
@@ -35,7 +35,7 @@ def test_the_store_is_as_large_as_in_release_0_4(memory_mib, value_mib, store_by
     st.lists(st.tuples(st.booleans(), st.sampled_from("abcd"), st.integers(-40, 40), st.sampled_from([20_000, MIB])))
 )
 def test_clients_never_take_the_memory_of_replication_and_all_returns_to_zero(steps):
-    ledger = Ledger(Settings(id="n1", memory=192 * MIB))
+    ledger = MemoryLedger(Settings(id="n1", memory=192 * MIB))
     for is_body, holder, count, unit in steps:
         account = ledger.bodies if is_body else ledger.responses
         if count > 0:

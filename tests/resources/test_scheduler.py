@@ -5,14 +5,14 @@ from math import inf
 
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant
-from zephyr.resources.ledger import Ledger
-from zephyr.resources.scheduler import REST_S, SHARE_WORK_MIN, TURN_WORK_MAX, Kind, Scheduler, Task
+from zephyr.resources.ledger import MemoryLedger
+from zephyr.resources.scheduler import REST_S, SHARE_WORK_MIN, TURN_WORK_MAX, Scheduler, Task, WorkClass
 from zephyr.resources.slices import SLICE_WORK
 
 
 class Loop(Scheduler):
     def __init__(self):
-        super().__init__(Ledger(Settings()))
+        super().__init__(MemoryLedger(Settings()))
         self.now_s = 0.0
         self.done = Counter()
 
@@ -38,10 +38,10 @@ class Load(Task):
 
 def test_kinds_get_equal_shares_whatever_their_tasks():
     loop = Loop()
-    Load(loop, Kind.LONG_UPDATES)
+    Load(loop, WorkClass.LONG_UPDATES)
     for _ in range(300):
-        Load(loop, Kind.LONG_READS)
-        Load(loop, Kind.READS, SLICE_WORK // 8, 1)
+        Load(loop, WorkClass.LONG_READS)
+        Load(loop, WorkClass.READS, SLICE_WORK // 8, 1)
     loop.turns(60)
     assert len(loop.done) == 3
     assert max(loop.done.values()) - min(loop.done.values()) <= SLICE_WORK
@@ -49,16 +49,16 @@ def test_kinds_get_equal_shares_whatever_their_tasks():
 
 def test_a_kind_that_was_idle_has_saved_nothing_up():
     loop = Loop()
-    Load(loop, Kind.LONG_UPDATES)
+    Load(loop, WorkClass.LONG_UPDATES)
     loop.turns(50)
-    Load(loop, Kind.LONG_READS)
+    Load(loop, WorkClass.LONG_READS)
     loop.turns(10)
-    assert loop.done[Kind.LONG_READS] == 5 * SLICE_WORK
+    assert loop.done[WorkClass.LONG_READS] == 5 * SLICE_WORK
 
 
 def test_the_run_queue_leaves_time_for_short_requests():
     loop = Loop()
-    for kind in Kind:
+    for kind in WorkClass:
         Load(loop, kind)
     for _ in range(20):
         loop.turns(1)
@@ -67,7 +67,7 @@ def test_the_run_queue_leaves_time_for_short_requests():
 
 def test_a_share_has_its_minimum_in_each_turn_that_others_have_used_up():
     loop = Loop()
-    share = loop.shares[Kind.MESSAGES]
+    share = loop.shares[WorkClass.MESSAGES]
     for _ in range(2):
         loop.spend(TURN_WORK_MAX)
         assert share.has_time()
@@ -78,12 +78,12 @@ def test_a_share_has_its_minimum_in_each_turn_that_others_have_used_up():
 
 def test_a_share_has_at_most_one_slice_of_a_turn_and_leaves_the_rest_to_others():
     loop = Loop()
-    share = loop.shares[Kind.MESSAGES]
+    share = loop.shares[WorkClass.MESSAGES]
     for _ in range(2):
         share.spend(SLICE_WORK - 1)
         assert share.has_time()
         share.spend(1)
-        assert (share.has_time(), loop.shares[Kind.BODIES].has_time(), loop.has_time()) == (False, True, True)
+        assert (share.has_time(), loop.shares[WorkClass.BODIES].has_time(), loop.has_time()) == (False, True, True)
         loop.turns(1)
 
 

@@ -12,10 +12,10 @@ from waiting import NEVER_S, WAIT_MAX_S
 from zephyr.api.resp.server import RedisApi
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings, parse_address
-from zephyr.protocol.events import CompleteRequest, CompleteSurvey, Effect, TimerFired
+from zephyr.protocol.events import CompleteQuery, CompleteRequest, Effect, TimerFired
 from zephyr.protocol.model import Outcome
-from zephyr.resources.ledger import Ledger
-from zephyr.runtime.driver import Driver
+from zephyr.resources.ledger import MemoryLedger
+from zephyr.runtime.driver import NodeDriver
 from zephyr.telemetry.metrics import Metrics
 
 
@@ -84,9 +84,9 @@ class Served:
     def __init__(self, stack, limits, settings, node_settings):
         self._stack, self._held = stack, []
         self.asked, self.holding, self.failing = [], set(), {}
-        ledger = Ledger(settings)
-        self.node, self._driver = a_lonely_node(ledger=ledger, redis=settings.redis, **node_settings), Driver()
-        ignored = dict.fromkeys({*get_args(Effect)} - {CompleteRequest, CompleteSurvey}, id)
+        ledger = MemoryLedger(settings)
+        self.node, self._driver = a_lonely_node(ledger=ledger, redis=settings.redis, **node_settings), NodeDriver()
+        ignored = dict.fromkeys({*get_args(Effect)} - {CompleteRequest, CompleteQuery}, id)
         self.http = HttpApi(
             settings, backend=self, dispatch=id, now=now, metrics=Metrics(), limits=limits, ledger=ledger
         )

@@ -7,7 +7,7 @@ from resp_wire import packed, serving
 from short_memory import limit
 from waiting import until
 
-from zephyr.api.resp.wire.parser import Parser, words_bytes
+from zephyr.api.resp.wire.parser import RespParser, words_bytes
 from zephyr.protocol.model import Failure
 from zephyr.resources.request_policy import take
 
@@ -112,7 +112,7 @@ async def test_an_unread_list_of_keys_keeps_its_room(served):
 
 @pytest.mark.parametrize("step", [7, 1000, 1 << 20])
 def test_packing_does_not_depend_on_where_reads_end(step):
-    parser, data = Parser(100_000, 100_000), packed(["Del", *NAMES]) + packed("GET a")
+    parser, data = RespParser(100_000, 100_000), packed(["Del", *NAMES]) + packed("GET a")
     for at in range(0, len(data), step):
         assert not parser.feed(data[at : at + step])
     keys, following = parser.commands

@@ -9,7 +9,7 @@ from resp_wire import packed, serving
 from short_memory import empty, fill
 from waiting import WAIT_MAX_S, until
 
-from zephyr.api.admission.queues import Window
+from zephyr.api.admission.queues import InFlightLimit
 from zephyr.protocol.model import Failure
 
 MIB = 1 << 20
@@ -64,7 +64,7 @@ async def test_what_decides_across_keys_is_refused_and_changes_nothing(redis, co
 async def test_shedding_never_skips_a_command_that_later_ones_depend_on():
     async with serving(request_timeout=0.01) as served:
         redis, gate = await served.connect(), served.admission.light
-        gate.window, room = Window(0, 0, float("inf")), gate.window
+        gate.window, room = InFlightLimit(0, 0, float("inf")), gate.window
         replies = await redis("SELECT 3", "SET a 1", "MULTI", "SET a 2", "EXEC", "WATCH a", "MULTI")
         assert [reply.split()[0] for reply in replies] == ["+OK", "-ERR", "+OK", "+QUEUED", "-EXECABORT", "-ERR", "+OK"]
         assert "overloaded" in replies[1]

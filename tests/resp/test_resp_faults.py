@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from waiting import until
 
 import zephyr.api
-from zephyr.api.admission.queues import Window
+from zephyr.api.admission.queues import InFlightLimit
 
 API = Path(zephyr.api.__file__).parent
 SERVING = tuple(
@@ -48,7 +48,7 @@ async def play(injection):
     async with serving() as served:
         redis, other, gate = await served.connect(), await served.connect(), served.admission.light
         await until(lambda: len(served.api.sessions) == 2)
-        gate.window, window, served.holding = Window(0, 0, float("inf")), gate.window, {b"a"}
+        gate.window, window, served.holding = InFlightLimit(0, 0, float("inf")), gate.window, {b"a"}
         tracer = sys.gettrace()
         with capture_logs() as logs, contextlib.suppress(ConnectionError):
             sys.settrace(injection)

@@ -12,7 +12,7 @@ from waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.api import errors, listener
 from zephyr.api.client_socket import ClientLimits
 from zephyr.api.resp.cluster import masters
-from zephyr.api.resp.cluster.masters import Masters, Peer
+from zephyr.api.resp.cluster.masters import MasterCandidate, Masters
 from zephyr.config import parse_address
 from zephyr.node import Node
 from zephyr.protocol.model import Failure
@@ -60,7 +60,7 @@ async def test_a_busy_client_is_not_closed_after_a_reply_while_there_is_time(mon
 
 def quiet_moments_ms(replies_ms):
     """Look at a client each millisecond of a second."""
-    rhythm = listener.Rhythm(0)
+    rhythm = listener.IdlePredictor(0)
     lasts = {now: max(at for at in replies_ms if at <= now) for now in range(1000)}
     return [now for now, last in lasts.items() if rhythm.is_quiet(last / 1000, now / 1000, ClientLimits())]
 
@@ -102,7 +102,7 @@ async def test_a_transaction_whose_reply_has_begun_is_finished(served, redis, mo
 
 async def follower_of(served, monkeypatch):
     """Return a subscriber of Sentinel at a node that has had a peer."""
-    for peers in ([Peer("n2", "n2:1")], []):
+    for peers in ([MasterCandidate("n2", "n2:1")], []):
         monkeypatch.setattr(Masters, "peers", lambda _self, peers=peers: peers)
         served.api.masters.events()
     follower = await served.connect()
@@ -235,7 +235,7 @@ async def test_a_sentinel_port_that_knows_no_master_completes_no_hello():
         assert not await is_welcome(port, "127.0.0.1")
         async with connected(port) as sentinel:
             assert await sentinel("PING") == "+PONG"
-        served.api.spread.masters = [Peer("n2", "n2:1")]
+        served.api.spread.masters = [MasterCandidate("n2", "n2:1")]
         assert await is_welcome(port, "127.0.0.1")
 
 
@@ -248,7 +248,7 @@ async def test_the_redis_port_does_so_only_for_the_last_hosts_that_have_asked_in
         async with connected(port, source=host) as redis:
             assert (await redis("SENTINEL GET-MASTER-ADDR-BY-NAME any")).startswith("-IDONTKNOW")
     assert [await is_welcome(port, host) for host in hosts] == [True, False, False, True]
-    known[0] = Peer("n2", "n2:1")
+    known[0] = MasterCandidate("n2", "n2:1")
     assert await is_welcome(port, hosts[2])
     served.api.push_events()
     known[0] = None

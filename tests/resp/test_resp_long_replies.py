@@ -7,10 +7,10 @@ import pytest
 from waiting import until
 
 from zephyr.api.resp.wire import encoding
-from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into
+from zephyr.api.resp.wire.encoding import ChunkedReply, encode, encode_into
 from zephyr.protocol.model import Failure
 from zephyr.redis import listings
-from zephyr.redis.replies import Array, Error, Packed, opened, pack_reply, unpack_reply, unpacking_reply
+from zephyr.redis.replies import Array, Error, PackedItems, opened, pack_reply, unpack_reply, unpacking_reply
 from zephyr.redis.types import combining
 from zephyr.resources.slices import Meter, at_once
 from zephyr.system.heap import YOUNG_COLLECTIONS_MAX, YOUNG_COLLECTIONS_USUAL
@@ -23,7 +23,7 @@ ITEMS = [b"%d" % number for number in range(10)]
     "reply",
     [
         ITEMS,
-        [None, 1, 1.5, "OK", Error("ERR no"), [], [ITEMS, [ITEMS]], Pieces([b":1", b"\r\n"]), (b"a", b"b")],
+        [None, 1, 1.5, "OK", Error("ERR no"), [], [ITEMS, [ITEMS]], ChunkedReply([b":1", b"\r\n"]), (b"a", b"b")],
         Array(ITEMS, is_pairs=False),
         Array([b"a", 1.0] * 5, is_pairs=True),
         dict(zip(ITEMS, ITEMS, strict=True)),
@@ -65,7 +65,7 @@ def test_sets_combine_in_buckets_as_they_would_at_once(monkeypatch, combine, mod
 def test_a_packed_reply_is_the_same_for_clients_and_peers(make, count, protocol):
     reply = make([b"%d" % number for number in range(count - 1)] + [bytes(300_000)])
     packed, pieces = listings.compacted(reply), []
-    assert (type(packed), opened(packed)) == (Packed, reply)
+    assert (type(packed), opened(packed)) == (PackedItems, reply)
     assert unpack_reply(pack_reply([packed])) == unpack_reply(pack_reply([packed, 1]))[:1] == [reply]
     for sent in packed, reply:
         assert [*map(opened, at_once(unpacking_reply(pack_reply([sent]), Meter())))] == [reply]

@@ -8,7 +8,7 @@ import pytest
 from resp_wire import serving
 from waiting import NEVER_S, until
 
-from zephyr.api.commands import Commands
+from zephyr.api.commands import CommandLayer
 from zephyr.system.clock import monotonic_s
 
 KEYS = [f"k{number}" for number in range(1200)]
@@ -72,14 +72,14 @@ async def test_nothing_of_an_abandoned_command_begins(served, case):
 
 @pytest.mark.parametrize("case", ["pipeline on one key", "RENAME before it writes", "RENAME before it deletes"])
 async def test_the_mutant_that_submits_without_the_check_is_found(served, monkeypatch, case):
-    submit = Commands.submit
+    submit = CommandLayer.submit
 
     def unchecked(self, *arguments):
         with monkeypatch.context() as patch:
-            patch.setattr(Commands, "begin", lambda *_: 0.0)
+            patch.setattr(CommandLayer, "begin", lambda *_: 0.0)
             return submit(self, *arguments)
 
-    monkeypatch.setattr(Commands, "submit", unchecked)
+    monkeypatch.setattr(CommandLayer, "submit", unchecked)
     late, _ = await begun_after_a_pause(served, *ABANDONED[case])
     assert late
 

@@ -267,7 +267,7 @@ async def test_numsub_of_many_names_takes_a_turn_for_each_question(served, liste
 async def test_a_page_of_keys_is_matched_in_slices(monkeypatch):
     monkeypatch.setattr(pace, "monotonic_s", itertools.count(step=pace.SLICE_S / 100).__next__)
     glob, names = Glob(b"*" + b"?" * 70 + b"7*"), [b"%200d" % number for number in range(1000)]
-    found, turns = await turns_during(pace.Pace(asyncio.Lock()).select(glob.matches, names))
+    found, turns = await turns_during(pace.ConnectionSlice(asyncio.Lock()).select(glob.matches, names))
     assert found == [name for name in names if b"7" in name]
     assert turns >= len(names) // 100
 

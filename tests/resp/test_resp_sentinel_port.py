@@ -12,7 +12,7 @@ from three_nodes import cluster_flags
 from waiting import block_until, until
 
 from tools import releases
-from zephyr.api.resp.cluster.masters import Peer
+from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.cluster.sentinel_balancer import chosen
 from zephyr.api.resp.run.table import TABLE
 from zephyr.chaos.drivers.processes import on_loopback
@@ -50,7 +50,7 @@ class Site(contextlib.ExitStack):
 
     async def until_spread_over(self, *ready):
         """Wait until each sentinel among these nodes names the same of them to a client. Return those by host."""
-        masters = {host: chosen(host, [Peer(name, "h:1") for name in ready]).id for host in HOSTS}
+        masters = {host: chosen(host, [MasterCandidate(name, "h:1") for name in ready]).id for host in HOSTS}
 
         async def agrees(name):
             for host in HOSTS:
@@ -144,7 +144,7 @@ async def test_the_port_uses_the_certificate_and_the_tokens_of_the_node(tmp_path
 async def ports():
     """Return connections to the Sentinel port and to `--redis` of a node in this process."""
     async with serving(redis_sentinel_port="127.0.0.1:0") as served:
-        served.api.spread.masters = [Peer("n1", served.api.bound_address)]
+        served.api.spread.masters = [MasterCandidate("n1", served.api.bound_address)]
         async with connected(parse_address(served.api.sentinel_address)[1]) as sentinel:
             yield sentinel, await served.connect()
 

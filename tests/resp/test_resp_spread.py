@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from zephyr.api.resp.cluster.masters import Peer
-from zephyr.api.resp.cluster.sentinel_balancer import REPEAT_S, Spread, chosen
+from zephyr.api.resp.cluster.masters import MasterCandidate
+from zephyr.api.resp.cluster.sentinel_balancer import REPEAT_S, SentinelBalancer, chosen
 from zephyr.config import Settings
 from zephyr.protocol.model import Member
 from zephyr.protocol.operations import ReportReadiness
@@ -17,7 +17,7 @@ HOSTS = [f"10.0.0.{number}" for number in range(1, 31)]
 
 
 def peers(names):
-    return [Peer(name, f"{name}:1") for name in names]
+    return [MasterCandidate(name, f"{name}:1") for name in names]
 
 
 def test_the_choice_depends_only_on_the_set_of_nodes_and_one_that_goes_moves_only_its_clients():
@@ -62,7 +62,7 @@ class World:
         calls = SimpleNamespace(has=lambda feature: self.version >= feature)
         node = SimpleNamespace(member=member, settings=Settings(redis_sentinel_port="2"), calls=calls, is_ready=False)
         node.readiness = lambda: () if node.is_ready else ("not ready",)
-        self.nodes[name], self.spreads[name] = node, Spread(node, self.tell, int, [b"mymaster"])
+        self.nodes[name], self.spreads[name] = node, SentinelBalancer(node, self.tell, int, [b"mymaster"])
 
     def reaches(self, one, other):
         return frozenset((one, other)) not in self.cut

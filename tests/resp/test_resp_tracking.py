@@ -13,7 +13,7 @@ from three_nodes import three_nodes
 from tracking_wire import ALL, LINES, MONITOR, READ, WRITE, Tracked, redirected, tracking
 from waiting import until
 
-from zephyr.api.resp.cluster.masters import Peer
+from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.commands.tracking import PREFIXES_MAX
 from zephyr.config import KEY_BYTES_MAX, parse_address
 from zephyr.resources.policy import recall
@@ -278,7 +278,7 @@ async def test_info_counts_clients_keys_and_invalidations(served, redis):
 
 async def test_a_client_may_track_at_the_sentinel_port_too():
     async with serving(redis_sentinel_port="127.0.0.1:0") as served:
-        served.api.spread.masters = [Peer("n1", served.api.bound_address)]
+        served.api.spread.masters = [MasterCandidate("n1", served.api.bound_address)]
         async with connected(parse_address(served.api.sentinel_address)[1]) as wire:
             sentinel = Tracked(wire)
             assert (await sentinel("HELLO 3", "CLIENT TRACKING ON BCAST"))[1] == "+OK"

@@ -125,7 +125,7 @@ async def test_a_node_that_stops_names_all_copies_before_it_closes_the_connectio
 
 
 async def test_names_delay_the_end_of_a_connection_only_for_a_limited_time(monkeypatch):
-    monkeypatch.setattr(readers.Reader, "takes_names", lambda _reader: False)
+    monkeypatch.setattr(readers.TrackingReader, "takes_names", lambda _reader: False)
     async with serving(dataclasses.replace(PATIENT, last_names_s=0.05)) as served:
         client, _ = await holding(served, "own")
         served.http.stop_accepting()

@@ -10,7 +10,7 @@ from waiting import until
 from tools.sweep.between import SPLITTING, transactions
 from tools.sweep.data import KEY
 from tools.sweep.shapes import OF_THE_CONNECTION, SHAPES
-from zephyr.api.admission.queues import Window
+from zephyr.api.admission.queues import InFlightLimit
 from zephyr.api.resp.run import fan_out, parts
 from zephyr.api.resp.run.table import TABLE
 
@@ -70,7 +70,7 @@ async def test_a_transaction_that_has_begun_is_not_shed_as_a_new_command(monkeyp
         served.holding = {b"b"}
         redis = await begin(served, "PING", "INCR b", "ECHO last")
         await until(lambda: served.asked)
-        served.admission.light.window = Window(0, 0, float("inf"))
+        served.admission.light.window = InFlightLimit(0, 0, float("inf"))
         served.release()
         assert await redis.read(4) == ["+PONG", 1, b"last", "+PONG"]
 

@@ -3,7 +3,7 @@
 import pytest
 
 from zephyr.config import SLOTS
-from zephyr.ring.plan import Move, Plan, newcomers
+from zephyr.ring.plan import RebalancePlan, SlotMove, newcomers
 from zephyr.ring.ring import Ring, RingMember, build_ring
 
 
@@ -11,9 +11,9 @@ def ring(*ids: str) -> Ring:
     return build_ring([RingMember(item) for item in ids], 3, 64)
 
 
-def moves(before: Ring, *ids: str) -> dict[str, Move]:
+def moves(before: Ring, *ids: str) -> dict[str, SlotMove]:
     """Run a plan to its end."""
-    plan = Plan(before, [RingMember(item) for item in ids])
+    plan = RebalancePlan(before, [RingMember(item) for item in ids])
     while (rows := plan.step()) is None:
         pass
     return {row.id: row for row in rows}
@@ -24,7 +24,7 @@ def test_a_plan_counts_the_slots_that_the_next_ring_really_moves(after):
     before, following = ring("n1", "n2", "n3", "n4"), ring(*after)
     for node_id, move in moves(before, *after).items():
         owned, owns = ({slot for slot in range(SLOTS) if node_id in one.owners(slot)} for one in (before, following))
-        assert move == Move(node_id, len(owned), len(owns), len(owns - owned), len(owned - owns))
+        assert move == SlotMove(node_id, len(owned), len(owns), len(owns - owned), len(owned - owns))
 
 
 def test_a_ring_that_stays_moves_nothing():

@@ -9,10 +9,10 @@ from zephyr.config import Settings
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import ReadRequest
-from zephyr.replication.requests import Requests, Waiter
-from zephyr.resources.ledger import Ledger
+from zephyr.replication.requests import RequestTable, Waiter
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.runtime import driver
-from zephyr.runtime.driver import GATHER_MAX_S, GATHER_WAITING_MIN, Driver, now
+from zephyr.runtime.driver import GATHER_MAX_S, GATHER_WAITING_MIN, NodeDriver, now
 
 
 class WaitingNode:
@@ -21,7 +21,7 @@ class WaitingNode:
     def __init__(self):
         self.submitted = 0
         self.turns = asyncio.Queue()
-        self.requests = Requests(Ledger(Settings()).accounts["stragglers"], Calls())
+        self.requests = RequestTable(MemoryLedger(Settings()).accounts["stragglers"], Calls())
 
     def submit(self, _request, _now):
         self.submitted += 1
@@ -41,7 +41,7 @@ class WaitingNode:
     ids=["quiet", "busy", "out of time"],
 )
 async def test_later_requests_join_the_turn_of_a_busy_node_for_a_limited_time(monkeypatch, first, poll_s, joined):
-    node, running = WaitingNode(), Driver()
+    node, running = WaitingNode(), NodeDriver()
     running.attach(node, {}, flush_peers=lambda: None, drain_gossip=lambda: None)
     monkeypatch.setattr(driver, "monotonic_s", lambda: max(0, node.submitted - first) * poll_s)
     for count in (first, *[1] * 10):
@@ -79,7 +79,7 @@ class TimedNode(WaitingNode):
 
 @pytest.mark.parametrize("later_s", [None, 0.02, 3600.0])
 async def test_no_timer_outlives_its_request_and_none_is_lost(later_s):
-    node, running = TimedNode(), Driver()
+    node, running = TimedNode(), NodeDriver()
     running.attach(node, {}, flush_peers=lambda: None, drain_gossip=lambda: None)
     requests = [ReadRequest(b"key", timeout_s=timeout_s) for timeout_s in (0.005, later_s) if timeout_s]
     first, *_ = [running.submit(request, now(), lambda *_: None) for request in requests]
@@ -105,7 +105,7 @@ class BusyNode:
 
 
 async def test_a_timer_that_moves_while_it_fires_does_not_multiply():
-    node, running = BusyNode(), Driver()
+    node, running = BusyNode(), NodeDriver()
     running.attach(node, {}, flush_peers=lambda: None, drain_gossip=lambda: None)
     for turn in range(60):
         running.dispatch(TimerFired())

@@ -23,7 +23,7 @@ from zephyr.runtime.save_time import SaveTime
 from zephyr.runtime.state_disk import StateDisk
 from zephyr.system import state_folder
 from zephyr.system.clock import monotonic_s
-from zephyr.system.state_folder import StateWriter, is_in_memory
+from zephyr.system.state_folder import FolderWriter, is_in_memory
 
 PIECE_BYTES = 1000
 ITEMS = [bytes([number]) * 100 * (number % 3) for number in range(100)]
@@ -210,14 +210,14 @@ async def test_a_folder_that_was_removed_meanwhile_is_made_again(folder):
 
 
 async def test_a_full_disk_keeps_the_beginning(folder, monkeypatch):
-    write = StateWriter.write
+    write = FolderWriter.write
 
     def write_until_full(writer, data):
         write(writer, data[: 2500 - writer.size_bytes])
         if writer.size_bytes == 2500:
             refusing(errno.ENOSPC)()
 
-    monkeypatch.setattr(StateWriter, "write", write_until_full)
+    monkeypatch.setattr(FolderWriter, "write", write_until_full)
     assert await save(folder) == "No space left on device"
     assert await load(folder) == STATE[:2500]
 
@@ -242,7 +242,7 @@ async def test_the_next_life_warns_if_the_speed_of_the_last_large_save_is_too_lo
         os.setxattr(folder, "user.test", b"")
     except (OSError, AttributeError):
         pytest.skip("this file system has no extended attributes")
-    monkeypatch.setattr(state_disk._Progress, "took_s", 2.0)
+    monkeypatch.setattr(state_disk._ProgressLog, "took_s", 2.0)
     assert disk.time.notices(70 << 20) == []
     [assumed] = disk.time.notices(100 << 20)
     assert "50 MiB/s of a slow disk" in assumed
@@ -413,7 +413,7 @@ async def test_a_folder_in_memory_gets_no_more_than_the_limit_leaves(folder, mon
 async def test_a_disk_that_hangs_holds_up_neither_the_exit_nor_the_start(folder, monkeypatch):
     disk, wake = await opened(folder), threading.Event()
     monkeypatch.setattr(state_disk, "STALL_MAX_S", 0.05)
-    monkeypatch.setattr(StateWriter, "write", lambda _writer, _data: wake.wait())
+    monkeypatch.setattr(FolderWriter, "write", lambda _writer, _data: wake.wait())
     monkeypatch.setattr(state_disk, "StateFolder", lambda *_arguments: wake.wait())
     assert await disk.save(iter(ITEMS)) == "the disk does not answer"
     assert not (await opened(folder, "n2")).is_usable
@@ -422,8 +422,8 @@ async def test_a_disk_that_hangs_holds_up_neither_the_exit_nor_the_start(folder,
 
 
 async def test_saving_holds_two_pieces_at_most_and_lets_the_loop_turn(folder, monkeypatch):
-    write, written, ahead, turns = StateWriter.write, [0], [], []
-    monkeypatch.setattr(StateWriter, "write", lambda file, data: (write(file, data), written.append(file.size_bytes)))
+    write, written, ahead, turns = FolderWriter.write, [0], [], []
+    monkeypatch.setattr(FolderWriter, "write", lambda file, data: (write(file, data), written.append(file.size_bytes)))
 
     def items():
         for number in range(100):

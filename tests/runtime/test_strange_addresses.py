@@ -18,7 +18,7 @@ from zephyr.protocol.events import OpenStream, SendDatagram
 from zephyr.protocol.gossip import Ping
 from zephyr.protocol.member import is_address
 from zephyr.protocol.model import NO_RING, Member
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 
 HOSTS = (
     "localhost.", ".", "a..b", "-", "*", "%", "%00", "\\", "]", "a]b", "x" * 64, "x" * 250, "xn--", "xn--a", "1.2.3",
@@ -40,7 +40,7 @@ async def reach_all() -> list[dict]:
     ignored = dict.fromkeys(("serve", "replied", "failed", "next_call_id"), lambda *_: None)
     settings = Settings(id="n1", peer="127.0.0.1:0", gossip="127.0.0.1:0")
     host = PeerHost(identity=lambda: me, ring_version=lambda: NO_RING, dispatch=told.put_nowait, **ignored)
-    peers = PeerTransport(settings, host, random.Random(1), Ledger(settings))
+    peers = PeerTransport(settings, host, random.Random(1), MemoryLedger(settings))
     gossip = GossipTransport(settings, Envelope("dev", "n1", None, bytes), GossipHost(told.put_nowait, lambda: 1))
     await peers.bind()
     await peers.start()

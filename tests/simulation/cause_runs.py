@@ -30,7 +30,7 @@ from zephyr.protocol.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.store.removals import CAUSES, ending_cause, ending_unix_ms
+from zephyr.store.removals import CAUSES, removal_cause, removal_unix_ms
 
 IDS = ["n1", "n2", "n3", "n4"]
 PREFIXES = [b"%d/" % number for number in range(6)]
@@ -153,8 +153,8 @@ class CausesRun(RandomFaults):
 
         def done(outcome):
             if outcome.failure is None and outcome.record is None:
-                cause = CAUSES[ending_cause(outcome.ending)]
-                self._judge(key, began_s, self.simulation.now_s, cause, ending_unix_ms(outcome.ending))
+                cause = CAUSES[removal_cause(outcome.ending)]
+                self._judge(key, began_s, self.simulation.now_s, cause, removal_unix_ms(outcome.ending))
 
         self._ask(node_id, ReadRequest(key), done)
 

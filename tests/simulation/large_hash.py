@@ -9,7 +9,7 @@ from zephyr.protocol.model import (
 from zephyr.redis.dumps import reference_in
 from zephyr.redis.requests import replies_for, request_for, update_for
 from zephyr.ring.slots import key_slot
-from zephyr.store.large.head import is_head, state_of
+from zephyr.store.large.head import is_head, revision_of
 
 VALUE_MAX = Settings().value_max
 FIELDS = {b"field-%d" % number: b"%040d" % number for number in range(2000)}
@@ -29,7 +29,7 @@ def block(*commands, **options):
 def held(node, key=KEY):
     """Return what a node has of a large hash, or None without the body of its head."""
     head = node.store.stored(key_slot(key), key)
-    found = node.store.bodies.find(key, state_of(head)) if is_head(head) else None
+    found = node.store.bodies.find(key, revision_of(head)) if is_head(head) else None
     return found and found.items(0, found.count)
 
 

@@ -4,8 +4,8 @@ from large_hash import Large, block
 
 from zephyr.replication.paxos.evaluation import SHORT_TURNS_MAX
 from zephyr.resources import scheduler, slices
-from zephyr.resources.scheduler import Kind
-from zephyr.updates.updater import Decision
+from zephyr.resources.scheduler import WorkClass
+from zephyr.updates.updater import Evaluation
 
 MORE = {b"more-%d" % number: b"value" for number in range(300)}
 SLICE_WORK = 100_000
@@ -17,7 +17,7 @@ class Slow(Large):
     def __init__(self, monkeypatch, slice_s=0.002, **changes):
         super().__init__(**changes)
         self.slices = 0
-        advance = Decision.advance
+        advance = Evaluation.advance
 
         def counted(decision):
             self.slices += 1
@@ -25,10 +25,10 @@ class Slow(Large):
                 patch.setattr(slices, "SLICE_WORK", SLICE_WORK)
                 advance(decision)
 
-        monkeypatch.setattr(Decision, "advance", counted)
+        monkeypatch.setattr(Evaluation, "advance", counted)
         monkeypatch.setattr(scheduler, "REST_S", slice_s / 2)
 
-    def share(self, node_id, kind=Kind.LONG_UPDATES):
+    def share(self, node_id, kind=WorkClass.LONG_UPDATES):
         return self.node(node_id).coordinator.scheduler.shares[kind]
 
     def version(self):

@@ -6,11 +6,18 @@ import pytest
 from large_hash import FIELDS, Large, block, hset
 from update_scene import KEY, keys_of
 
-from zephyr.protocol.model import CensusRequest, Outcome, PublishRequest, ReadRequest, SubscribeRequest, TrackRequest
+from zephyr.protocol.model import (
+    Outcome,
+    PublishRequest,
+    ReadRequest,
+    SubscriberCountRequest,
+    SubscribeRequest,
+    TrackRequest,
+)
 from zephyr.protocol.pubsub import CHANNEL
 from zephyr.resources import scheduler as scheduling
 from zephyr.resources import slices
-from zephyr.resources.scheduler import Kind
+from zephyr.resources.scheduler import WorkClass
 
 SCALE = 100
 SLICE_WORK = slices.SLICE_WORK // SCALE
@@ -51,7 +58,7 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
         block([b"incr", small]),
         block([b"append", wide, b"more"]),
         PublishRequest([(CHANNEL, b"field-1", b"text")] * 100),
-        CensusRequest(CHANNEL, b"*7"),
+        SubscriberCountRequest(CHANNEL, b"*7"),
     ]
     results = [scene.begin(here, request) for request in others]
     assert not any(isinstance(result, Outcome) for result in results)
@@ -61,7 +68,9 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
 
     assert [scene.ended(result).failure for result in results] == [None] * len(others)
     assert 0 < sum(result in scene.simulation.outcomes for result in flood) < len(flood) / 2
-    assert [kind for kind in Kind if not scheduler.shares[kind].slice_count] == [Kind.RING_CHANGES]  # It never queues.
+    assert [kind for kind in WorkClass if not scheduler.shares[kind].slice_count] == [
+        WorkClass.RING_CHANGES
+    ]  # It never queues.
     assert "tracking" not in scene.node(here).ledger.in_use()
     assert max(turns.values()) < 4 * SLICE_WORK
 

@@ -10,7 +10,7 @@ from simulated_cluster import IDS
 from synced_cluster import Cluster
 
 from zephyr.api.admin import browser
-from zephyr.api.admin.browser import Browser
+from zephyr.api.admin.browser import KeyBrowser
 from zephyr.api.errors import RefusedError
 from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
@@ -36,7 +36,7 @@ class Browsing:
 
     def __init__(self, cluster, node_id="n1"):
         self.cluster, self.node_id, self.asked = cluster, node_id, []
-        self._browser = Browser(self, cluster.simulation.instant, lambda: cluster.node(node_id))
+        self._browser = KeyBrowser(self, cluster.simulation.instant, lambda: cluster.node(node_id))
 
     def submit(self, request, _now, done):
         self.asked.append(request)

@@ -14,7 +14,7 @@ from zephyr.redis.types import pruning
 from zephyr.resources import scheduler, slices
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import body
-from zephyr.store.large.head import pack_step, state_of
+from zephyr.store.large.head import pack_delta, revision_of
 from zephyr.store.record import ValueType, head_extensions, pack_record, record_value
 
 MEMBERS, MEMBER_BYTES = 150, 2000
@@ -174,11 +174,11 @@ def test_a_node_that_restarts_amid_such_writers_gets_ready():
 
 def following_heads(node, count, now):
     """Return heads that each add a field to the hash of a node, and the last body."""
-    state, made, heads = state_of(node.store.stored(key_slot(KEY), KEY)), node.store.bodies.holdings[KEY].body, []
+    state, made, heads = revision_of(node.store.stored(key_slot(KEY), KEY)), node.store.bodies.holdings[KEY].body, []
     for number in range(count):
         base, state, changes = state, node.clock.stamp_update(now.unix_ms), {b"%d" % number: b"new"}
         made = made.changed(changes)
-        step = pack_step(base, state, changes, made)
+        step = pack_delta(base, state, changes, made)
         heads.append(pack_record(state, step, extensions=head_extensions(ValueType.HASH)))
     return heads, made
 

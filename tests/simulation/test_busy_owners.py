@@ -8,7 +8,7 @@ from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, ReadRequest
 from zephyr.replication.large import body_reads
 from zephyr.replication.repair.restore import Restore
 from zephyr.resources import scheduler, slices
-from zephyr.resources.scheduler import Kind, Worker
+from zephyr.resources.scheduler import WorkClass, Worker
 
 pytestmark = pytest.mark.slow
 anywhere = pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.thorough), "outsider"])
@@ -17,7 +17,7 @@ NAMES = [*FIELDS][:50]
 
 def keep_busy(scene, monkeypatch):
     monkeypatch.setattr(scheduler, "REST_S", 0.02)
-    Worker(scene.node(scene.first).store.scheduler, Kind.BODIES, lambda _now: False).wake()
+    Worker(scene.node(scene.first).store.scheduler, WorkClass.BODIES, lambda _now: False).wake()
 
 
 def keep_restoring(scene, monkeypatch):

@@ -10,7 +10,7 @@ from zephyr.chaos.checks.history import read_history, write_history
 from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun, Played, play_seed
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.config import Settings
-from zephyr.replication.reads import Read
+from zephyr.replication.reads import QuorumRead
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
 from zephyr.store.store import Store
 
@@ -78,7 +78,7 @@ MUTANTS = {
     "deletes leave nothing": Mutant(Store, "_apply_tombstone", without_tombstone, ("resurrection",)),
     "newer stamps are not noted": Mutant(HybridLogicalClock, "observe", without_bump, ("versions", "stale-reads")),
     "a newer digest is not fetched": Mutant(
-        Read, "_holder_of_newest", lambda *_: "", ("stale-reads", "atomic", "monotonic-reads")
+        QuorumRead, "_holder_of_newest", lambda *_: "", ("stale-reads", "atomic", "monotonic-reads")
     ),
 }  # fmt: skip
 

@@ -10,7 +10,7 @@ from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
 from zephyr.protocol.operations import ReadRecord
 from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
-from zephyr.replication.history import GENERATION_VERSIONS_MAX, AcceptedVersions, History, RecentVersions
+from zephyr.replication.history import GENERATION_VERSIONS_MAX, AcceptedVersions, RecentVersions, WriteHistory
 from zephyr.replication.paxos import lineage, states
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.ring.ring import build_ring
@@ -327,7 +327,7 @@ MUTANTS = {
         states, "is_applied", lambda *_: True, test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
     ),
     "owners forget what rounds built on": (
-        History, "note_use", lambda *_: None,
+        WriteHistory, "note_use", lambda *_: None,
         lambda: test_a_write_that_was_taken_and_overwritten_is_not_repeated(False),
     ),
     "owners forget what they accepted": (
@@ -337,10 +337,10 @@ MUTANTS = {
         reads, "ATTEMPTS_MAX", 0, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a use report copies a new write": (
-        History, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
+        WriteHistory, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY, None)),
-    "a recovering round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum")),
+    "a recovering round gives up": (lineage.LineageQuery, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum")),
 }  # fmt: skip
 
 

@@ -14,7 +14,7 @@ from zephyr.protocol.peer import Operation
 from zephyr.redis.requests import request_for
 from zephyr.replication.loss import audit
 from zephyr.replication.repair.anti_entropy import ROUND_S
-from zephyr.replication.repair.cleanup import DepartedSlots
+from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.ring.slots import key_slot
 
 slow, thorough = pytest.mark.slow, pytest.mark.thorough
@@ -213,7 +213,7 @@ def test_a_slot_that_returns_to_a_former_owner_is_lost_only_if_that_has_dropped_
     cluster = started(1, replicas=1)
     keys = cluster.acknowledged()
     if not is_dropped:
-        monkeypatch.setattr(DepartedSlots, "ring_changed", lambda *_, **__: None)  # As if the ring never rested.
+        monkeypatch.setattr(SlotCleanup, "ring_changed", lambda *_, **__: None)  # As if the ring never rested.
     cluster.ids.append("n2")
     cluster.heal()
     moved = {key for key in keys if cluster.nodes()[0].ring.owners(key_slot(key)) == ("n2",)}

@@ -10,7 +10,7 @@ from simulated_cluster import IDS, Cluster, ended
 from zephyr.api import keyspace
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection
-from zephyr.api.resp.pace import Pace
+from zephyr.api.resp.pace import ConnectionSlice
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES, in_database
 from zephyr.protocol.limits import FLUSHES_MAX
@@ -127,7 +127,7 @@ async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(clust
     assert await keyspace.scan_slots(*node, Selection(7), 1 << 63, 10) == (0, [])
     assert sorted(await all_keys(*node, Selection(0))) == sorted(NAMES)
     assert await all_keys(
-        *node, Selection(7, b"1", matching=partial(Pace(asyncio.Lock()).select, Glob(b"*99").matches))
+        *node, Selection(7, b"1", matching=partial(ConnectionSlice(asyncio.Lock()).select, Glob(b"*99").matches))
     ) == [b"199"]
 
 

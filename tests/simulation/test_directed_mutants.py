@@ -13,9 +13,9 @@ from zephyr.config import SLOTS
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication import flush_versions, reads
 from zephyr.replication.queries import scan
-from zephyr.replication.reads import Copy, Read
+from zephyr.replication.reads import Copy, QuorumRead
 from zephyr.replication.repair.anti_entropy import ROUND_S
-from zephyr.replication.repair.hints import Hints
+from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.replication.repair.merkle import TreeWalk
 
 KEY = b"key"
@@ -102,10 +102,10 @@ def scans_go_through_a_node_that_reaches_no_other():
     return plan.bulk_verdict("scans", client)
 
 
-COUNT = Read._count
+COUNT = QuorumRead._count
 MUTANTS = {
     "ghosts are ignored": (
-        Read, "_count", lambda read, node_id, copy: COUNT(read, node_id, Copy(copy.version, b"", copy.counts)),
+        QuorumRead, "_count", lambda read, node_id, copy: COUNT(read, node_id, Copy(copy.version, b"", copy.counts)),
         an_owner_misses_a_value_that_then_expires,
     ),
     "reads repair no replica": (
@@ -127,7 +127,7 @@ MUTANTS = {
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_check_is_green_with_the_safeguard_and_red_without(name, monkeypatch):
     *change, plan = MUTANTS[name]
-    monkeypatch.setattr(Hints, "keep", lambda *_: False)  # Hints would repair what these plans leave behind.
+    monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)  # Hints would repair what these plans leave behind.
     assert plan().colour == "green"
     monkeypatch.setattr(*change)
     assert plan().colour == "red"

@@ -8,7 +8,7 @@ from messaging_cluster import Cluster
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, PublishRequest
 from zephyr.protocol.pubsub import CHANNEL
-from zephyr.pubsub.shutdown import LAST_CALL_S, STOPPING, Stage
+from zephyr.pubsub.shutdown import LAST_CALL_S, STOPPING, ShutdownStage
 
 pytestmark = pytest.mark.thorough
 OWED = PublishRequest([(CHANNEL, b"news", b"owed")], is_owed=True)
@@ -184,7 +184,7 @@ def return_at_once(cluster):
     cluster.start("n3")
 
 
-@pytest.mark.parametrize(("stage", "is_confirmed"), [(Stage.OPEN, True), (Stage.PARTING, False)])
+@pytest.mark.parametrize(("stage", "is_confirmed"), [(ShutdownStage.OPEN, True), (ShutdownStage.PARTING, False)])
 def test_a_witness_that_restarts_takes_no_knowledge_with_it(stage, is_confirmed):
     cluster = cut_off_from_n2()
     cluster.drops = lambda caller, effect: caller == "n1" or (caller, effect.node_id) == ("n2", "n1")

@@ -22,7 +22,7 @@ from zephyr.redis.dumps import reference_to
 from zephyr.redis.replies import Error
 from zephyr.redis.requests import request_for
 from zephyr.replication.large.fetcher import STALLED_MAX_S
-from zephyr.replication.reads import Read
+from zephyr.replication.reads import QuorumRead
 from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import body, holding
@@ -70,7 +70,7 @@ def test_a_read_fetches_a_long_change_only_to_repair_with_it(scene):
     more = {b"more-%d" % number: bytes(100) for number in range(100)}
     scene.run(scene.first, hset(more), quorum="all")
     for quorum, is_brief in ("quorum", True), ("all", False):
-        read = Read(
+        read = QuorumRead(
             scene.node(scene.outsider).coordinator.context, block([b"hlen", KEY], quorum=quorum), key_slot(KEY), 1e9
         )
         read.start(scene.simulation.instant())
@@ -117,7 +117,7 @@ def test_a_replica_that_has_missed_changes_gets_them_from_the_log(scene):
 
 @pytest.mark.slow
 def test_beyond_the_log_it_gets_a_snapshot_and_reads_do_not_wait_for_it(scene, monkeypatch):
-    monkeypatch.setattr(holding, "PATH_STEPS_MAX", 3)
+    monkeypatch.setattr(holding, "PATH_DELTAS_MAX", 3)
     scene.drop(Operation.PULL_SNAPSHOT)
     scene.simulation.tcp_stalled[scene.third] = True
     scene.change(5)

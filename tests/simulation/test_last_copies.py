@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from full_cluster import ROOM, FullCluster
 
-from zephyr.membership.proposals import Proposer
+from zephyr.membership.proposals import RingProposer
 from zephyr.protocol.model import ReadRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.ring.slots import key_slot
@@ -92,7 +92,7 @@ def held_only_by(cluster, key, holder):
 @pytest.mark.slow
 def test_a_read_during_a_ring_change_finds_a_last_copy_at_a_new_owner(monkeypatch):
     cluster = UnevenCluster(3, share=0.1)
-    monkeypatch.setattr(Proposer, "_is_step_over", lambda *_: False)
+    monkeypatch.setattr(RingProposer, "_is_step_over", lambda *_: False)
     cluster.launch("n4")
     cluster.wait(5)
     assert cluster.node("n1").record.step == "copy"

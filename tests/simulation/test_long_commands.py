@@ -14,9 +14,9 @@ from zephyr.redis.replies import Error
 from zephyr.replication.paxos import dispatch, outliers
 from zephyr.replication.paxos.evaluation import SHORT_TURNS_MAX
 from zephyr.resources import scheduler, slices
-from zephyr.resources.scheduler import Kind
+from zephyr.resources.scheduler import WorkClass
 from zephyr.store.record import record_value
-from zephyr.updates.updater import Decision
+from zephyr.updates.updater import Evaluation
 
 
 @pytest.fixture
@@ -165,7 +165,7 @@ def test_long_reads_take_turns_and_show_one_state(scene, monkeypatch, role):
     names = [*FIELDS, b"n"]
     commands = [b"hmget", KEY, *names], [b"hget", KEY, b"field-1"], [b"hrandfield", KEY, b"-500"]
     every, one, drawn = (scene.begin(getattr(scene, role), block(words)) for words in commands)
-    scene.until(lambda: any(scene.share(node_id, Kind.LONG_READS).tasks for node_id in scene.simulation.nodes))
+    scene.until(lambda: any(scene.share(node_id, WorkClass.LONG_READS).tasks for node_id in scene.simulation.nodes))
     assert scene.run(scene.first, [b"hset", KEY, b"n", b"1"]) == [1]
     assert every not in scene.simulation.outcomes
     assert scene.ended(one).replies == [FIELDS[b"field-1"]]
@@ -178,7 +178,7 @@ def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(scene, monkeypatch):
     monkeypatch.setattr(scheduler, "TURN_WORK_MAX", SLICE_WORK)
     for node_id in scene.first, scene.outsider:
         results = [scene.begin(node_id, block([b"hget", KEY, name])) for name in [*FIELDS][:100]]
-        scene.until(lambda: any(scene.share(owner, Kind.READS).tasks for owner in scene.owners(KEY)))
+        scene.until(lambda: any(scene.share(owner, WorkClass.READS).tasks for owner in scene.owners(KEY)))
         scene.wait(0.5)
         assert [scene.ended(result).replies[0] for result in results] == [*FIELDS.values()][:100]
 
@@ -221,9 +221,9 @@ def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkey
 
 @pytest.mark.thorough
 def test_the_mixed_workload_keeps_the_guarantees_in_short_slices(monkeypatch):
-    verdicts, holds_for = [], Decision.holds_for
+    verdicts, holds_for = [], Evaluation.holds_for
     monkeypatch.setattr(slices, "SLICE_WORK", 30_000)
-    monkeypatch.setattr(Decision, "holds_for", lambda *given: verdicts.append(holds_for(*given)) or verdicts[-1])
+    monkeypatch.setattr(Evaluation, "holds_for", lambda *given: verdicts.append(holds_for(*given)) or verdicts[-1])
     assert_green(MixedRun(1))
     assert verdicts.count(True) > 10
 
@@ -232,7 +232,7 @@ def test_the_mixed_workload_keeps_the_guarantees_in_short_slices(monkeypatch):
 def test_long_commands_whose_peaks_do_not_fit_together_run_one_after_the_other(scene, monkeypatch):
     ledger, keys = scene.node(scene.first).ledger, [b"{%b}%d" % (KEY, number) for number in range(3)]
     peak_bytes = ledger.accounts["work"].bytes_max * 2 // 3
-    monkeypatch.setattr(Decision, "peak_bytes", lambda _self: peak_bytes)
+    monkeypatch.setattr(Evaluation, "peak_bytes", lambda _self: peak_bytes)
     results = [scene.begin(scene.outsider, block([b"hset", key, *hset(MORE)[2:]])) for key in keys]
     assert [scene.end_of(result) for result in results] == [[len(MORE)]] * 3
     assert peak_bytes <= ledger.total.peak_bytes < 2 * peak_bytes
@@ -242,7 +242,7 @@ def test_long_commands_whose_peaks_do_not_fit_together_run_one_after_the_other(s
 @pytest.mark.slow
 def test_a_long_command_keeps_its_reservation_while_its_result_waits_for_the_replicas(scene, monkeypatch):
     work = scene.node(scene.first).ledger.accounts["work"]
-    monkeypatch.setattr(Decision, "peak_bytes", lambda _self: work.bytes_max // 2)
+    monkeypatch.setattr(Evaluation, "peak_bytes", lambda _self: work.bytes_max // 2)
     result = scene.begin_long(scene.first, hset(MORE))
     scene.until(lambda: scene.node(scene.first).ledger.accounts["proposals"].used_bytes)
     assert work.used_bytes == work.bytes_max // 2

@@ -6,7 +6,7 @@ import pytest
 from messaging_cluster import Cluster
 
 from zephyr.protocol.events import DropSubscribers
-from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
+from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation
 from zephyr.protocol.pubsub import CHANNEL, LOST, PATTERN
 from zephyr.redis.globs import Glob
@@ -161,7 +161,7 @@ def test_a_pattern_that_ends_during_a_message_does_not_get_it(cluster):
 def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher):
     names = [b"%1000d" % number for number in range(1000)]
     cluster.add("n2", 1, CHANNEL, *names)
-    question = CensusRequest(CHANNEL, b"*" + b"?" * 500 + b"99*")
+    question = SubscriberCountRequest(CHANNEL, b"*" + b"?" * 500 + b"99*")
     assert cluster.ask(publisher, question).replies == dict.fromkeys(names[99::100], 1)
     assert max(cluster.work.values()) < 1.05 * SLICE_WORK
 
@@ -171,5 +171,5 @@ def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher
 def test_a_question_that_takes_too_long_fails_and_leaves_no_node_out(cluster, publisher, monkeypatch):
     cluster.add("n2", 1, CHANNEL, *[b"%1000d" % number for number in range(1000)])
     monkeypatch.setattr(scheduler, "REST_S", 0.1)
-    outcome = cluster.ask(publisher, CensusRequest(CHANNEL, COSTLY[0]))
+    outcome = cluster.ask(publisher, SubscriberCountRequest(CHANNEL, COSTLY[0]))
     assert (outcome.failure, "too long" in outcome.detail) == (Failure.OVERLOADED, True)

@@ -6,12 +6,12 @@ import pytest
 from messaging_cluster import Cluster
 
 from zephyr.chaos.sim.message_scenarios import MessagesRun
-from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
+from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.pubsub import CHANNEL
 from zephyr.pubsub.deliveries import RECEIVER_WORK
 from zephyr.pubsub.inbox import Inbox
-from zephyr.pubsub.loss_detector import Watch
-from zephyr.pubsub.shutdown import Parting
+from zephyr.pubsub.loss_detector import MessageLossDetector
+from zephyr.pubsub.shutdown import PubSubShutdown
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.resources.slices import SLICE_WORK
 
@@ -84,9 +84,9 @@ def test_a_witness_reveals_the_last_message_of_a_node_that_is_out_of_reach(clust
 def test_a_node_that_is_cut_off_disconnects_its_subscribers_and_serves_no_new_ones(cluster):
     cluster.subscribe("n1")
     cluster.subscribe("n2")
-    assert cluster.ask("n3", CensusRequest(CHANNEL, b"n*")).replies == {b"news": 2}
+    assert cluster.ask("n3", SubscriberCountRequest(CHANNEL, b"n*")).replies == {b"news": 2}
     cluster.tcp_stalled["n1"] = True
-    assert cluster.ask("n3", CensusRequest(CHANNEL, None, (b"news",))).replies == {b"news": 1}
+    assert cluster.ask("n3", SubscriberCountRequest(CHANNEL, None, (b"news",))).replies == {b"news": 1}
     cluster.wait(2.1)
     assert sorted(cluster.heard) == ["n1 does not answer", "this node reaches too few of the others"]
     assert (cluster.subscribe("n1"), cluster.publish("n1", b"")) == (Failure.UNAVAILABLE, Failure.UNKNOWN)
@@ -133,7 +133,11 @@ def test_an_older_cluster_gets_no_call():
     assert cluster.subscribe("n1") is None
     cluster.crash("n3")
     cluster.wait(2)
-    assert (cluster.ask("n2", CensusRequest(CHANNEL, b"*")).replies, cluster.calls, cluster.heard) == ({}, 0, [])
+    assert (cluster.ask("n2", SubscriberCountRequest(CHANNEL, b"*")).replies, cluster.calls, cluster.heard) == (
+        {},
+        0,
+        [],
+    )
 
 
 @pytest.mark.thorough
@@ -153,7 +157,7 @@ def takes_any_messages_for_the_next(inbox, request, now_s):
     [
         ((Inbox, "receive", takes_any_messages_for_the_next), (17, 35, 47, 19), "at most once"),
         ((Subscribers, "missed", lambda *_: None), (19, 35, 47, 17), "no silent loss"),
-        ((Watch, "take_farewell", lambda *_: None), (10, 24), "undisturbed"),
+        ((MessageLossDetector, "take_farewell", lambda *_: None), (10, 24), "undisturbed"),
     ],
     ids=["without numbers", "without disconnections", "without farewells"],
 )
@@ -166,5 +170,5 @@ def test_a_mutant_is_red(monkeypatch, mutant, seeds, red):
 def test_a_farewell_before_the_messages_of_slow_scripts_is_red(monkeypatch):
     monkeypatch.setattr("zephyr.chaos.sim.message_scenarios.SLOW_SHARE", 1.0)
     assert not MessagesRun(30).run().red
-    monkeypatch.setattr(Parting, "_is_settled", lambda _parting: True)
+    monkeypatch.setattr(PubSubShutdown, "_is_settled", lambda _parting: True)
     assert any(verdict.name == "no silent loss" for seed in (30, 56, 66) for verdict in MessagesRun(seed).run().red)

@@ -8,20 +8,20 @@ from zephyr.protocol.model import (
     Condition,
     ExplainRequest,
     FlushRequest,
-    Miss,
+    MissCause,
     ReadRequest,
     UpdateRequest,
     WriteRequest,
 )
 from zephyr.protocol.operations import Explain, ReadRecord
 from zephyr.replication import reads
-from zephyr.replication.miss_causes import agreed_ending
+from zephyr.replication.miss_causes import agreed_removal
 from zephyr.replication.queries.explain import serve_explain
-from zephyr.replication.repair.hints import Hints
+from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.slots import key_slot
-from zephyr.store.forgotten import Forgotten
+from zephyr.store.forgotten import ForgottenGhosts
 from zephyr.store.record import VERSION_BYTES, record_value
-from zephyr.store.removals import CAUSES, ending_cause, ending_unix_ms
+from zephyr.store.removals import CAUSES, removal_cause, removal_unix_ms
 from zephyr.updates import updater
 
 SLOT = key_slot(KEY)
@@ -89,7 +89,7 @@ def named(scene):
     asked = [(scene.outsider, None), (scene.first, None), (scene.third, "all")]
     outcomes = [scene.ask(node_id, ReadRequest(KEY, quorum), SOON_S) for node_id, quorum in asked]
     assert {(outcome.failure, outcome.record) for outcome in outcomes} == {(None, None)}
-    found = {(CAUSES[ending_cause(outcome.ending)], ending_unix_ms(outcome.ending)) for outcome in outcomes}
+    found = {(CAUSES[removal_cause(outcome.ending)], removal_unix_ms(outcome.ending)) for outcome in outcomes}
     assert found == {explained(scene)[:2]}
     return found.pop()
 
@@ -100,7 +100,7 @@ def test_reads_and_the_explanation_name_the_cause_the_time_and_the_node(scene, c
     ENDS[cause](scene)
     after_ms = scene.simulation.instant().unix_ms
     found, unix_ms = named(scene)
-    assert found == cause == CAUSES[ending_cause(scene.ask(scene.third, ReadRequest(KEY, "1"), SOON_S).ending)]
+    assert found == cause == CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY, "1"), SOON_S).ending)]
     assert before_ms <= unix_ms <= after_ms
     assert explained(scene).node_id == {"evicted": scene.second, "deleted": scene.outsider}.get(cause, "")
 
@@ -152,7 +152,7 @@ def test_after_a_death_the_explanation_keeps_a_cause_that_a_read_through_the_new
     scene.simulation.crash(scene.third)
     scene.wait(15.0)
     (heir,) = {*scene.node(scene.first).ring.owners(SLOT)} - {scene.first, scene.second}
-    assert CAUSES[ending_cause(scene.ask(heir, ReadRequest(KEY), SOON_S).ending)] == "unknown"
+    assert CAUSES[removal_cause(scene.ask(heir, ReadRequest(KEY), SOON_S).ending)] == "unknown"
     assert explained(scene).cause == cause
 
 
@@ -167,7 +167,7 @@ def test_nodes_send_no_ending_at_cluster_version_3():
             found = node.coordinator.replica.serve_read(ReadRecord(KEY), *asked)
             assert (len(found.mark), record_value(found.entry) if found.entry else b"") == (VERSION_BYTES, b"")
             assert len(serve_explain(node.coordinator.context, Explain(KEY), *asked).encode()) == 6
-            assert explained(scene) == Miss("unknown")
+            assert explained(scene) == MissCause("unknown")
 
 
 def cause_after_a_forgotten_write(scene, cause):
@@ -182,15 +182,15 @@ def cause_after_a_forgotten_write(scene, cause):
             scene.node(owner).store.discard(0, b"%d" % number, bytes(15) + b"\2")
         assert scene.node(owner).store.ghost(SLOT, KEY) is None
     scene.ask(scene.third, ReadRequest(KEY, "all"), SOON_S)
-    return CAUSES[ending_cause(scene.ask(scene.third, ReadRequest(KEY), SOON_S).ending)]
+    return CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY), SOON_S).ending)]
 
 
 @pytest.mark.thorough
 def test_an_owner_that_has_missed_a_forgotten_write_is_not_believed(monkeypatch):
-    monkeypatch.setattr(Hints, "keep", lambda *_: False)
+    monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)
     scene = Scene(memory=128 << 10)
     assert [cause_after_a_forgotten_write(scene, cause) for cause in ENDS] == ["unknown"] * len(ENDS)
-    monkeypatch.setattr(reads, "agreed_ending", lambda copies, newest, _need: agreed_ending(copies, newest, 1))
+    monkeypatch.setattr(reads, "agreed_removal", lambda copies, newest, _need: agreed_removal(copies, newest, 1))
     assert [cause_after_a_forgotten_write(scene, cause) for cause in ENDS] == [*ENDS]
 
 
@@ -216,7 +216,7 @@ def test_each_named_cause_is_true_through_kills_restarts_and_rebalancing(seed):
 
 MUTANTS = {
     "each tombstone is a deletion": (updater, "retold", lambda _ending: updater.DELETION),
-    "a flush is blamed for forgotten writes": (Forgotten, "is_all_before", lambda *_: True),
+    "a flush is blamed for forgotten writes": (ForgottenGhosts, "is_all_before", lambda *_: True),
 }
 
 

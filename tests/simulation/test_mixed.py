@@ -9,17 +9,17 @@ from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.protocol.model import UpdateRequest
 from zephyr.redis import moves
-from zephyr.redis.moves import Move
+from zephyr.redis.moves import KeyMove
 from zephyr.redis.requests import watch_condition
 from zephyr.replication import write_states
 from zephyr.replication.paxos.states import Accepting
-from zephyr.replication.reads import Read
+from zephyr.replication.reads import QuorumRead
 from zephyr.replication.replica import Replica
 from zephyr.replication.routes import Routes
-from zephyr.replication.write_states import OwnerState, Step, owners_in
+from zephyr.replication.write_states import OwnerState, WriteStep, owners_in
 from zephyr.store.large.bodies import Bodies
-from zephyr.store.large.head import NO_STATE, base_of, changes_in, is_head, state_of
-from zephyr.store.memory import Memory
+from zephyr.store.large.head import NO_REVISION, base_of, changes_in, is_head, revision_of
+from zephyr.store.memory import StoreMemory
 from zephyr.store.removals import DELETED
 from zephyr.updates.updater import Updater
 
@@ -66,18 +66,18 @@ def gives_an_update_its_own_origin(updater, base, requests, version, now_unix_ms
 def repeats_a_contested_write(states, placement, facts, counted):
     if placement.is_majority(owners_in(OwnerState.STORED, states)):
         return OVERTAKEN_STEP(states, placement, facts, counted)
-    return Step.RESTAMP_BLINDLY
+    return WriteStep.RESTAMP_BLINDLY
 
 
 def applies_a_change_to_the_latest_body(bodies, key, step, snapshot=None):
     holding = bodies.holdings[key]
-    if holding.body is None or base_of(step) == NO_STATE:
+    if holding.body is None or base_of(step) == NO_REVISION:
         return APPLY_STEP(bodies, key, step, snapshot)
     try:
         changes = changes_in(step)
     except ValueError:  # Long steps and cuts stay right.
         return APPLY_STEP(bodies, key, step, snapshot)
-    bodies.install(key, state_of(step), holding.body.changed(changes))
+    bodies.install(key, revision_of(step), holding.body.changed(changes))
     return None
 
 
@@ -88,7 +88,7 @@ def asks_no_third_owner(_read, _now):
 MUTANTS = {
     "a removal that finds nothing writes nothing": [
         (Updater, "apply", writes_no_tombstone_for_a_miss),
-        (Read, "_searches", asks_no_third_owner),
+        (QuorumRead, "_searches", asks_no_third_owner),
     ],
     "a flush spares what was updated since it began": [(Updater, "apply", gives_an_update_its_own_origin)],
     "a write is repeated although a round took it": [(write_states, "_overtaken_step", repeats_a_contested_write)],
@@ -117,14 +117,14 @@ def violations(run):
 @pytest.mark.parametrize("seed", [8, 16])
 def test_a_rename_that_leaves_its_content_under_both_names_is_red(monkeypatch, seed):
     """About ten RENAMEs of each run meet an update of their old key."""
-    monkeypatch.setattr(Move, "_remove_old", leaves_an_old_key_that_has_changed)
+    monkeypatch.setattr(KeyMove, "_remove_old", leaves_an_old_key_that_has_changed)
     assert any(": take " in text for text in violations(MixedRun(seed)))
 
 
 @pytest.mark.thorough
 def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch):
     monkeypatch.setattr(moves, "ending_cause", lambda _ending: DELETED)
-    monkeypatch.setattr(Move, "_was_evicted_unchanged", lambda *_: False)
+    monkeypatch.setattr(KeyMove, "_was_evicted_unchanged", lambda *_: False)
     assert any("outlives" in text for seed in (37, 5, 1, 9, 17) for text in violations(MixedRun(seed)))
 
 
@@ -156,7 +156,7 @@ def test_a_rename_whose_body_reaches_no_owner_is_red_whatever_the_size_of_the_ca
 
 @pytest.mark.thorough
 def test_a_full_cache_excuses_no_miss_without_an_eviction_of_its_key(monkeypatch):
-    monkeypatch.setattr(Memory, "on_evicted", property(lambda _memory: id, lambda *_: None), raising=False)
+    monkeypatch.setattr(StoreMemory, "on_evicted", property(lambda _memory: id, lambda *_: None), raising=False)
     assert violations(MixedRun(9))
 
 

@@ -9,7 +9,7 @@ from synced_cluster import IDS
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Failure, Outcome
 from zephyr.protocol.requests import Signal
-from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, Move, MoveError, advance
+from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, KeyMove, MoveError, advance
 from zephyr.redis.replies import CommandError
 from zephyr.replication.jobs import refused
 from zephyr.ring.slots import key_slot
@@ -26,7 +26,7 @@ class Command:
     def __init__(self, keys, old, new, *, may_replace=None, node_id="n1"):
         self._keys, self._node_id, self.reply = keys, node_id, None
         simulation, version = keys.simulation, keys.node(node_id).calls.cluster_version()
-        self._move = move = Move(old, new, simulation.settings, version, lambda: simulation.instant().unix_ms)
+        self._move = move = KeyMove(old, new, simulation.settings, version, lambda: simulation.instant().unix_ms)
         self._steps = move.rename() if may_replace is None else move.copy(may_replace=may_replace)
         self.request = advance(self._steps, None)
 

@@ -17,20 +17,20 @@ from simulated_cluster import Cluster
 
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.membership import admin_commands, proposals, reconciler
-from zephyr.membership.ownership import Ownership
-from zephyr.membership.policy import Facts, Rule, rule_for
-from zephyr.membership.proposals import Proposer
-from zephyr.membership.reconciler import Cluster as Witnesses
-from zephyr.membership.trust import Trust
+from zephyr.membership.ownership import OwnershipLease
+from zephyr.membership.policy import MemberFacts, Rule, rule_for
+from zephyr.membership.proposals import RingProposer
+from zephyr.membership.reconciler import Reconciler
+from zephyr.membership.trust import ClusterTrust
 from zephyr.node import Node
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.placement import Placements
-from zephyr.replication.repair.cleanup import DepartedSlots
+from zephyr.replication.placement import PlacementCache
+from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.replica import Replica
-from zephyr.replication.writes import Write
-from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
+from zephyr.replication.writes import QuorumWrite
+from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_record
 from zephyr.store.flush_marks import FlushMarks
 from zephyr.store.record import VERSION_ZERO
 
@@ -63,7 +63,7 @@ class Mutant:
 # --- the record -----------------------------------------------------------------------------------------
 
 VERSION = RingRecord.__dict__["version"].func
-RECONCILE = Witnesses.reconcile
+RECONCILE = Reconciler.reconcile
 
 
 def younger_cluster_wins(record):
@@ -83,19 +83,19 @@ def takes_any_record(witnesses, record, _now):
 def makes_its_own_ring(witnesses, connected, now, *, is_asking):
     if witnesses.record is None:
         place = Place(witnesses.settings.id, 1.0, "", 0)
-        witnesses.learn(first_record(now.unix_ms, [place], ClusterShape(3, 64), place.id, "alone"), now)
+        witnesses.learn(first_record(now.unix_ms, [place], ReplicationConfig(3, 64), place.id, "alone"), now)
     return RECONCILE(witnesses, connected, now, is_asking=is_asking)
 
 
 # --- proposals ------------------------------------------------------------------------------------------
 
 
-def needs_no_half(facts: Facts) -> Rule:
+def needs_no_half(facts: MemberFacts) -> Rule:
     rule = rule_for(facts)
     return rule._replace(proposal="remove by any") if rule.proposal == "remove" else rule
 
 
-def removes_the_unregistered(facts: Facts) -> Rule:
+def removes_the_unregistered(facts: MemberFacts) -> Rule:
     rule = rule_for(facts)
     return rule._replace(proposal="let go") if facts.in_ring and facts.etcd == "absent" else rule
 
@@ -104,7 +104,7 @@ def removes_without_a_question(_proposer, _record, wanted, _now, **_):
     return [], [node_id for node_id, proposal in wanted.items() if proposal != "add"], []
 
 
-IS_STEP_OVER, ADVANCE = Proposer._is_step_over, RingRecord.advance
+IS_STEP_OVER, ADVANCE = RingProposer._is_step_over, RingRecord.advance
 
 
 def waits_for_no_copy(proposer, record, now):
@@ -118,7 +118,7 @@ def skips_the_switch(record, by):
 
 # --- ownership ------------------------------------------------------------------------------------------
 
-UPDATE = Ownership.update
+UPDATE = OwnershipLease.update
 
 
 def is_always_an_owner(ownership, record, now, **options):
@@ -138,8 +138,8 @@ def trusts_its_lease(_ownership, etcd, _record):
 # --- data -----------------------------------------------------------------------------------------------
 
 REFUSAL = Replica.refusal
-RING_CHANGED = DepartedSlots.ring_changed
-USE, COMPUTE, BEGIN = Coordinator.use, Placements._compute, Write.begin
+RING_CHANGED = SlotCleanup.ring_changed
+USE, COMPUTE, BEGIN = Coordinator.use, PlacementCache._compute, QuorumWrite.begin
 
 
 def serves_older_rings(replica, slot, version, now):
@@ -192,19 +192,19 @@ MUTANTS = {
         test_cluster_versions.test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade,
     ),
     "any cluster id is admitted": Mutant(
-        Identity, "admits", lambda *_, **__: True,
+        ClusterIdentity, "admits", lambda *_, **__: True,
         lambda: test_cluster_identity.test_a_node_at_a_foreign_address_joins_its_own_cluster("up", "ab"),
     ),
     "etcd does not overrule a stranger": Mutant(
-        Trust, "contradiction", lambda *_: None,
+        ClusterTrust, "contradiction", lambda *_: None,
         lambda: test_cluster_identity.test_a_node_that_believed_a_stranger_exits_when_it_reads_etcd("ab"),
     ),
     "an older record is taken": Mutant(
-        Witnesses, "learn", takes_any_record,
+        Reconciler, "learn", takes_any_record,
         started(test_outages.test_the_older_cluster_wins_over_a_ring_that_began_in_the_wiped_etcd),
     ),
     "a node without etcd makes a ring of its own": Mutant(
-        Witnesses, "reconcile", makes_its_own_ring,
+        Reconciler, "reconcile", makes_its_own_ring,
         test_outages.test_nodes_that_start_without_etcd_make_no_cluster_of_their_own,
     ),
     "a record that etcd lost is not written again": Mutant(
@@ -212,7 +212,7 @@ MUTANTS = {
         lambda: test_outages.test_a_wiped_etcd_gets_the_ring_back(Cluster().started(), is_away=False),
     ),
     "a deserted ring is never replaced": Mutant(
-        Proposer, "_take_over", lambda *_: None,
+        RingProposer, "_take_over", lambda *_: None,
         started(test_joins_and_removals.test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left),
     ),
     "a minority removes members": Mutant(
@@ -224,7 +224,7 @@ MUTANTS = {
         started(test_joins_and_removals.test_a_member_that_cannot_register_keeps_its_place),
     ),
     "nobody is asked before a removal": Mutant(
-        Proposer, "_removed", removes_without_a_question,
+        RingProposer, "_removed", removes_without_a_question,
         started(test_outages.test_a_node_that_was_alone_removes_nobody_when_it_hears_the_others_again),
     ),
     "newcomers are added one by one": Mutant(
@@ -232,30 +232,30 @@ MUTANTS = {
         started(test_joins_and_removals.test_nodes_that_start_together_are_added_in_one_change),
     ),
     "the last members are removed before they said goodbye": Mutant(
-        Proposer, "_has_ended", lambda *_: True,
+        RingProposer, "_has_ended", lambda *_: True,
         started(test_joins_and_removals.test_a_cluster_restarts_at_once_after_all_its_members_left),
     ),
     "a lost quorum waits for the dead to restart": Mutant(
-        Witnesses, "_is_quorum_lost", lambda _: False,
+        Reconciler, "_is_quorum_lost", lambda _: False,
         test_joins_and_removals.test_of_two_nodes_the_other_serves_again_about_a_second_after_a_process_ended,
     ),
     "a node that hears nobody trusts itself": Mutant(
-        Witnesses, "_check_isolation", lambda *_: [],
+        Reconciler, "_check_isolation", lambda *_: [],
         started(test_outages.test_a_node_that_reaches_etcd_and_hears_nobody_is_not_ready),
     ),
     "a node is always an owner": Mutant(
-        Ownership, "update", is_always_an_owner,
+        OwnershipLease, "update", is_always_an_owner,
         seeded(test_stale_owners.test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old),
     ),
     "a lease is enough to be an owner": Mutant(
-        Ownership, "_by_etcd", trusts_its_lease, test_stale_owners.test_a_long_lease_confirms_no_node_that_is_cut_off,
+        OwnershipLease, "_by_etcd", trusts_its_lease, test_stale_owners.test_a_long_lease_confirms_no_node_that_is_cut_off,
     ),
     "a pause is never noticed": Mutant(
-        Ownership, "was_paused", lambda *_: False,
+        OwnershipLease, "was_paused", lambda *_: False,
         test_stale_owners.test_a_node_that_was_paused_compares_with_etcd_before_it_trusts_its_lease,
     ),
     "a node that was removed and is back does not refetch": Mutant(
-        Ownership, "update", never_refetches,
+        OwnershipLease, "update", never_refetches,
         test_stale_owners.test_a_node_that_missed_its_own_removal_and_return_refetches_its_data,
     ),
     "a request by an older ring is served": Mutant(
@@ -263,11 +263,11 @@ MUTANTS = {
         started(test_stale_owners.test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one),
     ),
     "departed slots are dropped before the change is settled": Mutant(
-        DepartedSlots, "ring_changed", drops_before_it_is_settled,
+        SlotCleanup, "ring_changed", drops_before_it_is_settled,
         seeded(test_ring_changes.test_seven_nodes_that_join_three_at_once_lose_no_key_and_fail_no_request),
     ),
     "copying ends before the data is copied": Mutant(
-        Proposer, "_is_step_over", waits_for_no_copy,
+        RingProposer, "_is_step_over", waits_for_no_copy,
         test_ring_changes.test_reads_and_writes_go_on_while_new_members_copy_for_long,
     ),
     "the switch is skipped": Mutant(
@@ -275,15 +275,15 @@ MUTANTS = {
         test_ring_changes.test_members_that_learn_late_of_a_step_read_what_the_others_write,
     ),
     "the owners before get no write during the switch": Mutant(
-        Placements, "_compute", has_no_second_group,
+        PlacementCache, "_compute", has_no_second_group,
         test_ring_changes.test_members_that_learn_late_of_a_step_read_what_the_others_write,
     ),
     "the owners before get no write while data is copied": Mutant(
-        Write, "begin", writes_to_the_second_group_alone,
+        QuorumWrite, "begin", writes_to_the_second_group_alone,
         test_ring_changes.test_reads_and_writes_go_on_while_new_members_copy_for_long,
     ),
     "the new owners get no write while data is copied": Mutant(
-        Placements, "_compute", has_no_second_group,
+        PlacementCache, "_compute", has_no_second_group,
         test_ring_changes.test_new_members_get_the_writes_that_come_after_they_copied_a_slot,
     ),
     "the new owners are read while data is copied": Mutant(
@@ -295,7 +295,7 @@ MUTANTS = {
         started(test_ring_changes.test_restarted_members_do_not_answer_for_keys_that_they_have_still_to_copy),
     ),
     "a node that is out of the ring drops its copies": Mutant(
-        DepartedSlots, "ring_changed", drops_all_when_out,
+        SlotCleanup, "ring_changed", drops_all_when_out,
         seeded(test_outages.test_members_that_were_removed_while_they_lived_bring_their_copies_along),
     ),
     "a flush does not wait for silent members": Mutant(

@@ -6,11 +6,11 @@ from collections import Counter
 import pytest
 
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.policy import recall
-from zephyr.tracking.entries import Entry
-from zephyr.tracking.readers import Reader
-from zephyr.tracking.table import RECALL_PATIENCE_S, Table
+from zephyr.tracking.entries import TrackedEntry
+from zephyr.tracking.readers import TrackingReader
+from zephyr.tracking.table import RECALL_PATIENCE_S, TrackingTable
 
 
 def name(number):
@@ -21,15 +21,19 @@ class Scene:
     """A table whose ledger has only the total that a full store leaves."""
 
     def __init__(self, memory_mib, clients):
-        self.ledger, self.counts = Ledger(Settings(memory=memory_mib << 20)), Counter()
+        self.ledger, self.counts = MemoryLedger(Settings(memory=memory_mib << 20)), Counter()
         self.account = self.ledger.tracking
-        self.table = Table(self.account, Reader.tell)
-        self.readers = [Reader(self.ledger.accounts["invalidations"], self.counts, bool) for _ in range(clients)]
+        self.table = TrackingTable(self.account, TrackingReader.tell)
+        self.readers = [
+            TrackingReader(self.ledger.accounts["invalidations"], self.counts, bool) for _ in range(clients)
+        ]
 
     def read(self, numbers, end_s=None):
         for number in numbers:
             for reader in self.readers:
-                entry = self.table.hold(reader, Entry(name(number), b"%016d" % number, number / 1e6, is_miss=False))
+                entry = self.table.hold(
+                    reader, TrackedEntry(name(number), b"%016d" % number, number / 1e6, is_miss=False)
+                )
                 if end_s is not None:
                     self.table.listed.end_at(entry, end_s(number), "expiry")
 

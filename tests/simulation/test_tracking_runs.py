@@ -6,10 +6,10 @@ import pytest
 
 from zephyr.chaos.sim.tracking_scenarios import TrackingRun
 from zephyr.tracking.feeds import Feeds
-from zephyr.tracking.forgotten import Forgotten
-from zephyr.tracking.in_flight import Flights
-from zephyr.tracking.readers import Reader
-from zephyr.tracking.table import Table
+from zephyr.tracking.forgotten import FlushedCopies
+from zephyr.tracking.in_flight import InFlightRequests
+from zephyr.tracking.readers import TrackingReader
+from zephyr.tracking.table import TrackingTable
 from zephyr.tracking.tracker import Tracker
 
 DOUBT, TELL = Tracker._doubt, Tracker._tell
@@ -40,16 +40,16 @@ def tells_once(reader, key, _reason):
 
 
 MUTANTS = {
-    "1: no reports": ((Table, "report", lambda *_, **__: 0), CHANGES, (1, 3)),
-    "1: no reports during a read": ((Flights, "report", lambda *_: 0), CHANGES, (1, 3, 18)),
+    "1: no reports": ((TrackingTable, "report", lambda *_, **__: 0), CHANGES, (1, 3)),
+    "1: no reports during a read": ((InFlightRequests, "report", lambda *_: 0), CHANGES, (1, 3, 18)),
     "2: no TTL": (silent_about("expiry"), EXPIRY, (0, 1, 3)),
     "2: a full table forgets": (silent_about("table-full"), CHANGES, (8, 10)),
     "3: reads of owners that are not followed": ((Feeds, "covers", lambda *_: True), CHANGES, (50, 0, 66)),
     "4: recent reads outlive a gap": (doubting(lambda since_s, _: since_s == -inf), CHANGES, (80,)),
     "5: old reads outlive the loss of W journals": ((Feeds, "_lose", loses_only_recent_reads), CHANGES, (1, 10)),
     "5: reads outlive a flush": (doubting(lambda _, reason: reason != "flush"), CHANGES, (50,)),
-    "no repeat after the reply": ((Reader, "tell", tells_once), CHANGES, (3, 1)),
-    "no names after everything": ((Forgotten, "name_one", Forgotten.drop_one), CHANGES, (0, 1, 3)),
+    "no repeat after the reply": ((TrackingReader, "tell", tells_once), CHANGES, (3, 1)),
+    "no names after everything": ((FlushedCopies, "name_one", FlushedCopies.drop_one), CHANGES, (0, 1, 3)),
     "no maximum age": (silent_about("age"), AGE, (0, 3, 1)),
 }
 """By the number of the rule in `zephyr.tracking`: the change, the verdict that must be red, and seeds to try."""

@@ -12,7 +12,7 @@ from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, U
 from zephyr.replication import writes
 from zephyr.replication.paxos import dispatch, outliers, states
 from zephyr.replication.paxos.dispatch import Update
-from zephyr.replication.paxos.outliers import PASSES_MIN, PROBE_S, Fitness
+from zephyr.replication.paxos.outliers import PASSES_MIN, PROBE_S, OutlierDetector
 from zephyr.replication.paxos.promises import Promises
 from zephyr.replication.paxos.proposal import Proposal
 from zephyr.ring.slots import key_slot
@@ -294,7 +294,7 @@ MUTANTS = {
     "a declined update fails": (
         dispatch, "DECLINED", (), lambda: test_an_owner_with_a_wrong_clock_fails_no_update(2000),
     ),
-    "no owner is doubted": (Fitness, "doubt", lambda *_: None, SILENT_OWNER),
+    "no owner is doubted": (OutlierDetector, "doubt", lambda *_: None, SILENT_OWNER),
     "one good probe is enough": (outliers, "PASSES_MIN", 1, SILENT_OWNER),
     "load explains no delay": (
         outliers, "LATE_LOADED_ROUND_TRIPS", 1, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.08),

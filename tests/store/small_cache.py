@@ -3,7 +3,7 @@
 import itertools
 
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -21,7 +21,7 @@ class Cache:
     def __init__(self, policy="slru", memory=MEMORY):
         self.store = Store(
             memory_bytes_max=memory, tombstone_bytes_max=memory // 16, tombstone_grace_ms=60_000, ghosts_max=300,
-            eviction=policy, slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
+            eviction=policy, slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
         )  # fmt: skip
         self.clock, self.now_ms, self._numbers = HybridLogicalClock("n1"), 1_700_000_000_000, itertools.count()
 

@@ -2,7 +2,7 @@
 
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.events import Departure
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -17,7 +17,7 @@ CLOCK = HybridLogicalClock("n1")
 def filled(values):
     store = Store(
         memory_bytes_max=64 << 20, tombstone_bytes_max=1 << 20, tombstone_grace_ms=60_000, ghosts_max=100,
-        eviction="slru", slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
+        eviction="slru", slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
     )  # fmt: skip
     records = {
         key: pack_record(CLOCK.stamp(NOW_MS), value or b"", tombstone=not value) for key, value in values.items()

@@ -1,7 +1,7 @@
 """A store, and records to put into it."""
 
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import (
@@ -22,7 +22,7 @@ def make(policy: str = "slru", *, memory: int = 1 << 20, tombstones: int = 1 << 
         ghosts_max=ghosts,
         eviction=policy,
         slot_of=key_slot,
-        scheduler=Scheduler(Ledger(Settings())),
+        scheduler=Scheduler(MemoryLedger(Settings())),
     )
 
 

@@ -8,7 +8,7 @@ from small_cache import MEMORY, ROOM, Cache, declare
 from zephyr.ring.slots import key_slot
 from zephyr.store import queues
 from zephyr.store.pages import PageApplier, slot_parts
-from zephyr.store.protected import GRACE_MAX_MS, GRACE_MIN_MS, NEVER_MS, TIERS, Protected, grace_ms
+from zephyr.store.protected import GRACE_MAX_MS, GRACE_MIN_MS, NEVER_MS, TIERS, ProtectedSegment, grace_ms
 from zephyr.store.uses import IN_USE_MS
 
 SECOND_MS, MINUTE_MS, HOUR_MS, DAY_MS = 1000, 60_000, 3_600_000, 86_400_000
@@ -248,7 +248,7 @@ def test_each_victim_obeys_the_rules_whatever_the_pauses(seed):
 
 @pytest.mark.slow
 def test_the_tiers_agree_with_a_dict():
-    protected, model, rng = Protected(), {}, random.Random(1)
+    protected, model, rng = ProtectedSegment(), {}, random.Random(1)
     for step in range(3000):
         action = rng.random()
         if action < 0.55 or not model:

@@ -12,7 +12,7 @@ import zstandard
 from zephyr.chaos.values import incompressible, json_like
 from zephyr.store import record as records
 from zephyr.store.compression import VALUE_BYTES_MAX, VALUE_BYTES_MIN, DamagedValueError
-from zephyr.store.entry import Entry, pack_entry, unpack_entry
+from zephyr.store.entry import UnpackedEntry, pack_entry, unpack_entry
 
 VERSION, ORIGIN, VALUE = b"V" * 16, b"O" * 16, json_like(600)
 
@@ -39,8 +39,8 @@ def test_only_values_that_gain_much_within_the_limits_are_compressed(make, size)
     [*itertools.product([0, 1 << 42], [b"", b"text/html"], [b"", ORIGIN], [b"", b"\x80\x02ab"])],
 )
 def test_each_accessor_gives_what_it_does_without_compression(expiry, content_type, origin, later):
-    plain = pack_entry(Entry(VALUE, content_type, expiry, extensions=later), VERSION, origin)
-    entry = Entry(VALUE, content_type, expiry).compressed()
+    plain = pack_entry(UnpackedEntry(VALUE, content_type, expiry, extensions=later), VERSION, origin)
+    entry = UnpackedEntry(VALUE, content_type, expiry).compressed()
     if later:
         entry.extensions = bytes([entry.extensions[0] | later[0]]) + entry.extensions[1:] + later[1:]
     record = pack_entry(entry, VERSION, origin)

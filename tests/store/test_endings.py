@@ -7,7 +7,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.model import FlushMark
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, pack_record, version_after
-from zephyr.store.removals import CAUSES, ending_cause, ending_unix_ms, retold, tombstone_ending
+from zephyr.store.removals import CAUSES, removal_cause, removal_unix_ms, retold, tombstone_removal
 
 KEY = b"a/key"
 SLOT = key_slot(KEY)
@@ -47,7 +47,7 @@ class Scene:
         assert mark[:VERSION_BYTES] == self.store.current(SLOT, KEY, START_MS + at_ms)[1]
         ending = mark[VERSION_BYTES:]
         assert ending == self.store.read(SLOT, KEY, START_MS + at_ms)[1]
-        return CAUSES[ending_cause(ending)], ending_unix_ms(ending) - START_MS if ending else None
+        return CAUSES[removal_cause(ending)], removal_unix_ms(ending) - START_MS if ending else None
 
 
 ENDS = {
@@ -135,4 +135,4 @@ def test_a_value_that_goes_in_another_way_ends_the_earlier_cause(way):
 
 @pytest.mark.parametrize("value", [b"\1", b"\3\3", bytes(7), b"\xff" * 7, b"\1" * 8])
 def test_a_tombstone_with_any_other_value_has_no_cause(value):
-    assert tombstone_ending(pack_record(version_after(START_MS), value, tombstone=True)) == retold(value) == b""
+    assert tombstone_removal(pack_record(version_after(START_MS), value, tombstone=True)) == retold(value) == b""

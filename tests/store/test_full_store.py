@@ -8,7 +8,7 @@ from small_cache import MEMORY, POLICIES, ROOM, Cache
 
 from zephyr.ring.slots import key_slot
 from zephyr.store import queues
-from zephyr.store.uses import PERIOD_MAX_MS, Uses
+from zephyr.store.uses import PERIOD_MAX_MS, AccessTimes
 
 
 @pytest.fixture(autouse=True)
@@ -176,7 +176,7 @@ def test_compaction_leaves_the_store_no_larger(keys_per_slot):
 
 
 def test_the_table_of_uses_agrees_with_a_dict_while_it_grows_and_shrinks():
-    uses, model, rng = Uses(600_000), {}, random.Random(1)
+    uses, model, rng = AccessTimes(600_000), {}, random.Random(1)
     keys = [b"%d" % number for number in range(500)]
     for now_ms in range(1, 12_000):
         key = rng.choice(keys)

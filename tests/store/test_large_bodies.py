@@ -10,7 +10,7 @@ from msgspec.msgpack import encode
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant
 from zephyr.resources import slices
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.resources.slices import Meter, Sliced, at_once
 from zephyr.ring.slots import key_slot
@@ -18,7 +18,16 @@ from zephyr.store.large import body as body_module
 from zephyr.store.large import ordered, sharing
 from zephyr.store.large.body import Snapshot, empty_body
 from zephyr.store.large.deltas import LOG_MS
-from zephyr.store.large.head import NO_STATE, applying, changes_in, join_steps, pack_cut, pack_pair, pack_step, step_of
+from zephyr.store.large.head import (
+    NO_REVISION,
+    applying,
+    changes_in,
+    delta_of,
+    join_deltas,
+    pack_cut,
+    pack_delta,
+    pack_pair,
+)
 from zephyr.store.large.revisions import IDLE_MS
 from zephyr.store.record import HybridLogicalClock, ValueType, head_extensions, pack_record, record_is_valid
 from zephyr.store.store import Store
@@ -108,8 +117,8 @@ def test_a_malformed_page_is_refused(leaves):
 
 def test_steps_join_and_a_malformed_one_is_refused():
     body = empty_body(is_ranked=False)
-    first = pack_step(NO_STATE, b"1" * 16, {b"a": b"1", b"b": b""}, body)
-    joined = join_steps([first, pack_step(b"1" * 16, b"2" * 16, {b"a": None}, body)])
+    first = pack_delta(NO_REVISION, b"1" * 16, {b"a": b"1", b"b": b""}, body)
+    joined = join_deltas([first, pack_delta(b"1" * 16, b"2" * 16, {b"a": None}, body)])
     assert changes_in(joined) == {b"a": None, b"b": b""}
     for damaged in (first[1:], b"\xc0" + first[3:], b"\x01" + first, b"\xff" * 43):
         with pytest.raises(ValueError):  # noqa: PT011
@@ -146,7 +155,7 @@ def test_a_step_of_changes_and_cuts_gives_the_same_body_in_slices_of_bounded_wor
                 pairs.append(pack_cut(start, stop))
                 del order[start:stop]
             model = {member: value for value, member in order}
-        body, works = in_slices(step_of(NO_STATE, b"1" * 16, pairs, body), body)
+        body, works = in_slices(delta_of(NO_REVISION, b"1" * 16, pairs, body), body)
         assert_like(body, model, rng)
         assert_like(copied(body) if model else body, model, rng)
         assert max(works) < 4 * slices.SLICE_WORK
@@ -162,18 +171,18 @@ def test_a_step_of_changes_and_cuts_gives_the_same_body_in_slices_of_bounded_wor
 def test_a_malformed_pair_or_a_cut_outside_the_body_is_refused(is_ranked, pair):
     body = empty_body(is_ranked=is_ranked).changed({b"a": bytes(8), b"b": bytes(8)})
     with pytest.raises(ValueError):  # noqa: PT011
-        at_once(applying(step_of(NO_STATE, b"1" * 16, [pair], body), body, Meter()))
+        at_once(applying(delta_of(NO_REVISION, b"1" * 16, [pair], body), body, Meter()))
 
 
 class Writer:
     """Makes the heads of one collection."""
 
     def __init__(self):
-        self.clock, self.state, self.body = HybridLogicalClock("n1"), NO_STATE, empty_body(is_ranked=False)
+        self.clock, self.state, self.body = HybridLogicalClock("n1"), NO_REVISION, empty_body(is_ranked=False)
 
     def head(self, changes):
         base, self.state, self.body = self.state, self.clock.stamp_update(NOW_MS), self.body.changed(changes)
-        step = pack_step(base, self.state, changes, self.body)
+        step = pack_delta(base, self.state, changes, self.body)
         return pack_record(self.state, step, extensions=head_extensions(ValueType.HASH))
 
 
@@ -183,7 +192,7 @@ def make_store(size_bytes):
         memory_bytes_max=size_bytes,
         eviction="slru",
         slot_of=key_slot,
-        scheduler=Scheduler(Ledger(Settings())),
+        scheduler=Scheduler(MemoryLedger(Settings())),
         **limits,
     )
 
@@ -263,7 +272,7 @@ def test_a_snapshot_that_takes_the_steps_between_its_pages_ends_as_the_latest_st
                 start = rng.choice([0, rng.randrange(changed.count), changed.count - 1])
                 stop = min(changed.count, start + rng.choice([1, 30]))
                 pairs.append(pack_cut(start, stop, changed.span(start, stop)))
-            step = step_of(NO_STATE, b"1" * 16, pairs, body)
+            step = delta_of(NO_REVISION, b"1" * 16, pairs, body)
             body = at_once(applying(step, body, Meter()))
             snapshot.move(b"", at_once(applying(step, snapshot.body(), Meter(), is_prefix=True)))
             source = rng.choice([body, empty_body(is_ranked=is_ranked).changed(body.items(0, body.count))])

@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from zephyr.config import Settings
 from zephyr.protocol.limits import MemoryShares, memory_shares
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.memory import EVICTED_MAX, OVERDRAFT_MAX
@@ -23,7 +23,7 @@ SHARES: MemoryShares = memory_shares(Settings(id="n1", memory=1 << 20, value_max
 def make(policy: str = "slru", shares: MemoryShares = SHARES) -> Store:
     return Store(
         memory_bytes_max=shares.store, tombstone_bytes_max=shares.tombstones, tombstone_grace_ms=60_000,
-        ghosts_max=shares.ghosts_max, eviction=policy, slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
+        ghosts_max=shares.ghosts_max, eviction=policy, slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
     )  # fmt: skip
 
 

@@ -8,7 +8,7 @@ import pytest
 from small_cache import Cache
 
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import least_total_bytes
 from zephyr.resources.policy import reserves_work
 from zephyr.resources.request_policy import request_bytes_max, take
@@ -27,7 +27,7 @@ class Process:
         monkeypatch.setattr(memory_guard, "process_limit_bytes", lambda: 1 << 30)
         monkeypatch.setattr(memory_guard, "monotonic_s", lambda: self.now_s)
         monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: self.private_bytes)
-        self.store, self.ledger = Cache().store, Ledger(settings)
+        self.store, self.ledger = Cache().store, MemoryLedger(settings)
         self.guard = memory_guard.MemoryGuard(settings, self.store, self.ledger, processes)
 
     def is_lowered_at(self, private_mib):
@@ -113,7 +113,7 @@ async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkey
     monkeypatch.setattr(memory_guard, "CALM_PERIOD_S", 0)
     monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: 1 << 20)
     monkeypatch.setattr(memory_guard.heap, "trim", lambda: trimmed_at.append(store.memory.restored_bytes >> 20))
-    guard = asyncio.create_task(memory_guard.MemoryGuard(Settings(), store, Ledger(Settings()), 1).run())
+    guard = asyncio.create_task(memory_guard.MemoryGuard(Settings(), store, MemoryLedger(Settings()), 1).run())
     for mebibytes in 0, 40, 30, 20, 10, 0, 0:
         store.memory.restored_bytes = mebibytes << 20
         await asyncio.sleep(0)

@@ -23,7 +23,7 @@ from zephyr.node import Node
 from zephyr.peer.host import PeerCounters
 from zephyr.protocol.events import Started, TimerFired
 from zephyr.protocol.model import Authority, Instant, Member, WriteRequest
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.ring import build_ring
 from zephyr.telemetry.metrics import CATALOGUE, CAUSES_KEPT_S, LAG_SAMPLES_MAX, VERDICT_AGREED, Metrics, disagreements
 from zephyr.telemetry.request_counts import DELETE, DURATION_BOUNDS_S, GET, OPERATIONS, PUT
@@ -47,7 +47,7 @@ def a_node(**values: Any) -> Node:
     """A node without etcd or peers, in its ring of one."""
     settings = Settings(**{"id": "n1", "etcd": (), "memory": 1 << 24, **values})
     past = [Instant(NOW.monotonic_s - ago / 10, NOW.unix_ms - 100 * ago) for ago in range(10 * START_S, 0, -1)]
-    node = Node(settings, Member("n1", "h:1", "h:2", "h:3", epoch=1), random.Random(1), past[0], Ledger(settings))
+    node = Node(settings, Member("n1", "h:1", "h:2", "h:3", epoch=1), random.Random(1), past[0], MemoryLedger(settings))
     node.handle(Started(), past[0])
     for now in (*past, NOW):
         node.handle(TimerFired(), now)
@@ -235,7 +235,7 @@ def test_without_etcd_no_lease_is_shown():
 
 def test_the_lease_shown_is_the_time_left_and_never_below_zero():
     settings = Settings(id="n1")
-    metrics, node = Metrics(), Node(settings, a_node().member, random.Random(1), NOW, Ledger(settings))
+    metrics, node = Metrics(), Node(settings, a_node().member, random.Random(1), NOW, MemoryLedger(settings))
     metrics.node, metrics.now = node, lambda: NOW
     assert node.etcd is not None
     for deadline_s, shown in ((NOW.monotonic_s + 7.5, 7.5), (NOW.monotonic_s - 1, 0.0)):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zephyr.telemetry.error_stats import OTHERS, RECENT_S, ROWS_MAX, Sender, Troubles
+from zephyr.telemetry.error_stats import OTHERS, RECENT_S, ROWS_MAX, ErrorStats, Sender
 
 APPLICATION = Sender("redis", "10.0.0.1:1000")
 
@@ -12,7 +12,7 @@ def counts(troubles):
 
 
 def test_a_row_tells_recent_requests_from_old_ones_and_keeps_few_steps():
-    troubles = Troubles()
+    troubles = ErrorStats()
     for second in range(1000):
         troubles.count(APPLICATION, "GET", "wrong-type", "", second)
     (row,) = troubles.rows()
@@ -21,7 +21,7 @@ def test_a_row_tells_recent_requests_from_old_ones_and_keeps_few_steps():
 
 @pytest.mark.parametrize("repeats", [1, 3])
 def test_a_flood_of_names_neither_grows_the_table_nor_hides_a_later_trouble(repeats):
-    troubles, flooder = Troubles(), Sender("redis", "10.0.0.1:2000")
+    troubles, flooder = ErrorStats(), Sender("redis", "10.0.0.1:2000")
     for number in range(1000):
         troubles.count(flooder, f"X{number}", "unknown-command", "", number / 100, count=repeats, is_public=False)
         if number in (500, 700):
@@ -32,7 +32,7 @@ def test_a_flood_of_names_neither_grows_the_table_nor_hides_a_later_trouble(repe
 
 
 def test_a_flood_from_many_connections_does_not_hide_a_command_of_redis():
-    troubles = Troubles()
+    troubles = ErrorStats()
     troubles.count(APPLICATION, "LPOP", "unknown-command", "", 0)
     for number in range(200):
         troubles.count(Sender("redis", f"10.0.0.2:{number}"), f"X{number}", "unknown-command", "", 1, is_public=False)
@@ -40,7 +40,7 @@ def test_a_flood_from_many_connections_does_not_hide_a_command_of_redis():
 
 
 def test_old_rows_make_room_before_recent_ones():
-    troubles = Troubles()
+    troubles = ErrorStats()
     for number in range(ROWS_MAX):
         troubles.count(Sender("redis", str(number)), f"OLD{number}", "wrong-type", "", number, count=100)
     for name in ("A", "B"):

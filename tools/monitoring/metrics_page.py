@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from zephyr.config import MEMBERS_MAX
-from zephyr.telemetry.metrics import CATALOGUE, Spec
+from zephyr.telemetry.metrics import CATALOGUE, MetricSpec
 
 _HEAD = """\
 # Metrics
@@ -50,9 +50,9 @@ def _lines() -> Iterator[str]:
         yield f"| `{name}` | {text} |"
 
 
-def _kind(spec: Spec) -> str:
+def _kind(spec: MetricSpec) -> str:
     return str(spec.family.__name__).removesuffix("MetricFamily").lower()
 
 
-def _shown(name: str, spec: Spec) -> str:
+def _shown(name: str, spec: MetricSpec) -> str:
     return f"{name}_total" if _kind(spec) == "counter" else name

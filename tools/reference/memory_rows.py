@@ -6,7 +6,7 @@ from fractions import Fraction
 
 from tools.reference.tables import with_table
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import BUFFERS, MIB, STORE_PARTS, ceilings, total_bytes_of
 from zephyr.resources.request_policy import request_bytes_max
 
@@ -24,7 +24,7 @@ def with_memory_rows(page: str) -> str:
         for name, row in BUFFERS.items()
     ]
     totals = _sizes([total_bytes_of(settings) for settings in _EXAMPLES])
-    largest = _sizes([request_bytes_max(Ledger(settings)) for settings in _EXAMPLES])
+    largest = _sizes([request_bytes_max(MemoryLedger(settings)) for settings in _EXAMPLES])
     buffers.append(["**Total**", "All of these", *totals, "Large requests wait"])
     buffers.append(["**One request**", "Its body and its response", *largest, "It gets an error that names `--memory`"])
     parts = [[name, row.holds, str(Fraction(row.share)), row.when_full] for name, row in STORE_PARTS.items()]

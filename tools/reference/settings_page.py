@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from zephyr.cli.setting_groups import settings_by_topic
 from zephyr.cli.settings import DEFAULTS_FOUND
-from zephyr.config import DEFAULTS, SPECS, Spec, flag, format_value
+from zephyr.config import DEFAULTS, SPECS, SettingSpec, flag, format_value
 
 _HEAD = """\
 # Settings
@@ -57,14 +57,14 @@ def _lines() -> Iterator[str]:
             yield f"| `{flag(name)}` | {_default(name, spec)} | {_form(spec)} | {spec.help} |"
 
 
-def _default(name: str, spec: Spec) -> str:
+def _default(name: str, spec: SettingSpec) -> str:
     if name in DEFAULTS_FOUND:
         return DEFAULTS_FOUND[name][1]
     text = format_value(spec, DEFAULTS[name])
     return f"`{text}`" if text else ""
 
 
-def _form(spec: Spec) -> str:
+def _form(spec: SettingSpec) -> str:
     if spec.choices:
         return ", ".join(f"`{choice}`" for choice in spec.choices)
     if spec.low is None or spec.high is None:

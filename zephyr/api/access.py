@@ -1,6 +1,6 @@
 """Who a client is and what it may do, in any protocol.
 
-A front end turns a secret into a `Token` with `Access.find`, and keeps it in its `Caller`. `Access.require` is the only
+A front end turns a secret into a `Token` with `AccessControl.find`, and keeps it in its `Caller`. `AccessControl.require` is the only
 place that refuses a role. The command layer calls it for every operation, so a front end cannot forget it.
 
 A reload changes the `Token` objects in place. Whatever holds one, such as an open connection or a running batch, has
@@ -43,14 +43,14 @@ class Token:
     """`Role.NONE` once the token is revoked."""
 
 
-class Holder(Protocol):
+class TokenHolder(Protocol):
     """The part of a `Caller` that says who it is."""
 
     token: Token
     address: str
 
 
-class Access:
+class AccessControl:
     """The tokens of one node."""
 
     def __init__(self, *, is_locked: bool) -> None:
@@ -90,7 +90,7 @@ class Access:
             raise self.refusal("wrong-token", address, errors.UNAUTHORIZED, "the token is wrong or revoked")
         return token
 
-    def require(self, caller: Holder, role: Role) -> None:
+    def require(self, caller: TokenHolder, role: Role) -> None:
         """Raise `RefusedError` unless the caller has at least this role now."""
         token = caller.token
         if token.role >= role:
@@ -112,6 +112,6 @@ class Access:
         return RefusedError(problem, detail)
 
 
-def audit(caller: Holder, command: str, **fields: object) -> None:
+def audit(caller: TokenHolder, command: str, **fields: object) -> None:
     """Log who gave a flush or an admin command. Call it before the command, which may outlive its client."""
     _audit_log.info("audit", command=command, token=caller.token.name, client=caller.address, **fields)

@@ -21,7 +21,7 @@ IN_TRANSIT_BYTES_MAX: Final = 32 << 20
 """More than the socket buffers of a client, a proxy and a node hold. So the date of an endless pipeline moves on."""
 
 
-class Arrivals:
+class ArrivalTimes:
     """The age of the data that one connection reads next."""
 
     def __init__(self, timeout_s: float) -> None:

@@ -33,7 +33,7 @@ TOO_LATE: Final = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time o
 Result: TypeAlias = Outcome | RefusedError
 
 
-class Batch:
+class ClientBatch:
     """One client's batch."""
 
     def __init__(self, client_timeout_s: float | None, default_timeout_s: float) -> None:

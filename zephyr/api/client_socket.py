@@ -32,9 +32,9 @@ from typing import Any, Final, Literal, TypeAlias
 
 from zephyr.api import errors
 from zephyr.api.admission.reservation import SMALL_BYTES
-from zephyr.api.arrivals import Arrivals
-from zephyr.api.commands import Commands
-from zephyr.api.draining_transport import Remains, age_s, has_client_closed, has_input_or_closed
+from zephyr.api.arrivals import ArrivalTimes
+from zephyr.api.commands import CommandLayer
+from zephyr.api.draining_transport import DrainingTransport, age_s, has_client_closed, has_input_or_closed
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
 from zephyr.config import format_address
@@ -95,7 +95,7 @@ WAITING: Final[frozenset[Step]] = frozenset(("opened", "idle", "headers"))
 class Connections:
     """What all client connections of a node share."""
 
-    def __init__(self, commands: Commands, limits: ClientLimits) -> None:
+    def __init__(self, commands: CommandLayer, limits: ClientLimits) -> None:
         self.commands = commands
         self.limits = limits
         self.times_s: dict[Step, tuple[float, float]] = {
@@ -206,7 +206,7 @@ class ClientSocket:
         """An `asyncio.Transport`, or one of our own that looks like it."""
         self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self)
         self.backlog = Backlog(connections.commands.pauses, held_s=accept_reading_s)
-        self.arrivals = Arrivals(connections.commands.settings.request_timeout)
+        self.arrivals = ArrivalTimes(connections.commands.settings.request_timeout)
         self.step: Step = "opened"
         self.since_s = self._moved_s = self.loop.time()
         """Second of the loop at which the step began, and at which the client last made progress in it."""
@@ -514,7 +514,7 @@ class ClientSocket:
         """Return whether the requests that have arrived still run after the connection has broken with this error."""
         return self.runs_remains() and isinstance(error, ConnectionError) and self.step != "end"
 
-    def run_remains(self, remains: Remains, error: BaseException | None) -> None:
+    def run_remains(self, remains: DrainingTransport, error: BaseException | None) -> None:
         """Go on as for a client that has ended its direction, and reads at once. After a reset, the time is limited."""
         if not (self.is_half_closed or isinstance(error, BrokenPipeError)):  # That one follows an orderly close.
             self.loop.call_later(self.all.commands.settings.request_timeout, remains.abort)
@@ -527,7 +527,7 @@ class ClientSocket:
     def connection_lost(self, error: BaseException | None) -> None:
         """Give back all that the client held, once nothing is left to run."""
         if self.outlives(error):
-            remains = Remains(self.transport, self, self.caller.guard)
+            remains = DrainingTransport(self.transport, self, self.caller.guard)
             self.transport = remains
             self.run_remains(remains, error)
             return

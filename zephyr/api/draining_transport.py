@@ -1,7 +1,7 @@
 """What is left of a connection after it has broken: the data that the kernel has received, and the node has not read.
 
 A client that closes without reading its replies breaks its connection with the first of them. The event loop then gives
-the socket up, although commands may be waiting in it. `Remains` takes its place as a transport that delivers them and
+the socket up, although commands may be waiting in it. `DrainingTransport` takes its place as a transport that delivers them and
 then the end of the stream, and drops all that is written.
 """
 
@@ -52,7 +52,7 @@ def _polls(transport: Any, events: int) -> bool:
     return bool(poller.poll(0))
 
 
-class Remains:
+class DrainingTransport:
     """Create it during the `connection_lost` of the broken transport, which still has its socket then."""
 
     def __init__(self, broken: Any, protocol: Any, guard: Callable[..., object]) -> None:

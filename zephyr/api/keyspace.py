@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from zephyr.api import errors
 from zephyr.api.admission.controller import Caller
-from zephyr.api.commands import Commands
+from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.scan import BEGINNING, ROUNDS_MAX
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS
@@ -64,7 +64,7 @@ class Selection(NamedTuple):
 
 
 async def scan_slots(
-    commands: Commands, caller: Caller, selection: Selection, cursor: int, count: int
+    commands: CommandLayer, caller: Caller, selection: Selection, cursor: int, count: int
 ) -> tuple[int, list[bytes]]:
     """Look at about `count` keys from a cursor on. Return the next cursor, which is 0 at the end, and the names."""
     rank, slot = divmod(cursor, SLOTS)
@@ -108,7 +108,7 @@ def _drop_last_rank(names: list[bytes], database: int, end: ScanCursor) -> None:
 
 
 async def list_keys(
-    commands: Commands, caller: Caller, selection: Selection, take: Callable[[list[bytes]], Awaitable[None]]
+    commands: CommandLayer, caller: Caller, selection: Selection, take: Callable[[list[bytes]], Awaitable[None]]
 ) -> None:
     """Pass the names of all selected keys to `take`, page by page."""
     position = _within(selection, BEGINNING)
@@ -118,7 +118,7 @@ async def list_keys(
         position = page.cursor
 
 
-async def count_keys(commands: Commands, caller: Caller, selection: Selection) -> int:
+async def count_keys(commands: CommandLayer, caller: Caller, selection: Selection) -> int:
     """Return the number of selected keys.
 
     Beyond `EXACT_KEYS_MAX`, it is an estimate while replicas differ, and includes expired keys that are still stored.
@@ -141,7 +141,7 @@ async def count_keys(commands: Commands, caller: Caller, selection: Selection) -
     return total if total > EXACT_KEYS_MAX else await _count_listed(commands, caller, selection, tuple(slots))
 
 
-async def _count_listed(commands: Commands, caller: Caller, selection: Selection, slots: tuple[int, ...]) -> int:
+async def _count_listed(commands: CommandLayer, caller: Caller, selection: Selection, slots: tuple[int, ...]) -> int:
     """List the selected keys of some slots, which are in ascending order. Return their number."""
     total, position = 0, BEGINNING
     while slots := slots[bisect_left(slots, position.slot) :]:
@@ -164,7 +164,7 @@ def _request(selection: Selection, position: ScanCursor, limit: int = _ALL_LISTE
     )
 
 
-async def _page(commands: Commands, caller: Caller, request: ScanRequest) -> ScanPage:
+async def _page(commands: CommandLayer, caller: Caller, request: ScanRequest) -> ScanPage:
     if caller.is_closed:
         raise RefusedError(errors.DEADLINE_PASSED, "the client has gone")
     page = await commands.page(caller, request)

@@ -21,7 +21,7 @@ _ESCAPES: Final[dict[int, str]] = {
 }
 
 
-class Watcher:
+class MonitorClient:
     """The connection of a monitor."""
 
     def __init__(self, send: Callable[[bytes], object], leave: Callable[[str], object]) -> None:
@@ -34,7 +34,7 @@ class Monitors:
     """The monitors of one node."""
 
     def __init__(self) -> None:
-        self.watchers: dict[Caller, Watcher] = {}
+        self.watchers: dict[Caller, MonitorClient] = {}
 
     def show(self, source: Caller, database: int, words: list[bytes], count: int) -> None:
         """Send a request of `count` words that begins with these. They must hold no secret.

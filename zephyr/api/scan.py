@@ -15,7 +15,7 @@ ROUNDS_MAX: Final = 64
 BEGINNING: Final = ScanCursor(0, b"")
 
 
-class Scan:
+class ClientScan:
     """One page of a client's listing."""
 
     def __init__(self, request: ScanRequest, default_timeout_s: float) -> None:

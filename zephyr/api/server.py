@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from math import inf
 
-from zephyr.api.admin.pages import Pages
+from zephyr.api.admin.pages import AdminEndpoints
 from zephyr.api.backend import Backend
-from zephyr.api.commands import Commands
+from zephyr.api.commands import CommandLayer
 from zephyr.api.http.connection import HttpConnection
 from zephyr.api.http.exchanges import Router
 from zephyr.api.http.limits import HttpLimits
@@ -18,7 +18,7 @@ from zephyr.config import Settings, format_address
 from zephyr.node import Node
 from zephyr.protocol.events import OperatorEvent
 from zephyr.protocol.model import Address, Instant
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.system.addresses import open_listener
 from zephyr.system.pauses import Pauses
 from zephyr.system.turn import TurnEnd
@@ -41,18 +41,18 @@ class HttpApi:
         dispatch: Callable[[OperatorEvent], None],
         now: Callable[[], Instant],
         metrics: Metrics,
-        ledger: Ledger,
+        ledger: MemoryLedger,
         limits: HttpLimits | None = None,
         pauses: Pauses | None = None,
         turn: TurnEnd | None = None,
     ) -> None:
         self._limits = limits or HttpLimits(idle_s=settings.idle_timeout)
-        self.commands = Commands(settings, backend, now, metrics, pauses or Pauses(), turn=turn, ledger=ledger)
+        self.commands = CommandLayer(settings, backend, now, metrics, pauses or Pauses(), turn=turn, ledger=ledger)
         self.listener = Listener(self.commands, self._limits)
         self._router = Router(self.commands)
         self.bound_address: Address = settings.http
         """The address for clients. After `bind`, it contains the actual port if the setting has port 0."""
-        self.pages = Pages(
+        self.pages = AdminEndpoints(
             settings, backend=backend, answers=self._router.responses, dispatch=dispatch, now=now, metrics=metrics,
             limits=self._limits, access=self.commands.access, slow_log=self.commands.slow_log,
         )  # fmt: skip

@@ -18,9 +18,9 @@ from math import inf
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from zephyr.api import errors
-from zephyr.api.admission.queues import Gate, Stage, Turn, Window
+from zephyr.api.admission.queues import AdmissionGate, InFlightLimit, RequestStage, TurnBudget
 from zephyr.api.client_socket import ClientSocket
-from zephyr.api.draining_transport import Remains
+from zephyr.api.draining_transport import DrainingTransport
 from zephyr.api.errors import RefusedError
 from zephyr.errors import ConfigError
 from zephyr.system.clock import monotonic_s
@@ -30,7 +30,7 @@ from zephyr.text.readers import decode_text
 
 HANDSHAKES_MAX: Final = 1024
 """Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond it, the oldest one is closed."""
-HANDSHAKE_TURN: Final = Turn(slice_s=0.005, new_max=64)
+HANDSHAKE_TURN: Final = TurnBudget(slice_s=0.005, new_max=64)
 PIECE_BYTES: Final = 4 << 10
 """Bytes that pass a memory buffer at a time. It never shrinks, and each of thousands of connections has two."""
 _SOCKET_METHODS: Final = frozenset((
@@ -39,7 +39,7 @@ _SOCKET_METHODS: Final = frozenset((
 ))  # fmt: skip
 
 
-class Certificate(NamedTuple):
+class TlsCertificate(NamedTuple):
     """The content of `--tls-cert` and `--tls-key`, ready to use."""
 
     context: ssl.SSLContext
@@ -49,7 +49,7 @@ class Certificate(NamedTuple):
     """When the first certificate of the chain expires. A client that knows another path does not need all of them."""
 
 
-def parse_certificate(chain: bytes, key: bytes) -> Certificate:
+def parse_certificate(chain: bytes, key: bytes) -> TlsCertificate:
     """Check and load a certificate chain and its key. Raises ConfigError or ValueError."""
     chain, key = _tidy(chain), _tidy(key)
     certificates = parse_certificates("the certificate file", chain)
@@ -63,7 +63,7 @@ def parse_certificate(chain: bytes, key: bytes) -> Certificate:
             context.load_cert_chain(chain_path, key_path, password="")
     except OSError as error:
         raise ConfigError(f"OpenSSL cannot use them: {error}") from None
-    return Certificate(context, f"{own.serial_number:X}", expiries[0], min(expiries))
+    return TlsCertificate(context, f"{own.serial_number:X}", expiries[0], min(expiries))
 
 
 def _tidy(pem: bytes) -> bytes:
@@ -79,7 +79,7 @@ class ServerTls:
         self.context = context
         """For new connections. Open ones keep theirs."""
         self.is_optional = is_optional
-        self.gate = Gate(Counter(), Window(1, 1), HANDSHAKE_TURN)
+        self.gate = AdmissionGate(Counter(), InFlightLimit(1, 1), HANDSHAKE_TURN)
         """It refuses nothing, because each handshake has a timer."""
         self.handshakes: dict[TlsLayer, None] = {}
         """The unfinished ones, oldest first."""
@@ -128,13 +128,13 @@ class TlsLayer:
                 self._shake_hands_in_turn(data)
 
     def _shake_hands_in_turn(self, data: bytes) -> None:
-        gate, stage = self._server.gate, Stage.NEW if self._state == "new" else Stage.RUNNING
+        gate, stage = self._server.gate, RequestStage.NEW if self._state == "new" else RequestStage.RUNNING
         if gate.is_open(stage, monotonic_s()):
             self._shake_hands(data)
             return
         self._socket.pause_reading()
         self._connection.backlog.update(is_unfinished=True)
-        if stage is Stage.RUNNING:  # Requests may follow the end of the handshake at once.
+        if stage is RequestStage.RUNNING:  # Requests may follow the end of the handshake at once.
             self._connection.arrivals.fall_behind(monotonic_s())
         gate.wait(stage, self._connection.caller.waiter(partial(self._resume_handshake, data), lambda _: None, inf))
 
@@ -216,7 +216,7 @@ class TlsLayer:
     def connection_lost(self, error: BaseException | None) -> None:
         """Pass it on, and break the cycle with the connection: the collector does not see OpenSSL's memory."""
         if self._connection.outlives(error):
-            self._socket = remains = Remains(self._socket, self, self._connection.caller.guard)
+            self._socket = remains = DrainingTransport(self._socket, self, self._connection.caller.guard)
             self._connection.run_remains(remains, error)
             return
         self._leave_handshake("ended")

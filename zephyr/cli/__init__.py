@@ -25,14 +25,14 @@ from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
 from zephyr.cli.doctor import doctor
 from zephyr.cli.environment import unknown_variable_warnings
-from zephyr.cli.group import Commands
+from zephyr.cli.group import RootCommand
 from zephyr.cli.lists import DEFERRED_WARNINGS
 from zephyr.cli.obsolete import release
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_INTERRUPTED,
     EXIT_USAGE,
-    CommandError,
+    CliError,
     moment,
     output_option,
     print_json,
@@ -54,7 +54,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     _replace_closed_streams()
     try:
         return zephyr.main(arguments, prog_name="zephyr", standalone_mode=False) or 0
-    except CommandError as error:
+    except CliError as error:
         return _complain(str(error), error.exit_code)
     except ConfigError as error:
         return _complain(str(error), EXIT_USAGE)
@@ -101,7 +101,7 @@ def _complain(line: str, exit_code: int) -> int:
 
 
 @click.group(
-    cls=Commands,
+    cls=RootCommand,
     no_args_is_help=False,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
 )
@@ -130,10 +130,10 @@ def node(context: click.Context, /, **_texts: str) -> int:
         raise
     _log_warnings(settings, warnings)
     if settings.processes > 1:
-        from zephyr.runtime.supervisor import Machine  # noqa: PLC0415  # rarely needed
+        from zephyr.runtime.supervisor import Supervisor  # noqa: PLC0415  # rarely needed
 
         member = partial(_run, shared_http=settings.http, shared_redis=settings.redis, processes=settings.processes)
-        return Machine(settings, member).run()
+        return Supervisor(settings, member).run()
     return _run(settings)
 
 

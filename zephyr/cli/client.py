@@ -20,7 +20,7 @@ from zephyr.cli.output import (
     EXIT_TIME_OUT,
     EXIT_UNREACHABLE,
     EXIT_USAGE,
-    CommandError,
+    CliError,
     output_option,
 )
 from zephyr.cli.urls import urls_of
@@ -106,19 +106,19 @@ def exit_codes() -> Iterator[None]:
     try:
         yield
     except ValueError as error:
-        raise CommandError(str(error), EXIT_USAGE) from None
+        raise CliError(str(error), EXIT_USAGE) from None
     except UnreachableError as error:
         hint = next((advice for words, advice in TLS_HINTS.items() if words in str(error)), "")
-        raise CommandError(f"{error}{hint}", EXIT_UNREACHABLE) from None
+        raise CliError(f"{error}{hint}", EXIT_UNREACHABLE) from None
     except ClientError as error:
         if error.status is None and isinstance(error, UnavailableError | OutcomeUnknownError):
-            raise CommandError(str(error), EXIT_TIME_OUT) from None
+            raise CliError(str(error), EXIT_TIME_OUT) from None
         options = [item.opts[0] for item in click.get_current_context().command.params]
         hint = f"; see {' and '.join(name for name in options if name.endswith('-token'))}"
         if error.status == 401 and os.path.isfile(credentials()[0]):  # noqa: PTH113  # It raises for no name.
             hint = '; --token takes the secret itself, not the name of its file: use --token "$(cat FILE)"'
         detail = f"{error}{hint if error.status == 401 else ''}"
-        raise CommandError(detail, EXIT_OF_STATUS.get(error.status or 0, EXIT_ERROR)) from None
+        raise CliError(detail, EXIT_OF_STATUS.get(error.status or 0, EXIT_ERROR)) from None
 
 
 def connect(urls: Sequence[str], timeout_s: float) -> Client:
@@ -180,7 +180,7 @@ def follow(urls: Sequence[str], timeout_s: float, path: str, last_id: int) -> It
         response = connect(urls, timeout_s).stream(path, headers, SILENCE_MAX_S)
         if response.lines is None:
             with exit_codes():
-                raise response.error() or CommandError(NOT_A_NODE, EXIT_ERROR)
+                raise response.error() or CliError(NOT_A_NODE, EXIT_ERROR)
         for line in response.lines:
             name, _, value = line.decode(errors="replace").rstrip("\n").partition(": ")
             if name == "event":
@@ -188,16 +188,16 @@ def follow(urls: Sequence[str], timeout_s: float, path: str, last_id: int) -> It
             elif name == "data":  # A node writes the data of an event as one line.
                 yield kind, json.loads(value)
     except ClientError as error:
-        raise CommandError(str(error), EXIT_UNREACHABLE) from None
+        raise CliError(str(error), EXIT_UNREACHABLE) from None
     except ValueError:
-        raise CommandError(NOT_A_NODE, EXIT_ERROR) from None
-    raise CommandError(f"{response.url}: the node closed the event stream", EXIT_UNREACHABLE)
+        raise CliError(NOT_A_NODE, EXIT_ERROR) from None
+    raise CliError(f"{response.url}: the node closed the event stream", EXIT_UNREACHABLE)
 
 
 def quoted(key: bytes) -> str:
     """Return a key, percent-encoded for a path. Raises CommandError for an empty one."""
     if not key:
-        raise CommandError("the key is empty; it needs at least one byte", EXIT_USAGE)
+        raise CliError("the key is empty; it needs at least one byte", EXIT_USAGE)
     return quote(key, safe="")
 
 
@@ -213,5 +213,5 @@ def document_of(answer: Response, *names: str) -> dict[str, Any]:
     except ValueError:
         document = None
     if not isinstance(document, dict) or not all(name in document for name in names):
-        raise CommandError(NOT_A_NODE, EXIT_ERROR)
+        raise CliError(NOT_A_NODE, EXIT_ERROR)
     return document

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
-from zephyr.cli.copy_reports import CopyReport, DryRunReport, Report, VerifyReport
+from zephyr.cli.copy_reports import CopyReport, DryRunReport, KeysReport, VerifyReport
 from zephyr.cli.keys import prefix_warnings
 from zephyr.cli.lists import ListOption
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_USAGE,
-    CommandError,
+    CliError,
     output_option,
     print_message,
     print_warnings,
@@ -30,10 +30,10 @@ from zephyr.text.readers import unquoted
 
 if TYPE_CHECKING:
     from zephyr.client.copy import KeyResult
-    from zephyr.client.copy.comparison import Comparison
+    from zephyr.client.copy.comparison import KeyComparison
     from zephyr.client.copy.servers import Servers
     from zephyr.client.copy.urls import RedisUrl
-    from zephyr.client.copy.values import Source, Target, Warn
+    from zephyr.client.copy.values import CopySource, CopyTarget, Warn
 
 RETRIES = 30
 WAIT_MAX_S = 60.0
@@ -55,7 +55,7 @@ def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) 
     try:
         others, redis_urls = split_sides(text)
     except ValueError as error:
-        raise CommandError(f"{option}: {error}", EXIT_USAGE) from None
+        raise CliError(f"{option}: {error}", EXIT_USAGE) from None
     return _Urls(option, urls_of(others, option) if others or not redis_urls else [], redis_urls)
 
 
@@ -113,7 +113,7 @@ def copy(
     if verify and (dry_run or overwrite):
         raise click.UsageError(f"--verify only compares; run it without {'--dry-run' if dry_run else '--overwrite'}.")
     warnings: dict[str, None] = {}
-    report: Report[Any]
+    report: KeysReport[Any]
     results: Generator[Any, None, None]
     with exit_codes(), contextlib.ExitStack() as stack:
         stack.callback(lambda: print_warnings(list(warnings)))
@@ -137,7 +137,7 @@ def copy(
 
 
 def _dry_run(
-    source: Source, target: Target, prefix: bytes, concurrency: int
+    source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int
 ) -> tuple[DryRunReport, Generator[KeyResult, None, None]]:
     """Check the commands first, before the reading of keys adds to the source's statistics."""
     from zephyr.client.copy.dry_run import check_commands, check_keys  # noqa: PLC0415  # slow
@@ -152,10 +152,10 @@ def _dry_run(
     return report, check_keys(source, target, prefix, concurrency)
 
 
-def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float, warn: Warn) -> Target:
+def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float, warn: Warn) -> CopyTarget:
     """Return one side of the copy. It connects when it is first used."""
     from zephyr.client import Client  # noqa: PLC0415  # slow
-    from zephyr.client.copy.cluster import Cluster  # noqa: PLC0415
+    from zephyr.client.copy.cluster import ZephyrCluster  # noqa: PLC0415
     from zephyr.client.copy.redis_target import RedisTarget  # noqa: PLC0415
     from zephyr.client.copy.servers import Servers  # noqa: PLC0415
 
@@ -172,11 +172,11 @@ def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float
     new_client = partial(Client, token=token, ca=ca, timeout=timeout_s, max_wait=WAIT_MAX_S, shuffle=False)
     client = stack.enter_context(new_client(urls.http, retries=RETRIES))
     nodes = [stack.enter_context(new_client(url, retries=0)) for url in urls.http]
-    return Cluster(urls.option, client, nodes, urls.redis, connect, warn=warn)
+    return ZephyrCluster(urls.option, client, nodes, urls.redis, connect, warn=warn)
 
 
 @contextlib.contextmanager
-def _progress(report: Report[Any]) -> Iterator[Callable[[KeyResult | Comparison], None]]:
+def _progress(report: KeysReport[Any]) -> Iterator[Callable[[KeyResult | KeyComparison], None]]:
     """Yield a function that counts a result, and shows progress on stderr, for each database in turn."""
     from rich.console import Console  # noqa: PLC0415  # slow
     from rich.progress import Progress  # noqa: PLC0415
@@ -185,7 +185,7 @@ def _progress(report: Report[Any]) -> Iterator[Callable[[KeyResult | Comparison]
     task = bar.add_task(report.headline(), total=1)
     is_terminal, line_at_s = sys.stderr.isatty(), monotonic_s() + PROGRESS_LINE_S
 
-    def advance(result: KeyResult | Comparison) -> None:
+    def advance(result: KeyResult | KeyComparison) -> None:
         nonlocal line_at_s
         report.add(result)
         listed = result.listed

@@ -15,9 +15,9 @@ from zephyr.config import KEY_BYTES_MAX
 
 if TYPE_CHECKING:
     from zephyr.client.copy import KeyResult
-    from zephyr.client.copy.comparison import Comparison
+    from zephyr.client.copy.comparison import KeyComparison
     from zephyr.client.copy.dry_run import CommandResult
-    from zephyr.client.copy.values import Listed
+    from zephyr.client.copy.values import ListedKey
 
 KEYS_SHOWN = 20
 """For each kind of difference, and each reason."""
@@ -37,7 +37,7 @@ class _Named(NamedTuple):
     detail: str
 
     @classmethod
-    def of(cls, listed: Listed, detail: str = "") -> _Named:
+    def of(cls, listed: ListedKey, detail: str = "") -> _Named:
         key = listed.key if len(listed.key) <= KEY_BYTES_MAX else listed.key[:LONG_KEY_BYTES_SHOWN] + b"..."
         return cls(listed.database, key, detail)
 
@@ -57,7 +57,7 @@ class _Groups:
         self.named: dict[str, list[_Named]] = {}
         self._keys_shown = keys_shown
 
-    def add(self, group: str, listed: Listed, detail: str = "") -> None:
+    def add(self, group: str, listed: ListedKey, detail: str = "") -> None:
         group = group if group in self.named or len(self.named) < REASONS_MAX else OTHER_REASONS
         self.counts[group] += 1
         if self.counts[group] <= self._keys_shown:
@@ -75,7 +75,7 @@ def _keys(count: int) -> str:
     return f"{count:,} {'key' if count == 1 else 'keys'}"
 
 
-class Report(ABC, Generic[Result]):
+class KeysReport(ABC, Generic[Result]):
     """The results so far."""
 
     def __init__(self, *counted: str) -> None:
@@ -104,7 +104,7 @@ class Report(ABC, Generic[Result]):
         """Print all of it."""
 
 
-class CopyReport(Report["KeyResult"]):
+class CopyReport(KeysReport["KeyResult"]):
     """Of a copy."""
 
     def __init__(self) -> None:
@@ -158,7 +158,7 @@ class CopyReport(Report["KeyResult"]):
             click.echo(self.summary())
 
 
-class DryRunReport(Report["KeyResult"]):
+class DryRunReport(KeysReport["KeyResult"]):
     """Of `--dry-run`."""
 
     def __init__(self, commands: list[CommandResult], why_unchecked: str = "") -> None:
@@ -218,7 +218,7 @@ def _typed(command: str) -> str:
     return command.upper().replace("|", " ")
 
 
-class VerifyReport(Report["Comparison"]):
+class VerifyReport(KeysReport["KeyComparison"]):
     """Of `--verify`."""
 
     def __init__(self) -> None:
@@ -230,7 +230,7 @@ class VerifyReport(Report["Comparison"]):
         """Whether all keys are known to be equal."""
         return not self._differences.counts
 
-    def add(self, result: Comparison) -> None:
+    def add(self, result: KeyComparison) -> None:
         """Count one key."""
         if result.outcome != "ignored":
             self.counts[result.outcome] += 1

@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from zephyr.cli.client import ask, document_of, quoted
-from zephyr.cli.output import CommandError
+from zephyr.cli.output import CliError
 from zephyr.system.clock import monotonic_s
 
 SEARCH_MAX_S = 2.0
@@ -39,7 +39,7 @@ def hint_at_other_databases(key: bytes, explained: Mapping[str, Any], urls: Sequ
             answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}?database={database}")
             if _has_value(document_of(answer, "replicas")):
                 found.append(database)
-        except CommandError:
+        except CliError:
             break
         database += 1
     if found:

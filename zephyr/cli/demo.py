@@ -11,7 +11,7 @@ import click
 from zephyr.cli import client
 from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table, print_warnings
-from zephyr.cli.setting_warnings import doubts_of_setting
+from zephyr.cli.setting_warnings import setting_warnings
 from zephyr.config import CLUSTER_DEFAULT, parse_setting
 
 
@@ -63,8 +63,8 @@ def demo(
     from zephyr.local import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
 
     folder = state_dir and parse_setting("state_dir", state_dir)
-    print_warnings([f"--state-dir: {doubt}" for doubt in doubts_of_setting("state_dir", state_dir, folder)])
-    plan = demonstration.Plan(
+    print_warnings([f"--state-dir: {doubt}" for doubt in setting_warnings("state_dir", state_dir, folder)])
+    plan = demonstration.DemoOptions(
         nodes=nodes, base_port=base_port, cluster=parse_setting("cluster", cluster), with_etcd=not no_etcd,
         run_for_s=run_for_s, seed=seed, tour=once or not sys.stdout.isatty(),
         state_dir=folder and str(Path(folder).expanduser().absolute()),

@@ -12,7 +12,7 @@ import click
 
 from zephyr.cli.client import document_of
 from zephyr.cli.health import ask_nodes, settings_here
-from zephyr.cli.output import EXIT_UNHEALTHY, CommandError, output_option, print_json, print_table
+from zephyr.cli.output import EXIT_UNHEALTHY, CliError, output_option, print_json, print_table
 
 if TYPE_CHECKING:
     from zephyr.runtime.doctor import Finding
@@ -36,12 +36,12 @@ def doctor(output: str, flags: tuple[str, ...]) -> int:
     context = click.get_current_context()  # The checks ask from other threads, which have none.
 
     def is_running() -> bool:
-        with context.scope(cleanup=False), contextlib.suppress(CommandError):
+        with context.scope(cleanup=False), contextlib.suppress(CliError):
             return ask_nodes(settings, "/healthz").status == 200
         return False
 
     def health() -> dict[str, Any]:
-        with context.scope(cleanup=False), contextlib.suppress(CommandError):
+        with context.scope(cleanup=False), contextlib.suppress(CliError):
             return document_of(ask_nodes(settings, "/cluster/health"), "node", "problems")
         return {}
 

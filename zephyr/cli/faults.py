@@ -19,12 +19,12 @@ from click.core import ParameterSource
 
 from zephyr.cli.chaos import print_report, report_document
 from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
-from zephyr.cli.options import WholeNumber, Word, whole_number
+from zephyr.cli.options import AnyCaseChoice, WholeNumber, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_UNREACHABLE,
     EXIT_USAGE,
-    CommandError,
+    CliError,
     output_option,
     print_json,
     print_table,
@@ -52,7 +52,7 @@ STATE_COLUMNS = ("node", "gossip", "etcd", "ring", "authority")
 @click.command("run")
 @click.argument("name", metavar="SCENARIO")
 @click.option(
-    "--driver", "driver_name", type=Word(DRIVERS), default=DRIVERS[0], show_default=True,
+    "--driver", "driver_name", type=AnyCaseChoice(DRIVERS), default=DRIVERS[0], show_default=True,
     help="Kind of cluster: processes of this machine, the Compose cluster, or simulated nodes in virtual time.",
 )  # fmt: skip
 @click.option(
@@ -136,9 +136,9 @@ def run_scenario(
         with display:
             report = run(driver, scenario, plan, display.tell, display.say)
     except FaultUnavailableError as error:
-        raise CommandError(str(error), EXIT_USAGE) from None
+        raise CliError(str(error), EXIT_USAGE) from None
     except ClusterUnavailableError as error:
-        raise CommandError(str(error), EXIT_UNREACHABLE) from None
+        raise CliError(str(error), EXIT_UNREACHABLE) from None
     _print(report, output)
     if history is not None and report.history is not None:
         with _writing(history):
@@ -167,7 +167,7 @@ def _writing(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise CommandError(f"cannot write {path}: {error.strerror}", EXIT_ERROR) from None
+        raise CliError(f"cannot write {path}: {error.strerror}", EXIT_ERROR) from None
 
 
 def _print(report: Report, output: str) -> None:
@@ -238,7 +238,7 @@ def _chaos_installed() -> Iterator[None]:
     except ModuleNotFoundError as error:
         if not (error.name or "").startswith("zephyr.chaos"):
             raise
-        raise CommandError(
+        raise CliError(
             "the package zephyr.chaos is not installed here; run this command from a checkout", EXIT_ERROR
         ) from None
 

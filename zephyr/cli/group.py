@@ -21,7 +21,7 @@ _GROUPS = {
 _SUMMARY_CHARACTERS_MAX = 200
 
 
-class Commands(click.Group):
+class RootCommand(click.Group):
     """The `zephyr` command."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:

@@ -12,7 +12,7 @@ import click
 from zephyr.cli.client import ask, credential_options, document_of
 from zephyr.cli.lists import ListOption
 from zephyr.cli.local_node import ask_local_node
-from zephyr.cli.output import EXIT_ERROR, CommandError, printable
+from zephyr.cli.output import EXIT_ERROR, CliError, printable
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
 from zephyr.client import Response
@@ -64,7 +64,7 @@ def _tell_cluster(document: dict[str, Any]) -> None:
     for notice in document.get("notices", ()):
         click.echo(f"note: {printable(notice)}")
     if not document["healthy"]:
-        raise CommandError("the cluster is not healthy", EXIT_ERROR)
+        raise CliError("the cluster is not healthy", EXIT_ERROR)
     ring = document["ring"]
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
     left_out = document.get("copies_left_out")
@@ -78,8 +78,8 @@ def ask_nodes(nodes: Sequence[str] | Settings, path: str) -> Response:
         if isinstance(nodes, Settings):
             return ask_local_node(nodes, TIMEOUT_S, path)
         return ask(nodes, TIMEOUT_S, "GET", path)
-    except CommandError as error:
-        raise CommandError(str(error), EXIT_ERROR) from None  # Docker accepts only 0 and 1 from a health check.
+    except CliError as error:
+        raise CliError(str(error), EXIT_ERROR) from None  # Docker accepts only 0 and 1 from a health check.
 
 
 def settings_here(flags: Sequence[str]) -> Settings:

@@ -17,7 +17,7 @@ from zephyr.cli.client import connect, exit_codes, query_of, quoted
 from zephyr.cli.databases import NO_VALUE, OTHER_DATABASES_HINT, is_database_chosen
 from zephyr.cli.keys import ENCODED_HINT, key_of, looks_encoded, other_key_printed_as
 from zephyr.cli.options import WholeNumber
-from zephyr.cli.output import EXIT_NOT_FOUND, CommandError, print_warnings
+from zephyr.cli.output import EXIT_NOT_FOUND, CliError, print_warnings
 from zephyr.config import KEY_BYTES_MAX
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -90,9 +90,9 @@ def key_argument(*, creates: bool = False) -> Callable[[Command], Command]:
             named = _named_key(key, lookup, creates=creates)
             try:
                 return command(key=named, **options)
-            except CommandError as error:
+            except CliError as error:
                 if error.exit_code == EXIT_NOT_FOUND and looks_encoded(named) and not other_key_printed_as(key):
-                    raise CommandError(f"{error}; {ENCODED_HINT}", EXIT_NOT_FOUND) from None
+                    raise CliError(f"{error}; {ENCODED_HINT}", EXIT_NOT_FOUND) from None
                 raise
 
         return click.argument("key")(
@@ -107,9 +107,9 @@ def _hinting_at_databases(command: Callable[..., Any]) -> Callable[..., Any]:
     def with_hint(**options: Any) -> Any:
         try:
             return command(**options)
-        except CommandError as error:
+        except CliError as error:
             if str(error).startswith(NO_VALUE) and not is_database_chosen():
-                raise CommandError(f"{error}; {OTHER_DATABASES_HINT}", EXIT_NOT_FOUND) from None
+                raise CliError(f"{error}; {OTHER_DATABASES_HINT}", EXIT_NOT_FOUND) from None
             raise
 
     return with_hint
@@ -124,7 +124,7 @@ def _named_key(text: str, lookup: Lookup, *, creates: bool) -> bytes:
     try:
         if lookup.is_stored(typed) or not lookup.is_stored(other):
             return typed
-    except CommandError:  # The command itself may need less, and reports its own failure.
+    except CliError:  # The command itself may need less, and reports its own failure.
         return typed
     if creates:
         print_warnings([f"{text} is taken as typed; for the stored key that `scan` prints like this, add --encoded"])
@@ -156,7 +156,7 @@ def deletions(texts: Sequence[str], lookup: Lookup) -> list[Deletion]:
 def _looked_up(text: str, typed: bytes, other: bytes, lookup: Lookup) -> Deletion:
     try:
         has_typed, has_other = lookup.is_stored(typed), lookup.is_stored(other)
-    except CommandError as error:
+    except CliError as error:
         print_warnings([f"{text} may name two keys, and looking them up failed: {error}"])
         return Deletion(typed, also=other)
     if not has_typed:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from urllib.parse import quote, unquote_to_bytes
 
-from zephyr.cli.output import EXIT_USAGE, CommandError
+from zephyr.cli.output import EXIT_USAGE, CliError
 from zephyr.text.readers import decode_text
 
 KEY_LIST_BYTES_MAX = 64 << 20
@@ -107,9 +107,9 @@ def keys_from_stdin(*, is_encoded: bool) -> list[bytes]:
         text = decode_text(data, bytes_max=KEY_LIST_BYTES_MAX, errors="surrogateescape")
     except ValueError as error:
         reason = "it contains NUL bytes: run `zephyr scan` without -0" if b"\0" in data else error
-        raise CommandError(f"--stdin takes one key per line, but {reason}", EXIT_USAGE) from None
+        raise CliError(f"--stdin takes one key per line, but {reason}", EXIT_USAGE) from None
     if is_encoded and _JSON_LINE.search(text):  # `scan` escapes every quote in a key.
         advice = "run `zephyr scan` without -o json, or add --literal if these lines are the keys"
-        raise CommandError(f"--stdin takes one key per line, but this looks like JSON: {advice}", EXIT_USAGE)
+        raise CliError(f"--stdin takes one key per line, but this looks like JSON: {advice}", EXIT_USAGE)
     lines = filter(None, text.encode(errors="surrogateescape").split(b"\n"))
     return [unquote_to_bytes(line) if is_encoded else line for line in lines]

@@ -11,7 +11,7 @@ import click
 from zephyr.cli.client import ask, client_options, connect, document_of, member_urls
 from zephyr.cli.output import (
     EXIT_UNHEALTHY,
-    CommandError,
+    CliError,
     print_json,
     print_table,
 )
@@ -60,7 +60,7 @@ def _gathered_infos(urls: Sequence[str], timeout_s: float) -> dict[str, dict[str
     """Return `/info` of the members that the node asks over its peer links. This machine need not reach them."""
     try:
         nodes = document_of(ask(urls, timeout_s, "GET", "/debug/cluster"), "nodes")["nodes"]
-    except CommandError:
+    except CliError:
         return {}
     return {node["id"]: node["info"] or {} for node in nodes}
 
@@ -72,13 +72,13 @@ def _direct_infos(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s:
     clients = {}
     for row in rows:
         if row.get("routable") and row.get("http"):
-            with contextlib.suppress(CommandError):
+            with contextlib.suppress(CliError):
                 clients[row["id"]] = connect(member_urls(row["http"], views), timeout_s)
 
     def ask_one(node_id: str) -> dict[str, Any]:
         try:
             return document_of(clients[node_id].request("GET", "/info"))
-        except (ClientError, CommandError):
+        except (ClientError, CliError):
             return {}
 
     with ThreadPoolExecutor(CATCH_UP_ASKED_MAX) as pool:
@@ -109,4 +109,4 @@ def _sync_cell(slots_pending: int | None, copied_in_s: float | None) -> str | No
 def check_agreement(views: Mapping[str, Any]) -> None:
     """Raise CommandError with exit code 5 when gossip and etcd disagree."""
     if views["disagreements"]:
-        raise CommandError(f"gossip and etcd disagree about {views['disagreements']} of the members", EXIT_UNHEALTHY)
+        raise CliError(f"gossip and etcd disagree about {views['disagreements']} of the members", EXIT_UNHEALTHY)

@@ -20,7 +20,7 @@ from zephyr.cli.options import seconds
 from zephyr.cli.output import (
     EXIT_NOT_FOUND,
     EXIT_USAGE,
-    CommandError,
+    CliError,
     moment,
     print_json,
     print_json_line,
@@ -162,11 +162,11 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
     names = ("member", "accuser", "accuser_url", "declared_at_unix_ms")
     response = ask(urls, timeout_s, "GET", path)
     document = document_of(response, *names)
-    failure: CommandError | None = None
+    failure: CliError | None = None
     if "suspicion" not in document and document["accuser_url"]:
         try:
             document = document_of(ask(member_urls(document["accuser_url"], response), timeout_s, "GET", ""), *names)
-        except CommandError as error:
+        except CliError as error:
             failure = error
     if output == "json":
         print_json(document)
@@ -176,7 +176,7 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
         where = document["accuser_url"] or "an unknown address"
         because = f" ({failure})" if failure is not None else ""
         code = EXIT_NOT_FOUND if failure is None else failure.exit_code
-        raise CommandError(f"{document['accuser']} kept the certificate, at {where}{because}", code)
+        raise CliError(f"{document['accuser']} kept the certificate, at {where}{because}", code)
 
 
 def _explanation(document: dict[str, Any]) -> Iterator[str]:
@@ -232,5 +232,5 @@ def _quoted_id(node_id: str) -> str:
     from urllib.parse import quote  # noqa: PLC0415  # slow
 
     if not node_id:
-        raise CommandError("the id is empty; it needs at least one character", EXIT_USAGE)
+        raise CliError("the id is empty; it needs at least one character", EXIT_USAGE)
     return quote(os.fsencode(node_id), safe="")

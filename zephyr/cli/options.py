@@ -15,7 +15,7 @@ else:
     _Choice = click.Choice  # Not generic before click 8.2.
 
 
-class Word(_Choice):
+class AnyCaseChoice(_Choice):
     """One of some words, in any case."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:

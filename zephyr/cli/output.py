@@ -1,6 +1,6 @@
 """Output of commands: exit codes, tables and JSON.
 
-Data goes to stdout. An error is raised as `CommandError`, and `zephyr.cli.main` prints it as one line on stderr.
+Data goes to stdout. An error is raised as `CliError`, and `zephyr.cli.main` prints it as one line on stderr.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from zephyr.cli.options import Word
+from zephyr.cli.options import AnyCaseChoice
 from zephyr.errors import ZephyrError
 from zephyr.text.redact import redact
 
@@ -30,7 +30,7 @@ EXIT_INTERRUPTED = 130
 """Exit code that a shell reports for a program that Ctrl-C ended."""
 
 
-class CommandError(ZephyrError):
+class CliError(ZephyrError):
     """Failure of a command. Its text is the line for the user, and its code the exit code of the process."""
 
     def __init__(self, detail: str, exit_code: int) -> None:
@@ -42,7 +42,7 @@ class CommandError(ZephyrError):
 output_option = click.option(
     "-o",
     "--output",
-    type=Word(["table", "json"]),
+    type=AnyCaseChoice(["table", "json"]),
     default="table",
     help="Output format. Tables are tab-separated in a pipe.",
 )

@@ -18,7 +18,7 @@ _VARIABLE = re.compile(r"\$[{(]?[A-Za-z_]|^%\w+%")
 _BARE_NUMBER = re.compile(r"""[\s"']*[\d_.]+[\s"']*(?:#.*)?""")
 
 
-def doubts_of_setting(name: str, text: str, value: Any) -> Iterator[str]:
+def setting_warnings(name: str, text: str, value: Any) -> Iterator[str]:
     """Yield the warnings of one setting, without its name. `value` is what `text` was read as."""
     if isinstance(value, str) and not SPECS[name].secret and _VARIABLE.search(value):
         yield "variables are not expanded, so the text is taken as it is; write the value, or ~ for the home folder"
@@ -28,7 +28,7 @@ def doubts_of_setting(name: str, text: str, value: Any) -> Iterator[str]:
         yield f"{value:g} means seconds, not microseconds as in Redis; write {value:g}us, {value:g}ms or {value:g}s"
 
 
-def doubts_of_listeners(values: Mapping[str, Any], settings: Settings) -> list[str]:
+def listener_warnings(values: Mapping[str, Any], settings: Settings) -> list[str]:
     """Warn of each Redis listener that has only a port, and so has another reach than one that has a host."""
     with_host = [name for name in REDIS_LISTENERS if ":" in values[name]]
     warnings = []

@@ -15,7 +15,7 @@ from click.core import ParameterSource
 from zephyr.cli.environment import VariableOption
 from zephyr.cli.lists import ListOption, warn
 from zephyr.cli.redis_config_hints import redis_password_warnings
-from zephyr.cli.setting_warnings import doubts_of_listeners, doubts_of_setting
+from zephyr.cli.setting_warnings import listener_warnings, setting_warnings
 from zephyr.cli.settings_file import LIST_KINDS, read_settings_file
 from zephyr.compat.settings import IGNORED, OLD_SETTINGS, RENAMED
 from zephyr.config import (
@@ -149,10 +149,10 @@ def settings_from(context: click.Context) -> Settings:
         values["shutdown_delay"] = values["drain_timeout"] / 2
     warn(context, [_obsolete_warning(context, name) for name in OLD_SETTINGS if context.params[name] is not None])
     for name in SPECS:
-        doubts = doubts_of_setting(name, context.params[_given_as(context, name)], values[name])
+        doubts = setting_warnings(name, context.params[_given_as(context, name)], values[name])
         warn(context, [f"{_subject(context, name)}: {doubt}" for doubt in doubts])
     if not values["tokens"]:
         warn(context, redis_password_warnings())
     settings = validated(Settings(**values))
-    warn(context, doubts_of_listeners(values, settings))
+    warn(context, listener_warnings(values, settings))
     return settings

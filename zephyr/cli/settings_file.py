@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from zephyr.cli.environment import closest_name
 from zephyr.cli.redis_config_hints import redis_conf_advice
 from zephyr.compat.settings import IGNORED, RENAMED
-from zephyr.config import SPECS, SWITCH, Spec
+from zephyr.config import SPECS, SWITCH, SettingSpec
 from zephyr.errors import ConfigError
 from zephyr.text.readers import FILE_BYTES_MAX, decode_text
 
@@ -94,7 +94,7 @@ def _entries(document: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
             yield key, value
 
 
-def _text(spec: Spec, key: str, value: Any, source: str) -> str:
+def _text(spec: SettingSpec, key: str, value: Any, source: str) -> str:
     match value:
         case str():
             return value

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from zephyr.cli.client import ask, client_options, document_of
-from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CommandError, print_json, printable
+from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, printable
 from zephyr.client import Response
 
 
@@ -32,9 +32,9 @@ def stop(*, is_held: bool, is_forced: bool, urls: list[str], timeout_s: float, o
 def _order(urls: list[str], timeout_s: float, parameters: list[str]) -> Response:
     try:
         return ask(urls, timeout_s, "POST", f"/cluster/stop?{'&'.join(parameters)}".removesuffix("?"))
-    except CommandError as error:
+    except CliError as error:
         if "force=true" in parameters and "'force' is no parameter" in str(error):  # 0.3.0, which checks no room.
             return _order(urls, timeout_s, parameters[:-1])
         if error.exit_code != EXIT_NOT_FOUND:
             raise
-        raise CommandError("this node runs a release that cannot save its data: upgrade it", EXIT_ERROR) from None
+        raise CliError("this node runs a release that cannot save its data: upgrade it", EXIT_ERROR) from None

@@ -1,7 +1,7 @@
 """`zephyr top`: a live table of all nodes, which keys sort and filter, and of their errors and slow requests.
 
 The command asks one node for the state of all nodes (`/debug/cluster`). It computes requests per second and the 99th
-percentile of durations from the difference between two answers. `Table` decides what to show, without any terminal.
+percentile of durations from the difference between two answers. `NodeTable` decides what to show, without any terminal.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ import click
 
 from zephyr.cli.client import ask, client_options, document_of, duration_s
 from zephyr.cli.keys import reprinted
-from zephyr.cli.options import Word
-from zephyr.cli.output import CommandError, print_json, print_table, printable, ring_summary
+from zephyr.cli.options import AnyCaseChoice
+from zephyr.cli.output import CliError, print_json, print_table, printable, ring_summary
 from zephyr.cli.top_clients import Errors, Slow, error_lines, errors_of, slow_lines, slow_of
 from zephyr.cli.top_figures import number, percent, seconds
 from zephyr.text.redact import redact
@@ -40,7 +40,7 @@ ID_WIDTH = 14
 HELP = "keys: a letter sorts, again reverses; / filters; space pauses; q quits"
 
 
-class Row(NamedTuple):
+class NodeRow(NamedTuple):
     """One node. A value that is not known is None."""
 
     node: str
@@ -81,19 +81,19 @@ COLUMNS: dict[str, Column] = {
 _BY_KEY = {column.key: field for field, column in COLUMNS.items()}
 
 
-def rows_of(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> list[Row]:
+def rows_of(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> list[NodeRow]:
     """Compare two answers to `/debug/cluster`. Without an earlier one, rows have no rates."""
     elapsed_s = 0.0 if before is None else (now["now_unix_ms"] - before["now_unix_ms"]) / 1000
     earlier = {} if before is None else {said["id"]: said for said in before["nodes"] if said.get("info")}
     return [_row(said, earlier.get(said["id"]), elapsed_s) for said in now["nodes"]]
 
 
-def _row(said: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: float) -> Row:
+def _row(said: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: float) -> NodeRow:
     views, info = said["views"], said["info"]
     if not views or not info:
-        return Row(said["id"], silence=said["reason"] or "no data in the answer")
+        return NodeRow(said["id"], silence=said["reason"] or "no data in the answer")
     bytes_max = info["bytes_max"]
-    row = Row(
+    row = NodeRow(
         said["id"],
         memory_ratio=info["bytes"] / bytes_max if bytes_max and info["bytes"] is not None else None,
         entries=info["items"],
@@ -163,11 +163,11 @@ def _hot_key_text(text: str) -> str:
     return reprinted(key) + space + database
 
 
-class Table:
+class NodeTable:
     """Contents of the screen, and the actions of the keys."""
 
     def __init__(self) -> None:
-        self.rows: list[Row] = []
+        self.rows: list[NodeRow] = []
         self.summary = "asking ..."
         self.hot_keys = ""
         """The hottest keys. Each has its share of the work of its hottest owner."""
@@ -217,7 +217,7 @@ class Table:
             f"{number(requests_s)} req/s, {number(missing)} slots to copy"
         )
 
-    def shown(self) -> list[Row]:
+    def shown(self) -> list[NodeRow]:
         """Return the rows that pass the filter, sorted. Rows without a value in that column come last."""
         column = COLUMNS[self._sorted_by]
         rows = [row for row in self.rows if self._filter in row.node or self._filter in row.ring]
@@ -259,7 +259,7 @@ def _heading(field: str, column: Column, sorted_by: str) -> str:
     return f"{title:<{column.width}}" if field == "node" else f"{title:>{column.width}}"
 
 
-def _cells(row: Row) -> Iterator[str]:
+def _cells(row: NodeRow) -> Iterator[str]:
     for field, column in COLUMNS.items():
         value = getattr(row, field)
         text = "-" if value is None else column.write(value)[: column.width]
@@ -272,7 +272,7 @@ def _cells(row: Row) -> Iterator[str]:
     help="Refresh interval.",
 )  # fmt: skip
 @click.option(
-    "--show", type=Word(["nodes", "errors", "slow"]),
+    "--show", type=AnyCaseChoice(["nodes", "errors", "slow"]),
     help="Print this table once: the nodes, refused and failed requests, or slow and large ones.",
 )  # fmt: skip
 @client_options
@@ -294,9 +294,9 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
         _show_live(first, look, interval_s)
     else:
         time.sleep(interval_s)
-        table = Table()
+        table = NodeTable()
         table.take(look(), first)
-        _print(Row._fields, table.shown(), output)
+        _print(NodeRow._fields, table.shown(), output)
         if show is None and output == "table":  # Programs expect one table on stdout.
             for line in table.misses + [line for line, _ in table.lists(2 * LIST_LINES_MIN)]:
                 click.echo(line, err=True)
@@ -320,7 +320,7 @@ def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interv
     from rich.live import Live  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
 
-    table, is_over = Table(), threading.Event()
+    table, is_over = NodeTable(), threading.Event()
     table.take(first, None)
 
     def follow() -> None:
@@ -328,7 +328,7 @@ def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interv
         while not is_over.wait(interval_s):
             try:
                 now = look()
-            except CommandError as error:
+            except CliError as error:
                 table.summary = redact(f"no answer: {error}")
                 continue
             if not table.is_paused:

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from zephyr.cli.client import ask, client_options, document_of
-from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CommandError, print_json, print_table, printable
+from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, print_table, printable
 from zephyr.system.clock import monotonic_s
 
 FINISH_WAIT_S = 15.0
@@ -45,7 +45,7 @@ def finish(urls: list[str], timeout_s: float, output: str) -> None:
     deadline_s = monotonic_s() + FINISH_WAIT_S
     while document["state"] != "finished":
         if monotonic_s() >= deadline_s:
-            raise CommandError(f"not confirmed after {FINISH_WAIT_S:g} s: {document['summary']}", EXIT_ERROR)
+            raise CliError(f"not confirmed after {FINISH_WAIT_S:g} s: {document['summary']}", EXIT_ERROR)
         time.sleep(POLL_S)
         document = _request(urls, timeout_s, "GET")
     if output == "json":
@@ -59,7 +59,7 @@ def _request(urls: list[str], timeout_s: float, method: str) -> dict[str, Any]:
     for first in range(len(urls)):
         try:
             return document_of(ask(urls[first:], timeout_s, method, "/cluster/upgrade"), "state", "summary", "members")
-        except CommandError as error:
+        except CliError as error:
             if error.exit_code != EXIT_NOT_FOUND:
                 raise
-    raise CommandError("this node runs a release without cluster versions: upgrade it, or ask another", EXIT_ERROR)
+    raise CliError("this node runs a release without cluster versions: upgrade it, or ask another", EXIT_ERROR)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zephyr.cli.output import EXIT_USAGE, CommandError
+from zephyr.cli.output import EXIT_USAGE, CliError
 from zephyr.client.urls import split_urls
 
 
@@ -11,7 +11,7 @@ def urls_of(text: str, option: str = "--url") -> list[str]:
     try:
         urls = split_urls(text, try_port_80=True)
     except ValueError as error:
-        raise CommandError(f"{option}: {error}", EXIT_USAGE) from None
+        raise CliError(f"{option}: {error}", EXIT_USAGE) from None
     if not urls:
-        raise CommandError(f"{option}: set at least one URL", EXIT_USAGE)
+        raise CliError(f"{option}: set at least one URL", EXIT_USAGE)
     return urls

@@ -39,7 +39,7 @@ from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_NOT_FOUND,
     EXIT_USAGE,
-    CommandError,
+    CliError,
     moment,
     print_json,
     print_json_line,
@@ -221,11 +221,11 @@ def delete(
         try:
             for path in paths[done]:
                 ask(urls, timeout_s, "DELETE", path, headers=headers)
-        except CommandError as error:
+        except CliError as error:
             if len(found) == 1:
                 raise
             detail = f"{readable(key)}: {error}; stopped after {done} of {len(found)} keys"
-            raise CommandError(detail, error.exit_code) from None
+            raise CliError(detail, error.exit_code) from None
         if output == "json":
             (print_json if len(texts) == 1 else print_json_line)({"key": quoted(key), "result": "deleted"})
 
@@ -280,7 +280,7 @@ def ttl(
     headers = _conditions(if_match, if_none_match)
     if duration is None:
         if w is not None or headers:
-            raise CommandError("--w, --if-match and --if-none-match need a DURATION", EXIT_USAGE)
+            raise CliError("--w, --if-match and --if-none-match need a DURATION", EXIT_USAGE)
         _show_ttl(key, database, urls, timeout_s, output)
         return
     answer = ask(urls, timeout_s, "PATCH", _path(key, database, ttl=duration, w=w), headers=headers)
@@ -296,9 +296,9 @@ def _describes_hash(answer: Response) -> bool:
 def _show_ttl(key: bytes, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     try:
         answer = ask(urls, timeout_s, "HEAD", _path(key, database), accepts=_describes_hash)
-    except CommandError as error:
+    except CliError as error:
         if error.exit_code == EXIT_NOT_FOUND:  # An answer to HEAD has no body with the reason.
-            raise CommandError(NO_VALUE, EXIT_NOT_FOUND) from None
+            raise CliError(NO_VALUE, EXIT_NOT_FOUND) from None
         raise
     expires_s = _expires_s(answer)
     if output == "json":
@@ -354,9 +354,7 @@ def scan(
 def _null_terminated(encoded: str) -> bytes:
     key = key_of(encoded, is_encoded=True)
     if b"\0" in key:
-        raise CommandError(
-            f"--null: the key {readable(key)} contains NUL; list the keys without this option", EXIT_ERROR
-        )
+        raise CliError(f"--null: the key {readable(key)} contains NUL; list the keys without this option", EXIT_ERROR)
     return key + b"\0"
 
 
@@ -370,7 +368,7 @@ def flush(
 ) -> None:
     """Remove all keys with a prefix, and wait until no member serves them."""
     if prefix is None:
-        raise CommandError("set the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
+        raise CliError("set the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
     path = f"/kv/?{query_of([('prefix', prefix), ('database', database or None)])}&timeout={server_timeout_s:.3f}"
     document = document_of(ask(urls, timeout_s, "DELETE", path), "prefix", "flushed", "version")
@@ -391,7 +389,7 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
     answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}{f'?database={database}' if database else ''}")
     document = document_of(answer, "key", "owners", "replicas")
     if document.get("database", 0) != database:
-        raise CommandError("this node's release explains only keys of database 0", EXIT_ERROR)
+        raise CliError("this node's release explains only keys of database 0", EXIT_ERROR)
     if output == "json":
         print_json(document)
         return

@@ -29,7 +29,7 @@ SILENT_WAIT_S = 5.0
 """Time from the first answers in which silent addresses, and the seeds, may still answer."""
 
 
-class Knowledge(NamedTuple):
+class KnownRing(NamedTuple):
     """What a node knows of its ring without etcd: from its state file, its seeds or its peers."""
 
     ids: frozenset[ClusterId] = frozenset()
@@ -37,7 +37,7 @@ class Knowledge(NamedTuple):
     """Whether the node would write the saved record of a full stop to an empty etcd, instead of founding a ring."""
 
 
-class Holding(NamedTuple):
+class StoredRing(NamedTuple):
     """What an etcd has under the key of this cluster's ring."""
 
     ring: ClusterId | None = None
@@ -56,7 +56,7 @@ def named(found: Mapping[str, int | str]) -> set[int]:
 
 
 def choose(
-    found: Mapping[str, int | str], holdings: Mapping[str, Holding], knowledge: Knowledge, waited_s: float
+    found: Mapping[str, int | str], holdings: Mapping[str, StoredRing], knowledge: KnownRing, waited_s: float
 ) -> int | str:
     """Return the id of the etcd cluster to join, or why the node joins none.
 
@@ -84,12 +84,14 @@ def choose(
     return only
 
 
-def _best(holdings: list[Holding]) -> Holding:
+def _best(holdings: list[StoredRing]) -> StoredRing:
     """Return what an etcd has. One member that can read is enough."""
     return min(holdings, key=lambda holding: (bool(holding.failure), holding.ring is None))
 
 
-def _among_several(addresses: Mapping[int, list[str]], held: Mapping[int, Holding], knowledge: Knowledge) -> int | str:
+def _among_several(
+    addresses: Mapping[int, list[str]], held: Mapping[int, StoredRing], knowledge: KnownRing
+) -> int | str:
     """Follow the rows for several etcd clusters. Without a known id, any ring under this cluster's name may be it."""
     if knowledge.ids:
         fitting = [item for item, holding in held.items() if holding.ring in knowledge.ids]
@@ -101,7 +103,7 @@ def _among_several(addresses: Mapping[int, list[str]], held: Mapping[int, Holdin
     return f"--etcd names different etcd clusters; remove those that are not this cluster's ({', '.join(parts)})"
 
 
-def _described(holding: Holding) -> str:
+def _described(holding: StoredRing) -> str:
     if holding.failure:
         return "cannot be read"
     return "has no ring" if holding.ring is None else f"has the ring of cluster id {holding.ring}"

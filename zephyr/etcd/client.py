@@ -49,10 +49,10 @@ from etcd3.etcdrpc import rpc_pb2_grpc as stubs
 
 from zephyr.config import Settings, format_address, parse_address
 from zephyr.errors import EtcdError
-from zephyr.etcd.choice import NAMELESS, Holding, Knowledge, is_unanimous, named
+from zephyr.etcd.choice import NAMELESS, KnownRing, StoredRing, is_unanimous, named
 from zephyr.etcd.endpoints import Endpoints
 from zephyr.etcd.registration import Keyspace
-from zephyr.etcd.tls import Certificates
+from zephyr.etcd.tls import EtcdCertificates
 from zephyr.protocol.events import (
     CheckKeys,
     EtcdCallFailed,
@@ -146,7 +146,7 @@ _CHANNEL_OPTIONS = (
 
 
 @dataclass(slots=True)
-class _Connection:
+class _EtcdConnection:
     address: str
     channel: grpc.aio.Channel | None = None
     """None until the first call. It closes when nothing refers to it any more."""
@@ -167,7 +167,7 @@ class EtcdClient:
         emit: Callable[[EtcdEvent], None],
         rng: random.Random,
         *,
-        knowledge: Callable[[], Knowledge] = Knowledge,
+        knowledge: Callable[[], KnownRing] = KnownRing,
         resolver: Resolver | None = None,
         is_lagging: Callable[[], bool] = bool,
     ) -> None:
@@ -184,12 +184,12 @@ class EtcdClient:
         self._emit = emit
         self._rng = rng
         self._resolver = resolver or Resolver()
-        self._certificates = Certificates(settings) if settings.etcd_tls else None
+        self._certificates = EtcdCertificates(settings) if settings.etcd_tls else None
         self._counts: Counter[tuple[str, str]] = Counter()
         self._sums_s: defaultdict[tuple[str, str], float] = defaultdict(float)
         """Finished calls, and their total time, by (call, result)."""
         self.endpoints = Endpoints(settings, rng.randrange(len(settings.etcd)))
-        self._connection = _Connection(self.endpoints.usable[0])
+        self._connection = _EtcdConnection(self.endpoints.usable[0])
         self._survey_wanted = asyncio.Event()
         self._surveyed = asyncio.Event()
         self._surveyed_s = -inf
@@ -268,7 +268,7 @@ class EtcdClient:
         credentials = grpc.ssl_channel_credentials(pem.authorities, pem.key, pem.chain)
         return grpc.aio.secure_channel(target, credentials, options=[*options.items()])
 
-    async def _admitted(self, deadline_s: float) -> _Connection:
+    async def _admitted(self, deadline_s: float) -> _EtcdConnection:
         """Return the current connection, once it is known to lead to the right cluster. All calls get theirs here."""
         connection = self._connection
         if connection.channel is None:
@@ -283,7 +283,7 @@ class EtcdClient:
             self._survey_wanted.set()
         return connection
 
-    def _failed(self, connection: _Connection, error: grpc.aio.AioRpcError) -> str:
+    def _failed(self, connection: _EtcdConnection, error: grpc.aio.AioRpcError) -> str:
         """Return the reason of a failure in one line, and replace the connection if that caused it."""
         reason = _reason(connection.address, error)
         is_kept = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED and self._is_patient()
@@ -301,7 +301,7 @@ class EtcdClient:
 
     def _reconnect(self, address: str, reason: str) -> None:
         """Replace the connection. Calls on the old one end by their deadlines, but the watch has none."""
-        self._connection = _Connection(address)
+        self._connection = _EtcdConnection(address)
         self._survey_wanted.set()
         self._end_watch(self._watch_id, reason)
 
@@ -356,9 +356,9 @@ class EtcdClient:
         holdings = await asyncio.gather(*(self._holding(item, is_alone=len(named(found)) <= 1) for item in asked))
         endpoints.decide(found, dict(zip(asked, holdings, strict=True)), self._knowledge(), monotonic_s())
         endpoints.on_surveyed(found)
-        self._connection = _Connection(endpoints.usable[0])
+        self._connection = _EtcdConnection(endpoints.usable[0])
 
-    async def _holding(self, address: str, *, is_alone: bool) -> Holding:
+    async def _holding(self, address: str, *, is_alone: bool) -> StoredRing:
         """Read the ring's key at an address. Of several clusters, one is a stranger, so none gets the password."""
         deadline_s = monotonic_s() + self._settings.etcd_timeout
         request = messages.RangeRequest(key=Keyspace(self._settings.cluster).ring)
@@ -369,11 +369,11 @@ class EtcdClient:
                 answer = await stubs.KVStub(channel).Range(request, **options)
         except grpc.aio.AioRpcError as error:
             is_foreign = _is_token_refused(error) and not self._settings.etcd_user and not is_alone
-            return Holding() if is_foreign else Holding(failure=_reason(address, error))
+            return StoredRing() if is_foreign else StoredRing(failure=_reason(address, error))
         try:
-            return Holding(decode_record(answer.kvs[0].value).cluster_id if answer.kvs else None)
+            return StoredRing(decode_record(answer.kvs[0].value).cluster_id if answer.kvs else None)
         except (ValueError, RecursionError):
-            return Holding(failure=f"{address}: its ring record cannot be read")
+            return StoredRing(failure=f"{address}: its ring record cannot be read")
 
     async def _identify_all(self, addresses: tuple[str, ...]) -> dict[str, int | str]:
         """Return the cluster id of each address, or why it tells none. New connections show what a restart finds."""
@@ -488,7 +488,7 @@ class EtcdClient:
             case WatchKeys():
                 raise AssertionError("a watch is no single call")
 
-    async def _list(self, connection: _Connection, options: dict[str, Any], *, keys_only: bool) -> Any:
+    async def _list(self, connection: _EtcdConnection, options: dict[str, Any], *, keys_only: bool) -> Any:
         request = messages.RangeRequest(
             key=self._range_start, range_end=self._range_end, limit=KEYS_MAX, keys_only=keys_only
         )

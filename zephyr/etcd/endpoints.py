@@ -23,7 +23,7 @@ from math import inf
 from urllib.parse import urlsplit
 
 from zephyr.config import Settings, is_loopback
-from zephyr.etcd.choice import NAMELESS, Holding, Knowledge, choose, named
+from zephyr.etcd.choice import NAMELESS, KnownRing, StoredRing, choose, named
 from zephyr.text.readers import format_address
 
 LEARNED_MAX = 32
@@ -90,7 +90,7 @@ class Endpoints:
         return [f"--etcd names {objection}; correct --etcd" for objection in objections if objection]
 
     def decide(
-        self, found: Mapping[str, int | str], holdings: Mapping[str, Holding], knowledge: Knowledge, now_s: float
+        self, found: Mapping[str, int | str], holdings: Mapping[str, StoredRing], knowledge: KnownRing, now_s: float
     ) -> None:
         """Choose the known cluster by a survey of the configured addresses, if that is possible yet."""
         if any(isinstance(result, int) for result in found.values()):

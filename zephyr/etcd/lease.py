@@ -18,10 +18,10 @@ import random
 from math import inf
 
 from zephyr.config import Settings
-from zephyr.etcd.mirror import Mirror
+from zephyr.etcd.mirror import EtcdMirror
 from zephyr.etcd.registration import Keyspace, is_of_prototype
-from zephyr.etcd.retried_call import RETRY_MAX_S, Duty, note
-from zephyr.etcd.session import Session
+from zephyr.etcd.retried_call import RETRY_MAX_S, RetriedCall, note
+from zephyr.etcd.session import EtcdSession
 from zephyr.protocol.events import (
     CheckKeys,
     Effect,
@@ -81,8 +81,8 @@ class EtcdMembership:
 
     def __init__(self, settings: Settings, member: Member, rng: random.Random, now: Instant) -> None:
         self.settings = settings
-        self.mirror = Mirror(Keyspace(settings.cluster), confirmed_for_s(settings) / 2)
-        self.session = Session(settings, member, self.mirror)
+        self.mirror = EtcdMirror(Keyspace(settings.cluster), confirmed_for_s(settings) / 2)
+        self.session = EtcdSession(settings, member, self.mirror)
         self.change_count = 0
         """Grows with each change that matters to other modules."""
         self.listed = False
@@ -92,7 +92,7 @@ class EtcdMembership:
         self._rng = rng
         self._leaving = False
         self._leave_deadline_s = inf
-        self._propose, self._probe = Duty(), Duty()
+        self._propose, self._probe = RetriedCall(), RetriedCall()
         self._proposed: tuple[RingRecord, int] | None = None
         """Next record, and the revision of the record that it replaces."""
         self._reason = REASON_AT_START
@@ -172,7 +172,7 @@ class EtcdMembership:
         due_s = min((duty.due_s for duty in self._duties() if not duty.in_flight), default=inf)
         return min(due_s, self._leave_deadline_s)
 
-    def _duties(self) -> tuple[Duty, ...]:
+    def _duties(self) -> tuple[RetriedCall, ...]:
         return (
             self.mirror.snapshot,
             self.mirror.check,
@@ -346,7 +346,7 @@ class EtcdMembership:
         self._reason = event.reason
         return [*notes, *self._plan(now)]
 
-    def _refused(self, duty: Duty, reason: str, now: Instant) -> list[Effect]:
+    def _refused(self, duty: RetriedCall, reason: str, now: Instant) -> list[Effect]:
         """Handle an answer in which etcd refuses to write.
 
         The lease may have ended, or etcd may have no space left.
@@ -407,7 +407,7 @@ class EtcdMembership:
             self.session.plan(at_s)
         return self.poll(now)
 
-    def _duty_of(self, effect: EtcdEffect) -> Duty | None:
+    def _duty_of(self, effect: EtcdEffect) -> RetriedCall | None:
         match effect:
             case ReadSnapshot():
                 return self.mirror.snapshot

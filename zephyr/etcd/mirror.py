@@ -22,7 +22,7 @@ from math import inf
 from types import MappingProxyType
 
 from zephyr.etcd.registration import Keyspace, decode_registration
-from zephyr.etcd.retried_call import Duty, note
+from zephyr.etcd.retried_call import RetriedCall, note
 from zephyr.protocol.events import (
     CheckKeys,
     Effect,
@@ -43,7 +43,7 @@ LEASE_ENDED = "its lease ended"
 """Why a registration is gone, unless its member had announced a stop there."""
 
 
-class Mirror:
+class EtcdMirror:
     """The copy, and the calls that keep it current."""
 
     def __init__(self, keyspace: Keyspace, check_interval_s: float) -> None:
@@ -60,7 +60,7 @@ class Mirror:
         self.verified_sent_s = -inf
         """Monotonic seconds at which this node sent the last snapshot or check that confirmed its copy."""
         self.is_synced = False
-        self.snapshot, self.check = Duty(), Duty()
+        self.snapshot, self.check = RetriedCall(), RetriedCall()
         self._check_interval_s = check_interval_s
         self._keys: dict[bytes, int] = {}
         """Key -> revision of its last change."""

@@ -49,7 +49,7 @@ class Keyspace:
         return "", ""
 
 
-class _Registration(MemberFields, frozen=True, kw_only=True):
+class _RegistrationJson(MemberFields, frozen=True, kw_only=True):
     """The JSON value of a registration. Fields of newer programs are skipped."""
 
     replicas: Count
@@ -72,7 +72,7 @@ class _PrototypeRegistration(Struct, forbid_unknown_fields=True):
     protocol: tuple[int, int]
 
 
-_read = msgspec.json.Decoder(_Registration).decode
+_read = msgspec.json.Decoder(_RegistrationJson).decode
 
 
 def encode_registration(

@@ -18,7 +18,7 @@ RETRY_MAX_S = 1.0
 
 
 @dataclass(slots=True)
-class Duty:
+class RetriedCall:
     """One kind of call to etcd, which is needed once or repeatedly. At most one such call is under way."""
 
     due_s: float = inf

@@ -13,9 +13,9 @@ from __future__ import annotations
 from math import inf
 
 from zephyr.config import Settings
-from zephyr.etcd.mirror import Mirror
+from zephyr.etcd.mirror import EtcdMirror
 from zephyr.etcd.registration import encode_registration
-from zephyr.etcd.retried_call import Duty, note
+from zephyr.etcd.retried_call import RetriedCall, note
 from zephyr.protocol.events import (
     Effect,
     GrantLease,
@@ -33,10 +33,10 @@ REGISTER_PAUSE_S = 0.2
 pause."""
 
 
-class Session:
+class EtcdSession:
     """The lease and the registration, and the calls that maintain them."""
 
-    def __init__(self, settings: Settings, member: Member, mirror: Mirror) -> None:
+    def __init__(self, settings: Settings, member: Member, mirror: EtcdMirror) -> None:
         self.member = member
         """This node as it should be registered."""
         self.silent_lives: tuple[int, ...] = ()
@@ -45,7 +45,12 @@ class Session:
         """Id and version of this node's cluster."""
         self.lease_id = 0
         self.lease_deadline_s: float | None = None
-        self.grant, self.keep_alive, self.register, self.revoke = Duty(), Duty(), Duty(), Duty()
+        self.grant, self.keep_alive, self.register, self.revoke = (
+            RetriedCall(),
+            RetriedCall(),
+            RetriedCall(),
+            RetriedCall(),
+        )
         self._settings = settings
         self._mirror = mirror
         self._written = b""

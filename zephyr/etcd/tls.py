@@ -35,7 +35,7 @@ class Pem(NamedTuple):
     key: bytes | None
 
 
-class Certificates:
+class EtcdCertificates:
     """The latest usable contents of `--etcd-ca`, `--etcd-cert` and `--etcd-key`."""
 
     def __init__(self, settings: Settings) -> None:

@@ -7,10 +7,10 @@ from functools import partial
 from msgspec.structs import replace
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.id_conflicts import Duplicates
-from zephyr.gossip.local import Context
-from zephyr.gossip.suspicion_handler import Verdicts
-from zephyr.gossip.table import Record
+from zephyr.gossip.id_conflicts import IdConflicts
+from zephyr.gossip.local import GossipContext
+from zephyr.gossip.suspicion_handler import SuspicionHandler
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.gossip import (
     Alive,
     Left,
@@ -19,10 +19,10 @@ from zephyr.protocol.gossip import (
 from zephyr.protocol.model import Address, Instant, Member
 
 
-class Lives:
+class AliveHandler:
     """Orders such statements by boot epoch and incarnation, and applies the new ones."""
 
-    def __init__(self, context: Context, verdicts: Verdicts, duplicates: Duplicates) -> None:
+    def __init__(self, context: GossipContext, verdicts: SuspicionHandler, duplicates: IdConflicts) -> None:
         self._own = context.own
         self._table = context.table
         self._outbox = context.outbox
@@ -68,12 +68,12 @@ class Lives:
         self._accept_alive(record, message, now)
 
     def _add(self, member: Member, incarnation: int, now: Instant) -> None:
-        record = Record(member, incarnation, now.monotonic_s)
+        record = MemberEntry(member, incarnation, now.monotonic_s)
         self._table.add(record)
         self._table.change_count += 1
         self._outbox.note(now, "member-alive", member.id, f"at {member.gossip}")
 
-    def _accept_alive(self, record: Record, message: Alive, now: Instant) -> None:
+    def _accept_alive(self, record: MemberEntry, message: Alive, now: Instant) -> None:
         """Accept a member's statement about itself that is newer than the known one."""
         member = message.member
         is_new_life = member.epoch > record.member.epoch
@@ -93,7 +93,7 @@ class Lives:
         elif before == "suspect":
             self._outbox.note(now, "member-refuted", member.id, f"incarnation {message.incarnation}")
 
-    def _answer_stale(self, record: Record, epoch: int, packet: Packet, source: Address, now: Instant) -> None:
+    def _answer_stale(self, record: MemberEntry, epoch: int, packet: Packet, source: Address, now: Instant) -> None:
         """Answer a member whose statement about itself is out of date.
 
         The answer contains the later life of its id, or the accusation against this life. Without it, a process would
@@ -142,7 +142,7 @@ class Lives:
         elif message.epoch > record.member.epoch or record.state != "left":
             self._end_life(record, message, now)
 
-    def _end_life(self, record: Record, message: Left, now: Instant) -> None:
+    def _end_life(self, record: MemberEntry, message: Left, now: Instant) -> None:
         """Accept the goodbye of the known life or of a later one."""
         if message.epoch > record.member.epoch:
             record.member, record.incarnation = replace(record.member, epoch=message.epoch), message.incarnation

@@ -32,7 +32,7 @@ def retransmits(members: int) -> int:
     return RETRANSMIT_MULTIPLIER * ceil(log10(members + 1))
 
 
-class Broadcasts:
+class BroadcastQueue:
     """Queue of encoded messages. The subject of a message is a member id, or any other text."""
 
     __slots__ = ("_latest", "_queue", "_serial", "dropped_count")

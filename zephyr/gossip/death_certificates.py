@@ -72,7 +72,7 @@ class ExitEvidence:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class DetectorSnapshot:
     """The condition of this node, and its view of the member, when it called the member dead.
 
     The page shows these names.
@@ -90,7 +90,7 @@ class Verdict:
 
 
 @dataclass(frozen=True, slots=True)
-class Certificate:
+class DeathCertificate:
     """The reasons why this node called a member dead."""
 
     member: Member
@@ -117,7 +117,7 @@ class Certificate:
     probes: tuple[FailedProbe, ...]
     """Failed probes of this node. Empty: this node relied on the accusations of other members."""
     exit: ExitEvidence
-    verdict: Verdict
+    verdict: DetectorSnapshot
 
     @property
     def cause(self) -> Literal["exit", "silence"]:
@@ -126,7 +126,7 @@ class Certificate:
 
 
 @dataclass(frozen=True, slots=True)
-class Stub:
+class ReportedDeath:
     """A death that another node declared."""
 
     member: Member
@@ -137,11 +137,11 @@ class Stub:
     """Time at which this node heard of the death."""
 
 
-Held: TypeAlias = Certificate | Stub
+Held: TypeAlias = DeathCertificate | ReportedDeath
 
 
 @dataclass(slots=True)
-class _Case:
+class _SuspicionEvidence:
     """Evidence that this node collects while it suspects a member."""
 
     suspected_unix_ms: int
@@ -153,13 +153,13 @@ class _Case:
     timeouts: tuple[TimeoutStep, ...] = ()
 
 
-class Certificates:
+class DeathCertificates:
     """The open cases, and the certificates and stubs of the last deaths."""
 
     __slots__ = ("_cases", "_held")
 
     def __init__(self) -> None:
-        self._cases: dict[NodeId, _Case] = {}
+        self._cases: dict[NodeId, _SuspicionEvidence] = {}
         self._held: dict[NodeId, Held] = {}
         """In the order of the deaths."""
 
@@ -186,7 +186,7 @@ class Certificates:
 
         `pause_s` is the total pause of this node since its start.
         """
-        self._cases[node_id] = _Case(now.unix_ms, pause_s, min_s, expected)
+        self._cases[node_id] = _SuspicionEvidence(now.unix_ms, pause_s, min_s, expected)
         self.shortened(node_id, accuser, timeout_s, now)
 
     def shortened(self, node_id: NodeId, accuser: NodeId, timeout_s: float, now: Instant) -> None:
@@ -201,7 +201,7 @@ class Certificates:
 
     def certify(
         self, member: Member, incarnation: int, accuser: Member, *, timeout_s: float, pause_s: float,
-        accusers: tuple[NodeId, ...], evidence: ExitEvidence, verdict: Verdict, now: Instant,
+        accusers: tuple[NodeId, ...], evidence: ExitEvidence, verdict: DetectorSnapshot, now: Instant,
     ) -> None:  # fmt: skip
         """Turn a case into a certificate, because this node's own timer ended the suspicion.
 
@@ -210,7 +210,7 @@ class Certificates:
         case = self._cases.pop(member.id, None)
         if case is None:
             return
-        certificate = Certificate(
+        certificate = DeathCertificate(
             member=member,
             incarnation=incarnation,
             accuser=accuser.id,
@@ -235,7 +235,7 @@ class Certificates:
 
         This node has no evidence of such a death.
         """
-        self._keep(Stub(member, accuser, accuser_http, now.unix_ms))
+        self._keep(ReportedDeath(member, accuser, accuser_http, now.unix_ms))
 
     def _keep(self, held: Held) -> None:
         self._held.pop(held.member.id, None)

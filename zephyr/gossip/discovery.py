@@ -15,9 +15,9 @@ from collections.abc import Iterable
 from math import log2
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.id_conflicts import Duplicates
-from zephyr.gossip.local import Context
-from zephyr.gossip.table import Record
+from zephyr.gossip.id_conflicts import IdConflicts
+from zephyr.gossip.local import GossipContext
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.events import ResolveSeeds, SeedsResolved
 from zephyr.protocol.gossip import Ping
 from zephyr.protocol.model import Address, Instant, Member
@@ -48,7 +48,7 @@ INTRODUCE_RETRY_S = 2.0
 class Discovery:
     """The attempts to reach other members, and the members that another source named last."""
 
-    def __init__(self, context: Context, duplicates: Duplicates, rng: random.Random) -> None:
+    def __init__(self, context: GossipContext, duplicates: IdConflicts, rng: random.Random) -> None:
         self._own = context.own
         self._duplicates = duplicates
         self._pace = context.pace
@@ -106,7 +106,7 @@ class Discovery:
         for record in list(records.values())[:JOIN_ADDRESSES_MAX]:
             self._ping_with_accusation(record)
 
-    def _ping_with_accusation(self, record: Record) -> None:
+    def _ping_with_accusation(self, record: MemberEntry) -> None:
         ping = encode_message(Ping(self._outbox.next_sequence(), record.member.id))
         messages = [ping, record.accusation(self._own.member.id), self._own.alive_message]
         self._outbox.send(record.member.gossip, messages, with_broadcasts=False)

@@ -61,8 +61,8 @@ from zephyr.protocol.gossip import (
 from zephyr.protocol.identity import (
     CLUSTER_ID_BYTES,
     CLUSTER_IDS_MAX,
+    ClusterIdentity,
     ForeignClusterError,
-    Identity,
     decode_ids,
     encode_ids,
 )
@@ -131,7 +131,7 @@ class Envelope:
         sender: NodeId,
         keyring: Keyring | None,
         random_bytes: Callable[[int], bytes],
-        identity: Callable[[], Identity] = Identity,
+        identity: Callable[[], ClusterIdentity] = ClusterIdentity,
     ) -> None:
         """Create the envelope of one process.
 
@@ -290,11 +290,11 @@ class Envelope:
         return Packet(sender, epoch, messages, len(data), ids, is_encrypted)
 
 
-def _schema(identity: Identity) -> int:
+def _schema(identity: ClusterIdentity) -> int:
     return SCHEMA_VERSION if identity.version < features.GROWING_MESSAGES else SCHEMA_GROWING
 
 
-def _packed_ids(identity: Identity) -> bytes:
+def _packed_ids(identity: ClusterIdentity) -> bytes:
     return b"" if identity.version < features.CLUSTER_ID else pack(encode_ids(identity.ids))
 
 
@@ -346,11 +346,11 @@ def _inflated_bytes(data: bytes) -> int:
     return size
 
 
-def plain_overhead_bytes(cluster: str, sender: NodeId, identity: Identity | None = None) -> int:
+def plain_overhead_bytes(cluster: str, sender: NodeId, identity: ClusterIdentity | None = None) -> int:
     """Return how many bytes `seal` adds to up to ten messages without encryption, for the first 2^32 packets."""
     epoch_bytes, sequence_bytes, array_header_bytes = 9, 5, 1
     head_bytes = array_header_bytes + len(pack(cluster) + pack(sender)) + epoch_bytes + sequence_bytes
-    return _HEADER_BYTES + head_bytes + len(_packed_ids(identity or Identity())) + CHECKSUM_BYTES
+    return _HEADER_BYTES + head_bytes + len(_packed_ids(identity or ClusterIdentity())) + CHECKSUM_BYTES
 
 
 def packet_room_bytes(cluster: str, sender: NodeId) -> int:

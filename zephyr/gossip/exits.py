@@ -8,17 +8,17 @@ another cause, so a member is suspected only after both of these:
 
 A node that saw both signs is a *witness*. It reports the exit to the other members, and suspects the member. With two
 witnesses, or when no other member could be one, the suspect has only `exit_suspicion` to refute. Any packet from the
-member withdraws the evidence (`Record.clear_exit`).
+member withdraws the evidence (`MemberEntry.clear_exit`).
 """
 
 from __future__ import annotations
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.local import Context
+from zephyr.gossip.local import GossipContext
 from zephyr.gossip.outbox import GOSSIP_FANOUT
-from zephyr.gossip.pings import Pings
-from zephyr.gossip.suspicion_handler import Verdicts
-from zephyr.gossip.table import Record
+from zephyr.gossip.pings import PingHandler
+from zephyr.gossip.suspicion_handler import SuspicionHandler
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.events import PeerDisconnected, PeerRefused, SendBroadcasts
 from zephyr.protocol.gossip import Exit
 from zephyr.protocol.model import Instant, NodeId
@@ -43,10 +43,10 @@ EXIT_PING_REMEMBERED_S = 5.0
 """Time for which a late answer to an exit ping still counts, because it withdraws an accusation."""
 
 
-class Exits:
-    """The evidence that this node collects, and the testimony of other witnesses. Each `Record` keeps its own."""
+class ExitDetector:
+    """The evidence that this node collects, and the testimony of other witnesses. Each `MemberEntry` keeps its own."""
 
-    def __init__(self, context: Context, pings: Pings, verdicts: Verdicts) -> None:
+    def __init__(self, context: GossipContext, pings: PingHandler, verdicts: SuspicionHandler) -> None:
         self._pings = pings
         self._verdicts = verdicts
         self._own = context.own
@@ -78,7 +78,7 @@ class Exits:
         self._check(record, now)
         self._weigh(record, now)
 
-    def _check(self, record: Record, now: Instant) -> None:
+    def _check(self, record: MemberEntry, now: Instant) -> None:
         if record.live_index < 0 or record.exit_sequence or now.monotonic_s < record.refusals_ignored_until_s:
             return
         record.exit_sequence = sequence = self._pings.ping(record)
@@ -88,7 +88,7 @@ class Exits:
         self._timers.at(now.monotonic_s + wait_s, self._ping_due, (record, sequence))
         self._timers.at(now.monotonic_s + EXIT_PING_REMEMBERED_S, self._ping_over, sequence)
 
-    def _ping_due(self, argument: tuple[Record, int], now: Instant) -> None:
+    def _ping_due(self, argument: tuple[MemberEntry, int], now: Instant) -> None:
         record, sequence = argument
         if record.exit_sequence == sequence:
             record.is_silent = True
@@ -107,7 +107,7 @@ class Exits:
             record.clear_exit()
             record.refusals_ignored_until_s = now.monotonic_s + EXIT_REST_S
 
-    def _weigh(self, record: Record, now: Instant) -> None:
+    def _weigh(self, record: MemberEntry, now: Instant) -> None:
         """Act on exit evidence when this node has seen both signs itself.
 
         This node then reports the exit and suspects the member. The suspicion ends soon if another member saw the exit
@@ -134,14 +134,14 @@ class Exits:
             suspicion.exit_deadline_s = now.monotonic_s + self._settings.exit_suspicion * (1 + self._health.score)
             self._timers.at(suspicion.deadline_s, self._verdicts.suspicion_due, record)
 
-    def _has_other_witness(self, record: Record) -> bool:
+    def _has_other_witness(self, record: MemberEntry) -> bool:
         """Return whether another live member could have seen the exit.
 
         A slow member still can. A member that shows both signs itself cannot, because its process has ended as well.
         """
         return any(other is not record and not other.has_exited_from_here for other in self._table.live)
 
-    def _drop_old_testimony(self, record: Record, now: Instant) -> None:
+    def _drop_old_testimony(self, record: MemberEntry, now: Instant) -> None:
         if now.monotonic_s > record.exit_testimony_s + EXIT_TESTIMONY_S:
             me = self._own.member.id
             record.exit_observers = tuple(observer for observer in record.exit_observers if observer == me)

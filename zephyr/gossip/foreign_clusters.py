@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zephyr.gossip.outbox import Outbox
+from zephyr.gossip.outbox import GossipOutbox
 from zephyr.protocol.events import ForeignRefused
 from zephyr.protocol.identity import ClusterId
 from zephyr.protocol.model import Instant
@@ -13,10 +13,10 @@ NOTE_INTERVAL_S = 600.0
 """Pause between two timeline entries about the same cluster. It pings the address of a dead member for a day."""
 
 
-class Neighbors:
+class ForeignClusters:
     """The ids of other clusters, each with a time in monotonic seconds."""
 
-    def __init__(self, outbox: Outbox) -> None:
+    def __init__(self, outbox: GossipOutbox) -> None:
         self.joined: dict[ClusterId, float] = {}
         self._noted: dict[ClusterId, float] = {}
         self._outbox = outbox

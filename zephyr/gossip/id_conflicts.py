@@ -7,7 +7,7 @@ answers:
 - A member that hears of the later life first asks the known one for an answer. If the known life answers, the newcomer
   learns of it.
 - A node that hears of another life of its own id asks that life. If that life answers, this node may be the duplicate:
-  `Duplicates._ask` has the table. Of two such lives, the earlier one keeps the id, unless it was found silent.
+  `IdConflicts._ask` has the table. Of two such lives, the earlier one keeps the id, unless it was found silent.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from functools import partial
 from math import inf
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.local import Context
-from zephyr.gossip.table import Record
+from zephyr.gossip.local import GossipContext
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.events import Stop
 from zephyr.protocol.gossip import Packet, Ping
 from zephyr.protocol.model import Address, Instant, Member
@@ -31,14 +31,14 @@ DUPLICATE_TIMEOUT_S = 2.0
 DUPLICATE_PAUSE_S = 1.0
 """Pause before a node asks a later life of its own id for a second answer. Only the second answer makes the node stop,
 because a newcomer stops in the pause."""
-SILENT_LIVES_MAX = 16
+SILENT_GENERATIONS_MAX = 16
 """Limit of remembered lives of this node's id that did not answer."""
 
 
-class Duplicates:
+class IdConflicts:
     """The questions to other lives of an id, and the lives of this node's id that did not answer."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: GossipContext) -> None:
         self.silent_lives: tuple[int, ...] = ()
         """Boot epochs of other lives of this node's id that did not answer when this node asked them."""
         self.asked: Member | None = None
@@ -70,7 +70,7 @@ class Duplicates:
             self._outbox.sync_with(source, DUPLICATE_REPORT_S)
 
     def ask_known_life(
-        self, record: Record, newcomer: Address, replace_it: Callable[[Instant], None], now: Instant
+        self, record: MemberEntry, newcomer: Address, replace_it: Callable[[Instant], None], now: Instant
     ) -> None:
         """Ask the known life of an id for an answer, because a later life of the id appeared elsewhere.
 
@@ -113,7 +113,7 @@ class Duplicates:
             mine = self._own.member
             epoch = packet.epoch if packet is not None and packet.sender == mine.id else mine.epoch
             if epoch == mine.epoch:
-                self.asked, self.silent_lives = None, (*self.silent_lives, other.epoch)[-SILENT_LIVES_MAX:]
+                self.asked, self.silent_lives = None, (*self.silent_lives, other.epoch)[-SILENT_GENERATIONS_MAX:]
                 self._table.change_count += 1
                 if other.epoch > mine.epoch:
                     self._own.outlive(other.epoch, at)

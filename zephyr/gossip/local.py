@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from zephyr.config import GossipPace, Settings
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.outbox import Outbox
-from zephyr.gossip.table import Table
+from zephyr.gossip.outbox import GossipOutbox
+from zephyr.gossip.table import MemberTable
 from zephyr.gossip.timers import Timers
 from zephyr.protocol.events import (
     LoopLagged,
@@ -23,7 +23,7 @@ from zephyr.protocol.gossip import (
     Ping,
     Suspect,
 )
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.model import Address, Instant, Member
 
 HEALTH_MAX = 8
@@ -75,10 +75,10 @@ class LocalHealth:
 class LocalMember:
     """This node's announcement, and its refutations of what others say about it."""
 
-    def __init__(self, member: Member, health: LocalHealth, table: Table, outbox: Outbox) -> None:
+    def __init__(self, member: Member, health: LocalHealth, table: MemberTable, outbox: GossipOutbox) -> None:
         self.member = member
         self.incarnation = 0
-        self.identity = Identity()
+        self.identity = ClusterIdentity()
         self.is_leaving = False
         self.alive_message = encode_message(Alive(member, 0))
         self.refutation_count = 0
@@ -138,13 +138,13 @@ class LocalMember:
             self.refute(message.epoch, self.incarnation, f"seen to exit by {message.observer}", now)
 
 
-class Context(NamedTuple):
+class GossipContext(NamedTuple):
     """What all parts of the gossip machine work on."""
 
     settings: Settings
     pace: GossipPace
     own: LocalMember
     health: LocalHealth
-    table: Table
+    table: MemberTable
     timers: Timers
-    outbox: Outbox
+    outbox: GossipOutbox

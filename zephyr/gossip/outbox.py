@@ -15,13 +15,13 @@ from collections.abc import Callable
 from math import inf
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.gossip.broadcasts import Broadcasts, retransmits
+from zephyr.gossip.broadcasts import BroadcastQueue, retransmits
 from zephyr.gossip.envelope import packet_room_bytes, plain_overhead_bytes
-from zephyr.gossip.table import Table
+from zephyr.gossip.table import MemberTable
 from zephyr.gossip.timers import Timers
 from zephyr.protocol.events import Effect, Note, OpenStream, SendBroadcasts, SendDatagram
 from zephyr.protocol.gossip import Packet
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.model import Address, Instant, NodeId, TimelineEntry
 
 GOSSIP_FANOUT = 3
@@ -35,11 +35,11 @@ SYNC_TIMEOUT_S = 10.0
 """Limit of one push-pull: the connection, and half a megabyte each way on a slow line."""
 
 
-class Outbox:
+class GossipOutbox:
     """The effects that the caller must carry out, and the messages that wait for a packet."""
 
     def __init__(
-        self, settings: Settings, me: NodeId, table: Table, timers: Timers, *, sync: Callable[..., bytes],
+        self, settings: Settings, me: NodeId, table: MemberTable, timers: Timers, *, sync: Callable[..., bytes],
         merge: Callable[[Packet | None, Instant], None],
     ) -> None:  # fmt: skip
         self.effects: list[Effect] = []
@@ -47,7 +47,7 @@ class Outbox:
         """Open streams that this node started -> the function that gets the answer, or None."""
         self.overflows: Counter[str] = Counter()
         """Items that a limit of gossip turned away, by the name of the limit."""
-        self.broadcasts = Broadcasts()
+        self.broadcasts = BroadcastQueue()
         self.stranger_room_bytes = 0
         """Room left for answers to the packet that is being handled, if its sender is unknown."""
         self.is_started = False
@@ -55,7 +55,7 @@ class Outbox:
         self._pace = GOSSIP_PACES[settings.gossip_profile]
         self._room_bytes = packet_room_bytes(settings.cluster, me)
         self._names = settings.cluster, me
-        self.set_identity(Identity())
+        self.set_identity(ClusterIdentity())
         self._table = table
         self._timers = timers
         self._sync = sync
@@ -65,7 +65,7 @@ class Outbox:
         self._gossip_armed = False
         self._crowd_sync_s = -inf
 
-    def set_identity(self, identity: Identity) -> None:
+    def set_identity(self, identity: ClusterIdentity) -> None:
         """Account for the cluster ids in each packet."""
         self._plain_overhead_bytes = plain_overhead_bytes(*self._names, identity)
 

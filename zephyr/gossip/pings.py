@@ -7,9 +7,9 @@ from functools import partial
 from math import inf
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.id_conflicts import Duplicates
-from zephyr.gossip.local import Context
-from zephyr.gossip.table import Record
+from zephyr.gossip.id_conflicts import IdConflicts
+from zephyr.gossip.local import GossipContext
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.gossip import (
     Ack,
     Packet,
@@ -27,10 +27,10 @@ PING_ALL_STREAMS_MAX = 32
 """`ping_all` opens no more streams when this many are open, because probes need some."""
 
 
-class Pings:
+class PingHandler:
     """Sends and answers pings."""
 
-    def __init__(self, context: Context, duplicates: Duplicates) -> None:
+    def __init__(self, context: GossipContext, duplicates: IdConflicts) -> None:
         self.payload = b""
         self._pinged_all: dict[int, tuple[NodeId, float]] = {}
         """Open pings of `ping_all`: sequence -> (member, monotonic seconds of the ping)."""
@@ -41,17 +41,17 @@ class Pings:
         self._outbox = context.outbox
         self._duplicates = duplicates
 
-    def ping(self, target: Record) -> int:
+    def ping(self, target: MemberEntry) -> int:
         """Ping a member, and return the sequence of the ping."""
         sequence = self._outbox.next_sequence()
         self._outbox.send(target.member.gossip, self.messages(target, sequence))
         return sequence
 
-    def messages(self, target: Record, sequence: int) -> list[bytes]:
+    def messages(self, target: MemberEntry, sequence: int) -> list[bytes]:
         """Return the messages of a ping: the question, and the accusation against the member, if there is one."""
         return [encode_message(Ping(sequence, target.member.id)), *self._accusations(target)]
 
-    def _accusations(self, record: Record) -> list[bytes]:
+    def _accusations(self, record: MemberEntry) -> list[bytes]:
         """Return the accusation that pings and acks to a member carry, so that it can refute (the buddy system)."""
         return [] if record.state == "alive" else [record.accusation(self._own.member.id)]
 
@@ -130,7 +130,7 @@ class Pings:
             if record.member.epoch == packet.epoch:
                 record.heard_s = now.monotonic_s
 
-    def record_payload(self, record: Record, message: Ack, epoch: int, sent_s: float) -> None:
+    def record_payload(self, record: MemberEntry, message: Ack, epoch: int, sent_s: float) -> None:
         """Record the payload of a member's ack. `epoch` is that of the answering life."""
         if epoch == record.member.epoch and sent_s > record.payload_s:
             reporters, node_id = self._table.reporters, record.member.id

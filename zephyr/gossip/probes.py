@@ -6,11 +6,11 @@ import random
 
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.death_certificates import FailedProbe
-from zephyr.gossip.local import HEALTH_MAX, Context
+from zephyr.gossip.local import HEALTH_MAX, GossipContext
 from zephyr.gossip.outbox import STREAMS_MAX
-from zephyr.gossip.pings import HELPERS, Pings
-from zephyr.gossip.suspicion_handler import Verdicts
-from zephyr.gossip.table import Record
+from zephyr.gossip.pings import HELPERS, PingHandler
+from zephyr.gossip.suspicion_handler import SuspicionHandler
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.gossip import (
     Ack,
     Nack,
@@ -29,7 +29,7 @@ RELAYS_MAX = 256
 asker counts a missing nack."""
 
 
-class Probe:
+class MemberProbe:
     """One probe of one member: the ping, and the attempts of the helpers."""
 
     __slots__ = (
@@ -44,7 +44,7 @@ class Probe:
         "target",
     )
 
-    def __init__(self, target: Record, sequence: int, sent_s: float) -> None:
+    def __init__(self, target: MemberEntry, sequence: int, sent_s: float) -> None:
         self.target = target
         self.epoch = target.member.epoch
         """Boot epoch of the life that was pinged. Its silence says nothing about the next life."""
@@ -60,9 +60,11 @@ class Probe:
 class Prober:
     """This node's own probes. A failed one becomes a suspicion."""
 
-    def __init__(self, context: Context, pings: Pings, verdicts: Verdicts, rng: random.Random) -> None:
+    def __init__(
+        self, context: GossipContext, pings: PingHandler, verdicts: SuspicionHandler, rng: random.Random
+    ) -> None:
         self._rng = rng
-        self._probe: Probe | None = None
+        self._probe: MemberProbe | None = None
         self._pace = context.pace
         self._own = context.own
         self._health = context.health
@@ -87,14 +89,14 @@ class Prober:
         target = None if self._own.is_leaving else self._table.next_target(now.monotonic_s - self._health.paused_s)
         if target is None:
             return
-        self._probe = probe = Probe(target, self._pings.ping(target), now.monotonic_s)
+        self._probe = probe = MemberProbe(target, self._pings.ping(target), now.monotonic_s)
         high_s = self._pace.probe_timeout_s
         timeout_s = (
             target.phi_estimate.timeout_s(high_s * PROBE_TIMEOUT_LOW_SHARE, high_s) if target.phi_estimate else high_s
         )
         self._timers.at(now.monotonic_s + timeout_s * (1 + self._health.score), self._probe_indirectly, probe)
 
-    def _probe_indirectly(self, probe: Probe, now: Instant) -> None:
+    def _probe_indirectly(self, probe: MemberProbe, now: Instant) -> None:
         """Ask helpers to ping the member, and ping it by TCP, because it did not answer the direct ping in time."""
         if probe.answered or probe is not self._probe or probe.target.live_index < 0:
             return
@@ -112,7 +114,7 @@ class Prober:
         ping = self._pings.messages(probe.target, probe.sequence)
         self._outbox.open_stream(target.gossip, ping, left_s, lambda packet, at: self._on_tcp_ack(probe, packet, at))
 
-    def _on_tcp_ack(self, probe: Probe, packet: Packet | None, now: Instant) -> None:
+    def _on_tcp_ack(self, probe: MemberProbe, packet: Packet | None, now: Instant) -> None:
         if packet is None or packet.sender != probe.target.member.id or probe.answered:
             return
         acks = [item for item in packet.messages if type(item) is Ack and item.sequence == probe.sequence]
@@ -124,7 +126,7 @@ class Prober:
                 self._set_udp_blocked(probe.target, blocked=True)
                 self._outbox.note(now, "udp-blocked", packet.sender, "answers by TCP, not by UDP")
 
-    def _judge(self, probe: Probe, now: Instant) -> None:
+    def _judge(self, probe: MemberProbe, now: Instant) -> None:
         """Evaluate a probe at the end of its interval, and suspect a member that did not answer."""
         target = probe.target
         if probe.answered:
@@ -141,7 +143,7 @@ class Prober:
         failed = FailedProbe(sent_unix_ms, probe.direct_timeout_s, helpers, nackers, probe.is_tcp_tried)
         self._verdicts.certificates.probe_failed(target.member.id, failed)
 
-    def _on_probe_answered(self, probe: Probe, message: Ack, packet: Packet, now: Instant) -> None:
+    def _on_probe_answered(self, probe: MemberProbe, message: Ack, packet: Packet, now: Instant) -> None:
         target = probe.target
         is_direct = packet.sender == target.member.id
         if probe.answered or not (is_direct or packet.sender in probe.helpers):
@@ -155,7 +157,7 @@ class Prober:
                 self._set_udp_blocked(target, blocked=False)
             self._table.phi_of(target).answered(max(0.0, now.monotonic_s - probe.sent_s - message.lag_ms / 1000))
 
-    def _set_udp_blocked(self, record: Record, *, blocked: bool) -> None:
+    def _set_udp_blocked(self, record: MemberEntry, *, blocked: bool) -> None:
         record.is_udp_blocked = blocked
         self._table.change_count += 1
 
@@ -171,10 +173,10 @@ class Prober:
             self._on_probe_answered(self._probe, message, packet, now)
 
 
-class Relays:
+class IndirectProbes:
     """The pings that this node makes as a helper in the probes of others."""
 
-    def __init__(self, context: Context, pings: Pings) -> None:
+    def __init__(self, context: GossipContext, pings: PingHandler) -> None:
         self._open: dict[int, tuple[Address, int, NodeId]] = {}
         """Own sequence -> (asker, the asker's sequence, target)."""
         self._pace = context.pace

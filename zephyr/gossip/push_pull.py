@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from zephyr.gossip.alive_handler import Lives
+from zephyr.gossip.alive_handler import AliveHandler
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import SYNC_BYTES_MAX
-from zephyr.gossip.foreign_clusters import Neighbors
-from zephyr.gossip.id_conflicts import Duplicates
-from zephyr.gossip.local import Context
-from zephyr.gossip.suspicion_handler import Verdicts
+from zephyr.gossip.foreign_clusters import ForeignClusters
+from zephyr.gossip.id_conflicts import IdConflicts
+from zephyr.gossip.local import GossipContext
+from zephyr.gossip.suspicion_handler import SuspicionHandler
 from zephyr.protocol.gossip import (
     Alive,
     Left,
@@ -28,7 +28,12 @@ class PushPull:
     """Encodes this node's table, and merges those of others."""
 
     def __init__(
-        self, context: Context, verdicts: Verdicts, lives: Lives, duplicates: Duplicates, neighbors: Neighbors
+        self,
+        context: GossipContext,
+        verdicts: SuspicionHandler,
+        lives: AliveHandler,
+        duplicates: IdConflicts,
+        neighbors: ForeignClusters,
     ) -> None:
         self._cache: tuple[tuple[int, bool], bytes] = ((-1, False), b"")
         self._own = context.own

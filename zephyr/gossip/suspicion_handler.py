@@ -5,11 +5,11 @@ from __future__ import annotations
 from math import inf
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.death_certificates import Certificates, ExitEvidence, Verdict
-from zephyr.gossip.local import Context
-from zephyr.gossip.pings import HELPERS, Pings
+from zephyr.gossip.death_certificates import DeathCertificates, DetectorSnapshot, ExitEvidence
+from zephyr.gossip.local import GossipContext
+from zephyr.gossip.pings import HELPERS, PingHandler
 from zephyr.gossip.suspicion import Suspicion, confirmations_expected, suspicion_min_s
-from zephyr.gossip.table import Record
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.gossip import (
     Dead,
     GossipState,
@@ -24,11 +24,11 @@ refutation misses a member in e^-8 of cases. That is frequent enough to matter f
 again and again."""
 
 
-class Verdicts:
+class SuspicionHandler:
     """Takes a member from alive through suspect to dead, keeps the evidence, and finally forgets the member."""
 
-    def __init__(self, context: Context, pings: Pings) -> None:
-        self.certificates = Certificates()  # For people: gossip never reads them.
+    def __init__(self, context: GossipContext, pings: PingHandler) -> None:
+        self.certificates = DeathCertificates()  # For people: gossip never reads them.
         self.detections, self.detections_s = 0, 0.0
         """Number of deaths that this node learned of, and the sum of the times since it last heard each of these
         members."""
@@ -57,11 +57,11 @@ class Verdicts:
         elif record.live_index >= 0:
             self._suspect(record, message, now)
 
-    def accuse(self, record: Record, now: Instant) -> None:
+    def accuse(self, record: MemberEntry, now: Instant) -> None:
         """Suspect a member in the name of this node."""
         self.on_suspect(Suspect(record.member.id, record.member.epoch, record.incarnation, self._own.member.id), now)
 
-    def _suspect(self, record: Record, message: Suspect, now: Instant) -> None:
+    def _suspect(self, record: MemberEntry, message: Suspect, now: Instant) -> None:
         """Start a suspicion, or restart it for a higher incarnation.
 
         A higher incarnation shows that the member refuted the earlier suspicion.
@@ -87,7 +87,7 @@ class Verdicts:
     def _confirmations_expected(self) -> int:
         return confirmations_expected(self._pace.suspicion_multiplier, self._table.size)
 
-    def _show_suspicion(self, argument: tuple[Record, Suspicion], _now: Instant) -> None:
+    def _show_suspicion(self, argument: tuple[MemberEntry, Suspicion], _now: Instant) -> None:
         """Show the accusation to the suspect and a few other members.
 
         A member that knows of a refutation answers with it.
@@ -100,7 +100,7 @@ class Verdicts:
         for other in self._table.some(HELPERS, record.member.id):
             self._outbox.send(other.member.gossip, [accusation])
 
-    def _confirm(self, record: Record, message: Suspect, now: Instant) -> None:
+    def _confirm(self, record: MemberEntry, message: Suspect, now: Instant) -> None:
         suspicion = record.suspicion
         assert suspicion is not None
         if suspicion.confirm(message.accuser):
@@ -108,7 +108,7 @@ class Verdicts:
             self.certificates.shortened(message.id, message.accuser, suspicion.deadline_s - suspicion.started_s, now)
             self._outbox.spread(message.id, encode_message(message), now)
 
-    def suspicion_due(self, record: Record, now: Instant) -> None:
+    def suspicion_due(self, record: MemberEntry, now: Instant) -> None:
         """Call a suspect dead, unless it refuted or got more time."""
         suspicion = record.suspicion
         if suspicion is None or self._own.is_leaving:
@@ -118,7 +118,7 @@ class Verdicts:
             return
         self.on_dead(Dead(record.member.id, record.member.epoch, record.incarnation, self._own.member.id), now)
 
-    def _correct_sender(self, record: Record, packet: Packet | None, source: Address) -> None:
+    def _correct_sender(self, record: MemberEntry, packet: Packet | None, source: Address) -> None:
         """Report to the sender of an accusation that the member has refuted it, or has left in good order."""
         if packet is None or not source:
             return
@@ -152,7 +152,7 @@ class Verdicts:
         suspected = f", suspected by {accusers}" if accusers else ""
         self._outbox.note(now, "member-dead", message.id, f"declared by {message.accuser}; {how}{suspected}")
 
-    def _certify(self, record: Record, accuser: NodeId, now: Instant) -> None:
+    def _certify(self, record: MemberEntry, accuser: NodeId, now: Instant) -> None:
         """Keep the evidence for this node's own verdict, or the name of the other node that declared the death."""
         suspicion = record.suspicion
         if accuser != self._own.member.id or suspicion is None or suspicion.deadline_s > now.monotonic_s:
@@ -168,7 +168,7 @@ class Verdicts:
             pause_s=self._health.paused_s,
             accusers=tuple(suspicion.accusers),
             evidence=ExitEvidence(record.is_refused, record.is_silent, record.exit_observers, exit_s),
-            verdict=Verdict(
+            verdict=DetectorSnapshot(
                 record.phi(now.monotonic_s - self._health.paused_s),
                 record.rtt_s * 1000 or None,
                 self._health.score,
@@ -178,7 +178,7 @@ class Verdicts:
             now=now,
         )
 
-    def set_state(self, record: Record, state: GossipState, now: Instant) -> None:
+    def set_state(self, record: MemberEntry, state: GossipState, now: Instant) -> None:
         """Move a member to a state, and end its suspicion unless that state is suspect."""
         self._table.change_count += 1
         if state != "suspect":
@@ -190,7 +190,7 @@ class Verdicts:
         record.since_s = now.monotonic_s
         self._table.move(record)
 
-    def schedule_forget(self, record: Record, now: Instant) -> None:
+    def schedule_forget(self, record: MemberEntry, now: Instant) -> None:
         """Set the timer that forgets a dead or departed member after `dead_memory` (a day by default).
 
         Each member has only one such timer, even if it comes back and dies again in that time.
@@ -199,7 +199,7 @@ class Verdicts:
             record.forget_armed = True
             self._timers.at(now.monotonic_s + self._settings.dead_memory, self._forget, record)
 
-    def _forget(self, record: Record, now: Instant) -> None:
+    def _forget(self, record: MemberEntry, now: Instant) -> None:
         record.forget_armed = False
         if record.live_index >= 0:
             return

@@ -53,22 +53,22 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.gossip.alive_handler import Lives
+from zephyr.gossip.alive_handler import AliveHandler
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.death_certificates import Certificates
+from zephyr.gossip.death_certificates import DeathCertificates
 from zephyr.gossip.discovery import INTRODUCE_RETRY_S, Discovery
-from zephyr.gossip.exits import Exits
-from zephyr.gossip.foreign_clusters import Neighbors
-from zephyr.gossip.id_conflicts import DUPLICATE_TIMEOUT_S, Duplicates
-from zephyr.gossip.local import HEALTH_MAX, Context, LocalHealth, LocalMember
-from zephyr.gossip.outbox import GOSSIP_FANOUT, Outbox
-from zephyr.gossip.pings import Pings
-from zephyr.gossip.probes import RELAYS_MAX, Prober, Relays
+from zephyr.gossip.exits import ExitDetector
+from zephyr.gossip.foreign_clusters import ForeignClusters
+from zephyr.gossip.id_conflicts import DUPLICATE_TIMEOUT_S, IdConflicts
+from zephyr.gossip.local import HEALTH_MAX, GossipContext, LocalHealth, LocalMember
+from zephyr.gossip.outbox import GOSSIP_FANOUT, GossipOutbox
+from zephyr.gossip.pings import PingHandler
+from zephyr.gossip.probes import RELAYS_MAX, IndirectProbes, Prober
 from zephyr.gossip.push_pull import PushPull
-from zephyr.gossip.suspicion_handler import Verdicts
-from zephyr.gossip.table import MemberStatus, Record, Table
+from zephyr.gossip.suspicion_handler import SuspicionHandler
+from zephyr.gossip.table import MemberEntry, MemberStatus, MemberTable
 from zephyr.gossip.timers import Timers
-from zephyr.gossip.versions import Versions
+from zephyr.gossip.versions import VersionFilter
 from zephyr.protocol.events import (
     DatagramReceived,
     Effect,
@@ -97,7 +97,7 @@ from zephyr.protocol.gossip import (
     Suspect,
     Sync,
 )
-from zephyr.protocol.identity import ClusterId, Identity
+from zephyr.protocol.identity import ClusterId, ClusterIdentity
 from zephyr.protocol.model import Address, Instant, Member, NodeId
 
 PAUSE_S = 0.5
@@ -109,12 +109,12 @@ class Variant(NamedTuple):
 
     health: type[LocalHealth]
     own: type[LocalMember]
-    pings: type[Pings]
-    relays: type[Relays]
-    verdicts: type[Verdicts]
+    pings: type[PingHandler]
+    relays: type[IndirectProbes]
+    verdicts: type[SuspicionHandler]
 
 
-LIFEGUARD = Variant(LocalHealth, LocalMember, Pings, Relays, Verdicts)
+LIFEGUARD = Variant(LocalHealth, LocalMember, PingHandler, IndirectProbes, SuspicionHandler)
 
 
 class Swim:
@@ -126,22 +126,22 @@ class Swim:
 
     def __init__(self, settings: Settings, member: Member, rng: random.Random, variant: Variant = LIFEGUARD) -> None:
         pace = GOSSIP_PACES[settings.gossip_profile]
-        self.table = table = Table(rng, pace.probe_interval_s)
+        self.table = table = MemberTable(rng, pace.probe_interval_s)
         """For this package and its simulation. Other packages use the queries."""
         self._timers = timers = Timers()
-        self._outbox = outbox = Outbox(settings, member.id, table, timers, sync=self._sync, merge=self._merge)
+        self._outbox = outbox = GossipOutbox(settings, member.id, table, timers, sync=self._sync, merge=self._merge)
         self._health = variant.health(pace)
         self._own = own = variant.own(member, self._health, table, outbox)
-        context = Context(settings, pace, own, self._health, table, timers, outbox)
-        self.duplicates = Duplicates(context)
-        self._versions = Versions(context)
-        self._neighbors = Neighbors(outbox)
+        context = GossipContext(settings, pace, own, self._health, table, timers, outbox)
+        self.duplicates = IdConflicts(context)
+        self._versions = VersionFilter(context)
+        self._neighbors = ForeignClusters(outbox)
         self._pings = variant.pings(context, self.duplicates)
         self._relays = variant.relays(context, self._pings)
         self._verdicts = variant.verdicts(context, self._pings)
         self._prober = Prober(context, self._pings, self._verdicts, rng)
-        self._exits = Exits(context, self._pings, self._verdicts)
-        self._lives = Lives(context, self._verdicts, self.duplicates)
+        self._exits = ExitDetector(context, self._pings, self._verdicts)
+        self._lives = AliveHandler(context, self._verdicts, self.duplicates)
         self._push_pull = PushPull(context, self._verdicts, self._lives, self.duplicates, self._neighbors)
         self._discovery = Discovery(context, self.duplicates, rng)
         self._handlers, self._on_message = self._table_of_events(), self._table_of_messages()
@@ -179,7 +179,7 @@ class Swim:
             self._own.renew(member, self._own.incarnation + 1 if member.epoch == self._own.member.epoch else 0, now)
         return self._outbox.flush()
 
-    def set_identity(self, identity: Identity, now: Instant) -> list[Effect]:
+    def set_identity(self, identity: ClusterIdentity, now: Instant) -> list[Effect]:
         """Use this identity from now on. The transports read it here."""
         if identity == self._own.identity:
             return []
@@ -212,7 +212,7 @@ class Swim:
         self.table.change_count += 1
         for member in members:
             if member.id != self._own.member.id:
-                self.table.add(Record(member, 0, now.monotonic_s))
+                self.table.add(MemberEntry(member, 0, now.monotonic_s))
 
     def ping_all(
         self, now: Instant, *, silent: Iterable[NodeId] = (), among: Container[NodeId] | None = None
@@ -264,7 +264,7 @@ class Swim:
         record = self.table.members.get(node_id)
         return 0.0 if record is None else record.phi(now.monotonic_s - self._health.paused_s)
 
-    def packet_identity(self) -> Identity:
+    def packet_identity(self) -> ClusterIdentity:
         """Return the identity under which the envelope seals and opens packets."""
         return self._versions.packet_identity()
 
@@ -279,7 +279,7 @@ class Swim:
         return self._own.incarnation
 
     @property
-    def identity(self) -> Identity:
+    def identity(self) -> ClusterIdentity:
         """The version and the ids of the cluster."""
         return self._own.identity
 
@@ -324,7 +324,7 @@ class Swim:
         return self.table.departure_count
 
     @property
-    def certificates(self) -> Certificates:
+    def certificates(self) -> DeathCertificates:
         """The evidence for each death."""
         return self._verdicts.certificates
 
@@ -448,7 +448,7 @@ class Swim:
         elif record is not None and packet.epoch > record.member.epoch:
             self._sync_with_later_life(record, now)
 
-    def _sync_with_later_life(self, record: Record, now: Instant) -> None:
+    def _sync_with_later_life(self, record: MemberEntry, now: Instant) -> None:
         """Make a push-pull with a later life of a known member.
 
         This node learns its data, and the new life learns of the other members. It may have started without knowing

@@ -84,7 +84,7 @@ class MemberStatus:
         return self.state == "left" or (self.state == "dead" and self.is_exit_seen)
 
 
-class Record(MemberStatus):
+class MemberEntry(MemberStatus):
     """This node's knowledge of one other member."""
 
     __slots__ = (
@@ -98,7 +98,7 @@ class Record(MemberStatus):
         self.suspicion: Suspicion | None = None
         """Present exactly while the state is suspect."""
         self.live_index = -1
-        """Index in `Table.live`, or -1."""
+        """Index in `MemberTable.live`, or -1."""
         self.is_in_round = False
         """Whether the member is still to be probed in this round."""
         self.forget_armed = False
@@ -169,7 +169,7 @@ class Record(MemberStatus):
         return self.phi_estimate.phi(running_s) if self.phi_estimate is not None else 0.0
 
 
-class Table:
+class MemberTable:
     """Records of the other members, by id."""
 
     __slots__ = (
@@ -186,8 +186,8 @@ class Table:
     )
 
     def __init__(self, rng: random.Random, probe_interval_s: float) -> None:
-        self.members: dict[NodeId, Record] = {}
-        self.live: list[Record] = []
+        self.members: dict[NodeId, MemberEntry] = {}
+        self.live: list[MemberEntry] = []
         """Alive and suspected members, in no order."""
         self.change_count = 0
         self.departure_count = 0
@@ -195,7 +195,7 @@ class Table:
         """The members whose payloads have arrived since membership last asked -> whether the payload has changed."""
         self.heard_s = -inf
         """Monotonic seconds of the last packet from any other member."""
-        self._round: list[Record] = []
+        self._round: list[MemberEntry] = []
         """Members still to be probed in this round. The last one is the next."""
         self._rng = rng
         self._probe_interval_s = probe_interval_s
@@ -211,12 +211,12 @@ class Table:
         """Number of members that are alive or suspected, this node included."""
         return len(self.live) + 1
 
-    def add(self, record: Record) -> None:
+    def add(self, record: MemberEntry) -> None:
         """Add a member that was unknown until now."""
         self.members[record.member.id] = record
         self._enlist(record)
 
-    def move(self, record: Record) -> None:
+    def move(self, record: MemberEntry) -> None:
         """Put a record into `live` or take it out, depending on its state."""
         is_live = record.state in ("alive", "suspect")
         if is_live and record.live_index < 0:
@@ -229,7 +229,7 @@ class Table:
             record.live_index = -1
             self.departure_count += 1
 
-    def _enlist(self, record: Record) -> None:
+    def _enlist(self, record: MemberEntry) -> None:
         """Add a member to `live`, and to the round at a random place (SWIM, section 4.3)."""
         record.live_index = len(self.live)
         self.live.append(record)
@@ -237,12 +237,12 @@ class Table:
             record.is_in_round = True
             self._round.insert(int(self._rng.random() * (len(self._round) + 1)), record)
 
-    def some(self, count: int, without: NodeId = "") -> list[Record]:
+    def some(self, count: int, without: NodeId = "") -> list[MemberEntry]:
         """Return up to `count` different live members at random, without the member `without`."""
         live = self.live
         if len(live) <= count:
             return [record for record in live if record.member.id != without]
-        chosen: dict[int, Record] = {}
+        chosen: dict[int, MemberEntry] = {}
         for _ in range(ATTEMPTS_FACTOR * count):
             index = int(self._rng.random() * len(live))
             if live[index].member.id != without:
@@ -251,7 +251,7 @@ class Table:
                     break
         return list(chosen.values())
 
-    def next_target(self, running_s: float) -> Record | None:
+    def next_target(self, running_s: float) -> MemberEntry | None:
         """Take the next member to probe from the round; None when no member is live.
 
         A silent member that would come a little later is taken first.
@@ -282,7 +282,7 @@ class Table:
                     best, best_phi = index, phi
         ahead[first], ahead[best] = ahead[best], ahead[first]
 
-    def phi_of(self, record: Record) -> PhiEstimate:
+    def phi_of(self, record: MemberEntry) -> PhiEstimate:
         """Return the phi estimate of a member, which is created for the member's first packet.
 
         The estimate expects a packet for each probe between the two nodes, in either direction. That makes two in each

@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from zephyr.gossip.local import Context
-from zephyr.gossip.table import Record
+from zephyr.gossip.local import GossipContext
+from zephyr.gossip.table import MemberEntry
 from zephyr.protocol import features
 from zephyr.protocol.gossip import (
     Alive,
     Packet,
     Sync,
 )
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 
 
-class Versions:
+class VersionFilter:
     """Decides whether to ignore such members, or to speak their version."""
 
-    def __init__(self, context: Context) -> None:
-        self._outdated: tuple[int, list[Record]] = (-1, [])
+    def __init__(self, context: GossipContext) -> None:
+        self._outdated: tuple[int, list[MemberEntry]] = (-1, [])
         """The members that know only version 1, and the table's `change_count` when they were listed."""
         self._own = context.own
         self._table = context.table
 
-    def packet_identity(self) -> Identity:
+    def packet_identity(self) -> ClusterIdentity:
         """Return the identity for the envelope. Its version is 1 while an admitted member reads nothing newer."""
         if not self._own.identity.admits_version_1:
             return self._own.identity

@@ -67,7 +67,7 @@ Say = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class DemoOptions:
     """Choices of the user: size, ports and duration of the cluster, and whether to play the tour."""
 
     nodes: int
@@ -82,7 +82,7 @@ class Plan:
 
 
 @dataclass(slots=True)
-class Report:
+class DemoReport:
     """Measured values in the order of the tour, and what failed."""
 
     measures: dict[str, Any] = field(default_factory=dict)
@@ -96,7 +96,7 @@ class Report:
         return {"nodes": self.nodes, "measures": self.measures, "failures": self.failures}
 
 
-def run(plan: Plan, show: Show, say: Say) -> Report:
+def run(plan: DemoOptions, show: Show, say: Say) -> DemoReport:
     """Start the cluster, play the tour or wait for Ctrl-C, and stop everything.
 
     On a machine without etcd, say so and run on gossip alone.
@@ -117,13 +117,13 @@ def run(plan: Plan, show: Show, say: Say) -> Report:
     return report
 
 
-def addresses(plan: Plan, number: int) -> tuple[str, str, str]:
+def addresses(plan: DemoOptions, number: int) -> tuple[str, str, str]:
     """Return the HTTP, peer and gossip addresses of node `number`, which counts from 1."""
     port = plan.base_port + number - 1
     return (f"127.0.0.1:{port}", f"127.0.0.1:{port + PEER_PORT_OFFSET}", f"127.0.0.1:{port + GOSSIP_PORT_OFFSET}")
 
 
-def redis_address(plan: Plan, number: int, usual_port: int = REDIS_PORT) -> str:
+def redis_address(plan: DemoOptions, number: int, usual_port: int = REDIS_PORT) -> str:
     """Return a node's Redis address: beside the default HTTP ports the usual one, if it is free, or else any."""
     if plan.base_port == DEFAULT_PORTS["http"]:
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", usual_port + number - 1)):
@@ -134,7 +134,7 @@ def redis_address(plan: Plan, number: int, usual_port: int = REDIS_PORT) -> str:
     return address
 
 
-def check_ports(plan: Plan) -> None:
+def check_ports(plan: DemoOptions) -> None:
     """Raise ZephyrError when ports are taken, with one line that names them all."""
     taken = []
     for number in range(1, plan.nodes + 1):
@@ -158,13 +158,13 @@ def check_ports(plan: Plan) -> None:
 class Demo:
     """One run: the cluster, its client and the report."""
 
-    def __init__(self, plan: Plan, show: Show, say: Say) -> None:
+    def __init__(self, plan: DemoOptions, show: Show, say: Say) -> None:
         self.plan = plan
         self.show = show
         self.say = say
         self.seed = secrets.randbits(32) if plan.seed is None else plan.seed
         self.random = random.Random(self.seed)  # noqa: S311  # keys, values and choices of a demonstration
-        self.report = Report()
+        self.report = DemoReport()
         self.etcd: EmbeddedEtcd | None = None
         self.directory = Path()
         self.nodes: list[NodeProcess] = []
@@ -172,7 +172,7 @@ class Demo:
         self.clients: dict[str, AsyncClient] = {}
         self.written: dict[bytes, bytes] = {}
 
-    async def run(self) -> Report:
+    async def run(self) -> DemoReport:
         """Run from start to stop. Return the report, which has the failures."""
         self.directory = Path(tempfile.mkdtemp(prefix="zephyr-demo-"))
         kept = True

@@ -21,7 +21,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from zephyr.membership.progress import Progress
+from zephyr.membership.progress import RingProgress
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.ring.record import RingRecord
 
@@ -30,10 +30,10 @@ ASK_MAX_S: Final = 0.5
 """First and longest pause between two questions whether all members are back."""
 
 
-class Absences:
+class AbsenceTracker:
     """Follows the absence of the newest record."""
 
-    def __init__(self, own_id: NodeId, progress: Progress) -> None:
+    def __init__(self, own_id: NodeId, progress: RingProgress) -> None:
         self.away: frozenset[NodeId] = frozenset()
         """The members that are not back."""
         self.until_s = inf

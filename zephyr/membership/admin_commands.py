@@ -1,6 +1,6 @@
 """Orders of operators, until the ring's record has them and they are complete.
 
-`PendingOrders` decides which change of the orders this node proposes, and when a flush is complete. Any node may
+`PendingAdminCommands` decides which change of the orders this node proposes, and when a flush is complete. Any node may
 propose such a change, even one outside the ring, because no member gains or loses a slot by it. An order waits here
 until the record shows it, because another change may come first. The proposer (`zephyr.membership.proposals`) handles
 orders before members.
@@ -19,18 +19,18 @@ from math import inf
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
 from zephyr.gossip.swim import Swim
-from zephyr.membership.progress import Progress
+from zephyr.membership.progress import RingProgress
 from zephyr.protocol.events import CompleteRequest, Effect
 from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome
-from zephyr.ring.record import Orders, RingRecord
+from zephyr.ring.record import AdminCommands, RingRecord
 
 ASK_FIRST_S = 0.01
 ASK_MAX_S = 0.5
 """First and longest pause between two questions to all members which record they use. The pause doubles each time."""
 
 
-class _Flush:
+class _PendingFlush:
     """One flush that an operator waits for."""
 
     __slots__ = ("deadline_s", "mark", "owners", "taken_s")
@@ -44,10 +44,10 @@ class _Flush:
         """Members that have owned data since then."""
 
 
-class PendingOrders:
+class PendingAdminCommands:
     """The orders that operators gave to this node and that are not complete."""
 
-    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress) -> None:
+    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: RingProgress) -> None:
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
@@ -57,7 +57,7 @@ class PendingOrders:
         self._recorded_drains: dict[NodeId, bool] = {}
         self._recorded_number = 0
         """The drains that the record with this number was the first to show."""
-        self._flushes: dict[int, _Flush] = {}
+        self._flushes: dict[int, _PendingFlush] = {}
         """Flushes by request id."""
 
     def __bool__(self) -> bool:
@@ -80,12 +80,12 @@ class PendingOrders:
     def flush(self, request_id: int, request: FlushRequest, now: Instant) -> None:
         """Remove all keys with a prefix. A `CompleteRequest` with this id will report the result."""
         ends_unix_ms = now.unix_ms + round(self._settings.tombstone_grace * 1000)
-        self._flushes[request_id] = _Flush(
+        self._flushes[request_id] = _PendingFlush(
             FlushMark(request.prefix, request.version, ends_unix_ms, request.database),
             now.monotonic_s + request.timeout_s,
         )
 
-    def has_room_for(self, prefix: bytes, orders: Orders, now: Instant) -> bool:
+    def has_room_for(self, prefix: bytes, orders: AdminCommands, now: Instant) -> bool:
         """Return whether the record has room for one more flush mark. It always has for a whole database."""
         following = orders.with_flush(FlushMark(prefix, b"\xff", 0), now.unix_ms)
         return following.fits and (
@@ -164,7 +164,7 @@ class PendingOrders:
         member = self._swim.status(node_id)
         return member is not None and member.has_ended
 
-    def _is_awaited(self, node_id: NodeId, record: RingRecord, flush: _Flush, now: Instant) -> bool:
+    def _is_awaited(self, node_id: NodeId, record: RingRecord, flush: _PendingFlush, now: Instant) -> bool:
         """Return whether a member may still answer by an older record."""
         if node_id == self._settings.id:
             return self._progress.own.ring_version != record.version

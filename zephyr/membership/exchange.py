@@ -1,6 +1,6 @@
 """The exchange of the ring's record between peers: for nodes without contact to etcd, and for clusters without etcd.
 
-`Exchange` decides which peers this node asks for a newer record. It asks each peer once after a new connection, because
+`RingRecordExchange` decides which peers this node asks for a newer record. It asks each peer once after a new connection, because
 either side may have been cut off. After that, it asks a peer that shows a higher version. The peer shows its version in
 answers to gossip, or when it refuses a request because of its ring.
 
@@ -22,7 +22,7 @@ CALLS_MAX = 16
 """Limit of peers that are asked at the same time. The others wait."""
 
 
-class Exchange:
+class RingRecordExchange:
     """The peers that this node has to ask for their record, and the calls under way."""
 
     def __init__(self, calls: Calls, on_answered: OnAnswered) -> None:

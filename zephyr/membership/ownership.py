@@ -35,7 +35,7 @@ from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.majority import Majority
-from zephyr.membership.progress import Progress
+from zephyr.membership.progress import RingProgress
 from zephyr.protocol.model import NO_RING, Instant, NodeId
 from zephyr.ring.record import RingRecord
 
@@ -46,11 +46,11 @@ SPARE_MEMBERS = 2
 OwnershipState: TypeAlias = Literal["out", "owner", "unconfirmed", "returning"]
 
 
-class Ownership:
+class OwnershipLease:
     """The end of this node's time as an owner, and whether it must refetch its data first."""
 
     def __init__(
-        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress, now: Instant
+        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: RingProgress, now: Instant
     ) -> None:
         self.until_s = -inf
         """Monotonic seconds until which this node may act as an owner."""

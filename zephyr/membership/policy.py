@@ -38,17 +38,17 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from zephyr.protocol.model import VERDICT_RESTARTING
 
-EtcdWord: TypeAlias = Literal["registered", "leaving", "drained", "away", "absent", "lost", "silent", "off"]
-GossipWord: TypeAlias = Literal["alive", "suspect", "dead", "gone", "left", "unknown", "overdue"]
+EtcdFact: TypeAlias = Literal["registered", "leaving", "drained", "away", "absent", "lost", "silent", "off"]
+GossipFact: TypeAlias = Literal["alive", "suspect", "dead", "gone", "left", "unknown", "overdue"]
 Proposal: TypeAlias = Literal["", "add", "remove", "remove by any", "let go"]
 
 
-class Facts(NamedTuple):
+class MemberFacts(NamedTuple):
     """The facts about one member at one time."""
 
     in_ring: bool
-    etcd: EtcdWord
-    gossip: GossipWord
+    etcd: EtcdFact
+    gossip: GossipFact
 
 
 class Rule(NamedTuple):
@@ -65,7 +65,7 @@ class Rule(NamedTuple):
     """The reason, for people. `Cluster` replaces {gossip}, {evict_after} and {absent_max}. `MemberView.told`
     replaces {gossip_age} and {etcd_age}."""
 
-    def fits(self, facts: Facts) -> bool:
+    def fits(self, facts: MemberFacts) -> bool:
         """Return whether this rule covers a member with these facts."""
         return (
             self.in_ring == facts.in_ring
@@ -142,6 +142,6 @@ POLICY = (
 
 
 @cache  # There are about seventy combinations, and a view of 200 members must not take long.
-def rule_for(facts: Facts) -> Rule:
+def rule_for(facts: MemberFacts) -> Rule:
     """Return the first rule that fits. Each combination has one."""
     return next(rule for rule in POLICY if rule.fits(facts))

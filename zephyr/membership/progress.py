@@ -43,7 +43,7 @@ Awaited: TypeAlias = Callable[[], Iterable[NodeId]]
 """Returns the members to ping. It is called for each round."""
 
 
-class Report(NamedTuple):
+class ProgressReport(NamedTuple):
     """What a member said last. The defaults stand for one that has said nothing."""
 
     ring_version: RingVersion = NO_RING
@@ -60,11 +60,15 @@ class Report(NamedTuple):
         return self.ring_version + bytes([self.is_copying]) + count + more
 
 
-def decode_report(payload: bytes, asked_s: float) -> Report:
+def decode_report(payload: bytes, asked_s: float) -> ProgressReport:
     """Read the payload of an ack. Later releases may append to it."""
     version, rest = payload[:RING_VERSION_BYTES], payload[RING_VERSION_BYTES:]
     count, more = rest[1 : 1 + _COUNT_BYTES], rest[1 + _COUNT_BYTES :]
-    return Report(version, rest[0] == 1, int.from_bytes(count), asked_s, more[:1] == b"\x01") if rest else Report()
+    return (
+        ProgressReport(version, rest[0] == 1, int.from_bytes(count), asked_s, more[:1] == b"\x01")
+        if rest
+        else ProgressReport()
+    )
 
 
 def _ring_of(status: MemberStatus) -> RingVersion:
@@ -76,7 +80,7 @@ def _has_copied(status: MemberStatus) -> bool:
     return is_current and _ring_of(status) != NO_RING and status.payload[RING_VERSION_BYTES] != 1
 
 
-class _Watch(NamedTuple):
+class _ProgressPoll(NamedTuple):
     subject: Hashable
     since_s: float
     asked_s: float
@@ -90,15 +94,15 @@ class _Watch(NamedTuple):
         return self.since_s if self.asked_s == -inf else self.asked_s + pause_s
 
 
-class Progress:
+class RingProgress:
     """The reports of all members, and the timer that refreshes them."""
 
     def __init__(self, swim: Swim) -> None:
-        self.own = Report()
+        self.own = ProgressReport()
         self.asked_s = -inf
         """Monotonic second of the last round."""
         self._swim = swim
-        self._watches: dict[Watcher, _Watch] = {}
+        self._watches: dict[Watcher, _ProgressPoll] = {}
         self._wanted_s = inf
         self._asked_once_s = -inf
         self._paid_s = -inf
@@ -109,13 +113,13 @@ class Progress:
     ) -> None:
         """Set this node's own report."""
         if (ring_version, is_copying, copied) != self.own[:3] or misses_members != self.own.misses_members:
-            self.own = Report(ring_version, is_copying, copied, misses_members=misses_members)
+            self.own = ProgressReport(ring_version, is_copying, copied, misses_members=misses_members)
             self._swim.ack_payload = self.own.encode()
 
-    def report(self, node_id: NodeId) -> Report:
+    def report(self, node_id: NodeId) -> ProgressReport:
         """Return the last report of another member."""
         status = self._swim.status(node_id)
-        return Report() if status is None else decode_report(status.payload, status.payload_s)
+        return ProgressReport() if status is None else decode_report(status.payload, status.payload_s)
 
     def has_copied(self, node_id: NodeId) -> bool:
         """Return whether another member's current process has said that it uses a ring, and copies nothing."""
@@ -153,7 +157,7 @@ class Progress:
         known = self._watches.get(watcher)
         is_new = known is None or known.subject != subject
         since_s, asked_s = (now.monotonic_s, -inf) if known is None or is_new else (known.since_s, known.asked_s)
-        self._watches[watcher] = _Watch(subject, since_s, asked_s, pause_min_s, pause_max_s, awaited)
+        self._watches[watcher] = _ProgressPoll(subject, since_s, asked_s, pause_min_s, pause_max_s, awaited)
 
     def unwatch(self, watcher: Watcher) -> None:
         """End a watch, if there is one."""
@@ -201,7 +205,7 @@ class Progress:
         self._note_round(self._watches, now)
         return self._swim.ping_all(now, silent=silent)
 
-    def _note_round(self, served: dict[Watcher, _Watch], now: Instant) -> None:
+    def _note_round(self, served: dict[Watcher, _ProgressPoll], now: Instant) -> None:
         self.asked_s = now.monotonic_s
         self._watches |= {watcher: watch._replace(asked_s=self.asked_s) for watcher, watch in served.items()}
 

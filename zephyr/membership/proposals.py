@@ -1,6 +1,6 @@
 """Proposals for the ring's next record: which change this member proposes, and when.
 
-The policy (`zephyr.membership.policy`) says for each member whether it should be added or removed. The `Proposer`
+The policy (`zephyr.membership.policy`) says for each member whether it should be added or removed. The `RingProposer`
 combines these changes into the next record.
 
 **Turns.** Any member may propose a record. The one with the lowest id goes first, and each further member a little
@@ -42,15 +42,15 @@ from msgspec.structs import replace
 from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
-from zephyr.membership.absences import Absences
-from zephyr.membership.admin_commands import PendingOrders
+from zephyr.membership.absences import AbsenceTracker
+from zephyr.membership.admin_commands import PendingAdminCommands
 from zephyr.membership.policy import Proposal
-from zephyr.membership.progress import Progress
-from zephyr.membership.replication_config import agreed_shape
+from zephyr.membership.progress import RingProgress
+from zephyr.membership.replication_config import agreed_config
 from zephyr.protocol.events import Effect
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
 from zephyr.protocol.model import NO_RING, Instant, Member, NodeId
-from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
+from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_record
 
 FIRST_RING_WAIT_S = 2.0
 """Time that the nodes of a new cluster have to appear before the first ring is made."""
@@ -87,21 +87,21 @@ assert ANSWER_S < ASK_AGAIN_S < RETRY_S
 assert JOIN_PAUSE_S < JOIN_WAIT_MAX_S
 
 
-class Proposer:
+class RingProposer:
     """This node's proposals.
 
     The caller passes in the changes that the policy wants, and publishes the record that `poll` returns.
     """
 
     def __init__(
-        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress, rng: random.Random, *,
-        absences: Absences | None = None,
+        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: RingProgress, rng: random.Random, *,
+        absences: AbsenceTracker | None = None,
     ) -> None:  # fmt: skip
         self.saved: RingRecord | None = None
         """The record of the full stop that this node's state file is from."""
         self.expects_others = False
         """Whether that file is from another stop, and shows other members."""
-        self._absences = absences or Absences(settings.id, progress)
+        self._absences = absences or AbsenceTracker(settings.id, progress)
         self._rng = rng
         self._settings = settings
         self._etcd = etcd
@@ -138,7 +138,7 @@ class Proposer:
         """Time since which no member of the ring is registered or heard."""
         self._ordered: dict[NodeId, None] = {}
         """Members that an operator wants to remove."""
-        self.orders = PendingOrders(settings, etcd, swim, progress)
+        self.orders = PendingAdminCommands(settings, etcd, swim, progress)
         """Other orders of operators. Call `hurry` after a new one."""
 
     def deadline(self) -> float:
@@ -216,7 +216,7 @@ class Proposer:
         changed = self._changed(record, present) if is_open else []
         joined, questions = self._joined(record, proposals, present, connected, now) if is_open else ([], [])
         effects += questions
-        shape = agreed_shape(record, self._etcd, present) if is_open else record.shape
+        shape = agreed_config(record, self._etcd, present) if is_open else record.shape
         is_lost = hears_half and self._etcd is not None and self._etcd.ring_version < record.version
         if not (removed or lost or joined or changed or shape != record.shape or is_lost):
             if self._silent_s == inf and not self._newcomers_s and not is_over:
@@ -471,8 +471,8 @@ class Proposer:
     # --- settings that all nodes share ------------------------------------------------------------------
 
     @property
-    def _own_shape(self) -> ClusterShape:
-        return ClusterShape(self._settings.replicas, self._settings.virtual_nodes)
+    def _own_shape(self) -> ReplicationConfig:
+        return ReplicationConfig(self._settings.replicas, self._settings.virtual_nodes)
 
     # --- heard members, and their turns -----------------------------------------------------------------
 
@@ -578,7 +578,7 @@ def _has_sole_copies(record: RingRecord) -> bool:
 
 
 def _reasons(
-    record: RingRecord, gone: list[NodeId], joined: list[Member], changed: list[NodeId], after: ClusterShape
+    record: RingRecord, gone: list[NodeId], joined: list[Member], changed: list[NodeId], after: ReplicationConfig
 ) -> str:
     """Describe the changes in one sentence for people."""
     removed = [item for item in gone if record.place(item) is not None]

@@ -1,7 +1,7 @@
 """This node's view of the cluster: the newest record of the ring, and what etcd and gossip say of each member.
 
 The ring is always that of the newest record that this node knows, whether the record came from etcd or from a peer.
-`Cluster.reconcile` compares the ring with the two witnesses, etcd and gossip:
+`Reconciler.reconcile` compares the ring with the two witnesses, etcd and gossip:
 
 1. For each member, it finds one word for what etcd says and one for what gossip says. This step needs the time.
 2. The table of `zephyr.membership.policy` has a rule for each combination of these words. The rule says whether the
@@ -24,10 +24,10 @@ from math import inf
 from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
-from zephyr.membership.absences import Absences
-from zephyr.membership.policy import EtcdWord, Facts, GossipWord, Rule, rule_for
-from zephyr.membership.progress import Progress
-from zephyr.membership.proposals import ANSWER_S, Proposer
+from zephyr.membership.absences import AbsenceTracker
+from zephyr.membership.policy import EtcdFact, GossipFact, MemberFacts, Rule, rule_for
+from zephyr.membership.progress import RingProgress
+from zephyr.membership.proposals import ANSWER_S, RingProposer
 from zephyr.membership.replication_config import difference
 from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
 from zephyr.protocol.events import Effect, Note, Stop
@@ -36,10 +36,10 @@ from zephyr.protocol.model import (
     NO_RING,
     Authority,
     ClusterView,
+    EtcdMemberState,
     EtcdStatus,
-    EtcdWitness,
     Failure,
-    GossipWitness,
+    GossipMemberState,
     Instant,
     Member,
     MemberView,
@@ -61,7 +61,7 @@ ISOLATED_ASK_AGAIN_S = 0.5
 """Pause between two such questions."""
 
 
-class Cluster:
+class Reconciler:
     """Combines the two witnesses with the ring's record."""
 
     def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, rng: random.Random) -> None:
@@ -73,9 +73,9 @@ class Cluster:
         """The newest record that this node knows."""
         self.is_isolated = False
         """Whether this node reaches etcd but no other member."""
-        self.progress = Progress(swim)
-        self.absences = Absences(settings.id, self.progress)
-        self.proposer = Proposer(settings, etcd, swim, self.progress, rng, absences=self.absences)
+        self.progress = RingProgress(swim)
+        self.absences = AbsenceTracker(settings.id, self.progress)
+        self.proposer = RingProposer(settings, etcd, swim, self.progress, rng, absences=self.absences)
         self.upgrade = Upgrade(settings.id)
         self._due_s = inf
         """Time at which something changes without an event. Each `reconcile` computes it again."""
@@ -84,7 +84,7 @@ class Cluster:
         self._asked_s = -inf
         self._authority: Authority = "none"
         self._authority_since_s = 0.0
-        self._witness: dict[NodeId, tuple[EtcdWitness, float]] = {}
+        self._witness: dict[NodeId, tuple[EtcdMemberState, float]] = {}
         self._drained: frozenset[NodeId] = frozenset()
         """Members that must own nothing at present."""
         self._saved_unix_ms = 0
@@ -306,9 +306,11 @@ class Cluster:
 
     def _rule(self, node_id: NodeId, member: Member, now: Instant) -> Rule:
         in_ring = self.record is not None and self.record.place(node_id) is not None
-        return rule_for(Facts(in_ring, self._etcd_word(node_id, member, now), self._gossip_word(node_id, member, now)))
+        return rule_for(
+            MemberFacts(in_ring, self._etcd_word(node_id, member, now), self._gossip_word(node_id, member, now))
+        )
 
-    def _etcd_word(self, node_id: NodeId, member: Member, now: Instant) -> EtcdWord:
+    def _etcd_word(self, node_id: NodeId, member: Member, now: Instant) -> EtcdFact:
         if node_id in self.absences.away:
             return "away"
         if self.etcd is not None and not self.etcd.reachable:
@@ -333,7 +335,7 @@ class Cluster:
         newest = max(life.epoch for life in told)
         return any(life.epoch == newest and life.state == "leaving" for life in told)
 
-    def _gossip_state(self, node_id: NodeId, member: Member) -> GossipWitness:
+    def _gossip_state(self, node_id: NodeId, member: Member) -> GossipMemberState:
         """Return what gossip says of a life.
 
         A life that gossip has not met is unknown, whatever happened to the earlier life.
@@ -360,7 +362,7 @@ class Cluster:
             and node_id not in self.absences.away
         }
 
-    def _gossip_word(self, node_id: NodeId, member: Member, now: Instant) -> GossipWord:
+    def _gossip_word(self, node_id: NodeId, member: Member, now: Instant) -> GossipFact:
         said = self._gossip_state(node_id, member)
         if said == "unknown" and node_id in self._unknown_s:
             is_absent = self.etcd is not None and node_id not in self.etcd.registrations
@@ -518,7 +520,7 @@ class Cluster:
             reason=reason,
         )
 
-    def _etcd_state(self, node_id: NodeId) -> tuple[EtcdWitness, int]:
+    def _etcd_state(self, node_id: NodeId) -> tuple[EtcdMemberState, int]:
         if self.etcd is None:
             return "off", 0
         registration = self.etcd.registrations.get(node_id)

@@ -14,7 +14,7 @@ from zephyr.etcd.lease import EtcdMembership
 from zephyr.protocol import features
 from zephyr.protocol.model import Member, NodeId
 from zephyr.protocol.versions import needs_version
-from zephyr.ring.record import ClusterShape, RingRecord
+from zephyr.ring.record import ReplicationConfig, RingRecord
 
 
 def with_shape(member: Member, settings: Settings) -> Member:
@@ -22,11 +22,15 @@ def with_shape(member: Member, settings: Settings) -> Member:
     return member if settings.etcd else member.extended(shape=f"{settings.replicas}/{settings.virtual_nodes}")
 
 
-def agreed_shape(record: RingRecord, etcd: EtcdMembership | None, present: Mapping[NodeId, Member]) -> ClusterShape:
+def agreed_config(
+    record: RingRecord, etcd: EtcdMembership | None, present: Mapping[NodeId, Member]
+) -> ReplicationConfig:
     """Return the shape of the next ring."""
     if etcd is not None:
         registrations = etcd.registrations
-        wanted = {ClusterShape(*registrations[item].shape) if item in registrations else None for item in record.ids}
+        wanted = {
+            ReplicationConfig(*registrations[item].shape) if item in registrations else None for item in record.ids
+        }
     elif record.cluster_version >= features.GROWING_MESSAGES:
         wanted = {_announced(present[item]) if item in present else None for item in record.ids}
     else:
@@ -49,9 +53,9 @@ def difference(record: RingRecord, own: Settings) -> str:
     )
 
 
-def _announced(member: Member) -> ClusterShape | None:
+def _announced(member: Member) -> ReplicationConfig | None:
     replicas, _, virtual_nodes = member.extension("shape").partition("/")
     try:
-        return msgspec.convert({"replicas": replicas, "virtual_nodes": virtual_nodes}, ClusterShape, strict=False)
+        return msgspec.convert({"replicas": replicas, "virtual_nodes": virtual_nodes}, ReplicationConfig, strict=False)
     except msgspec.ValidationError:
         return None

@@ -29,7 +29,7 @@ Decision: TypeAlias = Literal[
 ]  # fmt: skip
 
 
-class Row(NamedTuple):
+class RestartRule(NamedTuple):
     """One line of the table."""
 
     state: State
@@ -40,46 +40,46 @@ class Row(NamedTuple):
 
 RESTARTS = (
     # The ring record has the last word: a process that its absence names stops, with or without a signal.
-    Row("running", "stop recorded", "finish writes", "finishing"),
-    Row("running", "signal, no place to keep", "announce leave", "handing off"),
-    Row("running", "signal", "announce stop", "deciding"),
-    Row("running", "stop ordered", "propose", "running"),
+    RestartRule("running", "stop recorded", "finish writes", "finishing"),
+    RestartRule("running", "signal, no place to keep", "announce leave", "handing off"),
+    RestartRule("running", "signal", "announce stop", "deciding"),
+    RestartRule("running", "stop ordered", "propose", "running"),
     # The node serves until its shutdown delay is over. It then sees which others have got a signal too.
-    Row("deciding", "stop recorded", "finish writes", "finishing"),
-    Row("deciding", "may keep place", "propose", "deciding"),
-    Row("deciding", "must hand off", "announce leave", "handing off"),
-    Row("deciding", "nobody to hand off to", "retire", "retiring"),
+    RestartRule("deciding", "stop recorded", "finish writes", "finishing"),
+    RestartRule("deciding", "may keep place", "propose", "deciding"),
+    RestartRule("deciding", "must hand off", "announce leave", "handing off"),
+    RestartRule("deciding", "nobody to hand off to", "retire", "retiring"),
     # Those who copy the node's data may stop as well. It then keeps its place after all.
-    Row("handing off", "stop recorded", "finish writes", "finishing"),
-    Row("handing off", "may keep place", "propose", "handing off"),
-    Row("handing off", "nobody to hand off to", "retire", "retiring"),
-    Row("handing off", "handed off", "leave", "deregistering"),
+    RestartRule("handing off", "stop recorded", "finish writes", "finishing"),
+    RestartRule("handing off", "may keep place", "propose", "handing off"),
+    RestartRule("handing off", "nobody to hand off to", "retire", "retiring"),
+    RestartRule("handing off", "handed off", "leave", "deregistering"),
     # A node acknowledges nothing from its retirement on, so that its file has all that it has acknowledged.
-    Row("finishing", "writes finished", "retire", "retiring"),
-    Row("retiring", "ring in use", "save", "holding"),
-    Row("holding", "not held", "leave", "deregistering"),
-    Row("deregistering", "lease ended", "linger", "lingering"),
-    Row("lingering", "saved", "exit", "stopped"),
+    RestartRule("finishing", "writes finished", "retire", "retiring"),
+    RestartRule("retiring", "ring in use", "save", "holding"),
+    RestartRule("holding", "not held", "leave", "deregistering"),
+    RestartRule("deregistering", "lease ended", "linger", "lingering"),
+    RestartRule("lingering", "saved", "exit", "stopped"),
 
     # A loaded file stays on the disk until it is checked or dropped. The node acknowledges nothing before it is gone.
-    Row("loaded", "node has left", "", "used"),
-    Row("loaded", "refused", "drop", "used"),
-    Row("loaded", "has a place", "check", "checking"),
+    RestartRule("loaded", "node has left", "", "used"),
+    RestartRule("loaded", "refused", "drop", "used"),
+    RestartRule("loaded", "has a place", "check", "checking"),
     # What is unchecked when the node stops is saved again.
-    Row("checking", "node saves", "", "used"),
-    Row("checking", "refused", "drop", "used"),
-    Row("checking", "values wait", "report", "waiting"),
-    Row("checking", "all decided", "report", "testifying"),
-    Row("waiting", "node saves", "", "used"),
-    Row("waiting", "refused", "drop", "used"),
-    Row("waiting", "owner back or gone", "", "checking"),
+    RestartRule("checking", "node saves", "", "used"),
+    RestartRule("checking", "refused", "drop", "used"),
+    RestartRule("checking", "values wait", "report", "waiting"),
+    RestartRule("checking", "all decided", "report", "testifying"),
+    RestartRule("waiting", "node saves", "", "used"),
+    RestartRule("waiting", "refused", "drop", "used"),
+    RestartRule("waiting", "owner back or gone", "", "checking"),
     # Other owners may check their files later. They need this one's versions until the store is a witness itself.
-    Row("testifying", "refused", "drop", "used"),
-    Row("testifying", "in sync", "drop", "used"),
+    RestartRule("testifying", "refused", "drop", "used"),
+    RestartRule("testifying", "in sync", "drop", "used"),
 )  # fmt: skip
 
 
 @cache
-def rows_of(state: State) -> tuple[Row, ...]:
+def rows_of(state: State) -> tuple[RestartRule, ...]:
     """Return the rows of a state, in their order."""
     return tuple(row for row in RESTARTS if row.state == state)

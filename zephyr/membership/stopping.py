@@ -22,12 +22,12 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from zephyr.config import SLOTS, Settings
-from zephyr.membership.reconciler import Cluster
+from zephyr.membership.reconciler import Reconciler
 from zephyr.membership.warm_restart import majority
 from zephyr.protocol import features
 from zephyr.protocol.model import ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.versions import needs_version
-from zephyr.ring.absence import Absence, Life
+from zephyr.ring.absence import Absence, MemberGeneration
 from zephyr.ring.record import RingRecord
 from zephyr.ring.ring import Ring
 
@@ -37,7 +37,7 @@ LAST_CHANCE_SHARE: Final = 0.6
 """The same if data is at stake. The rest of the time is for saving."""
 
 
-class Plan(NamedTuple):
+class StopPlan(NamedTuple):
     """What a node should do."""
 
     record: RingRecord | None = None
@@ -68,25 +68,25 @@ def no_place(record: RingRecord | None, node_id: NodeId) -> str:
     return needs_version(features.ABSENCES, "keeping a place") if record.cluster_version < features.ABSENCES else ""
 
 
-def has_heir(cluster: Cluster, view: ClusterView) -> bool:
+def has_heir(cluster: Reconciler, view: ClusterView) -> bool:
     """Return whether a member stays that can take this node's data. One that is being drained would get it back."""
     if cluster.record is None or (cluster.absences.away and cluster.record.full_stop is not None):
         return False
     return any(row.gossip == "alive" and row.member.state == "serving" for row in running_members(cluster, view))
 
 
-def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -> Plan:
+def plan_stop(cluster: Reconciler, view: ClusterView, ring: Ring, since_s: float) -> StopPlan:
     """Decide for this node, whose signal came at the monotonic second `since_s`. `ring` is that of the view."""
     record, settings, away = cluster.record, cluster.settings, cluster.absences.away
     if record is None or not record.places:
-        return Plan(obstacle="it knows no ring")
+        return StopPlan(obstacle="it knows no ring")
     patience = PATIENCE_SHARE if has_heir(cluster, view) else LAST_CHANCE_SHARE
     if record.version != view.version:
-        return Plan(obstacle="the ring is changing", patience=1.0)
+        return StopPlan(obstacle="the ring is changing", patience=1.0)
     if obstacle := no_place(record, settings.id):
-        return Plan(obstacle=obstacle)
+        return StopPlan(obstacle=obstacle)
     if obstacle := _why_stop_stands(cluster):
-        return Plan(obstacle=obstacle)
+        return StopPlan(obstacle=obstacle)
     rows = _members(record, view)
     going = [row for row in rows if row.member.state != "serving" and _is_running(row)]
     staying = [row for row in rows if row not in going and not row.is_restarting]
@@ -94,48 +94,48 @@ def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -
     if not living:
         stop = full_stop(cluster, view, going, "every member got its signal")
         if obstacle := _data_at_stake(record, going):
-            return Plan(stop, obstacle, LAST_CHANCE_SHARE, needs_etcd=False)
-        return Plan(stop, _unsettled(cluster, view, going), PATIENCE_SHARE, needs_etcd=False)
+            return StopPlan(stop, obstacle, LAST_CHANCE_SHARE, needs_etcd=False)
+        return StopPlan(stop, _unsettled(cluster, view, going), PATIENCE_SHARE, needs_etcd=False)
     if record.full_stop is not None and away:
-        return Plan(full_stop(cluster, view, going, f"{_ids(going)} stopped again"))
+        return StopPlan(full_stop(cluster, view, going, f"{_ids(going)} stopped again"))
     if all(row.gossip == "dead" for row in living) and 2 * len(living) < len(rows):
         stop = full_stop(cluster, view, going, f"{_ids(living)} silent, and the others got their signal")
-        return Plan(stop, _unwell(living), LAST_CHANCE_SHARE, needs_etcd=False)
+        return StopPlan(stop, _unwell(living), LAST_CHANCE_SHARE, needs_etcd=False)
     return _plan_absence(cluster, view, ring, going, staying, since_s=since_s, patience=patience)
 
 
 def _plan_absence(
-    cluster: Cluster, view: ClusterView, ring: Ring, going: list[MemberView], staying: list[MemberView], *,
+    cluster: Reconciler, view: ClusterView, ring: Ring, going: list[MemberView], staying: list[MemberView], *,
     since_s: float, patience: float,
-) -> Plan:  # fmt: skip
+) -> StopPlan:  # fmt: skip
     """Decide for a node while other members stay."""
     record, settings, away = cluster.record, cluster.settings, cluster.absences.away
     assert record is not None
     if cluster.swim.member.state == "leaving":
-        return Plan(obstacle="it hands its data off", patience=patience)
+        return StopPlan(obstacle="it hands its data off", patience=patience)
     if record.full_stop is not None:
-        return Plan(obstacle="the last full stop is not over", patience=patience)
+        return StopPlan(obstacle="the last full stop is not over", patience=patience)
     if record.step != "settled":
-        return Plan(obstacle="the ring is changing", patience=patience)
+        return StopPlan(obstacle="the ring is changing", patience=patience)
     if obstacle := _unwell([*staying, *[row for row in going if row.member.state == "leaving"]]):
-        return Plan(obstacle=obstacle, patience=patience)
+        return StopPlan(obstacle=obstacle, patience=patience)
     if all(cluster.progress.report(row.member.id).asked_s < since_s for row in staying):
-        return Plan(obstacle="no member that stays has answered", patience=patience)  # This may yet be a full stop.
+        return StopPlan(obstacle="no member that stays has answered", patience=patience)  # This may yet be a full stop.
     machine, ids = machine_of(cluster.swim.member), away.union(row.member.id for row in going)
     others = [row.member.id for row in going if machine_of(row.member) != machine]
     others += sorted(away) if record.absence is not None and record.absence.machine != machine else []
     if others:
-        return Plan(obstacle=f"{others[0]} stops too, on another machine")
+        return StopPlan(obstacle=f"{others[0]} stops too, on another machine")
     if not _keeps_quorums(ring, ids, settings):
-        return Plan(obstacle="some keys would lack a quorum")
+        return StopPlan(obstacle="some keys would lack a quorum")
     if obstacle := cluster.objection() or _copying(cluster, view, staying, since_s):
-        return Plan(obstacle=obstacle, patience=patience)
+        return StopPlan(obstacle=obstacle, patience=patience)
     absence = Absence(_lives(cluster, view, sorted(ids), going), settings.restart_grace, machine)
-    return Plan(record.with_absence(settings.id, f"restart of {', '.join(absence.ids)}", absence))
+    return StopPlan(record.with_absence(settings.id, f"restart of {', '.join(absence.ids)}", absence))
 
 
 def full_stop(
-    cluster: Cluster, view: ClusterView, going: list[MemberView], why: str, *, hold: bool | None = None
+    cluster: Reconciler, view: ClusterView, going: list[MemberView], why: str, *, hold: bool | None = None
 ) -> RingRecord:
     """Return the record in which these members stop, and all keep their places. Without `hold`, held ones stay so."""
     record, settings = cluster.record, cluster.settings
@@ -145,19 +145,19 @@ def full_stop(
     return record.with_absence(settings.id, f"full stop: {why}", absence)
 
 
-def running_members(cluster: Cluster, view: ClusterView) -> list[MemberView]:
+def running_members(cluster: Reconciler, view: ClusterView) -> list[MemberView]:
     """Return the members that run, and have data or are getting some."""
     return [] if cluster.record is None else [row for row in _members(cluster.record, view) if _is_running(row)]
 
 
-def are_all_stopping(cluster: Cluster, view: ClusterView) -> bool:
+def are_all_stopping(cluster: Reconciler, view: ClusterView) -> bool:
     """Return whether the record has a full stop that leaves no member running."""
     stop = None if cluster.record is None else cluster.record.full_stop
     listed = [] if stop is None else [row for row in running_members(cluster, view) if row.member.id in stop.ids]
     return stop is not None and all(stop.stops(row.member) for row in listed)
 
 
-def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) -> str:
+def stop_objection(cluster: Reconciler, view: ClusterView, *, force: bool = False) -> str:
     """Return why this node cannot propose an operator's full stop. Empty if it can. `force` accepts a loss of data."""
     record = cluster.record
     if record is None or not record.places:
@@ -183,7 +183,7 @@ def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) 
     return _data_at_stake(record, rows) or ("" if record.step != "settled" else _unsettled(cluster, view, rows))
 
 
-def _why_stop_stands(cluster: Cluster) -> str:
+def _why_stop_stands(cluster: Reconciler) -> str:
     """Return why the record of the last full stop must stay as it is. A node that stops then saves with that one.
 
     Release 0.3 uses its file only in the very same stop. And without etcd, the members that are away may have gone on
@@ -212,8 +212,8 @@ def _ids(rows: Iterable[MemberView]) -> str:
 
 
 def _lives(
-    cluster: Cluster, view: ClusterView, node_ids: Collection[NodeId], going: list[MemberView]
-) -> tuple[Life, ...]:
+    cluster: Reconciler, view: ClusterView, node_ids: Collection[NodeId], going: list[MemberView]
+) -> tuple[MemberGeneration, ...]:
     """Return the processes that an absence names: those that stop, and for other members none that may be running.
 
     A member that is listed already stays as it is, because a process that knew no ring has left its file untouched.
@@ -224,7 +224,7 @@ def _lives(
         epochs[node_id] = epoch if cluster.proposer.orders.has_exited(node_id) else max(0, epoch - 1)
     epochs.update({life.id: life.epoch for life in (() if earlier is None else earlier.lives)})
     epochs.update({row.member.id: row.member.epoch for row in going})
-    return tuple(Life(node_id, epochs.get(node_id, 0)) for node_id in node_ids)
+    return tuple(MemberGeneration(node_id, epochs.get(node_id, 0)) for node_id in node_ids)
 
 
 def _data_at_stake(record: RingRecord, going: list[MemberView]) -> str:
@@ -237,7 +237,7 @@ def _data_at_stake(record: RingRecord, going: list[MemberView]) -> str:
     return f"{_ids(unsaved)} cannot save, and may yet hand off" if unsaved and is_taken else ""
 
 
-def _unsettled(cluster: Cluster, view: ClusterView, going: list[MemberView]) -> str:
+def _unsettled(cluster: Reconciler, view: ClusterView, going: list[MemberView]) -> str:
     """Return why more members would have all their data a little later."""
     record = cluster.record
     if record is None or cluster.absences.away:
@@ -257,7 +257,7 @@ def _unwell(rows: Iterable[MemberView]) -> str:
     return ""
 
 
-def _copying(cluster: Cluster, view: ClusterView, rows: Iterable[MemberView], since_s: float | None) -> str:
+def _copying(cluster: Reconciler, view: ClusterView, rows: Iterable[MemberView], since_s: float | None) -> str:
     """Name a member that copies data. With `since_s`, a member must have denied it since then, for this ring."""
     progress = cluster.progress
     for row in rows:

@@ -24,7 +24,7 @@ from zephyr.gossip.swim import Swim
 from zephyr.membership.proposals import FIRST_RING_WAIT_S
 from zephyr.protocol import features
 from zephyr.protocol.events import Effect, Note, Stop
-from zephyr.protocol.identity import CLUSTER_IDS_MAX, ClusterId, Identity
+from zephyr.protocol.identity import CLUSTER_IDS_MAX, ClusterId, ClusterIdentity
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Instant, TimelineEntry
 from zephyr.ring.record import RingRecord
 
@@ -37,8 +37,8 @@ FOUNDING_S = 5.0
 assert max(SEEDS_FIRST_S, LOST_SEED_PING_INTERVAL_S) < FIRST_RING_WAIT_S
 
 
-class Trust:
-    """Derives the `Identity` that gossip and the peer links enforce, and applies it to ring records."""
+class ClusterTrust:
+    """Derives the `ClusterIdentity` that gossip and the peer links enforce, and applies it to ring records."""
 
     def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, now: Instant) -> None:
         self.refused_count = 0
@@ -61,7 +61,7 @@ class Trust:
         """Return the monotonic second at which the identity changes without an event."""
         return self._due_s
 
-    def identity(self, record: RingRecord | None, now: Instant) -> Identity:
+    def identity(self, record: RingRecord | None, now: Instant) -> ClusterIdentity:
         """Return the identity of this node while it uses this record."""
         self._due_s = inf
         etcd = self._etcd
@@ -78,7 +78,7 @@ class Trust:
         else:  # Packets of version 1 do not show that they come through --join.
             is_open = version < features.CLUSTER_ID or self._before(self._founding_until_s, now)
         registered = [] if etcd is None else [item.member.version_max for item in etcd.registrations.values()]
-        return Identity(
+        return ClusterIdentity(
             version=version,
             ids=tuple(dict.fromkeys(ids))[:CLUSTER_IDS_MAX],
             trusts_strangers=relies_on_peers and is_open,

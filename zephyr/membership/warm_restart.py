@@ -29,7 +29,7 @@ AHEAD_MAX_MS: Final = 60_000
 """A file from further in the future has an unknown age."""
 
 
-class Outlook(NamedTuple):
+class StateFileValidity(NamedTuple):
     """A row of the table above. Only *unknown* changes, and a current file, when this node loses its place."""
 
     kind: Literal["none", "unknown", "refused", "single", "full"]
@@ -41,11 +41,11 @@ class Outlook(NamedTuple):
     """The record by which the file is current. It gives the last owners."""
 
 
-class Comeback:
-    """Keeps the `Outlook` of this life."""
+class WarmRestart:
+    """Keeps the `StateFileValidity` of this life."""
 
     def __init__(self, settings: Settings) -> None:
-        self.outlook = Outlook("none")
+        self.outlook = StateFileValidity("none")
         self._settings = settings
         self._departure: Departure | None = None
         self._saved: RingRecord | None = None
@@ -69,7 +69,7 @@ class Comeback:
 
     def on_found(self, departure: Departure, now: Instant) -> None:
         """Take note of the file that this node starts with."""
-        self._departure, self.outlook = departure, Outlook("unknown")
+        self._departure, self.outlook = departure, StateFileValidity("unknown")
         age_ms = now.unix_ms - departure.saved_unix_ms
         if departure.node_id != self._settings.id:
             self._refuse(f"node {departure.node_id[:64]!a} saved it")
@@ -108,16 +108,16 @@ class Comeback:
         elif outlook.kind == "full" and not is_kept:
             self._refuse("the cluster has gone on without this node")
         elif not is_kept or (outlook.kind == "unknown" and not _is_of_last_life(departure, saved, record)):
-            self.outlook = Outlook("single")
+            self.outlook = StateFileValidity("single")
         elif outlook.kind == "unknown" and may_vote(departure, saved):
-            self.outlook = Outlook(
+            self.outlook = StateFileValidity(
                 "full", stop=UNRECORDED if record.absence is None else record.absence.stop, last=record
             )
         elif outlook.kind == "unknown":
-            self.outlook = Outlook("single", last=record)
+            self.outlook = StateFileValidity("single", last=record)
 
     def _refuse(self, reason: str) -> None:
-        self.outlook = Outlook("refused", reason)
+        self.outlook = StateFileValidity("refused", reason)
 
 
 def may_vote(departure: Departure, saved: RingRecord) -> bool:

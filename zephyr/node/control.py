@@ -10,14 +10,14 @@ from typing import Any, Final, TypeAlias
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
-from zephyr.membership.exchange import Exchange
-from zephyr.membership.ownership import Ownership
+from zephyr.membership.exchange import RingRecordExchange
+from zephyr.membership.ownership import OwnershipLease
 from zephyr.membership.proposals import ASK_AGAIN_S
-from zephyr.membership.reconciler import Cluster
+from zephyr.membership.reconciler import Reconciler
 from zephyr.membership.replication_config import with_shape
 from zephyr.membership.stopping import with_machine
-from zephyr.membership.trust import Trust
-from zephyr.membership.warm_restart import Comeback
+from zephyr.membership.trust import ClusterTrust
+from zephyr.membership.warm_restart import WarmRestart
 from zephyr.node.links import Links
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import (
@@ -85,16 +85,16 @@ class ControlPlane:
         member = with_machine(member, settings)
         self.etcd = EtcdMembership(settings, member, rng, now) if settings.etcd else None
         self.swim = Swim(settings, with_shape(member, settings), rng)
-        self.cluster = Cluster(settings, self.etcd, self.swim, rng)
-        self.trust = Trust(settings, self.etcd, self.swim, now)
+        self.cluster = Reconciler(settings, self.etcd, self.swim, rng)
+        self.trust = ClusterTrust(settings, self.etcd, self.swim, now)
         self._cluster_version = 1
         """That of the identity. Each update reads it several times, and gossip is not compiled."""
         self._trust(None, now)
         self.calls = Calls(lambda: self._cluster_version)
-        self.exchange = Exchange(self.calls, self.on_answered)
-        self.ownership = Ownership(settings, self.etcd, self.swim, self.cluster.progress, now)
+        self.exchange = RingRecordExchange(self.calls, self.on_answered)
+        self.ownership = OwnershipLease(settings, self.etcd, self.swim, self.cluster.progress, now)
         self.links = Links(settings.id)
-        self.comeback = Comeback(settings)
+        self.comeback = WarmRestart(settings)
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
         """The change counts of gossip, etcd and the links at the last reconciliation."""

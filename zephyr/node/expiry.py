@@ -19,7 +19,7 @@ EXPIRY_PERIOD_S: Final = 1.0
 """Interval of checks for expired entries. Reads never return such an entry, but its memory is needed."""
 
 
-class Expiry:
+class ActiveExpiry:
     """Paces the removal of entries that reads no longer return."""
 
     def __init__(self, store: Store, clock: HybridLogicalClock, grace_s: float, now: Instant) -> None:

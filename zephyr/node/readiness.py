@@ -21,9 +21,9 @@ from math import inf
 from typing import Final
 
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
-from zephyr.membership.ownership import Ownership
+from zephyr.membership.ownership import OwnershipLease
 from zephyr.membership.proposals import patience_for
-from zephyr.membership.reconciler import Cluster
+from zephyr.membership.reconciler import Reconciler
 from zephyr.node.saved_state import SavedState
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
@@ -47,8 +47,8 @@ class Readiness:
     def __init__(
         self,
         settings: Settings,
-        cluster: Cluster,
-        ownership: Ownership,
+        cluster: Reconciler,
+        ownership: OwnershipLease,
         *,
         rebalancing: Rebalancing,
         restore: Restore,

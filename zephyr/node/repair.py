@@ -7,7 +7,7 @@ from math import inf
 from typing import Final
 
 from zephyr.config import Settings
-from zephyr.node.ring_installer import Installed
+from zephyr.node.ring_installer import InstalledRing
 from zephyr.node.timeline import note
 from zephyr.protocol.calls import Services
 from zephyr.protocol.events import (
@@ -29,12 +29,12 @@ from zephyr.protocol.operations import (
     Vouch,
 )
 from zephyr.replication.repair.anti_entropy import AntiEntropy
-from zephyr.replication.repair.cleanup import DepartedSlots
+from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.replication.repair.transfer import TransferContext
-from zephyr.resources.scheduler import Kind
+from zephyr.resources.scheduler import WorkClass
 from zephyr.resources.slices import SLICE_WORK
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
@@ -44,12 +44,12 @@ SLICES_WORK: Final = SLICE_WORK // 4
 """What a slice of the scan, of the audit or of the departed slots costs."""
 
 
-class Repair:
+class BackgroundRepair:
     """Keeps the store in step with the ring, and with the other owners."""
 
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
-        self._share = transfers.store.scheduler.shares[Kind.RING_CHANGES]
+        self._share = transfers.store.scheduler.shares[WorkClass.RING_CHANGES]
         self._saves = bool(settings.state_dir)
         write_quorum = partial(settings.quorum, settings.write_quorum)
         self.rebalancing = Rebalancing(
@@ -61,7 +61,7 @@ class Repair:
         self.anti_entropy = AntiEntropy(settings.id, self.rebalancing, now)
         self.restore = Restore(self.rebalancing)
         self._use_reports = UseReports(self.rebalancing)
-        self.departed = DepartedSlots(settings.id, transfers.store)
+        self.departed = SlotCleanup(settings.id, transfers.store)
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
@@ -116,7 +116,7 @@ class Repair:
         )
 
     def ring_changed(
-        self, new: Installed, before: Ring | SurvivingRing | None, now: Instant, *, is_drained: bool
+        self, new: InstalledRing, before: Ring | SurvivingRing | None, now: Instant, *, is_drained: bool
     ) -> None:
         """Begin the work that a new ring causes. `before` is the former ring without its lost members."""
         record, ring = new.record, new.ring

@@ -13,9 +13,9 @@ from zephyr.config import Settings
 from zephyr.protocol.model import (
     ClusterView,
 )
-from zephyr.resources.scheduler import Share
+from zephyr.resources.scheduler import RunQueue
 from zephyr.resources.slices import SLICE_WORK
-from zephyr.ring.record import ClusterShape, Place, RingRecord
+from zephyr.ring.record import Place, ReplicationConfig, RingRecord
 from zephyr.ring.ring import Ring, RingBuilder, RingMember, build_ring
 
 STEP_WORK: Final = SLICE_WORK // 10
@@ -23,7 +23,7 @@ STEPS_MAX: Final = 2
 """A step of a builder takes about 1 ms. Slices are short, because all nodes build at the same time."""
 
 
-class Installed(NamedTuple):
+class InstalledRing(NamedTuple):
     """A ring that has just taken effect."""
 
     record: RingRecord
@@ -78,7 +78,7 @@ class RingInstaller:
             for builder in self._next.builders:
                 builder.reuse(self._built)
 
-    def build(self, share: Share) -> None:
+    def build(self, share: RunQueue) -> None:
         """Build one slice of the next ring."""
         steps = 0
         for builder in self._next.builders if self._next is not None else ():
@@ -93,19 +93,19 @@ class RingInstaller:
         rings = self._complete_rings()
         return bool(rings) and is_ready_for(rings[0])
 
-    def install(self, is_ready_for: Callable[[Ring], bool]) -> Installed | None:
+    def install(self, is_ready_for: Callable[[Ring], bool]) -> InstalledRing | None:
         """Use the next ring if `may_install` says so."""
         if self._next is None or not self.may_install(is_ready_for):
             return None
         record, view, rings = self._next.record, self._next.view, self._complete_rings()
         ring, former = rings[0], rings[1] if record.former is not None else None
-        installed = Installed(record, ring, former, not ring.has_owners_of(self.ring), self.record)
+        installed = InstalledRing(record, ring, former, not ring.has_owners_of(self.ring), self.record)
         self.change_count += installed.has_new_owners
         self.record, self.ring, self.view, self._next = record, ring, view, None
         self._built = rings
         return installed
 
 
-def _builder(places: Sequence[Place], shape: ClusterShape) -> RingBuilder:
+def _builder(places: Sequence[Place], shape: ReplicationConfig) -> RingBuilder:
     members = [RingMember(place.id, place.weight, place.zone) for place in places]
     return RingBuilder(members, shape.replicas, shape.virtual_nodes)

@@ -105,7 +105,7 @@ class SavedState:
         try:
             last = decode_record(departure.record)
         except ValueError:
-            return  # `Comeback` refuses the file.
+            return  # `WarmRestart` refuses the file.
         if may_vote(departure, last) and majority(last) > 1:
             self._restore.pages.list_versions()
 

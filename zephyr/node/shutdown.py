@@ -17,7 +17,7 @@ from zephyr.membership.proposals import patience_for
 from zephyr.membership.restarts import Decision, Event, State, rows_of
 from zephyr.membership.stopping import (
     LAST_CHANCE_SHARE,
-    Plan,
+    StopPlan,
     are_all_stopping,
     full_stop,
     has_heir,
@@ -39,7 +39,7 @@ from zephyr.protocol.events import (
     StopRequested,
 )
 from zephyr.protocol.model import Instant, MemberState, NodeId
-from zephyr.pubsub.shutdown import Parting
+from zephyr.pubsub.shutdown import PubSubShutdown
 from zephyr.ring.absence import Absence
 from zephyr.ring.record import RingRecord
 from zephyr.store.store import Store
@@ -89,7 +89,7 @@ class Shutdown:
     """Takes the process from *running* to *stopped*."""
 
     def __init__(
-        self, settings: Settings, control: ControlPlane, rings: RingInstaller, parting: Parting, store: Store
+        self, settings: Settings, control: ControlPlane, rings: RingInstaller, parting: PubSubShutdown, store: Store
     ) -> None:
         self.state: State = "running"
         self._settings = settings
@@ -104,7 +104,7 @@ class Shutdown:
         """None before the signal."""
         self._order: StopRequested | None = None
         self._order_until_s = -inf
-        self._plan: Plan | None = None
+        self._plan: StopPlan | None = None
         """The plan of this very look. None between looks."""
         self._proposing_s = inf
         self._proposed_s = -inf
@@ -179,16 +179,16 @@ class Shutdown:
         others = self._control.swim.statuses().values()
         return stop is not None and any(item.is_live and stop.stops(item.member) for item in others)
 
-    def _look(self, now: Instant) -> Plan | None:
+    def _look(self, now: Instant) -> StopPlan | None:
         cluster, view, order = self._control.cluster, self._rings.view, self._order
         if self._times is not None:
-            plan = plan_stop(cluster, view, self._rings.ring, self._times.signal_s) if self._can_save() else Plan()
+            plan = plan_stop(cluster, view, self._rings.ring, self._times.signal_s) if self._can_save() else StopPlan()
             self._proposing_s = self._proposing_s if plan.record is not None else inf
             return plan
         if order is None or now.monotonic_s >= self._order_until_s or are_all_stopping(cluster, view):
             self._order, self._due_s = None, inf
         elif not stop_objection(cluster, view, force=order.force):
-            return Plan(full_stop(cluster, view, running_members(cluster, view), "by an operator", hold=order.hold))
+            return StopPlan(full_stop(cluster, view, running_members(cluster, view), "by an operator", hold=order.hold))
         return None
 
     def _follow_table(self, now: Instant) -> list[Effect]:
@@ -250,7 +250,7 @@ class Shutdown:
         served_until_s = -inf if times is None else times.served_until_s
         return self._parting.finish(served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
 
-    def _way_out(self, plan: Plan, times: _Times, now: Instant) -> Event | None:
+    def _way_out(self, plan: StopPlan, times: _Times, now: Instant) -> Event | None:
         """Return how a node that has got its signal can stop. None while it waits."""
         cluster, is_over = self._control.cluster, times.is_past(1.0, now)
         saving_s = 0.0 if plan.record is None else self._store.bytes_used / SAVED_BYTES_PER_S

@@ -9,10 +9,10 @@ from typing import NamedTuple
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
-from zephyr.membership.progress import Progress
-from zephyr.membership.reconciler import Cluster
+from zephyr.membership.progress import RingProgress
+from zephyr.membership.reconciler import Reconciler
 from zephyr.membership.upgrade import UpgradeStatus
-from zephyr.node.repair import Repair
+from zephyr.node.repair import BackgroundRepair
 from zephyr.protocol import features
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.keys import (
@@ -21,7 +21,7 @@ from zephyr.protocol.keys import (
 from zephyr.protocol.loss_report import LossReport
 from zephyr.protocol.model import NO_RING, ClusterView, EtcdStatus, Instant, Member, NodeId
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.repair.hints import Hints
+from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.ring import Ring
 from zephyr.store.hotkeys import KEYS_MAX
 from zephyr.store.store import Store
@@ -126,7 +126,7 @@ class RepairStatus(NamedTuple):
     hints_pending: int
 
 
-def of_repair(repair: Repair, hints: Hints, now: Instant) -> RepairStatus:
+def of_repair(repair: BackgroundRepair, hints: HintedHandoff, now: Instant) -> RepairStatus:
     """Take a snapshot of the progress of repair."""
     return RepairStatus(
         pending_slots=repair.pending_slots,
@@ -157,7 +157,7 @@ class GossipStatus(NamedTuple):
     other_rings: int
 
 
-def of_gossip(swim: Swim, progress: Progress, now: Instant) -> GossipStatus:
+def of_gossip(swim: Swim, progress: RingProgress, now: Instant) -> GossipStatus:
     """Take a snapshot of gossip."""
     others = swim.statuses().values()
     states = Counter(other.state for other in others)
@@ -218,7 +218,7 @@ class DataLossStatus(NamedTuple):
     """Whether all members are alive and have audited their slots, so that no report means no loss."""
 
 
-def of_data_loss(repair: Repair, cluster: Cluster, view: ClusterView, now: Instant) -> DataLossStatus:
+def of_data_loss(repair: BackgroundRepair, cluster: Reconciler, view: ClusterView, now: Instant) -> DataLossStatus:
     """Return the reports of lost data."""
     record, reports = cluster.record, repair.audit.log.current(now.unix_ms)
     if record is None or record.version != view.version or record.cluster_version < features.LOSS_REPORTS:

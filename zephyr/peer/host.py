@@ -11,7 +11,7 @@ from msgspec.structs import asdict
 
 from zephyr.peer.late import LateAnswer
 from zephyr.protocol.events import PeerEvent
-from zephyr.protocol.identity import Identity
+from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.model import Member
 from zephyr.protocol.operations import Answer
 from zephyr.system.pauses import Pauses
@@ -40,7 +40,7 @@ class PeerHost(Struct, frozen=True):
     pauses: Pauses = field(default_factory=Pauses)
     """The pauses of this process, through which requests may have waited."""
     turn: TurnEnd = field(default_factory=TurnEnd)
-    cluster: Callable[[], Identity] = Identity
+    cluster: Callable[[], ClusterIdentity] = ClusterIdentity
     """Returns the version and the ids of this node's cluster."""
     serves_version_1: Callable[[], bool] = bool
     """Returns whether the cluster may have members of cluster version 1, which know no TLS."""

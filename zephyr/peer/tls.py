@@ -72,7 +72,7 @@ class PeerKeys:
         return next(iter(self.credentials))
 
 
-class Session:
+class PeerTlsSession:
     """The TLS of one connection."""
 
     def __init__(self, keys: PeerKeys, write: Callable[[bytes], None], name: str = "") -> None:

@@ -8,7 +8,7 @@ Adapters only translate between these values and the network. Answers of etcd an
 the core interprets them.
 
 Client requests use typed methods of `zephyr.node.node.Node` instead. Of the types here, they only use `SendPeer`,
-`CompleteRequest` and `CompleteSurvey`.
+`CompleteRequest` and `CompleteQuery`.
 """
 
 from __future__ import annotations
@@ -366,7 +366,7 @@ class SetPeers(Struct, frozen=True):
     members: tuple[Member, ...]
 
 
-class CompleteSurvey(Struct):
+class CompleteQuery(Struct):
     """Answer the listing or the explanation with this id."""
 
     request_id: int
@@ -471,6 +471,6 @@ class Stop(Struct, frozen=True):
 
 PeerEffect: TypeAlias = SetPeers | SendPeer | AnswerPeer
 GossipEffect: TypeAlias = SendDatagram | SendBroadcasts | OpenStream | ReplyStream | ResolveSeeds
-ClientEffect: TypeAlias = CompleteRequest | CompleteSurvey | PushMessage | DropSubscribers
+ClientEffect: TypeAlias = CompleteRequest | CompleteQuery | PushMessage | DropSubscribers
 DiskEffect: TypeAlias = SpendState | SaveState
 Effect: TypeAlias = EtcdEffect | PeerEffect | GossipEffect | ClientEffect | DiskEffect | PublishView | Note | Stop

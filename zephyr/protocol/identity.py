@@ -1,6 +1,6 @@
 """Which cluster a node belongs to, and which version of the formats it sends.
 
-Membership decides the identity. Gossip packets and peer hellos carry it, and both transports apply `Identity.admits`.
+Membership decides the identity. Gossip packets and peer hellos carry it, and both transports apply `ClusterIdentity.admits`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class ForeignClusterError(WireError):
         super().__init__("foreign-id" if own_ids else "no-id-yet", self.reason)
 
 
-class Identity(Struct, frozen=True):
+class ClusterIdentity(Struct, frozen=True):
     """What a node knows about its cluster. The defaults are those of a node without a ring."""
 
     version: int = 1

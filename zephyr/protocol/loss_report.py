@@ -137,20 +137,20 @@ _UnixMs = Annotated[int, Meta(ge=0, lt=1 << 47)]
 _Slots = Annotated[bytes, Meta(max_length=SLOTS // 8)]
 
 
-class _Packed(Struct, array_like=True):
+class _PackedReport(Struct, array_like=True):
     first_unix_ms: _UnixMs
     last_unix_ms: _UnixMs
     nodes: Annotated[tuple[Id, ...], Meta(max_length=MEMBERS_MAX)]
     slot_sets: tuple[_Slots, _Slots, _Slots]
 
 
-_decode = msgpack.Decoder(Annotated[list[_Packed], Meta(max_length=REPORTS_MAX)]).decode
+_decode = msgpack.Decoder(Annotated[list[_PackedReport], Meta(max_length=REPORTS_MAX)]).decode
 
 
 def pack_reports(reports: Iterable[LossReport]) -> bytes:
     """Return reports as msgpack; no bytes for none."""
     packed = [
-        _Packed(
+        _PackedReport(
             it.first_unix_ms, it.last_unix_ms, it.nodes, (_bytes(it.affected), _bytes(it.emptied), _bytes(it.survived))
         )
         for it in reports
@@ -161,7 +161,7 @@ def pack_reports(reports: Iterable[LossReport]) -> bytes:
 def unpack_reports(data: bytes) -> list[LossReport]:
     """Read what `pack_reports` wrote. Raises ValidationError."""
     try:
-        packed: list[_Packed] = _decode(data) if data else []
+        packed: list[_PackedReport] = _decode(data) if data else []
     except (DecodeError, ValueError, RecursionError) as error:
         raise ValidationError(f"reports of lost data: {error}") from None
     if any(item.first_unix_ms > item.last_unix_ms for item in packed):

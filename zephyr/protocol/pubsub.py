@@ -16,6 +16,6 @@ PATTERN: Final = 2
 LOST: Final = 3
 """In place of the messages of a write whose outcome is unknown. All subscribers are disconnected."""
 
-Post: TypeAlias = tuple[int, bytes, bytes]
+Publication: TypeAlias = tuple[int, bytes, bytes]
 """A message as (kind, channel, text)."""
-UNKNOWN_POSTS: Final[Post] = (LOST, b"", b"")
+UNKNOWN_PUBLICATIONS: Final[Publication] = (LOST, b"", b"")

@@ -13,11 +13,11 @@ from typing import Final
 
 from zephyr.protocol.events import PushMessage
 from zephyr.protocol.model import Instant
-from zephyr.protocol.pubsub import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Post
+from zephyr.protocol.pubsub import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Publication
 from zephyr.pubsub.peers import PATIENCE_S, Peers
 from zephyr.pubsub.subscribers import PUSH_WORK, Subscribers
 from zephyr.redis.globs import TEST_WORK
-from zephyr.resources.scheduler import Kind, Scheduler, Worker
+from zephyr.resources.scheduler import Scheduler, WorkClass, Worker
 from zephyr.resources.slices import SLICE_WORK
 
 RECEIVER_WORK: Final = 4096
@@ -47,12 +47,12 @@ class Deliveries:
         self._subscribers = subscribers
         self._waiting: deque[tuple[Delivery, Iterator[int]]] = deque()
         """At most one message of each stream, with its remaining steps."""
-        self._share = scheduler.shares[Kind.MESSAGES]
-        self._worker = Worker(scheduler, Kind.MESSAGES, self._run_slice)
+        self._share = scheduler.shares[WorkClass.MESSAGES]
+        self._worker = Worker(scheduler, WorkClass.MESSAGES, self._run_slice)
         self._exhausted_s = -inf
         """When a turn last ran out of work."""
 
-    def deliver(self, post: Post, now_s: float) -> int | Delivery:
+    def deliver(self, post: Publication, now_s: float) -> int | Delivery:
         """Send a message to its subscribers. Return their number, or the delivery if a later turn finishes it."""
         if not self._subscribers.count:
             return 0
@@ -90,7 +90,7 @@ class Deliveries:
                 return False
         return True
 
-    def _steps(self, delivery: Delivery, post: Post, arrived_s: float) -> Iterator[int]:
+    def _steps(self, delivery: Delivery, post: Publication, arrived_s: float) -> Iterator[int]:
         """Yield the work of each step before it. Subscriptions may begin and end at each yield."""
         kind, channel, _ = post
         subscribers = self._subscribers
@@ -106,7 +106,7 @@ class Deliveries:
                 if is_held and glob.matches(channel):
                     yield from self._push(delivery, post, PATTERN, glob.pattern)
 
-    def _push(self, delivery: Delivery, post: Post, kind: int, name: bytes) -> Iterator[int]:
+    def _push(self, delivery: Delivery, post: Publication, kind: int, name: bytes) -> Iterator[int]:
         _, channel, text = post
         table = self._subscribers.by_name[kind]
         everyone = [*table[name]] if name in table else []

@@ -20,7 +20,6 @@ from zephyr.protocol import features
 from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import Effect
 from zephyr.protocol.model import (
-    CensusRequest,
     ClusterView,
     Failure,
     Instant,
@@ -29,30 +28,39 @@ from zephyr.protocol.model import (
     Outcome,
     PublishRequest,
     RingVersion,
+    SubscriberCountRequest,
     SubscribeRequest,
 )
-from zephyr.protocol.operations import AskStreams, CountSubscribers, Done, Farewell, PassPosts, Receivers, Streams
+from zephyr.protocol.operations import (
+    AskStreams,
+    CountSubscribers,
+    Done,
+    Farewell,
+    PassPublications,
+    Receivers,
+    Streams,
+)
 from zephyr.protocol.versions import needs_version
 from zephyr.pubsub.deliveries import Deliveries
 from zephyr.pubsub.inbox import Inbox
-from zephyr.pubsub.loss_detector import NO_MAJORITY, Watch
-from zephyr.pubsub.outbox import Outbox
+from zephyr.pubsub.loss_detector import NO_MAJORITY, MessageLossDetector
+from zephyr.pubsub.outbox import PublishOutbox
 from zephyr.pubsub.peers import QUIET_S, Peers, stream_of
-from zephyr.pubsub.shutdown import STOPPING, Parting, Stage
-from zephyr.pubsub.subscriber_counts import Census
+from zephyr.pubsub.shutdown import STOPPING, PubSubShutdown, ShutdownStage
+from zephyr.pubsub.subscriber_counts import SubscriberCounter
 from zephyr.pubsub.subscribers import Subscribers
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 
 NO_RING: Final = "this node has no ring yet"
 
 
-class Hub:
+class PubSubHub:
     """Connects the parts. Effects leave through `emit`, and `wake_by` asks the shell to look at `deadline`."""
 
     def __init__(
         self, settings: Settings, member: Member, calls: Calls, scheduler: Scheduler, *, emit: Callable[[Effect], None],
-        wake_by: Callable[[float], None], now: Instant, ledger: Ledger,
+        wake_by: Callable[[float], None], now: Instant, ledger: MemoryLedger,
     ) -> None:  # fmt: skip
         stream = stream_of(member.id, member.epoch)
         self._timeout_s = settings.request_timeout
@@ -60,7 +68,7 @@ class Hub:
         self.subscribers = Subscribers(ledger.accounts["subscriptions"], self._peers)
         deliveries = Deliveries(self._peers, self.subscribers, scheduler)
         self._inbox = Inbox(self._peers, self.subscribers, deliveries, now.monotonic_s)
-        self._outbox = Outbox(
+        self._outbox = PublishOutbox(
             settings,
             self._peers,
             self.subscribers,
@@ -69,18 +77,18 @@ class Hub:
             stream=stream,
             now_s=now.monotonic_s,
         )
-        self._watch = Watch(self._peers, self.subscribers, deliveries, self._inbox, stream)
-        self._census = Census(self._peers, self.subscribers, scheduler, settings.request_timeout)
-        self.parting = Parting(self._peers, self.subscribers, self._outbox, self._inbox)
+        self._watch = MessageLossDetector(self._peers, self.subscribers, deliveries, self._inbox, stream)
+        self._census = SubscriberCounter(self._peers, self.subscribers, scheduler, settings.request_timeout)
+        self.parting = PubSubShutdown(self._peers, self.subscribers, self._outbox, self._inbox)
 
     def offer(self, services: Services) -> None:
         """Serve the peers."""
-        services.add(PassPosts, self._serve_posts)
+        services.add(PassPublications, self._serve_posts)
         services.add(Farewell, self._serve_farewell)
         services.add(AskStreams, self._serve_streams)
         services.add(CountSubscribers, lambda request, _version, now: self._census.serve(request, now.monotonic_s))
 
-    def _serve_posts(self, request: PassPosts, _version: RingVersion, now: Instant) -> Receivers | Later[int]:
+    def _serve_posts(self, request: PassPublications, _version: RingVersion, now: Instant) -> Receivers | Later[int]:
         if self.parting.is_silent:  # It would count as a witness, and take its knowledge with it.
             return Receivers((), is_quiet=False)
         return self._inbox.receive(request, now.monotonic_s)
@@ -129,7 +137,7 @@ class Hub:
 
     def owe(self) -> str:
         """Note a write that may be followed by messages, until `settle`. Return the error if it must not begin."""
-        if self.parting.stage is not Stage.OPEN:
+        if self.parting.stage is not ShutdownStage.OPEN:
             return STOPPING
         self.parting.has_publishers = True
         self.parting.debts += 1
@@ -145,7 +153,7 @@ class Hub:
         if objection := self.version_objection if peers.has_ring else NO_RING:
             return Outcome(Failure.UNAVAILABLE, objection)
         self.parting.has_publishers = True
-        if self.parting.is_silent or (self.parting.stage is Stage.SETTLING and not request.is_owed):
+        if self.parting.is_silent or (self.parting.stage is ShutdownStage.SETTLING and not request.is_owed):
             return Outcome(Failure.UNAVAILABLE, STOPPING)
         if now_s < outbox.quiet_until_s and not self._inbox.is_wanted(now_s):
             return Outcome(replies=[0] * len(posts))
@@ -174,6 +182,6 @@ class Hub:
             subscribers.add(request.subscriber, request.kind, name, now_s)
         return Outcome(existed=True)
 
-    def count(self, request: CensusRequest, now: Instant) -> Outcome | int:
-        """See `Census.begin`."""
+    def count(self, request: SubscriberCountRequest, now: Instant) -> Outcome | int:
+        """See `SubscriberCounter.begin`."""
         return self._census.begin(request, now.monotonic_s)

@@ -8,7 +8,7 @@ from typing import Final
 
 from zephyr.protocol.calls import Later
 from zephyr.protocol.model import NodeId
-from zephyr.protocol.operations import Head, PassPosts, Receivers
+from zephyr.protocol.operations import Head, PassPublications, Receivers
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import QUIET_S, REPORTED_S, SILENCE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers
@@ -42,7 +42,7 @@ class Inbox:
         since_s = now_s - REPORTED_S
         return [(stream, head, age_ms(at_s, now_s)) for stream, (head, at_s) in self._heads.items() if at_s > since_s]
 
-    def receive(self, request: PassPosts, now_s: float) -> Receivers | Later[int]:
+    def receive(self, request: PassPublications, now_s: float) -> Receivers | Later[int]:
         """Deliver the new messages, up to the first that outlasts the turn. The sender has to offer the rest again."""
         if request.stream in self._delivering or len(self._delivering) >= STREAMS_MAX:
             return Receivers((), is_quiet=False)
@@ -65,11 +65,13 @@ class Inbox:
         """Whether a peer waits for an answer that will acknowledge a message."""
         return len(self._delivering) > 0
 
-    def _on_delivered(self, request: PassPosts, counts: list[int], ticket: int, count: int, now_s: float) -> None:
+    def _on_delivered(
+        self, request: PassPublications, counts: list[int], ticket: int, count: int, now_s: float
+    ) -> None:
         self._delivering.remove(request.stream)
         self._peers.answer(ticket, self._take(request, [*counts, count], now_s))
 
-    def _take(self, request: PassPosts, counts: list[int], now_s: float) -> Receivers:
+    def _take(self, request: PassPublications, counts: list[int], now_s: float) -> Receivers:
         """Note that the first messages of a request have arrived: one for each count."""
         last = request.first + len(counts) - 1
         if last > self.head(request.stream):

@@ -28,7 +28,7 @@ from zephyr.pubsub.subscribers import Subscribers
 NO_MAJORITY: Final = "this node reaches too few of the others"
 
 
-class _Witness:
+class _PolledPeer:
     """One peer."""
 
     def __init__(self, node_id: NodeId) -> None:
@@ -51,7 +51,7 @@ class _Awaited:
         self.due_s = due_s
 
 
-class Watch:
+class MessageLossDetector:
     """Decides when subscriptions may begin, and when they must end."""
 
     def __init__(
@@ -62,7 +62,7 @@ class Watch:
         self._deliveries = deliveries
         self._inbox = inbox
         self._own_stream = own_stream
-        self._witnesses: dict[NodeId, _Witness] = {}
+        self._witnesses: dict[NodeId, _PolledPeer] = {}
         self._awaited: dict[str, list[_Awaited]] = {}
         """Stream -> the first report that is open, and the latest if that goes further. It may never be repeated."""
         self._parted: dict[NodeId, str] = {}
@@ -79,7 +79,7 @@ class Watch:
     def follow(self, gone: dict[NodeId, int], now_s: float) -> None:
         """Watch the current peers. A `poll` must follow."""
         known = {node_id: item for node_id, item in self._witnesses.items() if node_id not in gone}
-        self._witnesses = {node_id: known.get(node_id) or _Witness(node_id) for node_id in self._peers.epochs}
+        self._witnesses = {node_id: known.get(node_id) or _PolledPeer(node_id) for node_id in self._peers.epochs}
         for node_id, epoch in gone.items():
             if self._peers.calls.has(features.PUBSUB) and not self._has_parted(node_id, epoch):
                 self._subscribers.missed(now_s, f"{node_id} has stopped, or is out of reach")
@@ -146,7 +146,7 @@ class Watch:
             self._awaited.clear()
             self._sleepers.clear()
             for node_id, witness in self._witnesses.items():
-                self._witnesses[node_id] = _Witness(node_id)  # Answers on their way no longer count.
+                self._witnesses[node_id] = _PolledPeer(node_id)  # Answers on their way no longer count.
                 self._witnesses[node_id].is_silent = witness.is_silent
 
     def _check(self, now_s: float) -> None:
@@ -181,13 +181,13 @@ class Watch:
         self._peers.wake_by(awaited.due_s)
         return True
 
-    def _ask(self, witness: _Witness, now_s: float) -> None:
+    def _ask(self, witness: _PolledPeer, now_s: float) -> None:
         witness.ask_s = now_s + ASK_EVERY_S
         if not witness.is_silent:
             witness.silent_s = min(witness.silent_s, now_s + SILENCE_S)
         self._peers.call(witness.node_id, AskStreams(), now_s + SILENCE_S, partial(self._on_answered, witness, now_s))
 
-    def _on_answered(self, witness: _Witness, asked_s: float, event: PeerAnswered, now: Instant) -> None:
+    def _on_answered(self, witness: _PolledPeer, asked_s: float, event: PeerAnswered, now: Instant) -> None:
         reply, now_s = reply_of(event, Streams), now.monotonic_s
         if not isinstance(reply, Streams) or self._witnesses.get(witness.node_id) is not witness:
             return

@@ -16,12 +16,12 @@ from zephyr.config import Settings
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, transfer_s
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
-from zephyr.protocol.operations import Head, PassPosts, Receivers, reply_of
-from zephyr.protocol.pubsub import Post
+from zephyr.protocol.operations import Head, PassPublications, Receivers, reply_of
+from zephyr.protocol.pubsub import Publication
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, SPARE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers
-from zephyr.resources.ledger import Account
+from zephyr.resources.ledger import MemoryAccount
 
 POST_BYTES: Final = 256
 """Memory of a kept message beyond its channel and text."""
@@ -29,20 +29,20 @@ RETRY_S: Final = 0.1
 """Pause after a call that has failed."""
 
 
-def post_bytes(post: Post) -> int:
+def post_bytes(post: Publication) -> int:
     """Return the memory of a kept message."""
     return len(post[1]) + len(post[2]) + POST_BYTES
 
 
 class _Kept:
-    def __init__(self, post: Post, published_s: float, previous_s: float) -> None:
+    def __init__(self, post: Publication, published_s: float, previous_s: float) -> None:
         self.post = post
         self.published_s = published_s
         self.previous_s = previous_s
         """When the message before it was published."""
 
 
-class _Reader:
+class _PeerCursor:
     """One peer's place in the stream."""
 
     def __init__(self, node_id: NodeId) -> None:
@@ -56,7 +56,7 @@ class _Reader:
         self.quiet_until_s = -inf
 
 
-class _Request:
+class _PendingPublish:
     def __init__(self, request_id: int, last: int, counts: list[int], size_bytes: int, deadline_s: float) -> None:
         self.request_id = request_id
         self.first = last - len(counts) + 1
@@ -67,12 +67,12 @@ class _Request:
         self.deadline_s = deadline_s
 
 
-class Outbox:
+class PublishOutbox:
     """Keeps this node's messages until all peers have them, within limits of time and memory."""
 
     def __init__(
         self, settings: Settings, peers: Peers, subscribers: Subscribers, deliveries: Deliveries, *, stream: str,
-        account: Account, now_s: float,
+        account: MemoryAccount, now_s: float,
     ) -> None:  # fmt: skip
         self.stream = stream
         self.head = 0
@@ -91,11 +91,11 @@ class Outbox:
         self._timeout_s = settings.request_timeout
         self._kept: dict[int, _Kept] = {}
         """The last messages, by number."""
-        self._readers: dict[NodeId, _Reader] = {}
-        self._requests: deque[_Request] = deque()
+        self._readers: dict[NodeId, _PeerCursor] = {}
+        self._requests: deque[_PendingPublish] = deque()
         self._requests_bytes = 0
 
-    def has_room(self, posts: Sequence[Post]) -> bool:
+    def has_room(self, posts: Sequence[Publication]) -> bool:
         """Return whether these messages would displace none whose request is still open."""
         return not self._requests or self._requests_bytes + sum(map(post_bytes, posts)) <= self._bytes_max()
 
@@ -121,10 +121,10 @@ class Outbox:
     def follow(self, gone: Container[NodeId]) -> None:
         """Serve the current peers. A `poll` must follow."""
         known = {node_id: reader for node_id, reader in self._readers.items() if node_id not in gone}
-        self._readers = {node_id: known.get(node_id) or _Reader(node_id) for node_id in self._peers.epochs}
+        self._readers = {node_id: known.get(node_id) or _PeerCursor(node_id) for node_id in self._peers.epochs}
         self._count_promises()
 
-    def add(self, posts: Sequence[Post], now_s: float) -> int:
+    def add(self, posts: Sequence[Publication], now_s: float) -> int:
         """Publish messages. Return the id of the request."""
         size_bytes = sum(map(post_bytes, posts))
         for post in posts:
@@ -133,7 +133,7 @@ class Outbox:
             self.head_s = now_s
         self._account.add(size_bytes)
         deadline_s = now_s + self._timeout_s + transfer_s(size_bytes)
-        request = _Request(self._peers.calls.next_id(), self.head, [0] * len(posts), size_bytes, deadline_s)
+        request = _PendingPublish(self._peers.calls.next_id(), self.head, [0] * len(posts), size_bytes, deadline_s)
         self._requests.append(request)
         self._requests_bytes += size_bytes
         self._deliver_here(now_s)
@@ -197,11 +197,11 @@ class Outbox:
                     forgotten.published_s, "messages came faster than this node could deliver them"
                 )
 
-    def _send(self, reader: _Reader, now_s: float) -> None:
+    def _send(self, reader: _PeerCursor, now_s: float) -> None:
         first = max(reader.acknowledged + 1, self._oldest())
         if reader.repeat_s < inf or first > self.head:
             return
-        posts: list[Post] = []
+        posts: list[Publication] = []
         size_bytes = 0
         for number in range(first, min(self.head + 1, first + BATCH_CALLS_MAX)):
             post = self._kept[number].post
@@ -210,14 +210,16 @@ class Outbox:
             posts.append(post)
             size_bytes += post_bytes(post)
         peers, more_s = self._peers, transfer_s(size_bytes)
-        request = PassPosts(peers.own_id, self.stream, first, age_ms(self._kept[first].previous_s, now_s), tuple(posts))
+        request = PassPublications(
+            peers.own_id, self.stream, first, age_ms(self._kept[first].previous_s, now_s), tuple(posts)
+        )
         on_answered = partial(self._on_answered, reader, first, first + len(posts) - 1, sent_s=now_s)
         peers.call(reader.node_id, request, now_s + KEPT_S + more_s, on_answered)
         reader.repeat_s = now_s + PATIENCE_S + more_s
         peers.wake_by(reader.repeat_s)
 
     def _on_answered(
-        self, reader: _Reader, first: int, last: int, event: PeerAnswered, now: Instant, *, sent_s: float
+        self, reader: _PeerCursor, first: int, last: int, event: PeerAnswered, now: Instant, *, sent_s: float
     ) -> None:
         reply, now_s = reply_of(event, Receivers), now.monotonic_s
         if self._readers.get(reader.node_id) is not reader or last <= reader.acknowledged:

@@ -24,7 +24,7 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Farewell
 from zephyr.pubsub.inbox import Inbox
-from zephyr.pubsub.outbox import Outbox
+from zephyr.pubsub.outbox import PublishOutbox
 from zephyr.pubsub.peers import Peers
 from zephyr.pubsub.subscribers import Subscribers
 
@@ -37,7 +37,7 @@ LOOK_S: Final = 0.01
 """Interval at which the node checks whether a stage is over."""
 
 
-class Stage(enum.Enum):
+class ShutdownStage(enum.Enum):
     """The rows of the table above."""
 
     OPEN = enum.auto()
@@ -46,11 +46,11 @@ class Stage(enum.Enum):
     OVER = enum.auto()
 
 
-class Parting:
+class PubSubShutdown:
     """Takes a node through the stages."""
 
-    def __init__(self, peers: Peers, subscribers: Subscribers, outbox: Outbox, inbox: Inbox) -> None:
-        self.stage = Stage.OPEN
+    def __init__(self, peers: Peers, subscribers: Subscribers, outbox: PublishOutbox, inbox: Inbox) -> None:
+        self.stage = ShutdownStage.OPEN
         self.has_publishers = False
         """Whether a client of this process has ever tried to publish."""
         self.debts = 0
@@ -68,7 +68,7 @@ class Parting:
     @property
     def is_silent(self) -> bool:
         """Whether the node has stopped to publish and to witness."""
-        return self.stage is Stage.PARTING or self.stage is Stage.OVER
+        return self.stage is ShutdownStage.PARTING or self.stage is ShutdownStage.OVER
 
     def finish(self, served_until_s: float, gives_up_s: float, now_s: float) -> bool:
         """Begin, unless that has happened. Return whether the node may leave; if not, ask again after each event.
@@ -80,21 +80,21 @@ class Parting:
             self._stage_ends_s = served_until_s + LAST_CALL_S if self.has_publishers else now_s
             self.poll(now_s)
             self._peers.wake_by(now_s)
-        return self.stage is Stage.OVER
+        return self.stage is ShutdownStage.OVER
 
     def poll(self, now_s: float) -> None:
         """Advance through the stages that are over."""
-        if self._gives_up_s == inf or self.stage is Stage.OVER:
+        if self._gives_up_s == inf or self.stage is ShutdownStage.OVER:
             return
         is_late = now_s >= self._gives_up_s
-        if self.stage is Stage.OPEN and (is_late or now_s >= self._stage_ends_s):
-            self.stage, self._stage_ends_s = Stage.SETTLING, now_s + SETTLING_MAX_S
-        if self.stage is Stage.SETTLING and self._is_settled():
-            self.stage, self._stage_ends_s = Stage.PARTING, now_s + PARTING_MAX_S
+        if self.stage is ShutdownStage.OPEN and (is_late or now_s >= self._stage_ends_s):
+            self.stage, self._stage_ends_s = ShutdownStage.SETTLING, now_s + SETTLING_MAX_S
+        if self.stage is ShutdownStage.SETTLING and self._is_settled():
+            self.stage, self._stage_ends_s = ShutdownStage.PARTING, now_s + PARTING_MAX_S
         if self.is_silent and self._tell_peers(now_s):
-            self.stage = Stage.OVER
+            self.stage = ShutdownStage.OVER
         if is_late or now_s >= self._stage_ends_s:
-            self.stage = Stage.OVER
+            self.stage = ShutdownStage.OVER
         if self.is_silent:
             self._subscribers.missed(now_s, STOPPING)
         self._peers.wake_by(now_s + LOOK_S)

@@ -14,13 +14,13 @@ from zephyr.protocol import features
 from zephyr.protocol.calls import Later
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import SHARED_BYTES_MAX
-from zephyr.protocol.model import CensusRequest, Failure, Instant, Outcome
+from zephyr.protocol.model import Failure, Instant, Outcome, SubscriberCountRequest
 from zephyr.protocol.operations import CountSubscribers, Refusal, SubscriberCounts, reply_of
 from zephyr.protocol.peer import Status
 from zephyr.pubsub.peers import Peers
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.redis.globs import Glob
-from zephyr.resources.scheduler import Kind, Scheduler, Worker
+from zephyr.resources.scheduler import Scheduler, WorkClass, Worker
 
 WAIT_S: Final = 1.0
 """The subscribers of a node that has not answered by then are left out."""
@@ -62,7 +62,7 @@ class _Open:
         self.deadline_s = deadline_s
 
 
-class Census:
+class SubscriberCounter:
     """Counts at this node, in as many turns as that needs. Then it asks all peers, and adds up their answers."""
 
     def __init__(self, peers: Peers, subscribers: Subscribers, scheduler: Scheduler, timeout_s: float) -> None:
@@ -70,8 +70,8 @@ class Census:
         self._subscribers = subscribers
         self._timeout_s = timeout_s
         self._counting: deque[_Count] = deque()
-        self._share = scheduler.shares[Kind.CENSUS]
-        self._worker = Worker(scheduler, Kind.CENSUS, self._run_slice)
+        self._share = scheduler.shares[WorkClass.CENSUS]
+        self._worker = Worker(scheduler, WorkClass.CENSUS, self._run_slice)
         self._open: dict[int, _Open] = {}
 
     def serve(self, request: CountSubscribers, now_s: float) -> SubscriberCounts | Refusal | Later[int]:
@@ -84,7 +84,7 @@ class Census:
         count.on_done = lambda late, _now_s: self._peers.answer(ticket, _answer_of(late))
         return Later(ticket)
 
-    def begin(self, request: CensusRequest, now_s: float) -> Outcome | int:
+    def begin(self, request: SubscriberCountRequest, now_s: float) -> Outcome | int:
         """Return the outcome, whose `replies` map names to their numbers of subscribers, or the id of the request."""
         count = _Count(CountSubscribers(request.kind, request.pattern, request.names), now_s + self._timeout_s)
         request_id, outcome = self._peers.calls.next_id(), self._start(count)
@@ -124,11 +124,13 @@ class Census:
                 count.size_bytes += len(name) + NAME_OVERHEAD_BYTES
         return True
 
-    def _on_counted(self, request_id: int, request: CensusRequest, own: Outcome, now_s: float) -> None:
+    def _on_counted(self, request_id: int, request: SubscriberCountRequest, own: Outcome, now_s: float) -> None:
         if outcome := self._ask_peers(request_id, request, own, now_s):
             self._peers.complete(request_id, outcome)
 
-    def _ask_peers(self, request_id: int, request: CensusRequest, own: Outcome, now_s: float) -> Outcome | None:
+    def _ask_peers(
+        self, request_id: int, request: SubscriberCountRequest, own: Outcome, now_s: float
+    ) -> Outcome | None:
         """Return the outcome if no peer has a part in it."""
         question, peers = CountSubscribers(request.kind, request.pattern, request.names), self._peers
         if own.failure is not None or request.is_local or not peers.epochs or not peers.calls.has(features.PUBSUB):

@@ -10,7 +10,7 @@ from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.pubsub import CHANNEL, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
 from zephyr.pubsub.patterns import Patterns
 from zephyr.pubsub.peers import Peers
-from zephyr.resources.ledger import Account
+from zephyr.resources.ledger import MemoryAccount
 
 SUBSCRIPTION_BYTES: Final = 400
 """Memory of a subscription beyond its name, here and in its connection."""
@@ -25,7 +25,7 @@ COSTLY_WORK: Final = 1 << 20
 class Subscribers:
     """Who gets which messages. A subscriber is the number of a connection."""
 
-    def __init__(self, account: Account, peers: Peers) -> None:
+    def __init__(self, account: MemoryAccount, peers: Peers) -> None:
         self.by_name: dict[int, dict[bytes, dict[int, None]]] = {CHANNEL: {}, SHARD_CHANNEL: {}, PATTERN: {}}
         """Kind -> name -> its subscribers."""
         self.count = 0

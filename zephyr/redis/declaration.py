@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias, TypeVar
 
-from zephyr.redis.types.collection import Kind
+from zephyr.redis.types.collection import CollectionType
 from zephyr.redis.types.combining import Combine
 
 Words: TypeAlias = Sequence[bytes]
@@ -36,7 +36,7 @@ class Command:
         flags: tuple[str, ...],
         run: Callable[..., object],
         *,
-        kind: Kind | None,
+        kind: CollectionType | None,
         version: int,
         is_brief: bool,
         is_random: bool,
@@ -80,10 +80,10 @@ class Command:
         return self.last_key < 0 and len(words) > 1 + self.key_step
 
 
-class Group:
+class CommandGroup:
     """The commands of one module, and of one row in the manual."""
 
-    def __init__(self, title: str, kind: Kind | None = None) -> None:
+    def __init__(self, title: str, kind: CollectionType | None = None) -> None:
         self.title = title
         self.kind = kind
         self.commands: list[Command] = []

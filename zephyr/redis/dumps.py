@@ -16,19 +16,19 @@ from zlib import crc32
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
-from zephyr.redis.declaration import GROW, READ, Group, Words
+from zephyr.redis.declaration import GROW, READ, CommandGroup, Words
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import OK, CommandError, Reply, UnsupportedError
-from zephyr.redis.types.collection import Collection, Kind
+from zephyr.redis.types.collection import Collection, CollectionType
 from zephyr.redis.types.kinds import KINDS
 from zephyr.redis.types.large import LargeMembers
 from zephyr.redis.types.members import packing
 from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.entry import pack_entry
 from zephyr.store.large.head import standstill
-from zephyr.store.record import STEP_BYTES_MIN, VERSION_ZERO, ValueType, record_type
+from zephyr.store.record import DELTA_BYTES_MIN, VERSION_ZERO, ValueType, record_type
 
-DUMPS: Final = Group("Keys")
+DUMPS: Final = CommandGroup("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."
 LEND: Final = b"lend"
 """It begins a block, and runs before any change of its round. So its state is one that the round has read."""
@@ -36,7 +36,7 @@ _STRING_TAG: Final = b"Zs"
 _KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
 _REFERENCE_TAG: Final = b"Z@"
-_DATABASE_AT: Final = 4 + STEP_BYTES_MIN
+_DATABASE_AT: Final = 4 + DELTA_BYTES_MIN
 """A reference has its tag, that of the type, a step, the database in one byte, and the name of the key."""
 _UNPACKED_FACTOR_MAX: Final = 8
 """A large collection takes at most this many times the memory of its packed form."""
@@ -45,7 +45,7 @@ _UNPACKED_FACTOR_MAX: Final = 8
 class Reference:
     """One state of a large collection."""
 
-    def __init__(self, kind: Kind, key: Key, step: bytes) -> None:
+    def __init__(self, kind: CollectionType, key: Key, step: bytes) -> None:
         self.kind = kind
         self.key = key
         self.step = step
@@ -148,7 +148,7 @@ def _options(words: tuple[bytes, ...]) -> set[bytes]:
     return options
 
 
-def _loading(key: Draft, kind: Kind, packed: bytes) -> Work[Collection]:
+def _loading(key: Draft, kind: CollectionType, packed: bytes) -> Work[Collection]:
     key.require(kind.version, f"a {kind.name}")
     key.check_size(len(packed))
     try:

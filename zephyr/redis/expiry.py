@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN, integer
-from zephyr.redis.declaration import FAST_READ, FAST_WRITE, Group
+from zephyr.redis.declaration import FAST_READ, FAST_WRITE, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import CommandError, one_line
 
-EXPIRY: Final = Group("Expiry")
+EXPIRY: Final = CommandGroup("Expiry")
 QUOTED_BYTES_MAX: Final = 64
 """Limit of an argument that is repeated in an error."""
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.redis.declaration import FAST_READ, FAST_WRITE, WRITE, Group
+from zephyr.redis.declaration import FAST_READ, FAST_WRITE, WRITE, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.types.combining import total
 
-KEYS: Final = Group("Keys")
+KEYS: Final = CommandGroup("Keys")
 
 
 @KEYS.command("unlink", -2, FAST_WRITE, version=2, is_brief=True, counts_as="delete", key_step=1, combine=total)

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from zephyr.redis.replies import Array, Listing, Packed, Reply, double_text, pieces_of
+from zephyr.redis.replies import Array, Listing, PackedItems, Reply, double_text, pieces_of
 
 UNPACKED_ITEMS_MAX: Final = 8
-"""So few Python objects take no more memory than a `Packed` reply."""
+"""So few Python objects take no more memory than a `PackedItems` reply."""
 
 
 class Windows:
-    """The windows of one listing so far. Each is encoded as it arrives, for a protocol version or as `Packed`."""
+    """The windows of one listing so far. Each is encoded as it arrives, for a protocol version or as `PackedItems`."""
 
     def __init__(self, protocol: int) -> None:
         self._protocol = protocol
-        self._packed: Packed | None = None
+        self._packed: PackedItems | None = None
         """With a protocol version, it only tells the kind."""
         self._pieces: list[bytes] = [b""]
         self.count = self._size_bytes = 0
@@ -23,7 +23,7 @@ class Windows:
     def add(self, window: Reply) -> None:
         """Append a window. Raises `ValueError` if it is of another kind than those before."""
         items = _items_of(window)
-        packed = self._packed = self._packed or Packed(window)
+        packed = self._packed = self._packed or PackedItems(window)
         if type(window) is not type(packed.like):
             raise ValueError("another kind of window")
         self.count += len(items)
@@ -51,10 +51,10 @@ class Windows:
 
 
 def compacted(reply: Reply) -> Reply:
-    """Return a reply as `Packed` if it is flat, and that saves memory."""
+    """Return a reply as `PackedItems` if it is flat, and that saves memory."""
     if not isinstance(reply, list | dict | Array) or len(items := _items_of(reply)) <= UNPACKED_ITEMS_MAX:
         return reply
-    packed = Packed(reply)
+    packed = PackedItems(reply)
     try:
         for piece in pieces_of(items):
             packed.add(piece)

@@ -44,7 +44,7 @@ from zephyr.resources.slices import at_once
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone, record_is_valid
-from zephyr.store.removals import DELETED, EXPIRED, FLUSHED, ending_cause
+from zephyr.store.removals import DELETED, EXPIRED, FLUSHED, removal_cause
 
 ATTEMPTS_MAX: Final = 8
 """How often a command reads the old key, while that changes too fast to be copied or deleted."""
@@ -52,7 +52,7 @@ NO_SUCH_KEY: Final = "ERR no such key"
 _IF_PRESENT: Final = (Condition(is_match=True, versions=()),)
 
 Steps: TypeAlias = Generator[Request, Outcome, None]
-"""They set `Move.reply`, or raise `CommandError` or `MoveError`."""
+"""They set `KeyMove.reply`, or raise `CommandError` or `MoveError`."""
 
 
 class MoveError(Exception):
@@ -80,7 +80,7 @@ class Content:
         return self.size_bytes > 0 and (self.payload, self.expires_unix_ms) == (other.payload, other.expires_unix_ms)
 
 
-class Move:
+class KeyMove:
     """One RENAME or COPY."""
 
     def __init__(
@@ -263,7 +263,7 @@ class Move:
         outcome = yield ReadRequest(self._old)
         if _succeeded(outcome).record is not None:
             return False
-        if ending_cause(outcome.ending) not in (DELETED, FLUSHED, EXPIRED):
+        if removal_cause(outcome.ending) not in (DELETED, FLUSHED, EXPIRED):
             raise CommandError("the old key has gone meanwhile, and may have been evicted with later updates")
         if self._written.version and not self._written.existed:
             outcome = yield UpdateRequest(self._new, "delete", (Condition(True, (self._written.version,)),))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX, PREVIEW_STRING_BYTES_MAX, PREVIEW_WORD_BYTES_MAX
-from zephyr.protocol.model import Preview, Word
+from zephyr.protocol.model import Preview, PreviewText
 from zephyr.redis.types.collection import SCORE_BYTES
 from zephyr.redis.types.score_ranges import unpack_score
 from zephyr.store.large.body import Body
@@ -23,13 +23,13 @@ def preview_of(record: bytes, body: Body | None) -> Preview | None:
     """Return the preview of a value. None for a head without its body, and for a form that this release lacks."""
     value_type, at = record_type(record), record_value_at(record)
     if value_type is ValueType.STRING and not record_is_compressed(record):
-        return Preview(1, (Word(record[at : at + PREVIEW_STRING_BYTES_MAX], len(record) - at),))
+        return Preview(1, (PreviewText(record[at : at + PREVIEW_STRING_BYTES_MAX], len(record) - at),))
     if value_type is ValueType.UNKNOWN:
         return None
     try:
         if record_is_compressed(record):
             value = record_value(record)
-            return Preview(1, (Word(value[:PREVIEW_STRING_BYTES_MAX], len(value)),))
+            return Preview(1, (PreviewText(value[:PREVIEW_STRING_BYTES_MAX], len(value)),))
         if is_head(record):
             return None if body is None else _of_body(value_type, body)
         return _of_packed(value_type, record, at)
@@ -41,7 +41,7 @@ def _of_body(value_type: ValueType, body: Body) -> Preview:
     count = min(body.count, PREVIEW_ITEMS_MAX)
     while (body.sort_keys_bytes(0, count) if body.is_ranked else body.items_bytes(0, count)) > COPIED_BYTES_MAX:
         count //= 2
-    words: list[Word] = []
+    words: list[PreviewText] = []
     if body.is_ranked:
         for sort_key in body.sort_keys(0, count):
             words += _scored(sort_key, 0, len(sort_key))
@@ -56,7 +56,7 @@ def _of_body(value_type: ValueType, body: Body) -> Preview:
 def _of_packed(value_type: ValueType, record: bytes, at: int) -> Preview:
     """Read only the first items, because a list may be as large as a string. Raises `ValueError`."""
     count, at = _length(record, at)
-    words: list[Word] = []
+    words: list[PreviewText] = []
     for _ in range(min(count, PREVIEW_ITEMS_MAX) * (2 if value_type is ValueType.HASH else 1)):
         size_bytes, start = _length(record, at)
         at = start + size_bytes
@@ -77,14 +77,14 @@ def _length(packed: bytes, at: int) -> tuple[int, int]:
     return int.from_bytes(packed[at + 1 : end], "big"), end
 
 
-def _word(data: bytes, start: int, end: int) -> Word:
-    return Word(data[start : min(end, start + PREVIEW_WORD_BYTES_MAX)], end - start)
+def _word(data: bytes, start: int, end: int) -> PreviewText:
+    return PreviewText(data[start : min(end, start + PREVIEW_WORD_BYTES_MAX)], end - start)
 
 
-def _scored(data: bytes, start: int, end: int) -> list[Word]:
+def _scored(data: bytes, start: int, end: int) -> list[PreviewText]:
     """Return the member and the score of the sort key between two positions."""
     member_at = start + SCORE_BYTES
     if member_at > end:
         raise ValueError("no score")
     score = repr(unpack_score(data[start:member_at])).removesuffix(".0").encode()
-    return [_word(data, member_at, end), Word(score, len(score))]
+    return [_word(data, member_at, end), PreviewText(score, len(score))]

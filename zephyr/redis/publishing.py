@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from zephyr.protocol import features
-from zephyr.protocol.pubsub import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, Post
+from zephyr.protocol.pubsub import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, Publication
 from zephyr.redis.declaration import Words
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import UNSUPPORTED, CommandError, Error, Reply, TooLargeError, error_of
@@ -27,7 +27,7 @@ def checked_name(name: bytes) -> bytes:
     return name
 
 
-def post_of(words: Words, value_max: int) -> Post:
+def post_of(words: Words, value_max: int) -> Publication:
     """Return the message of `PUBLISH channel message`, or of SPUBLISH. Raises `CommandError`."""
     if len(words[2]) > value_max:
         raise TooLargeError(f"ERR a message has at most {value_max} bytes (see --value-max)")
@@ -45,7 +45,7 @@ def may_publish(text: bytes, words: Words) -> bool:
     return any(len(word) < 9 and word.lower() in KINDS for word in words[3:])
 
 
-def collect(key: Draft, script: Words, call: Words, posts: list[Post]) -> Reply:
+def collect(key: Draft, script: Words, call: Words, posts: list[Publication]) -> Reply:
     """Keep the message of a `redis.call`, and return its reply. The message has no receivers yet."""
     if len(call) != 3:
         return Error("ERR Wrong number of args calling Redis command from script")

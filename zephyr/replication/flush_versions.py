@@ -31,7 +31,7 @@ ASK_AGAIN_S: Final = 0.02
 
 
 @dataclass
-class _Round:
+class _ClockPoll:
     """One flush that waits for clocks."""
 
     request: FlushRequest
@@ -50,7 +50,7 @@ class FlushVersions:
         self._replica = replica
         self._has_exited = has_exited
         self._calls = calls
-        self._rounds: dict[int, _Round] = {}
+        self._rounds: dict[int, _ClockPoll] = {}
 
     def __len__(self) -> int:
         """Return the number of flushes that wait for clocks."""
@@ -63,7 +63,7 @@ class FlushVersions:
     def begin(self, request: FlushRequest, now: Instant) -> int:
         """Take a flush whose version this node has stamped, and return its request id."""
         request_id = self._calls.next_id()
-        self._rounds[request_id] = _Round(request, now.monotonic_s, now.monotonic_s)
+        self._rounds[request_id] = _ClockPoll(request, now.monotonic_s, now.monotonic_s)
         return request_id
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> None:
@@ -103,7 +103,7 @@ class FlushVersions:
             del self._rounds[request_id]
         return final, effects
 
-    def _ask(self, item: _Round, missing: list[NodeId], now: Instant) -> list[Effect]:
+    def _ask(self, item: _ClockPoll, missing: list[NodeId], now: Instant) -> list[Effect]:
         if now.monotonic_s < item.ask_s:
             return []
         item.ask_s = now.monotonic_s + ASK_AGAIN_S

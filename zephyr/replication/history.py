@@ -79,7 +79,7 @@ class AcceptedVersions:
             self._young, self._young_index, self._count = [], set(), 0
 
 
-class History:
+class WriteHistory:
     """The plain writes that one replica has accepted, those that rounds have built on, and its promises to rounds."""
 
     def __init__(self) -> None:

@@ -16,7 +16,7 @@ WRITE_BYTES: Final = 12
 """So much of a mark names the write. A ghost may be just below its version (`zephyr.store.ghosts.just_below`)."""
 
 
-class Copy:
+class OwnerCopy:
     """What a read knows of one owner, from its answer or because it has repaired it."""
 
     def __init__(self, version: Version, mark: bytes, counts: bool) -> None:  # noqa: FBT001
@@ -30,7 +30,7 @@ class Copy:
             self.mark, self.ending = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
 
 
-def agreed_ending(copies: dict[NodeId, Copy], newest: Version, need: int) -> bytes:
+def agreed_removal(copies: dict[NodeId, OwnerCopy], newest: Version, need: int) -> bytes:
     """Return the last ending of the `newest` mark or tombstone, or empty bytes if fewer than `need` owners have one.
 
     The last one decides, because a value that one owner has evicted lives on at the others.

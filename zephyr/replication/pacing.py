@@ -5,8 +5,8 @@ call counts as failed until the transfer calls `accept`.
 
     event       the next call is due
     `call`      at the timeout
-    an answer   after `Pace.retry_s`
-    `accept`    after `Pace.pause_s`, or a longer pause that the transfer names
+    an answer   after `TransferPace.retry_s`
+    `accept`    after `TransferPace.pause_s`, or a longer pause that the transfer names
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Message
 
 
-class Pace(NamedTuple):
+class TransferPace(NamedTuple):
     """The time constants of one kind of transfer."""
 
     timeout_s: float = 2.0
@@ -37,16 +37,16 @@ class Pace(NamedTuple):
     """See `Calls.expect`."""
 
 
-REBALANCING: Final = Pace(tries_max=10)
+REBALANCING: Final = TransferPace(tries_max=10)
 """Only a hand-over gives up."""
-CENSUS: Final = Pace(tries_max=5)
-ANTI_ENTROPY: Final = Pace(pause_s=0.005, retry_s=0.0)
+CENSUS: Final = TransferPace(tries_max=5)
+ANTI_ENTROPY: Final = TransferPace(pause_s=0.005, retry_s=0.0)
 """A member that fails is left for the next round. The pause is this short only while there is a reason to hurry."""
-RESTORE: Final = Pace(pause_s=0.0, retry_s=0.2)
-HINTS: Final = Pace(retry_s=1.0)
-LOSSES: Final = Pace(retry_s=1.0)
-USE_REPORTS: Final = Pace(pause_s=0.0, retry_s=2.0, is_control=False)
-BODIES: Final = Pace(timeout_s=1.0, pause_s=0.0, retry_s=0.1, is_control=False)
+RESTORE: Final = TransferPace(pause_s=0.0, retry_s=0.2)
+HINTS: Final = TransferPace(retry_s=1.0)
+LOSSES: Final = TransferPace(retry_s=1.0)
+USE_REPORTS: Final = TransferPace(pause_s=0.0, retry_s=2.0, is_control=False)
+BODIES: Final = TransferPace(timeout_s=1.0, pause_s=0.0, retry_s=0.1, is_control=False)
 """Requests may wait for a body. So the next source is asked at once, and `retry_s` passes only after the last one."""
 
 RETRY_SCALE_MEMBERS: Final = 4
@@ -60,7 +60,7 @@ def spread(retry_s: float, member_count: int) -> float:
 class PacedCaller:
     """The calls of one transfer."""
 
-    def __init__(self, calls: Calls, pace: Pace) -> None:
+    def __init__(self, calls: Calls, pace: TransferPace) -> None:
         self.due_s = -inf
         """Monotonic second of the next call. While one is open, it is that call's timeout."""
         self.tries = 0

@@ -13,44 +13,44 @@ from __future__ import annotations
 from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, WriteRequest
 from zephyr.protocol.operations import RepairRecord, call_of
-from zephyr.replication.jobs import VERSION_FELL, Job, refused
-from zephyr.replication.paxos.dispatch import Update, Updates
+from zephyr.replication.jobs import VERSION_FELL, QuorumJob, refused
+from zephyr.replication.paxos.dispatch import Update, UpdateDispatcher
 from zephyr.replication.paxos.late_writes import SIGNED_FROM_S
 from zephyr.replication.paxos.outliers import SLOW_S
-from zephyr.replication.placement import NOWHERE, Placement
+from zephyr.replication.placement import NOWHERE, ReplicaPlacement
 from zephyr.replication.write_states import (
     RESTAMPS_MAX,
-    Facts,
     OwnerState,
     States,
-    Step,
+    WriteFacts,
+    WriteStep,
     is_overtaken,
     is_unseen,
     owners_in,
     was_outdated,
 )
-from zephyr.replication.writes import Write, new_version, outbid
+from zephyr.replication.writes import QuorumWrite, new_version, outbid
 from zephyr.store.compression import VALUE_BYTES_MIN
 from zephyr.store.record import pack_compressed, pack_record
 from zephyr.store.signatures import signed
 
 
-class PlainWrite(Write):
+class PlainWrite(QuorumWrite):
     """A client's write or deletion. It is `idle` while a round has it."""
 
-    def __init__(self, updates: Updates, request: WriteRequest, slot: int, deadline_s: float) -> None:
+    def __init__(self, updates: UpdateDispatcher, request: WriteRequest, slot: int, deadline_s: float) -> None:
         super().__init__(updates.context, request, slot, deadline_s)
         self._updates = updates
-        self._stamped_by: Placement = NOWHERE
+        self._stamped_by: ReplicaPlacement = NOWHERE
         """The placement at the time at which the record got its version."""
         self._restamps = 0
         self._is_informed = False
         self._has_waited = False
         """Whether a brief wait has run out."""
 
-    def facts(self, now: Instant) -> Facts:
+    def facts(self, now: Instant) -> WriteFacts:
         """Add the facts that concern only plain writes."""
-        context, placement, facts = self.context, self.placement, Write.facts(self, now)
+        context, placement, facts = self.context, self.placement, QuorumWrite.facts(self, now)
         has_quorum = len(placement.reachable) >= max(placement.read_majority, placement.default_read_need)
         facts.is_plain = True
         facts.can_hand_over = has_quorum and not self.request.is_sloppy and context.calls.has(features.RECALL)
@@ -79,7 +79,7 @@ class PlainWrite(Write):
     def begin_here(self, now: Instant) -> bool:
         """Stamp the record if it has no version. If this node has a newer one, restamp it while nobody has it."""
         if self.record:
-            return Write.begin_here(self, now)
+            return QuorumWrite.begin_here(self, now)
         if now.monotonic_s > self.request.late_s:
             self._hand_over(now, may_be_seen=False)
             return False
@@ -114,23 +114,23 @@ class PlainWrite(Write):
 
     # --- steps ----------------------------------------------------------------------------------------
 
-    def take_step(self, step: Step, facts: Facts, now: Instant) -> None:
+    def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
         """Take the steps that only a plain write has."""
-        if step is Step.REPAIR:
+        if step is WriteStep.REPAIR:
             self._repair(now)
-        elif step is Step.RESTAMP:
+        elif step is WriteStep.RESTAMP:
             self._is_informed = self._is_informed or was_outdated(self.states, self.placement, facts)
             self._restamp(now)
-        elif step is Step.RESTAMP_BLINDLY:
+        elif step is WriteStep.RESTAMP_BLINDLY:
             if OwnerState.NEWER_ROUND in self.states.values():
                 outbid(self.context, self._restamps, now)
             self._restamp(now)
-        elif step is Step.WAIT_BRIEFLY:
+        elif step is WriteStep.WAIT_BRIEFLY:
             self.wake_at(min(self.due_s, now.monotonic_s + min(SLOW_S, (self.deadline_s - now.monotonic_s) / 2)))
-        elif step is Step.HAND_OVER:
+        elif step is WriteStep.HAND_OVER:
             self._hand_over(now, may_be_seen=not is_unseen(self.states, self.placement, facts))
         else:
-            Write.take_step(self, step, facts, now)
+            QuorumWrite.take_step(self, step, facts, now)
 
     def _repair(self, now: Instant) -> None:
         """Override the promises that have kept the write out. Their rounds find it at another owner."""
@@ -166,7 +166,7 @@ class PlainWrite(Write):
         update.passed_over = silent
         update.start(now)
 
-    def _on_updated(self, update: Job[UpdateRequest], outcome: Outcome, now: Instant) -> None:
+    def _on_updated(self, update: QuorumJob[UpdateRequest], outcome: Outcome, now: Instant) -> None:
         update.done = None  # The callback would form a cycle.
         if self.outcome is not None:
             return

@@ -11,26 +11,26 @@ from typing import Final
 from zephyr.protocol.model import Failure, Instant, NodeId, WriteRequest
 from zephyr.protocol.operations import KeepHint, Message, Refusal
 from zephyr.replication.jobs import FAILURES
-from zephyr.replication.paxos.dispatch import Updates
-from zephyr.replication.placement import Placement
+from zephyr.replication.paxos.dispatch import UpdateDispatcher
+from zephyr.replication.placement import ReplicaPlacement
 from zephyr.replication.plain_writes import PlainWrite
-from zephyr.replication.write_states import Facts, OwnerState, States, Step
+from zephyr.replication.write_states import OwnerState, States, WriteFacts, WriteStep
 
-_BY_QUORUMS: Final = (Step.DONE, Step.WAIT, Step.AWAIT_RING, Step.FAIL)
+_BY_QUORUMS: Final = (WriteStep.DONE, WriteStep.WAIT, WriteStep.AWAIT_RING, WriteStep.FAIL)
 """The steps that follow from counting. Only they rely on stand-ins."""
 
 
 class SloppyWrite(PlainWrite):
     """A plain write whose quorum may include stand-ins."""
 
-    def __init__(self, updates: Updates, request: WriteRequest, slot: int, deadline_s: float) -> None:
+    def __init__(self, updates: UpdateDispatcher, request: WriteRequest, slot: int, deadline_s: float) -> None:
         super().__init__(updates, request, slot, deadline_s)
         self._candidates: list[NodeId] | None = None
         """The stand-ins that this attempt has not chosen yet, in order of preference. None until one is needed."""
         self._chosen: dict[NodeId, NodeId] = {}
         """Stand-in that has not answered -> its owner."""
 
-    def stand_in_count(self, placement: Placement) -> int:
+    def stand_in_count(self, placement: ReplicaPlacement) -> int:
         """Count the live nodes that are no owners."""
         return len(self.context.routes.stand_ins(placement.owners, 0))
 
@@ -47,7 +47,7 @@ class SloppyWrite(PlainWrite):
         if self._candidates:
             self._chosen[self._candidates.pop(0)] = owner
 
-    def take_step(self, step: Step, facts: Facts, now: Instant) -> None:
+    def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
         """Call the stand-ins that were chosen since the last step."""
         if step in _BY_QUORUMS:
             for stand_in, owner in self._chosen.items():

@@ -24,7 +24,7 @@ from enum import Enum, auto
 from typing import Final, TypeAlias
 
 from zephyr.protocol.model import NodeId
-from zephyr.replication.placement import Placement
+from zephyr.replication.placement import ReplicaPlacement
 from zephyr.ring.ring import Owners
 
 RESTAMPS_MAX: Final = 3
@@ -52,7 +52,7 @@ class OwnerState(Enum):
 States: TypeAlias = dict[NodeId, OwnerState]
 
 
-class Step(Enum):
+class WriteStep(Enum):
     """What the coordinator of a write does next."""
 
     DONE = auto()
@@ -78,7 +78,7 @@ class Step(Enum):
     """Let the next round of the key apply the write, unless it has taken effect."""
 
 
-class Facts:
+class WriteFacts:
     """What a step depends on beside the states and the placement."""
 
     def __init__(
@@ -117,30 +117,30 @@ class Facts:
         """Whether the brief wait is not used up, and an owner that is not suspected has yet to answer."""
 
 
-def next_step(states: States, placement: Placement, need: int, second_need: int, facts: Facts) -> Step:
+def next_step(states: States, placement: ReplicaPlacement, need: int, second_need: int, facts: WriteFacts) -> WriteStep:
     """Return the next step of a write that needs this many acknowledgements from the first and the second group."""
     if facts.is_fast_path and OwnerState.STORED not in states.values():
         # An owner that has yet to answer may have stored it. Only its refusal lets the round decide anew.
-        return Step.WAIT if OwnerState.ASKED in states.values() else Step.CONFLICT
+        return WriteStep.WAIT if OwnerState.ASKED in states.values() else WriteStep.CONFLICT
     counted = _count(states, placement.owners, need)
-    if counted is not Step.FAIL and placement.second:
+    if counted is not WriteStep.FAIL and placement.second:
         second = _count(states, placement.second, second_need)
-        if second is Step.FAIL:
-            counted = Step.AWAIT_RING if facts.ring_may_help else Step.FAIL
-        elif second is Step.WAIT:
-            counted = Step.WAIT
+        if second is WriteStep.FAIL:
+            counted = WriteStep.AWAIT_RING if facts.ring_may_help else WriteStep.FAIL
+        elif second is WriteStep.WAIT:
+            counted = WriteStep.WAIT
     if facts.is_fast_path and OwnerState.DISAGREES in states.values():
-        return Step.INSIST
+        return WriteStep.INSIST
     if not is_overtaken(states, facts.is_plain):
         return counted
     if facts.is_late:
-        return Step.TIME_OUT
+        return WriteStep.TIME_OUT
     if facts.is_plain:
         return _overtaken_step(states, placement, facts, counted)
-    return Step.DONE if counted is Step.DONE else Step.CONFLICT  # The missing answers may take long.
+    return WriteStep.DONE if counted is WriteStep.DONE else WriteStep.CONFLICT  # The missing answers may take long.
 
 
-def _count(states: States, group: Owners, need: int) -> Step:
+def _count(states: States, group: Owners, need: int) -> WriteStep:
     """Return DONE if a group has its quorum, WAIT if it may still get it, and FAIL otherwise."""
     acknowledged = undecided = 0
     for owner in group:
@@ -150,11 +150,11 @@ def _count(states: States, group: Owners, need: int) -> Step:
         elif state is not None and is_undecided(state):
             undecided += 1
     if acknowledged >= need:
-        return Step.DONE
-    return Step.WAIT if acknowledged + undecided >= need else Step.FAIL
+        return WriteStep.DONE
+    return WriteStep.WAIT if acknowledged + undecided >= need else WriteStep.FAIL
 
 
-def _overtaken_step(states: States, placement: Placement, facts: Facts, counted: Step) -> Step:
+def _overtaken_step(states: States, placement: ReplicaPlacement, facts: WriteFacts, counted: WriteStep) -> WriteStep:
     """Return the step of a plain write that has met a newer version. `counted` is the step by the quorums alone."""
     acknowledged, meets_round = owners_that(acknowledges, states), OwnerState.NEWER_ROUND in states.values()
     # 1. A majority has it, so reads may have returned it. It keeps its version, unless a round can have missed it.
@@ -162,18 +162,18 @@ def _overtaken_step(states: States, placement: Placement, facts: Facts, counted:
         if not meets_round:
             return counted
         if placement.is_joint_majority(acknowledged) and placement.default_read_need >= placement.read_majority:
-            return Step.REPAIR
+            return WriteStep.REPAIR
     # 2. There is no round to find out who has seen it.
     if not facts.can_hand_over:
         restamps_max = RESTAMPS_AGAINST_ROUND_MAX if meets_round else RESTAMPS_MAX
-        return Step.RESTAMP_BLINDLY if facts.restamps < restamps_max else counted
+        return WriteStep.RESTAMP_BLINDLY if facts.restamps < restamps_max else counted
     # 3. Nobody can have seen it.
     if is_unseen(states, placement, facts):
-        return Step.RESTAMP if facts.restamps < RESTAMPS_MAX else Step.HAND_OVER
+        return WriteStep.RESTAMP if facts.restamps < RESTAMPS_MAX else WriteStep.HAND_OVER
     # 4. It is contested. Further answers may still lead to 1 or 3.
     if facts.may_wait and placement.is_majority(acknowledged + owners_that(is_undecided, states)):
-        return Step.WAIT_BRIEFLY
-    return Step.HAND_OVER
+        return WriteStep.WAIT_BRIEFLY
+    return WriteStep.HAND_OVER
 
 
 def is_overtaken(states: States, is_plain: bool) -> bool:  # noqa: FBT001
@@ -184,12 +184,12 @@ def is_overtaken(states: States, is_plain: bool) -> bool:  # noqa: FBT001
     return False
 
 
-def was_outdated(states: States, placement: Placement, facts: Facts) -> bool:
+def was_outdated(states: States, placement: ReplicaPlacement, facts: WriteFacts) -> bool:
     """Return whether a newer plain write reached a majority first. Every quorum then finds that one instead."""
     return facts.has_same_owners and placement.is_joint_majority(owners_in(OwnerState.NEWER_WRITE, states))
 
 
-def is_unseen(states: States, placement: Placement, facts: Facts) -> bool:
+def is_unseen(states: States, placement: ReplicaPlacement, facts: WriteFacts) -> bool:
     """Return whether no read and no round can have seen a plain write, or ever will under this version."""
     may_exist = facts.has_stray_copies or OwnerState.STORED in states.values() or OwnerState.ASKED in states.values()
     return not may_exist or was_outdated(states, placement, facts)

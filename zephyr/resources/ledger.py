@@ -18,7 +18,7 @@ from zephyr.resources.limits import (
 )
 
 
-class Total:
+class MemoryTotal:
     """The sum of all accounts."""
 
     def __init__(self, settings: Settings) -> None:
@@ -48,10 +48,10 @@ class Total:
         return min(1.0, self.used_bytes / (self.bytes_max - self.reserve_bytes))
 
 
-class Account:
+class MemoryAccount:
     """The memory of one kind of buffer."""
 
-    def __init__(self, total: Total, bytes_max: int) -> None:
+    def __init__(self, total: MemoryTotal, bytes_max: int) -> None:
         self.total = total
         self.bytes_max = bytes_max
         self.used_bytes = 0
@@ -77,10 +77,10 @@ class Account:
         total.peak_bytes = max(total.peak_bytes, total.used_bytes)
 
 
-class ClientAccount(Account):
+class ClientAccount(MemoryAccount):
     """An account whose *holders* take their bytes piece by piece, and keep them until their request ends."""
 
-    def __init__(self, total: Total, bytes_max: int) -> None:
+    def __init__(self, total: MemoryTotal, bytes_max: int) -> None:
         super().__init__(total, bytes_max)
         self.held: dict[object, int] = {}
         self.small_bytes = 0
@@ -159,17 +159,17 @@ class ClientAccount(Account):
             self.large_transfer_bytes += sign * size_bytes
 
 
-class Ledger:
+class MemoryLedger:
     """The accounts of one node."""
 
     def __init__(self, settings: Settings) -> None:
-        total = self.total = Total(settings)
+        total = self.total = MemoryTotal(settings)
         limits = ceilings(settings)
         self.bodies = ClientAccount(total, limits.pop("bodies"))
         self.responses = ClientAccount(total, limits.pop("responses"))
-        self.accounts: dict[str, Account] = {"bodies": self.bodies, "responses": self.responses}
+        self.accounts: dict[str, MemoryAccount] = {"bodies": self.bodies, "responses": self.responses}
         for name, bytes_max in limits.items():
-            self.accounts[name] = Account(total, bytes_max)
+            self.accounts[name] = MemoryAccount(total, bytes_max)
         self.forwarded = self.accounts["forwarded"]
         self.tracking = self.accounts["tracking"]
         self.is_draining: Callable[[], bool] = bool

@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.protocol.limits import SHARED_BYTES_MAX
-from zephyr.resources.ledger import Account, Ledger, Total
+from zephyr.resources.ledger import MemoryAccount, MemoryLedger, MemoryTotal
 from zephyr.resources.limits import TRACKING_BYTES_MAX
 
 NO_MEMORY: Final = "it has no memory left for large commands"
@@ -29,14 +29,14 @@ MARGIN_PART: Final = 4
 # --- the total ------------------------------------------------------------------------------------------
 
 
-def resize(ledger: Ledger, store_unused_bytes: int, process_left_bytes: int) -> None:
+def resize(ledger: MemoryLedger, store_unused_bytes: int, process_left_bytes: int) -> None:
     """Let the total grow by what the store does not use, within what the process has left."""
     total = ledger.total
     total.bytes_max = max(total.bytes_min, min(total.planned_bytes + store_unused_bytes, process_left_bytes))
     recall(ledger, 0)
 
 
-def taken_from_store_bytes(total: Total) -> int:
+def taken_from_store_bytes(total: MemoryTotal) -> int:
     """Return the memory that the store cannot grow into, because buffers have it."""
     return max(0, total.used_bytes - total.planned_bytes)
 
@@ -44,22 +44,22 @@ def taken_from_store_bytes(total: Total) -> int:
 # --- loans ----------------------------------------------------------------------------------------------
 
 
-def pool_bytes(total: Total) -> int:
+def pool_bytes(total: MemoryTotal) -> int:
     """Return the total without the reserve and the store's memory."""
     return min(total.planned_bytes, total.bytes_max) - total.reserve_bytes
 
 
-def margin_bytes(total: Total) -> int:
+def margin_bytes(total: MemoryTotal) -> int:
     """Return the part of the pool that loans leave free."""
     return pool_bytes(total) // MARGIN_PART
 
 
-def lendable_bytes(total: Total) -> int:
+def lendable_bytes(total: MemoryTotal) -> int:
     """Return what can still be borrowed. That is negative when the margin is in use."""
     return pool_bytes(total) - margin_bytes(total) - total.used_bytes
 
 
-def may_track(account: Account, size_bytes: int) -> bool:
+def may_track(account: MemoryAccount, size_bytes: int) -> bool:
     """Return whether the account `tracking` may take more bytes. It gets a loan only if it has set `on_recall`."""
     total = account.total
     if account.used_bytes + size_bytes <= account.bytes_max:
@@ -69,14 +69,14 @@ def may_track(account: Account, size_bytes: int) -> bool:
     return size_bytes <= min(lendable_bytes(total), TRACKING_BYTES_MAX - account.used_bytes)
 
 
-def may_prefetch(account: Account, size_bytes: int) -> bool:
+def may_prefetch(account: MemoryAccount, size_bytes: int) -> bool:
     """Return whether the account `pipelines` may take more bytes. No request needs them, so all that wait go first."""
     total = account.total
     free_bytes = min(account.free_bytes(), total.unreserved_bytes())
     return size_bytes <= free_bytes and not (total.waiting or total.waiting_tasks)
 
 
-def recall(ledger: Ledger, size_bytes: int) -> bool:
+def recall(ledger: MemoryLedger, size_bytes: int) -> bool:
     """Ask tracking for as much of its loan as frees these bytes and the margin. Return whether that is any."""
     tracking = ledger.tracking
     owed_bytes = min(tracking.borrowed_bytes(), size_bytes - lendable_bytes(ledger.total))
@@ -89,7 +89,7 @@ def recall(ledger: Ledger, size_bytes: int) -> bool:
 # --- long commands --------------------------------------------------------------------------------------
 
 
-def reserves_work(ledger: Ledger, peak_bytes: int) -> bool:
+def reserves_work(ledger: MemoryLedger, peak_bytes: int) -> bool:
     """Reserve the estimated peak of a long command, unless that must wait.
 
     It waits only for memory that comes back without it. So one at a time may overdraw the total, beside requests
@@ -106,7 +106,7 @@ def reserves_work(ledger: Ledger, peak_bytes: int) -> bool:
     return True
 
 
-def takes_forwarded(ledger: Ledger, size_bytes: int) -> bool:
+def takes_forwarded(ledger: MemoryLedger, size_bytes: int) -> bool:
     """Count commands that a peer has sent, unless they are large and others have taken the account."""
     account = ledger.forwarded
     if size_bytes > SHARED_BYTES_MAX and account.used_bytes and size_bytes > account.free_bytes():
@@ -118,16 +118,16 @@ def takes_forwarded(ledger: Ledger, size_bytes: int) -> bool:
 # --- peers and subscribers ------------------------------------------------------------------------------
 
 
-def may_queue_frame(peers: Account, size_bytes: int, queued_bytes: int, queue_bytes_max: int) -> bool:
+def may_queue_frame(peers: MemoryAccount, size_bytes: int, queued_bytes: int, queue_bytes_max: int) -> bool:
     """Return whether a link may queue a frame. When the total is used up, only those that are behind may not."""
     return size_bytes <= peers.total.free_bytes() or queued_bytes <= queue_bytes_max // 2
 
 
-def may_build_answer(peers: Account) -> bool:
+def may_build_answer(peers: MemoryAccount) -> bool:
     """Return whether a long read for a peer may go on, or unsent answers have piled up."""
     return peers.used_bytes <= peers.bytes_max or peers.total.free_bytes() > 0
 
 
-def must_drop_pushes(account: Account) -> bool:
+def must_drop_pushes(account: MemoryAccount) -> bool:
     """Return whether unread messages must go at once. They may always keep half of the reserve."""
     return account.total.free_bytes() < 0 and account.used_bytes > account.total.reserve_bytes // 2

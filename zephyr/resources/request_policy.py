@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.ledger import ClientAccount, MemoryLedger
 from zephyr.resources.limits import SMALL_HOLDER_BYTES_MAX, TOTAL_BYTES_MIN
 from zephyr.resources.policy import lendable_bytes, margin_bytes, pool_bytes
 
@@ -35,7 +35,7 @@ _LASTING: Final = ("subscriptions", "scripts", "journal", "tracking")
 # --- taking memory --------------------------------------------------------------------------------------
 
 
-class _Tier:
+class _RequestTier:
     """How far a holder may go, in quarters. Each tier finds memory when those before it have taken all they can."""
 
     def __init__(self, *, share: int, margin: int, reserve: int) -> None:
@@ -45,10 +45,10 @@ class _Tier:
         self.reserve = reserve
 
 
-_LARGE: Final = _Tier(share=3, margin=0, reserve=0)
-_MODEST_SO_FAR: Final = _Tier(share=4, margin=1, reserve=1)
+_LARGE: Final = _RequestTier(share=3, margin=0, reserve=0)
+_MODEST_SO_FAR: Final = _RequestTier(share=4, margin=1, reserve=1)
 """A holder that asks again. Every large request passes through this tier."""
-_MODEST: Final = _Tier(share=5, margin=2, reserve=1)
+_MODEST: Final = _RequestTier(share=5, margin=2, reserve=1)
 
 
 def take(
@@ -100,7 +100,7 @@ def _growing_bytes_max(account: ClientAccount) -> int:
     return max(account.bytes_max, (pool_bytes(account.total) - TOTAL_BYTES_MIN) // 3)
 
 
-def _may_borrow(account: ClientAccount, tier: _Tier, size_bytes: int, *, has_turn: bool) -> bool:
+def _may_borrow(account: ClientAccount, tier: _RequestTier, size_bytes: int, *, has_turn: bool) -> bool:
     """Memory that anyone waits for is not unused."""
     total = account.total
     is_wanted = not has_turn or total.waiting > account.waiting or total.waiting_tasks > 0
@@ -146,18 +146,18 @@ def saturation(account: ClientAccount) -> float:
 # --- how much to wait for -------------------------------------------------------------------------------
 
 
-def request_bytes_max(ledger: Ledger) -> int:
+def request_bytes_max(ledger: MemoryLedger) -> int:
     """Return the most that one request can get by waiting for all others."""
     lasting_bytes = sum([ledger.accounts[name].used_bytes for name in _LASTING]) - ledger.tracking.borrowed_bytes()
     return ledger.total.bytes_max - ledger.total.reserve_bytes - lasting_bytes
 
 
-def value_claim_bytes(ledger: Ledger, size_bytes: int) -> int:
+def value_claim_bytes(ledger: MemoryLedger, size_bytes: int) -> int:
     """Return what to reserve for a value. One that was written under a higher `--value-max` stays readable."""
     return min(size_bytes, ledger.total.planned_bytes // 2)
 
 
-def listing_claim_bytes(ledger: Ledger, held_bytes: int, known_bytes: int, collection_bytes: int) -> int:
+def listing_claim_bytes(ledger: MemoryLedger, held_bytes: int, known_bytes: int, collection_bytes: int) -> int:
     """Return what to reserve for the replies of a large collection, of which only the beginning is known."""
     likely_bytes = min(collection_bytes, LISTING_GROWTH_MAX * known_bytes)
     return max(known_bytes, min(max(likely_bytes, 2 * known_bytes), (request_bytes_max(ledger) - held_bytes) // 2))
@@ -166,7 +166,7 @@ def listing_claim_bytes(ledger: Ledger, held_bytes: int, known_bytes: int, colle
 # --- requests that wait ---------------------------------------------------------------------------------
 
 
-class Claim:
+class MemoryClaim:
     """What a holder waits for, beyond what it has."""
 
     def __init__(self, account: ClientAccount, holder: object, size_bytes: int, *, is_last: bool) -> None:
@@ -176,13 +176,13 @@ class Claim:
         self.is_last = is_last
 
 
-def grant(ledger: Ledger, claims: list[Claim], waiting_holders: set[object]) -> set[Claim]:
+def grant(ledger: MemoryLedger, claims: list[MemoryClaim], waiting_holders: set[object]) -> set[MemoryClaim]:
     """Give memory to the claims of one account, oldest first. Return those that have got it.
 
     A holder that has memory already may pass the others, which may need that memory. But it does not pass a claim that
     only waits for running requests to end.
     """
-    granted: set[Claim] = set()
+    granted: set[MemoryClaim] = set()
     coming_bytes = request_bytes_max(ledger) - sum([ledger.held_bytes(holder) for holder in waiting_holders])
     is_first = may_pass = True
     for claim in claims:
@@ -202,26 +202,26 @@ def holders_beyond_ceiling(account: ClientAccount) -> list[object]:
     return [*account.held] if account.shared_bytes() > account.bytes_max else [account.leader]
 
 
-def is_short(ledger: Ledger, account: ClientAccount, claims: list[Claim]) -> bool:
+def is_short(ledger: MemoryLedger, account: ClientAccount, claims: list[MemoryClaim]) -> bool:
     """Return whether requests wait for memory that the holders of this account could free."""
     if account.waiting or (ledger.total.waiting_tasks and not ledger.accounts["work"].used_bytes):
         return True
     return any(claim.size_bytes > ledger.total.unreserved_bytes() for claim in claims)
 
 
-def oversized_claim(ledger: Ledger, claims: list[Claim]) -> Claim | None:
+def oversized_claim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> MemoryClaim | None:
     """Return a claim that would not fit even if its request were alone."""
     bytes_max = request_bytes_max(ledger)
     return next((claim for claim in claims if ledger.held_bytes(claim.holder) + claim.size_bytes > bytes_max), None)
 
 
-def may_fit_later(ledger: Ledger, claim: Claim) -> bool:
+def may_fit_later(ledger: MemoryLedger, claim: MemoryClaim) -> bool:
     """Return whether such a claim lacks only what the allocator is holding back."""
     withheld_bytes = ledger.total.planned_bytes - ledger.total.bytes_max
     return ledger.held_bytes(claim.holder) + claim.size_bytes <= request_bytes_max(ledger) + withheld_bytes
 
 
-def deadlock_victim(ledger: Ledger, claims: list[Claim]) -> object:
+def deadlock_victim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> object:
     """Return the holder that has least, if these claims can only be met with each other's memory. Otherwise None."""
     stuck = {claim.holder: ledger.held_bytes(claim.holder) for claim in claims}
     left_bytes = request_bytes_max(ledger) - sum(stuck.values())

@@ -21,14 +21,14 @@ from math import inf
 from typing import Any, Final
 
 from zephyr.protocol.model import Instant
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.policy import reserves_work
 from zephyr.resources.slices import SLICE_WORK, Sliced, Work
 
 TURN_WORK_MAX: Final = SLICE_WORK * 3 // 2
 """No slice begins in a turn that has had this much work."""
 SHARE_WORK_MIN: Final = SLICE_WORK // 4
-"""What a `Share` may spend even then. A stream that got one message or one delta into each turn would fall behind."""
+"""What a `RunQueue` may spend even then. A stream that got one message or one delta into each turn would fall behind."""
 UNNOTICED_WORK_MAX: Final = SLICE_WORK // 4
 """Less work is no reason to end a turn. A node without peers may have no other."""
 REST_S: Final = 0.001
@@ -38,7 +38,7 @@ UNDER_WAY_MAX: Final = 2
 """Limit of the tasks of one kind that keep their progress."""
 
 
-class Kind(Enum):
+class WorkClass(Enum):
     """The kinds of work. First slices have their own, because most of them are short."""
 
     ROUNDS = "first slices of rounds"
@@ -122,7 +122,7 @@ class WorkTask(Task):
 class Worker(Task):
     """The task of a part that keeps its own backlog. It is in the run queue at most once."""
 
-    def __init__(self, scheduler: Scheduler, kind: Kind, run_slice: Callable[[Instant], bool]) -> None:
+    def __init__(self, scheduler: Scheduler, kind: WorkClass, run_slice: Callable[[Instant], bool]) -> None:
         """`run_slice` returns whether it has emptied the backlog."""
         self.is_queued = False
         self._scheduler = scheduler
@@ -141,7 +141,7 @@ class Worker(Task):
         return not self.is_queued
 
 
-class Share:
+class RunQueue:
     """The part of the run queue, and of the allowance, that belongs to one kind."""
 
     def __init__(self, scheduler: Scheduler) -> None:
@@ -171,7 +171,7 @@ class Share:
 class Scheduler:
     """The allowance and the run queue of one node."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: MemoryLedger) -> None:
         self.ledger = ledger
         self.account = ledger.accounts["work"]
         self.turn = 0
@@ -182,12 +182,12 @@ class Scheduler:
         """The last monotonic second at which a turn was too short for its work."""
         self.is_turn_open = False
         """Whether `end_turn` must be called."""
-        self.shares = {kind: Share(self) for kind in Kind}
+        self.shares = {kind: RunQueue(self) for kind in WorkClass}
         self._due_s = -inf
         """Monotonic second at which the rest begins or ends. -inf until the turn has ended."""
         self._is_resting = self._is_running = False
         self._reserved: dict[Task, int] = {}
-        self._unreserved: dict[Task, tuple[Kind, int]] = {}
+        self._unreserved: dict[Task, tuple[WorkClass, int]] = {}
         """The tasks that wait for memory, in order, each with its peak."""
 
     def has_time(self) -> bool:
@@ -202,7 +202,7 @@ class Scheduler:
             if self.work - work < TURN_WORK_MAX <= self.work:
                 self._due_s, self._is_resting = -inf, False  # If this was a rest, it does not count.
 
-    def add(self, kind: Kind, task: Task) -> None:
+    def add(self, kind: WorkClass, task: Task) -> None:
         """Let a task run in later turns."""
         self.task_count += 1
         self.is_turn_open = True
@@ -289,7 +289,7 @@ class Scheduler:
                 return
             self._end(task)
 
-    def _next_share(self) -> Share:
+    def _next_share(self) -> RunQueue:
         first = min([share for share in self.shares.values() if share.tasks], key=lambda share: share.lead)
         if lead := first.lead:
             for share in self.shares.values():

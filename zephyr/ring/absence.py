@@ -17,7 +17,7 @@ UNRECORDED: Final = "unrecorded"
 _GRACE_MAX_S: Final = 30 * 86400
 
 
-class Life(Struct, frozen=True):
+class MemberGeneration(Struct, frozen=True):
     """One process of a member."""
 
     id: Id
@@ -30,7 +30,7 @@ class Absence(Struct, frozen=True, omit_defaults=True):
     A full stop lists every member of the ring. For one that goes on running, it names an earlier process.
     """
 
-    lives: Annotated[tuple[Life, ...], Meta(min_length=1, max_length=MEMBERS_MAX)]
+    lives: Annotated[tuple[MemberGeneration, ...], Meta(min_length=1, max_length=MEMBERS_MAX)]
     """Sorted by id."""
     grace: Annotated[float, Meta(ge=0, le=_GRACE_MAX_S)]
     """Seconds for which the others wait."""
@@ -60,4 +60,4 @@ class Absence(Struct, frozen=True, omit_defaults=True):
 
     def stops(self, member: Member) -> bool:
         """Return whether this very process is one of those that stop."""
-        return Life(member.id, member.epoch) in self.lives
+        return MemberGeneration(member.id, member.epoch) in self.lives

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from zephyr.config import SLOTS
 from zephyr.protocol.model import NodeId
-from zephyr.ring.walk import CIRCLE, RANK_BITS, RANK_MASK, Run, last_slot_before, midpoint
+from zephyr.ring.walk import CIRCLE, RANK_BITS, RANK_MASK, TokenRun, last_slot_before, midpoint
 
 
 def lookups_of(*, departing: int, newcomers: int, members: int, owners_per_slot: int, virtual_nodes: int) -> int:
@@ -32,7 +32,7 @@ class Derivation:
         self,
         previous: Callable[[range], list[tuple[NodeId, ...]]],
         ids: Sequence[NodeId],
-        runs: list[Run],
+        runs: list[TokenRun],
         departing: frozenset[NodeId],
         newcomers: frozenset[NodeId],
     ) -> None:

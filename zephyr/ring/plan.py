@@ -1,6 +1,6 @@
 """A preview of a ring change: the slots that each member would gain and lose.
 
-A `Plan` builds the ring that would follow, and compares it with the present one, slot by slot. A slot counts once for
+A `RebalancePlan` builds the ring that would follow, and compares it with the present one, slot by slot. A slot counts once for
 each member that owns it, as the primary or as another replica. The plan does not judge the change. The module is pure.
 """
 
@@ -18,7 +18,7 @@ SLICE_SLOTS: Final = 512
 """Slots that one step compares, in about 1 ms."""
 
 
-class Move(NamedTuple):
+class SlotMove(NamedTuple):
     """The slots that one member would gain and lose."""
 
     id: NodeId
@@ -29,7 +29,7 @@ class Move(NamedTuple):
     lost: int
 
 
-class Plan:
+class RebalancePlan:
     """A comparison of two rings, made in steps."""
 
     def __init__(self, before: Ring, members: Iterable[RingMember]) -> None:
@@ -41,7 +41,7 @@ class Plan:
         self._owned_after: Counter[NodeId] = Counter()
         self._gained: Counter[NodeId] = Counter()
 
-    def step(self) -> tuple[Move, ...] | None:
+    def step(self) -> tuple[SlotMove, ...] | None:
         """Do the next slice of the work, in less than 5 ms. At the end, return a row for each member, by id."""
         after = self._builder.step()
         if after is None or not self._before.fill() or not after.fill():
@@ -59,9 +59,9 @@ class Plan:
         ids = sorted({member.id for ring in (self._before, after) for member in ring.members})
         return tuple(self._move(node_id) for node_id in ids)
 
-    def _move(self, node_id: NodeId) -> Move:
+    def _move(self, node_id: NodeId) -> SlotMove:
         before, after, gained = self._owned_before[node_id], self._owned_after[node_id], self._gained[node_id]
-        return Move(node_id, before, after, gained, lost=before + gained - after)
+        return SlotMove(node_id, before, after, gained, lost=before + gained - after)
 
 
 def newcomers(members: Iterable[RingMember], count: int) -> list[RingMember]:

@@ -103,7 +103,7 @@ class Place(Struct, frozen=True, omit_defaults=True):
     """For a place of the first ring, the epoch of its first process. Only that one starts empty without a loss."""
 
 
-class ClusterShape(Struct, frozen=True):
+class ReplicationConfig(Struct, frozen=True):
     """The settings that all nodes of a cluster must share. Otherwise, equal members would not have equal slots."""
 
     replicas: Count
@@ -119,12 +119,12 @@ class PreviousRing(NamedTuple):
     """The ring before a change."""
 
     places: tuple[Place, ...]
-    shape: ClusterShape
+    shape: ReplicationConfig
     lost: tuple[NodeId, ...]
     """Its members that ended during the change. No node waits for them, or copies from them."""
 
 
-class Orders(NamedTuple):
+class AdminCommands(NamedTuple):
     """The orders of operators. Changes of the ring keep them."""
 
     drained: tuple[NodeId, ...] = ()
@@ -132,7 +132,7 @@ class Orders(NamedTuple):
     flushes: tuple[FlushMark, ...] = ()
     """Flush marks, sorted by prefix, one for each. Some may have ended."""
 
-    def with_flush(self, mark: FlushMark, now_unix_ms: int) -> Orders:
+    def with_flush(self, mark: FlushMark, now_unix_ms: int) -> AdminCommands:
         """Add a flush mark. It replaces marks that have ended, and older marks of prefixes that it covers."""
         if self.has_flushed(mark):
             return self
@@ -153,7 +153,7 @@ class Orders(NamedTuple):
         return any(item.covers(mark.database, mark.prefix) and item.version >= mark.version for item in self.flushes)
 
 
-NO_ORDERS: Final = Orders()
+NO_ADMIN_COMMANDS: Final = AdminCommands()
 
 
 @dataclass(frozen=True)
@@ -165,7 +165,7 @@ class RingRecord:
     number: int
     places: tuple[Place, ...]
     """Sorted by id. Empty if every member has left. The next nodes then create a new ring."""
-    shape: ClusterShape
+    shape: ReplicationConfig
     step: Step
     former: PreviousRing | None
     """The previous ring, until the step is *settled*."""
@@ -175,7 +175,7 @@ class RingRecord:
     """The change in one sentence for people."""
     text: bytes
     """The JSON in etcd."""
-    orders: Orders = NO_ORDERS
+    orders: AdminCommands = NO_ADMIN_COMMANDS
     cluster_version: int = 1
     cluster_id: str = ""
     """At cluster version 1, the id that the cluster will have once it is upgraded."""
@@ -258,7 +258,7 @@ class RingRecord:
         put: Iterable[Place] = (),
         remove: Iterable[NodeId] = (),
         lost: Iterable[NodeId] = (),
-        shape: ClusterShape | None = None,
+        shape: ReplicationConfig | None = None,
         above: int = 0,
     ) -> RingRecord:
         """Return the next record after members join, leave or change.
@@ -303,7 +303,7 @@ class RingRecord:
         """Return whether the cluster version has such flush marks. Release 0.1 would apply any to database 0."""
         return self.cluster_version >= features.DATABASES or not mark.database
 
-    def amend(self, by: NodeId, why: str, orders: Orders) -> RingRecord:
+    def amend(self, by: NodeId, why: str, orders: AdminCommands) -> RingRecord:
         """Return the record of the same ring and step with other orders."""
         return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, orders=orders))
 
@@ -323,7 +323,7 @@ class RingRecord:
 
 
 def first_record(
-    created_unix_ms: int, places: Iterable[Place], shape: ClusterShape, by: NodeId, why: str, *,
+    created_unix_ms: int, places: Iterable[Place], shape: ReplicationConfig, by: NodeId, why: str, *,
     cluster_version: int = 1, cluster_id: str = "",
 ) -> RingRecord:  # fmt: skip
     """Return the first record of a cluster. Cluster version 1 cannot store `cluster_id`."""
@@ -334,7 +334,18 @@ def first_record(
         cluster_id = _derived_id(created_unix_ms)
     return _written(
         RingRecord(
-            created_unix_ms, number, new, shape, "settled", None, by, why, b"", NO_ORDERS, cluster_version, cluster_id
+            created_unix_ms,
+            number,
+            new,
+            shape,
+            "settled",
+            None,
+            by,
+            why,
+            b"",
+            NO_ADMIN_COMMANDS,
+            cluster_version,
+            cluster_id,
         )
     )
 
@@ -359,7 +370,7 @@ def decode_record(text: bytes) -> RingRecord:
     _check_absence(found)
     before = found.before
     former = None if before is None else PreviousRing(before.members, before.shape(), before.lost)
-    orders = Orders(found.drained, tuple([mark.read() for mark in found.flushes]))
+    orders = AdminCommands(found.drained, tuple([mark.read() for mark in found.flushes]))
     if not orders.fits:
         raise ValueError("too many flush marks")
     shape = replace(found.shape(), hash_version=found.hash_version - _fence(found.cluster_version))
@@ -379,7 +390,7 @@ def cluster_version_of(version: RingVersion) -> int:
     return max(1, version[6] - _CLUSTER_VERSION_BASE)
 
 
-def _check_absence(found: _RecordText) -> None:
+def _check_absence(found: _RecordJson) -> None:
     if found.away is None:
         return
     if found.cluster_version < features.ABSENCES or found.step != "settled":
@@ -389,7 +400,7 @@ def _check_absence(found: _RecordText) -> None:
         raise ValueError("an absence that does not fit the members")
 
 
-def _owners(places: Iterable[Place], shape: ClusterShape) -> tuple[Any, ...]:
+def _owners(places: Iterable[Place], shape: ReplicationConfig) -> tuple[Any, ...]:
     """Return all values that determine the owners of each slot."""
     return shape, sorted((place.id, place.weight, place.zone) for place in places)
 
@@ -410,12 +421,12 @@ def _written(draft: RingRecord) -> RingRecord:
     why, former, orders = draft.why[:RING_WHY_CHARACTERS_MAX], draft.former, draft.orders
     before = None
     if former is not None:
-        before = _BeforeText(**asdict(former.shape), members=former.places, lost=former.lost)
+        before = _PreviousRingJson(**asdict(former.shape), members=former.places, lost=former.lost)
     shape = replace(draft.shape, hash_version=draft.shape.hash_version + _fence(draft.cluster_version))
-    fields = _RecordText(
+    fields = _RecordJson(
         **asdict(shape), members=members, created=draft.created_unix_ms, number=draft.number, step=draft.step,
         by=draft.by, why=why, before=before, drained=orders.drained,
-        flushes=tuple([_FlushText.of(mark) for mark in orders.flushes]),
+        flushes=tuple([_FlushJson.of(mark) for mark in orders.flushes]),
         cluster_version=draft.cluster_version,
         cluster_id=draft.cluster_id if draft.cluster_version >= features.CLUSTER_ID else "",
         away=draft.absence,
@@ -430,7 +441,7 @@ def _written(draft: RingRecord) -> RingRecord:
 # --- the JSON text ------------------------------------------------------------------------------------------
 
 
-class _RingText(Struct, frozen=True, kw_only=True):
+class _RingJson(Struct, frozen=True, kw_only=True):
     """A ring: its members, and the settings that all nodes share."""
 
     replicas: Count
@@ -443,17 +454,17 @@ class _RingText(Struct, frozen=True, kw_only=True):
         if ids != sorted(set(ids)):
             raise ValueError("its members are not sorted by id")
 
-    def shape(self) -> ClusterShape:
-        return ClusterShape(self.replicas, self.virtual_nodes, self.hash_version)
+    def shape(self) -> ReplicationConfig:
+        return ReplicationConfig(self.replicas, self.virtual_nodes, self.hash_version)
 
 
-class _BeforeText(_RingText, frozen=True, kw_only=True):
+class _PreviousRingJson(_RingJson, frozen=True, kw_only=True):
     """The previous ring, while the ring changes."""
 
     lost: tuple[Id, ...]
 
 
-class _FlushText(Struct, frozen=True, omit_defaults=True):
+class _FlushJson(Struct, frozen=True, omit_defaults=True):
     """A flush mark."""
 
     prefix: Annotated[str, Meta(pattern=r"\A[!-~]*\Z")]
@@ -463,7 +474,7 @@ class _FlushText(Struct, frozen=True, omit_defaults=True):
     database: Annotated[int, Meta(ge=ALL_DATABASES, lt=DATABASES)] = 0
 
     @classmethod
-    def of(cls, mark: FlushMark) -> _FlushText:
+    def of(cls, mark: FlushMark) -> _FlushJson:
         return cls(quote_from_bytes(mark.prefix, safe=""), mark.version.hex(), mark.ends_unix_ms, mark.database)
 
     def read(self) -> FlushMark:
@@ -473,7 +484,7 @@ class _FlushText(Struct, frozen=True, omit_defaults=True):
         return FlushMark(prefix, bytes.fromhex(self.version), self.ends, self.database)
 
 
-class _RecordText(_RingText, frozen=True, kw_only=True, omit_defaults=True):
+class _RecordJson(_RingJson, frozen=True, kw_only=True, omit_defaults=True):
     """A record."""
 
     created: Annotated[int, Meta(ge=0, le=_CREATED_MAX)]
@@ -481,9 +492,9 @@ class _RecordText(_RingText, frozen=True, kw_only=True, omit_defaults=True):
     step: Step
     by: Id
     why: Annotated[str, Meta(max_length=RING_WHY_CHARACTERS_MAX)]
-    before: _BeforeText | None = None
+    before: _PreviousRingJson | None = None
     drained: Annotated[tuple[Id, ...], Meta(max_length=DRAINED_MAX)] = ()
-    flushes: Annotated[tuple[_FlushText, ...], Meta(max_length=FLUSH_MARKS_MAX)] = ()
+    flushes: Annotated[tuple[_FlushJson, ...], Meta(max_length=FLUSH_MARKS_MAX)] = ()
     cluster_version: Count = 1
     cluster_id: ClusterId = ""
     away: Absence | None = None
@@ -503,15 +514,15 @@ class _Header(Struct, frozen=True):
             raise NewerRecordError(self.created, f"the step {self.step[:32]!a}")
 
 
-_read = msgspec.json.Decoder(_RecordText).decode
+_read = msgspec.json.Decoder(_RecordJson).decode
 _read_header = msgspec.json.Decoder(_Header).decode
 _PLACES: Final = Layout(Place.__struct_fields__, {}, key="id")
 _LAYOUT: Final = Layout(
-    _RecordText.__struct_fields__,
+    _RecordJson.__struct_fields__,
     {
         "members": _PLACES,
-        "before": Layout(_BeforeText.__struct_fields__, {"members": _PLACES}),
+        "before": Layout(_PreviousRingJson.__struct_fields__, {"members": _PLACES}),
         "away": Layout(Absence.__struct_fields__, {}),
-        "flushes": Layout(_FlushText.__struct_fields__, {}, key="version"),
+        "flushes": Layout(_FlushJson.__struct_fields__, {}, key="version"),
     },
 )

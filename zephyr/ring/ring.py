@@ -45,7 +45,7 @@ from zephyr.errors import ConfigError
 from zephyr.protocol.member import WEIGHT_MAX, WEIGHT_MIN
 from zephyr.protocol.model import NodeId
 from zephyr.ring.derivation import Derivation, lookups_of
-from zephyr.ring.walk import Chooser, Run, merge, midpoint, walks
+from zephyr.ring.walk import OwnerChooser, TokenRun, merge, midpoint, walks
 
 STEP_TOKENS_MAX: Final = 4096
 """Limit of tokens that one step of a builder makes in several runs. They take about 1.5 ms to hash and sort."""
@@ -91,7 +91,7 @@ class RingMember(Struct, frozen=True):
     """Failure domain. Members without a zone form a zone of their own."""
 
 
-class _Placement(NamedTuple):
+class _RingInputs(NamedTuple):
     """All inputs that determine the owners: equal placements have equal tables."""
 
     members: tuple[RingMember, ...]
@@ -100,7 +100,7 @@ class _Placement(NamedTuple):
     virtual_nodes: int
 
 
-class _Change(NamedTuple):
+class _RingChange(NamedTuple):
     """How a placement differs from a ring from which its table can be derived."""
 
     previous: Ring
@@ -109,7 +109,7 @@ class _Change(NamedTuple):
     segment_slots: int
 
 
-class _Table:
+class _OwnerTable:
     """The owners of all slots for one placement. All rings with this placement share the table."""
 
     __slots__ = (
@@ -117,10 +117,10 @@ class _Table:
         "unfilled",
     )  # fmt: skip
 
-    def __init__(self, placement: _Placement, runs: list[Run], change: _Change | None) -> None:
+    def __init__(self, placement: _RingInputs, runs: list[TokenRun], change: _RingChange | None) -> None:
         members = placement.members
         ids = tuple(member.id for member in members)
-        self._chooser = Chooser(ids, [member.zone for member in members], placement.owners_per_slot)
+        self._chooser = OwnerChooser(ids, [member.zone for member in members], placement.owners_per_slot)
         self._runs = runs
         self._derivation: Derivation | None = None
         self._segment_slots = _segment_slots(sum(len(run.tokens) for run in runs))
@@ -170,7 +170,7 @@ class Ring:
         "_cursor", "_owners", "_slice_slots", "_table", "members", "owners_per_slot", "replicas", "virtual_nodes",
     )  # fmt: skip
 
-    def __init__(self, placement: _Placement, replicas: int, table: _Table, slice_slots: int) -> None:
+    def __init__(self, placement: _RingInputs, replicas: int, table: _OwnerTable, slice_slots: int) -> None:
         """Make a ring. Only `RingBuilder` and `build_ring` call this."""
         self.members: Final = placement.members
         """Sorted by id."""
@@ -276,14 +276,14 @@ class RingBuilder:
         _check(ordered, virtual_nodes)
         assert replicas >= 1
         assert len({member.id for member in ordered}) == len(ordered)
-        self._placement = _Placement(ordered, min(replicas, len(ordered)), virtual_nodes)
+        self._placement = _RingInputs(ordered, min(replicas, len(ordered)), virtual_nodes)
         self._replicas = replicas
         self._parts = _parts(ordered, virtual_nodes)
         self._cursor = 0
-        self._runs: list[Run] = []
+        self._runs: list[TokenRun] = []
         self._table = _tables.get(self._placement)
         self._ring: Ring | None = None
-        self._change: _Change | None = None
+        self._change: _RingChange | None = None
 
     @property
     def complete(self) -> Ring | None:
@@ -316,10 +316,12 @@ class RingBuilder:
                     return None
                 tokens += stop - start
             if self._table is None:
-                self._runs.append(Run(rank, _sorted_tokens(member_id, start, stop)))
+                self._runs.append(TokenRun(rank, _sorted_tokens(member_id, start, stop)))
             self._cursor += 1
         if self._ring is None:
-            table = self._table or _tables.get(self._placement) or _Table(self._placement, self._runs, self._change)
+            table = (
+                self._table or _tables.get(self._placement) or _OwnerTable(self._placement, self._runs, self._change)
+            )
             slice_slots = max(table.slice_slots, 0 if self._change is None else self._change.segment_slots)
             self._ring = Ring(self._placement, self._replicas, _interned(self._placement, table), slice_slots)
         return self._ring
@@ -333,13 +335,13 @@ def build_ring(members: Iterable[RingMember], replicas: int, virtual_nodes: int)
     return ring
 
 
-_tables: WeakValueDictionary[_Placement, _Table] = WeakValueDictionary()
+_tables: WeakValueDictionary[_RingInputs, _OwnerTable] = WeakValueDictionary()
 """All tables that a ring uses. Many nodes in one process share one table."""
-_tables_recent: deque[_Table] = deque(maxlen=TABLES_CACHED_MAX)
+_tables_recent: deque[_OwnerTable] = deque(maxlen=TABLES_CACHED_MAX)
 """The last tables used. This queue keeps them in memory."""
 
 
-def _interned(placement: _Placement, table: _Table) -> _Table:
+def _interned(placement: _RingInputs, table: _OwnerTable) -> _OwnerTable:
     _tables[placement] = table
     if table in _tables_recent:
         _tables_recent.remove(table)
@@ -401,7 +403,7 @@ def _slice_slots(segment_slots: int, runs: int) -> int:
     return segment_slots * FILL_SEGMENTS_MAX if runs <= FILL_RUNS_MAX else segment_slots
 
 
-def _change_from(previous: Ring, placement: _Placement) -> _Change | None:
+def _change_from(previous: Ring, placement: _RingInputs) -> _RingChange | None:
     """Return how a placement differs from a ring. None if its table cannot be derived, or is made sooner without."""
     members, owners_per_slot, virtual_nodes = placement
     zones_wanted = {min(owners_per_slot, len({item.zone for item in side})) for side in (members, previous.members)}
@@ -421,4 +423,4 @@ def _change_from(previous: Ring, placement: _Placement) -> _Change | None:
     segment_slots = SLOTS
     while segment_slots > 1 and lookups * segment_slots > FILL_LOOKUPS_MAX * SLOTS:
         segment_slots //= 2
-    return _Change(previous, departing, newcomers, segment_slots)
+    return _RingChange(previous, departing, newcomers, segment_slots)

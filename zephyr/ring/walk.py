@@ -20,7 +20,7 @@ assert 1 << _SLOT_BITS == SLOTS
 assert 1 << RANK_BITS >= MEMBERS_MAX
 
 
-class Run(NamedTuple):
+class TokenRun(NamedTuple):
     """A part of one member's tokens."""
 
     rank: int
@@ -38,7 +38,7 @@ def last_slot_before(token: int) -> int:
     return (token - midpoint(0)) >> SLOT_SHIFT
 
 
-def merge(runs: list[Run], low: int, high: int) -> list[int]:
+def merge(runs: list[TokenRun], low: int, high: int) -> list[int]:
     """Return the tokens until before `high`, and each run's next token after them, in the order of a walk from `low`.
 
     Each value is `token << 8 | rank`. A token behind the end of the circle has 2^64 added. Equal tokens are in order of
@@ -66,7 +66,7 @@ def walks(tokens: list[int], first: int, stop: int) -> list[bytes]:
     return found
 
 
-class Chooser:
+class OwnerChooser:
     """Turns the walks of one ring into owners. Slots with equal owners share their tuple."""
 
     def __init__(self, ids: tuple[NodeId, ...], zones: list[str], owners_per_slot: int) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import structlog
 
 from zephyr.api.server import HttpApi
-from zephyr.api.tls import Certificate, ServerTls, parse_certificate
+from zephyr.api.tls import ServerTls, TlsCertificate, parse_certificate
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.protocol.tokens import TokenLine, parse_tokens
@@ -52,7 +52,7 @@ class ClientSecurity:
         self._api.pages.happened()  # Event streams check their tokens when they wake.
         log.info("tokens", count=len(lines))
 
-    def _on_certificate(self, certificate: Certificate) -> None:
+    def _on_certificate(self, certificate: TlsCertificate) -> None:
         assert self._api.listener.tls is not None
         self._api.listener.tls.context = certificate.context
         log.info("tls-certificate", serial=certificate.serial, expires=expiry_text(certificate))
@@ -111,14 +111,14 @@ def open_tokens(settings: Settings) -> WatchedFiles[list[TokenLine]] | None:
     return file
 
 
-def open_certificate(settings: Settings) -> WatchedFiles[Certificate] | None:
+def open_certificate(settings: Settings) -> WatchedFiles[TlsCertificate] | None:
     """Read `--tls-cert` and `--tls-key`, if they are set. Raises ConfigError.
 
     An expired certificate replaces no other, but a node starts with one: its peers still need its replicas.
     """
-    files: WatchedFiles[Certificate] | None = None
+    files: WatchedFiles[TlsCertificate] | None = None
 
-    def parse(chain: bytes, key: bytes) -> Certificate:
+    def parse(chain: bytes, key: bytes) -> TlsCertificate:
         certificate = parse_certificate(chain, key)
         if files is not None and is_expired(certificate):
             raise ConfigError(f"the certificate expired on {expiry_text(certificate)}")
@@ -129,19 +129,19 @@ def open_certificate(settings: Settings) -> WatchedFiles[Certificate] | None:
     return files
 
 
-def is_expired(certificate: Certificate) -> bool:
+def is_expired(certificate: TlsCertificate) -> bool:
     """Return whether clients refuse the certificate for its age."""
     return certificate.expires_unix_s <= time.time()
 
 
-def chain_problem(certificate: Certificate) -> str:
+def chain_problem(certificate: TlsCertificate) -> str:
     """Return a sentence if a certificate of the chain has expired."""
     if certificate.chain_expires_unix_s > time.time():
         return ""
     return f"a certificate in the chain of --tls-cert expired on {expiry_text(certificate, of_chain=True)}"
 
 
-def expiry_text(certificate: Certificate, *, of_chain: bool = False) -> str:
+def expiry_text(certificate: TlsCertificate, *, of_chain: bool = False) -> str:
     """Return the end of the certificate's validity, or of its whole chain's, for a message."""
     unix_s = certificate.chain_expires_unix_s if of_chain else certificate.expires_unix_s
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(unix_s))

@@ -29,7 +29,7 @@ from typing import NamedTuple
 import structlog
 
 from zephyr.config import Settings
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import excess_bytes
 from zephyr.resources.policy import resize, taken_from_store_bytes
 from zephyr.store.store import Store
@@ -118,7 +118,7 @@ class MemoryGuard:
         self,
         settings: Settings,
         store: Store,
-        ledger: Ledger,
+        ledger: MemoryLedger,
         processes: int,
         others: Sequence[Callable[[], None]] = (),
     ) -> None:

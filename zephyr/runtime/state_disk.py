@@ -22,7 +22,7 @@ from zephyr.system import heap
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.system.clock import monotonic_s
 from zephyr.system.errors import error_name
-from zephyr.system.state_folder import StateFolder, StateReader, StateWriter, is_in_memory
+from zephyr.system.state_folder import FolderReader, FolderWriter, StateFolder, is_in_memory
 from zephyr.system.tasks import in_thread
 
 PIECE_BYTES = 4 << 20
@@ -49,7 +49,7 @@ class StateDisk:
         self._settings = settings
         self._processes = processes
         self._folder: StateFolder | None = None
-        self._found: StateReader | None = None
+        self._found: FolderReader | None = None
         """The file of the last life, while it has its name."""
         self._is_unspent = False
         self._turn = asyncio.Lock()
@@ -61,7 +61,7 @@ class StateDisk:
         self._notices: list[str] = []
         self._unusable = ""
         """Why `open` has failed."""
-        self._reserved: StateWriter | None = None
+        self._reserved: FolderWriter | None = None
         self._has_begun_saving = False
         self.time = SaveTime(settings)
         self.exit_s = inf
@@ -142,7 +142,7 @@ class StateDisk:
             await _call(partial(self.time.recall, self._folder.path))
             if reader.problem:
                 self._notices.append(f"its last save was incomplete: {reader.problem}")
-            progress = _Progress("state-loading", file=str(self._folder.path), of_bytes=reader.size_bytes)
+            progress = _ProgressLog("state-loading", file=str(self._folder.path), of_bytes=reader.size_bytes)
             while (piece := await _call(partial(reader.read, PIECE_BYTES))) and feed(piece):
                 progress.add(len(piece))
         except OSError as error:
@@ -242,7 +242,7 @@ class StateDisk:
         `saved_bytes` returns how much of the store the items so far have covered.
         """
         assert self._folder is not None
-        progress, problem = _Progress("state-writing", file=str(self._folder.path)), ""
+        progress, problem = _ProgressLog("state-writing", file=str(self._folder.path)), ""
         try:
             async with self._turn:
                 writer, self._reserved, self._has_begun_saving = self._reserved, None, True
@@ -268,7 +268,7 @@ class StateDisk:
             log.info("state-written", bytes=writer.size_bytes, took_s=progress.took_s)
         return problem
 
-    async def _write(self, writer: StateWriter, state: Iterator[bytes], progress: _Progress) -> None:
+    async def _write(self, writer: FolderWriter, state: Iterator[bytes], progress: _ProgressLog) -> None:
         """Raises OSError, also when time or memory runs out."""
         room_bytes = max(writer.reserved_bytes, await _call(self._room_bytes))
         piece = await _next_piece(state)
@@ -311,7 +311,7 @@ async def _next_piece(state: Iterator[bytes]) -> bytes:
     return b"".join(items)
 
 
-class _Progress:
+class _ProgressLog:
     """Logs a line at once, and another every `PROGRESS_PERIOD_S`."""
 
     def __init__(self, event: str, **fields: object) -> None:

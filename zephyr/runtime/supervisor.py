@@ -93,7 +93,7 @@ def members_of(settings: Settings) -> list[Settings]:
     return members
 
 
-class Machine:
+class Supervisor:
     """The members of this machine. Each one is a child process."""
 
     def __init__(self, settings: Settings, run: Callable[[Settings], int]) -> None:

@@ -23,7 +23,7 @@ from zephyr.store.record import (
 )
 
 
-class Entry(Plain):
+class UnpackedEntry(Plain):
     """A value and its attributes. It never changes."""
 
     FIELDS: ClassVar[tuple[str, ...]] = ("value", "content_type", "expires_unix_ms", "value_type", "extensions")
@@ -63,42 +63,44 @@ class Entry(Plain):
         """Return the length of the value as it was written."""
         return split_compressed(self.extensions)[0] if self.is_compressed else len(self.value)
 
-    def compressed(self) -> Entry:
+    def compressed(self) -> UnpackedEntry:
         """Return the entry of a new string, compressed if that is worth it."""
         frame = None if self.extensions else compress(self.value)
         if frame is None:
             return self
         extensions = compressed_extension(len(self.value))
-        return Entry(frame, self.content_type, self.expires_unix_ms, self.value_type, extensions)
+        return UnpackedEntry(frame, self.content_type, self.expires_unix_ms, self.value_type, extensions)
 
-    def expanded(self) -> Entry:
+    def expanded(self) -> UnpackedEntry:
         """Return the entry with its value as it was written. Raises `DamagedValueError`."""
         return self.with_value(expand(self.value, self.value_bytes())) if self.is_compressed else self
 
-    def with_body(self, body: Body) -> Entry:
+    def with_body(self, body: Body) -> UnpackedEntry:
         """Return the entry of a head with its body, and without the change that has led to it."""
         step = standstill(self.value)
-        return Entry(step, self.content_type, self.expires_unix_ms, self.value_type, self.extensions, body)
+        return UnpackedEntry(step, self.content_type, self.expires_unix_ms, self.value_type, self.extensions, body)
 
-    def with_expiry(self, expires_unix_ms: int) -> Entry:
+    def with_expiry(self, expires_unix_ms: int) -> UnpackedEntry:
         """Return the entry with another expiry."""
-        return Entry(self.value, self.content_type, expires_unix_ms, self.value_type, self.extensions, self.body)
+        return UnpackedEntry(
+            self.value, self.content_type, expires_unix_ms, self.value_type, self.extensions, self.body
+        )
 
-    def with_value(self, value: bytes) -> Entry:
+    def with_value(self, value: bytes) -> UnpackedEntry:
         """Return the entry with another value of the same type, which is not compressed."""
         extensions = split_compressed(self.extensions)[1] if self.is_compressed else self.extensions
-        return Entry(value, self.content_type, self.expires_unix_ms, self.value_type, extensions)
+        return UnpackedEntry(value, self.content_type, self.expires_unix_ms, self.value_type, extensions)
 
 
-def unpack_entry(record: bytes | None) -> Entry | None:
+def unpack_entry(record: bytes | None) -> UnpackedEntry | None:
     """Return the entry in a record."""
     if not record or record_is_tombstone(record):
         return None
     expires_unix_ms, content_type, value = unpack_stored(record)
-    return Entry(value, content_type, expires_unix_ms, record_type(record), record_extensions(record))
+    return UnpackedEntry(value, content_type, expires_unix_ms, record_type(record), record_extensions(record))
 
 
-def pack_entry(entry: Entry | None, version: Version, origin: Version = b"", cause: bytes = b"") -> bytes:
+def pack_entry(entry: UnpackedEntry | None, version: Version, origin: Version = b"", cause: bytes = b"") -> bytes:
     """Return the record of an entry, or a tombstone with `cause` as its value (`zephyr.store.removals`)."""
     if entry is None:
         return pack_record(version, cause, tombstone=True, origin=origin)

@@ -23,7 +23,7 @@ _GHOST_BYTES: Final = GHOST.size
 _HASH_BYTES: Final = _GHOST_BYTES - VERSION_BYTES
 
 
-class Forgotten:
+class ForgottenGhosts:
     """The last ghosts that found no room."""
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
 from zephyr.protocol.limits import SHARED_BYTES_MAX
 from zephyr.protocol.model import Version
-from zephyr.resources.ledger import Account
+from zephyr.resources.ledger import MemoryAccount
 from zephyr.store.record import VERSION_BYTES
 
 NAME_AT: Final = VERSION_BYTES + 2
@@ -39,7 +39,7 @@ assert PAGE_BYTES_USUAL + CHUNK_BYTES_USUAL + NAME_AT + KEY_BYTES_MAX <= SHARED_
 class Journal:
     """The latest lines. Without room, the oldest chunks go, and their readers see a gap."""
 
-    def __init__(self, account: Account) -> None:
+    def __init__(self, account: MemoryAccount) -> None:
         self.is_open = False
         self.first = 1
         """The number of the oldest chunk."""

@@ -40,7 +40,7 @@ def grace_ms(tier: int) -> int:
     return GRACE_MIN_MS << tier
 
 
-class Tier(TimedQueue):
+class ProtectionTier(TimedQueue):
     """The entries with one length of grace. Their sizes are not counted."""
 
     def __init__(self, number: int) -> None:
@@ -51,11 +51,11 @@ class Tier(TimedQueue):
         """The time of the front."""
 
 
-class Protected:
+class ProtectedSegment:
     """All tiers. Each method keeps `coldest` and `lapsing` up to date. They are empty only if all tiers are."""
 
     def __init__(self) -> None:
-        self._tiers = [Tier(number) for number in range(TIERS)]
+        self._tiers = [ProtectionTier(number) for number in range(TIERS)]
         self.coldest = self._tiers[0]
         """The tier whose front has the earliest time."""
         self.lapsing = self._tiers[0]
@@ -71,7 +71,7 @@ class Protected:
         if used_ms < tier.used_ms:
             self._see_front(tier)
 
-    def pop(self, tier: Tier) -> Key:
+    def pop(self, tier: ProtectionTier) -> Key:
         """Remove the first key of a tier, and return it."""
         key = tier.pop()
         self._see_front(tier)
@@ -107,7 +107,7 @@ class Protected:
         for tier in self._tiers:
             yield from tier.relocate(move, move_key)
 
-    def _see_front(self, changed: Tier) -> None:
+    def _see_front(self, changed: ProtectionTier) -> None:
         used_ms = changed.front_ms() if changed.keys else NEVER_MS
         if used_ms == changed.used_ms:
             return

@@ -21,12 +21,12 @@ from zephyr.protocol.keys import Key
 from zephyr.store.flush_marks import FlushMarks
 from zephyr.store.ghosts import Ghosts
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, version_unix_ms
-from zephyr.store.removals import ENDING_BYTES, after_all_endings, expiry_ending, flush_ending, tombstone_ending
+from zephyr.store.removals import REMOVAL_BYTES, after_all_removals, expiry_removal, flush_removal, tombstone_removal
 
-_NEVER: Final = b"\xff" * ENDING_BYTES
+_NEVER: Final = b"\xff" * REMOVAL_BYTES
 
 
-class Watch:
+class RemovalCauses:
     """Since when one store has seen all that became of the keys of each slot."""
 
     def __init__(self, ghosts: Ghosts, flushes: FlushMarks) -> None:
@@ -38,7 +38,7 @@ class Watch:
         """Vouch only for later endings in these slots, which this node has owned since that time."""
         for mark in self._flushes.marks:  # Their versions may be ahead of this node's clock.
             unix_ms = max(unix_ms, version_unix_ms(mark.version))
-        since = after_all_endings(unix_ms)
+        since = after_all_removals(unix_ms)
         for slot in slots:
             self._since[slot] = since
 
@@ -46,7 +46,7 @@ class Watch:
         """Return the mark of a key without an entry, followed by its ending if that counts."""
         ghost, flushes = self._ghosts.version_with_ending(slot, key), self._flushes
         if len(flushes.marks) > 0 and (flushed := flushes.version(key)) > (ghost or VERSION_ZERO):
-            ending = flush_ending(flushed)
+            ending = flush_removal(flushed)
             return flushed + ending if self._is_last(slot, ending) else flushed
         if len(ghost) == 0:
             return VERSION_ZERO
@@ -61,12 +61,12 @@ class Watch:
 
     def ending_of_expired(self, slot: int, record: bytes) -> bytes:
         """Return the same for a value that has expired, and is not a ghost yet."""
-        ending = expiry_ending(record)
+        ending = expiry_removal(record)
         return ending if self._is_watched(slot, ending) else b""
 
     def ending_of_deleted(self, slot: int, tombstone: bytes) -> bytes:
         """Return the same for a tombstone."""
-        ending = tombstone_ending(tombstone)
+        ending = tombstone_removal(tombstone)
         return ending if self._is_last(slot, ending) else b""
 
     def _is_watched(self, slot: int, ending: bytes) -> bool:

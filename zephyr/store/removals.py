@@ -38,7 +38,7 @@ CAUSES: Final[tuple[str, ...]] = ("unknown", "expired", "evicted", "deleted", "f
 """Their names in headers, metrics and pages."""
 RETOLD: Final = 8
 TIME_BYTES: Final = 6
-ENDING_BYTES: Final = TIME_BYTES + 1
+REMOVAL_BYTES: Final = TIME_BYTES + 1
 DELETION: Final = bytes([DELETED])
 """The value of the tombstone of an update that has deleted its key."""
 _CAUSE_BITS: Final = 0xFF ^ RETOLD
@@ -48,15 +48,15 @@ _EVICTION: Final = bytes([EVICTED])
 _FLUSH: Final = bytes([FLUSHED])
 
 
-def ending_cause(ending: bytes) -> int:
+def removal_cause(ending: bytes) -> int:
     """Return the cause in an ending. Bytes from a peer may be anything, and then it is `UNKNOWN`."""
-    if len(ending) != ENDING_BYTES:
+    if len(ending) != REMOVAL_BYTES:
         return UNKNOWN
     cause = ending[TIME_BYTES] & _CAUSE_BITS
     return cause if cause <= FLUSHED else UNKNOWN
 
 
-def ending_unix_ms(ending: bytes) -> int:
+def removal_unix_ms(ending: bytes) -> int:
     """Return the time of an ending."""
     return int.from_bytes(ending[:TIME_BYTES], "big")
 
@@ -68,25 +68,25 @@ def is_retold(ending: bytes) -> bool:
 
 def retold(ending: bytes) -> bytes:
     """Return the value of a tombstone that makes a miss with this ending final."""
-    return ending[:TIME_BYTES] + bytes([ending[TIME_BYTES] | RETOLD]) if ending_cause(ending) else b""
+    return ending[:TIME_BYTES] + bytes([ending[TIME_BYTES] | RETOLD]) if removal_cause(ending) else b""
 
 
-def expiry_ending(record: bytes) -> bytes:
+def expiry_removal(record: bytes) -> bytes:
     """Return the ending of a value whose TTL has ended."""
     return record[HEADER_BYTES:DEADLINE_END] + _EXPIRY
 
 
-def eviction_ending(now_unix_ms: int) -> bytes:
+def eviction_removal(now_unix_ms: int) -> bytes:
     """Return the ending of a value that finds no room now."""
     return now_unix_ms.to_bytes(TIME_BYTES, "big") + _EVICTION
 
 
-def flush_ending(version: Version) -> bytes:
+def flush_removal(version: Version) -> bytes:
     """Return the ending of the keys under a flush mark."""
     return version[:TIME_BYTES] + _FLUSH
 
 
-def tombstone_ending(record: bytes) -> bytes:
+def tombstone_removal(record: bytes) -> bytes:
     """Return the ending in a tombstone."""
     if len(record) == HEADER_BYTES:
         return b"" if version_is_of_update(record) else record[:TIME_BYTES] + DELETION
@@ -95,9 +95,9 @@ def tombstone_ending(record: bytes) -> bytes:
     if len(record) == start + 1 and record[start] == DELETED:
         return record[:TIME_BYTES] + DELETION
     value = record[start:]
-    return value if ending_cause(value) else b""
+    return value if removal_cause(value) else b""
 
 
-def after_all_endings(unix_ms: int) -> bytes:
+def after_all_removals(unix_ms: int) -> bytes:
     """Return bytes that are higher than all endings up to that millisecond, and lower than all later ones."""
     return unix_ms.to_bytes(TIME_BYTES, "big") + b"\xff"

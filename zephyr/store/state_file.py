@@ -42,7 +42,7 @@ from zephyr.protocol.events import Departure
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, SHARED_BYTES_MAX
 from zephyr.protocol.pages import SlotPart, pack_page
 from zephyr.store.large.body import Body, Snapshot
-from zephyr.store.large.head import is_head, state_of
+from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.pages import slot_parts
 from zephyr.store.store import Store
 
@@ -125,11 +125,11 @@ class StateWriter:
 
     def _add_with_bodies(self, part: SlotPart) -> Iterator[bytes]:
         heads = [(at, key, record) for at, (key, record) in enumerate(part.entries.items()) if is_head(record)]
-        found = [self._store.bodies.find(key, state_of(head)) for _, key, head in heads]
+        found = [self._store.bodies.find(key, revision_of(head)) for _, key, head in heads]
         yield from self._add_to_page(part.only(part.entries.keys() - {key for _, key, _ in heads}), b"", None)
         for (at, key, head), body in zip(heads, found, strict=True):
             alone = SlotPart(part.slot, {key: head}, part.used_ms[at : at + 1])
-            yield from self._add_to_page(alone, state_of(head), body)
+            yield from self._add_to_page(alone, revision_of(head), body)
 
     def _add_to_page(self, part: SlotPart, state: bytes, body: Body | None) -> Iterator[bytes]:
         count, size_bytes = _count(part), _size_bytes(part) + (0 if body is None else body.entries.size_bytes)
@@ -157,7 +157,7 @@ class StateWriter:
         lacking = [key for key in part.entries if key in bodies.lacking]
         for key in [key for key in lacking if store.stored(part.slot, key) == part.entries[key]]:
             head = bodies.lacking[key].last_head
-            if head and bodies.find(key, state_of(head)) is not None and store.after_flushes(key, head) == head:
+            if head and bodies.find(key, revision_of(head)) is not None and store.after_flushes(key, head) == head:
                 part.entries[key] = head
             else:
                 part = part.only(part.entries.keys() - {key})

@@ -33,7 +33,7 @@ COLD_SHARE_MAX: Final = 3 / 4
 """A key is cold if it was neither written nor used for `IN_USE_MS`, within these limits for the share of such keys."""
 
 
-class _Kind:
+class _SurplusQueue:
     """The unused copies by the time of their write, or the used ones by their last use."""
 
     def __init__(self) -> None:
@@ -57,14 +57,14 @@ class _Kind:
         return queue if queue.keys and left_bytes >= fresh_bytes else None
 
 
-class Surplus:
+class SurplusCopies:
     """The surplus copies of one store."""
 
     def __init__(self, values: Values, memory_bytes: int) -> None:
         self._values = values
         self._fresh_bytes = int(memory_bytes * FRESH_SHARE)
-        self._unused = _Kind()
-        self._used = _Kind()
+        self._unused = _SurplusQueue()
+        self._used = _SurplusQueue()
         self.write_bytes_left: int | None = None
         """How much more may be written before the list is outdated. None while the cluster heals, because all owners
         then evict their surplus copies first."""
@@ -127,7 +127,7 @@ class Surplus:
         queue = self._next_queue()
         return queue is self._unused.thirds or queue is self._used.thirds
 
-    def _kind(self, used_ms: int) -> _Kind:
+    def _kind(self, used_ms: int) -> _SurplusQueue:
         return self._used if used_ms else self._unused
 
     def _next_queue(self) -> TimedQueue | None:

@@ -38,7 +38,7 @@ _PROBLEM = "user.zephyr.problem"
 _MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
-class StateReader:
+class FolderReader:
     """A saved state. It keeps its name while it is read."""
 
     def __init__(self, descriptor: int) -> None:
@@ -65,7 +65,7 @@ class StateReader:
         os.close(self._descriptor)
 
 
-class StateWriter:
+class FolderWriter:
     """A state that gets its name only when all that was written is on the disk."""
 
     def __init__(self, part: Path, target: Path) -> None:
@@ -147,7 +147,7 @@ class StateFolder:
             os.close(self._locked)
             raise
 
-    def open(self) -> StateReader | None:
+    def open(self) -> FolderReader | None:
         """Open the saved state, if there is one."""
         try:
             descriptor = os.open(self.path, os.O_RDWR | _CAUTIOUS)  # For `wipe`.
@@ -160,7 +160,7 @@ class StateFolder:
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode) or status.st_uid != self._owner:
                 raise PermissionError("it is not a file of this user")
-            reader = StateReader(descriptor)
+            reader = FolderReader(descriptor)
             unless_opened.pop_all()
         return reader
 
@@ -169,10 +169,10 @@ class StateFolder:
         self.path.unlink(missing_ok=True)
         _sync_names(self._folder)
 
-    def create(self) -> StateWriter:
+    def create(self) -> FolderWriter:
         """Begin a new state."""
         self._folder.mkdir(0o700, parents=True, exist_ok=True)
-        return StateWriter(self._part, self.path)
+        return FolderWriter(self._part, self.path)
 
     def remove_abandoned(self, age_s: float) -> list[str]:
         """Remove the files of this cluster's nodes that have not run here for so long. Return the ids of those."""

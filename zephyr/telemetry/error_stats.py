@@ -34,7 +34,7 @@ class Sender:
         """From CLIENT SETNAME."""
 
 
-class Trouble:
+class ErrorCount:
     """The requests of one command that ended for one reason."""
 
     def __init__(self, sender: Sender, command: str, reason: str, *, is_public: bool) -> None:
@@ -62,12 +62,12 @@ class Trouble:
         return sum(count for step, count in self.steps.items() if step > first)
 
 
-class Troubles:
+class ErrorStats:
     """The table of one process."""
 
     def __init__(self) -> None:
-        self._named: dict[tuple[str, str, str], Trouble] = {}
-        self._others: dict[tuple[str, str], Trouble] = {}
+        self._named: dict[tuple[str, str, str], ErrorCount] = {}
+        self._others: dict[tuple[str, str], ErrorCount] = {}
 
     def count(
         self, sender: Sender, command: str, reason: str, detail: str, now_s: float, *, count: int = 1,
@@ -78,7 +78,9 @@ class Troubles:
         if row is None:
             if len(self._named) >= ROWS_MAX:
                 self._make_room(now_s)
-            row = self._named[sender.protocol, command, reason] = Trouble(sender, command, reason, is_public=is_public)
+            row = self._named[sender.protocol, command, reason] = ErrorCount(
+                sender, command, reason, is_public=is_public
+            )
         row.count += count
         row.sender, row.detail, row.last_s = sender, detail[:DETAIL_CHARACTERS_MAX], now_s
         row.add(int(now_s // STEP_S), count)
@@ -87,14 +89,14 @@ class Troubles:
         """Give up an old row, or else one of a client that floods the table, or else a rare one."""
         held = Counter([row.sender.address for row in self._named.values()])
 
-        def worth(row: Trouble) -> tuple[bool, bool, bool, int, float]:
+        def worth(row: ErrorCount) -> tuple[bool, bool, bool, int, float]:
             recent = row.recent(now_s)
             return recent > 0, held[row.sender.address] <= CLIENT_ROWS_USUAL, row.is_public, recent, row.last_s
 
         gone = min(self._named.values(), key=worth)
         del self._named[gone.sender.protocol, gone.command, gone.reason]
         others = self._others.setdefault(
-            (gone.sender.protocol, gone.reason), Trouble(gone.sender, OTHERS, gone.reason, is_public=True)
+            (gone.sender.protocol, gone.reason), ErrorCount(gone.sender, OTHERS, gone.reason, is_public=True)
         )
         others.count += gone.count
         for step, count in gone.steps.items():
@@ -102,7 +104,7 @@ class Troubles:
         if gone.last_s >= others.last_s:
             others.sender, others.last_s = gone.sender, gone.last_s
 
-    def rows(self) -> list[Trouble]:
+    def rows(self) -> list[ErrorCount]:
         """Return all rows. Each request is in exactly one."""
         return [*self._named.values(), *self._others.values()]
 

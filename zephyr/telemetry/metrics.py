@@ -36,7 +36,7 @@ from zephyr.protocol.loss_report import slot_share
 from zephyr.protocol.model import Authority, ClusterView, Instant
 from zephyr.protocol.versions import release_of
 from zephyr.replication.requests import REQUESTS_MAX
-from zephyr.resources.ledger import Ledger
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import BUFFERS
 from zephyr.store.removals import CAUSES
 from zephyr.system.cgroup import process_limit_bytes
@@ -66,7 +66,7 @@ VERDICT_AGREED = "agree"
 # --- the catalogue --------------------------------------------------------------------------------------
 
 
-class Spec(NamedTuple):
+class MetricSpec(NamedTuple):
     """The definition of one metric."""
 
     family: Any
@@ -77,23 +77,23 @@ class Spec(NamedTuple):
     """Maximum number of series of one node."""
 
 
-def _gauge(text: str, *labels: str, series_max: int = 1) -> Spec:
-    return Spec(GaugeMetricFamily, text, labels, series_max)
+def _gauge(text: str, *labels: str, series_max: int = 1) -> MetricSpec:
+    return MetricSpec(GaugeMetricFamily, text, labels, series_max)
 
 
-def _counter(text: str, *labels: str, series_max: int = 1) -> Spec:
-    return Spec(CounterMetricFamily, text, labels, series_max)
+def _counter(text: str, *labels: str, series_max: int = 1) -> MetricSpec:
+    return MetricSpec(CounterMetricFamily, text, labels, series_max)
 
 
-def _summary(text: str, *labels: str, series_max: int = 1) -> Spec:
-    return Spec(SummaryMetricFamily, text, labels, series_max)
+def _summary(text: str, *labels: str, series_max: int = 1) -> MetricSpec:
+    return MetricSpec(SummaryMetricFamily, text, labels, series_max)
 
 
-def _histogram(text: str, *labels: str, series_max: int = 1) -> Spec:
-    return Spec(HistogramMetricFamily, text, labels, series_max)
+def _histogram(text: str, *labels: str, series_max: int = 1) -> MetricSpec:
+    return MetricSpec(HistogramMetricFamily, text, labels, series_max)
 
 
-CATALOGUE: dict[str, dict[str, Spec]] = {
+CATALOGUE: dict[str, dict[str, MetricSpec]] = {
     "Client requests": {
         "zephyr_requests": _counter(
             "Client requests, by operation and HTTP status. Redis commands count as their HTTP equivalents.",
@@ -344,7 +344,7 @@ class Metrics(Collector):
         """Functions of the adapters that return their counts by the name of the metric. Each scrape calls them."""
         self.saturation: dict[str, Callable[[], float]] = {}
         """Functions that return the fill level of each limited resource of the adapters, from 0 to 1."""
-        self.ledger: Ledger | None = None
+        self.ledger: MemoryLedger | None = None
         self.connections: Callable[[], int] | None = None
         """Returns the number of clients' open connections."""
         self.requests = RequestCounts()

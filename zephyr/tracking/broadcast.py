@@ -12,8 +12,8 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol.model import Version
-from zephyr.resources.ledger import Account
-from zephyr.tracking.readers import Reader, Reason
+from zephyr.resources.ledger import MemoryAccount
+from zephyr.tracking.readers import Reason, TrackingReader
 
 REPEAT_S: Final = 2.0
 PREFIX_BYTES: Final = 480
@@ -23,19 +23,19 @@ OWN_VERSIONS_MAX: Final = 4096
 OWN_VERSION_BYTES: Final = 160
 
 
-class Broadcast:
+class BroadcastPrefixes:
     """The prefixes of all readers."""
 
-    def __init__(self, account: Account) -> None:
-        self.cleared_s: OrderedDict[Reader, float] = OrderedDict()
+    def __init__(self, account: MemoryAccount) -> None:
+        self.cleared_s: OrderedDict[TrackingReader, float] = OrderedDict()
         """When each reader last had no copies, the earliest first."""
         self._account = account
-        self._prefixes: dict[Reader, list[bytes]] = {}
+        self._prefixes: dict[TrackingReader, list[bytes]] = {}
         self._prefixes_bytes = 0
         """They may take half of the account, and displace copies."""
-        self._by_prefix: dict[bytes, dict[Reader, None]] = {}
+        self._by_prefix: dict[bytes, dict[TrackingReader, None]] = {}
         self._lengths: Counter[int] = Counter()
-        self._own: OrderedDict[Version, Reader] = OrderedDict()
+        self._own: OrderedDict[Version, TrackingReader] = OrderedDict()
         self._doubt: Reason | None = None
         self._repeat_s = -inf
 
@@ -49,11 +49,11 @@ class Broadcast:
         """The lookups that one key takes."""
         return len(self._lengths)
 
-    def prefixes_of(self, reader: Reader) -> list[bytes]:
+    def prefixes_of(self, reader: TrackingReader) -> list[bytes]:
         """Return a reader's prefixes."""
         return self._prefixes.get(reader, [])
 
-    def adds(self, reader: Reader, prefixes: list[bytes], now_s: float) -> bool:
+    def adds(self, reader: TrackingReader, prefixes: list[bytes], now_s: float) -> bool:
         """Give a reader further prefixes, of which none overlaps another of its own. Return False without room."""
         size_bytes = sum([PREFIX_BYTES + len(prefix) for prefix in prefixes])
         if self._prefixes_bytes + size_bytes > self._account.bytes_max // 2:
@@ -72,7 +72,7 @@ class Broadcast:
         self._prefixes_bytes += size_bytes
         self._account.add(size_bytes)
 
-    def remove(self, reader: Reader) -> None:
+    def remove(self, reader: TrackingReader) -> None:
         """Forget a reader, if it has prefixes."""
         self.cleared_s.pop(reader, None)
         for prefix in self._prefixes.pop(reader, []):
@@ -87,7 +87,7 @@ class Broadcast:
             self._account.add(-OWN_VERSION_BYTES * len(self._own))
             self._own.clear()
 
-    def note_own(self, reader: Reader, version: Version) -> None:
+    def note_own(self, reader: TrackingReader, version: Version) -> None:
         """Keep the lines of a write from the reader that has made it."""
         if version not in self._own:
             self._own[version] = reader
@@ -96,9 +96,9 @@ class Broadcast:
             else:
                 self._account.add(OWN_VERSION_BYTES)
 
-    def listeners(self, name: bytes, version: Version) -> list[Reader]:
+    def listeners(self, name: bytes, version: Version) -> list[TrackingReader]:
         """Return who must hear of a line."""
-        found: list[Reader] = []
+        found: list[TrackingReader] = []
         writer = self._own.get(version)
         for length in self._lengths:
             if length <= len(name) and (readers := self._by_prefix.get(name[:length])) is not None:
@@ -121,7 +121,7 @@ class Broadcast:
         while self.cleared_s and self.cleared_s[oldest := next(iter(self.cleared_s))] < aged_s:
             self._clear(oldest, "age", now_s)
 
-    def _clear(self, reader: Reader, reason: Reason, now_s: float) -> None:
+    def _clear(self, reader: TrackingReader, reason: Reason, now_s: float) -> None:
         self.cleared_s[reader] = now_s
         self.cleared_s.move_to_end(reader)
         reader.tell_all(reason)

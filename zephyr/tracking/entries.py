@@ -11,8 +11,8 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
-from zephyr.resources.ledger import Account
-from zephyr.tracking.readers import Reader, Reason, Ticket
+from zephyr.resources.ledger import MemoryAccount
+from zephyr.tracking.readers import Reason, Ticket, TrackingReader
 
 ENTRY_BYTES: Final = 440
 COPY_BYTES: Final = 100
@@ -20,12 +20,12 @@ COPY_BYTES: Final = 100
 COPIES_BYTES: Final = 400
 ENDING_BYTES: Final = 80
 STEP_BYTES: Final = 500
-"""That of a `Copies` that is not empty, of an entry's early end, and of each step of the clock that has any."""
+"""That of a `ReaderCopies` that is not empty, of an entry's early end, and of each step of the clock that has any."""
 STEPS_PER_S: Final = 50
 """Entries whose time ends in the same step are invalidated together."""
 
 
-class Entry:
+class TrackedEntry:
     """One version of a key."""
 
     def __init__(self, key: Key, version: Version, read_s: float, *, is_miss: bool) -> None:
@@ -34,22 +34,22 @@ class Entry:
         self.read_s = read_s
         """The time of its first read."""
         self.is_miss = is_miss
-        self.holders: list[Copies] = []
+        self.holders: list[ReaderCopies] = []
         self.step: int | None = None
         """That in which it ends, if that is before its maximum age."""
         self.reason: Reason = "expiry"
-        self.older: Entry | None = None
-        self.newer: Entry | None = None
+        self.older: TrackedEntry | None = None
+        self.newer: TrackedEntry | None = None
 
 
-class Keyed:
+class EntriesByKey:
     """Entries by key. Unlike a plain dict, it frees memory as it empties."""
 
     def __init__(self) -> None:
-        self.by_key: dict[Key, Entry] = {}
+        self.by_key: dict[Key, TrackedEntry] = {}
         self._peak_count = 0
 
-    def unkey(self, entry: Entry) -> None:
+    def unkey(self, entry: TrackedEntry) -> None:
         """Remove an entry, if it is here."""
         if self.by_key.get(entry.key) is entry:
             del self.by_key[entry.key]
@@ -59,53 +59,53 @@ class Keyed:
             self.by_key, self._peak_count = dict(self.by_key), count
 
 
-class Copies(Keyed):
+class ReaderCopies(EntriesByKey):
     """Copies of one reader."""
 
-    def __init__(self, account: Account, reader: Reader, ticket: Ticket | None) -> None:
+    def __init__(self, account: MemoryAccount, reader: TrackingReader, ticket: Ticket | None) -> None:
         super().__init__()
         self.reader = reader
         self.ticket = ticket
         """The command whose reply must come before their names, if any."""
         self._account = account
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: TrackedEntry) -> None:
         """Add a copy of a key that has none here."""
         self._account.add(self._added_bytes(entry))
         self.by_key[entry.key] = entry
         entry.holders.append(self)
 
-    def remove(self, entry: Entry) -> None:
+    def remove(self, entry: TrackedEntry) -> None:
         """Remove a copy."""
         self.unkey(entry)
         entry.holders.remove(self)
         self._account.add(-self._added_bytes(entry))
 
-    def pop(self) -> Entry:
+    def pop(self) -> TrackedEntry:
         """Remove the latest copy."""
         entry = self.by_key.popitem()[1]
         self.remove(entry)
         return entry
 
-    def _added_bytes(self, entry: Entry) -> int:
+    def _added_bytes(self, entry: TrackedEntry) -> int:
         return (
             COPY_BYTES + (0 if entry.holders else ENTRY_BYTES + len(entry.key)) + (0 if self.by_key else COPIES_BYTES)
         )
 
 
-class Listed(Keyed):
+class ListedEntries(EntriesByKey):
     """The listed entries, at most one for each key."""
 
-    def __init__(self, account: Account) -> None:
+    def __init__(self, account: MemoryAccount) -> None:
         super().__init__()
-        self.oldest: Entry | None = None
-        self.newest: Entry | None = None
+        self.oldest: TrackedEntry | None = None
+        self.newest: TrackedEntry | None = None
         self._account = account
-        self._by_step: dict[int, Keyed] = {}
+        self._by_step: dict[int, EntriesByKey] = {}
         self._steps: list[int] = []
         """A heap of those steps, and of some that have become empty."""
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: TrackedEntry) -> None:
         """List the entry of a key that has none."""
         self.by_key[entry.key] = entry
         if self.newest is None:
@@ -114,7 +114,7 @@ class Listed(Keyed):
             self.newest.newer = entry
         entry.older, self.newest = self.newest, entry
 
-    def discard(self, entry: Entry) -> None:
+    def discard(self, entry: TrackedEntry) -> None:
         """Unlist an entry, or finish what `clear` has begun for it."""
         self.unkey(entry)
         older, newer = entry.older, entry.newer
@@ -135,14 +135,14 @@ class Listed(Keyed):
         self.by_key, self._by_step, self._steps = {}, {}, []
         self.oldest = self.newest = None
 
-    def end_at(self, entry: Entry, at_s: float, reason: Reason) -> None:
+    def end_at(self, entry: TrackedEntry, at_s: float, reason: Reason) -> None:
         """Let an entry end at this monotonic second at the latest."""
         step = int(at_s * STEPS_PER_S) + 1
         if entry.step is not None and entry.step <= step:
             return
         self._cancel_end(entry)
         if step not in self._by_step:
-            self._by_step[step] = Keyed()
+            self._by_step[step] = EntriesByKey()
             heappush(self._steps, step)
             self._account.add(STEP_BYTES)
         entry.step, entry.reason = step, reason
@@ -156,11 +156,11 @@ class Listed(Keyed):
             heappop(steps)
         return len(steps) > 0 and steps[0] <= now_s * STEPS_PER_S
 
-    def pop_ended(self) -> Entry:
+    def pop_ended(self) -> TrackedEntry:
         """Return such an entry, which the caller must `discard`."""
         return self._by_step[self._steps[0]].by_key.popitem()[1]
 
-    def _cancel_end(self, entry: Entry) -> None:
+    def _cancel_end(self, entry: TrackedEntry) -> None:
         step = entry.step
         if step is None:
             return

@@ -16,13 +16,13 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NO_RING, Instant, Version
 from zephyr.protocol.operations import AskChanges, Changes, reply_of
-from zephyr.replication.jobs import Context
-from zephyr.resources.scheduler import Kind, Worker
+from zephyr.replication.jobs import JobContext
+from zephyr.resources.scheduler import WorkClass, Worker
 from zephyr.ring.transition import AnyRing
 from zephyr.store.journal import line_end, line_is_tombstone, line_key
 from zephyr.store.record import VERSION_BYTES
 from zephyr.tracking.feeds import SILENCE_S, Feed, Feeds
-from zephyr.tracking.source import Source
+from zephyr.tracking.source import JournalSource
 
 TICK_S: Final = 0.02
 """In each tick, a node reads its own journal and that of one peer, or of enough to ask all in `ROUND_TICKS_MAX`."""
@@ -36,7 +36,7 @@ Report: TypeAlias = Callable[[Key, Version, bool], int]
 assert ROUND_TICKS_MAX * TICK_S + ASK_AGAIN_S <= SILENCE_S / 2
 
 
-class _Page:
+class _JournalPage:
     def __init__(self, feed: Feed, asked_s: float, answer: Changes) -> None:
         self.feed = feed
         self.asked_s = asked_s
@@ -45,10 +45,10 @@ class _Page:
         """The offset of the next line."""
 
 
-class Follower:
+class JournalFollower:
     """It exists while the node has tracking clients."""
 
-    def __init__(self, context: Context, source: Source, feeds: Feeds, report: Report) -> None:
+    def __init__(self, context: JobContext, source: JournalSource, feeds: Feeds, report: Report) -> None:
         self.feeds = feeds
         self.ring_version = NO_RING
         """The one that the feeds belong to."""
@@ -59,10 +59,10 @@ class Follower:
         self._report = report
         self._rings: tuple[AnyRing, ...] = ()
         self._tick_count = 0
-        self._pages: deque[_Page] = deque()
+        self._pages: deque[_JournalPage] = deque()
         """At most one for each member."""
-        self._share = context.scheduler.shares[Kind.INVALIDATIONS]
-        self._worker = Worker(context.scheduler, Kind.INVALIDATIONS, self._reads_pages)
+        self._share = context.scheduler.shares[WorkClass.INVALIDATIONS]
+        self._worker = Worker(context.scheduler, WorkClass.INVALIDATIONS, self._reads_pages)
 
     def stop(self) -> None:
         """Drop the pages, and ignore later answers."""
@@ -134,7 +134,7 @@ class Follower:
                 self.evicted_s = max(self.evicted_s, feed.turned_s)
             feed.turnover, feed.turned_s = answer.turnover, now.monotonic_s
         feed.epoch, feed.position, feed.ask_s = answer.epoch, answer.position, inf
-        self._pages.append(_Page(feed, asked_s, answer))
+        self._pages.append(_JournalPage(feed, asked_s, answer))
         self._context.ledger.accounts["journal"].add(len(answer.lines))
         if not self._worker.is_queued and not self._reads_pages(now):
             self._worker.wake()
@@ -153,11 +153,11 @@ class Follower:
             self._end(self._next_page(), now)
         return True
 
-    def _next_page(self) -> _Page:
+    def _next_page(self) -> _JournalPage:
         self._context.ledger.accounts["journal"].add(-len(self._pages[0].answer.lines))
         return self._pages.popleft()
 
-    def _end(self, page: _Page, now: Instant) -> None:
+    def _end(self, page: _JournalPage, now: Instant) -> None:
         """A member with a newer ring may know owners that this node does not follow, so it does not count as heard."""
         context, feed, answer = self._context, page.feed, page.answer
         feed.ask_s, feed.ring_version = -inf, answer.ring_version

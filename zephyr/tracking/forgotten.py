@@ -8,32 +8,32 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from zephyr.tracking.entries import Copies, Entry
-from zephyr.tracking.readers import Reader, Ticket
+from zephyr.tracking.entries import ReaderCopies, TrackedEntry
+from zephyr.tracking.readers import Ticket, TrackingReader
 
 
-class Forgotten:
+class FlushedCopies:
     """Those of all readers."""
 
     def __init__(self) -> None:
-        self._by_reader: dict[Reader, list[Copies]] = {}
+        self._by_reader: dict[TrackingReader, list[ReaderCopies]] = {}
         """The last are named first."""
-        self._ready: OrderedDict[Reader, None] = OrderedDict()
+        self._ready: OrderedDict[TrackingReader, None] = OrderedDict()
         """The readers that may take further names."""
 
-    def add(self, copies: Copies) -> None:
+    def add(self, copies: ReaderCopies) -> None:
         """Take copies that are not empty."""
         queue = self._by_reader.setdefault(copies.reader, [])
         queue.insert(len(queue) if copies.ticket is None else 0, copies)
         copies.reader.awaits_names = True
         self.resume(copies.reader)
 
-    def of(self, ticket: Ticket) -> Copies | None:
+    def of(self, ticket: Ticket) -> ReaderCopies | None:
         """Return the latest copies that wait for a reply, if it is that to this command."""
         queue = self._by_reader.get(ticket.reader)
         return queue[0] if queue is not None and queue[0].ticket is ticket else None
 
-    def resume(self, reader: Reader) -> None:
+    def resume(self, reader: TrackingReader) -> None:
         """Try a reader again."""
         if reader.awaits_names:
             self._ready[reader] = None
@@ -43,7 +43,7 @@ class Forgotten:
         for reader in self._by_reader:
             self.resume(reader)
 
-    def name_one(self) -> Entry | None:
+    def name_one(self) -> TrackedEntry | None:
         """Name and remove a copy, and return its entry. None if all must wait."""
         while self._ready:
             reader = next(iter(self._ready))
@@ -55,11 +55,11 @@ class Forgotten:
             del self._ready[reader]
         return None
 
-    def drop_one(self) -> Entry | None:
+    def drop_one(self) -> TrackedEntry | None:
         """Remove a copy without naming it, of the reader that has been behind for the longest time."""
         return self._pop(next(iter(self._by_reader))) if self._by_reader else None
 
-    def _pop(self, reader: Reader) -> Entry:
+    def _pop(self, reader: TrackingReader) -> TrackedEntry:
         queue = self._by_reader[reader]
         entry = queue[-1].pop()
         if not queue[-1].by_key:

@@ -8,13 +8,13 @@ from typing import Final
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.store.record import VERSION_ZERO
-from zephyr.tracking.readers import Reader, Ticket
+from zephyr.tracking.readers import Ticket, TrackingReader
 
 HELD_MAX_S: Final = 0.5
 """With NOLOOP, an invalidation waits this long for the outcome that tells whether the change is the reader's own."""
 
 
-class Flight:
+class InFlightRequest:
     """One request."""
 
     def __init__(self, ticket: Ticket, key: Key, generation: int, *, is_read: bool, is_quiet: bool) -> None:
@@ -29,19 +29,19 @@ class Flight:
         """The highest version that was reported."""
 
 
-class Flights:
+class InFlightRequests:
     """All of them, by key."""
 
     def __init__(self) -> None:
-        self._by_key: dict[Key, dict[Flight, None]] = {}
-        self._held_s: dict[Flight, float] = {}
+        self._by_key: dict[Key, dict[InFlightRequest, None]] = {}
+        self._held_s: dict[InFlightRequest, float] = {}
         """Those that hold an invalidation back -> the tick after which they began to; infinite before it."""
 
-    def add(self, flight: Flight) -> None:
+    def add(self, flight: InFlightRequest) -> None:
         """Note a request, before any owner is asked."""
         self._by_key.setdefault(flight.key, {})[flight] = None
 
-    def remove(self, flight: Flight) -> bool:
+    def remove(self, flight: InFlightRequest) -> bool:
         """Note its end. Return whether it has held an invalidation back."""
         del self._by_key[flight.key][flight]
         if not self._by_key[flight.key]:
@@ -57,7 +57,7 @@ class Flights:
             flight.newest = max(flight.newest, version)
         return len(flights)
 
-    def holds_back(self, reader: Reader, key: Key) -> bool:
+    def holds_back(self, reader: TrackingReader, key: Key) -> bool:
         """Return whether a write of the reader takes over the duty to tell it of a change."""
         for flight in self._by_key.get(key) or {}:
             if flight.is_quiet and flight.ticket.reader is reader:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, Literal, TypeAlias, get_args
 
 from zephyr.protocol.keys import Key, key_name
-from zephyr.resources.ledger import Account
+from zephyr.resources.ledger import MemoryAccount
 
 Reason: TypeAlias = Literal["change", "expiry", "age", "table-full", "unfollowed", "gap", "lost", "flush", "backlog"]
 REASONS: Final[tuple[str, ...]] = get_args(Reason)
@@ -25,7 +25,7 @@ NAMES_PART: Final = 4
 class Ticket:
     """One command of a reader."""
 
-    def __init__(self, reader: Reader, number: int, *, is_cached: bool) -> None:
+    def __init__(self, reader: TrackingReader, number: int, *, is_cached: bool) -> None:
         self.reader = reader
         self.number = number
         self.is_cached = is_cached
@@ -38,10 +38,10 @@ class Ticket:
         self.is_replied = False
 
 
-class Reader:
+class TrackingReader:
     """The core tells it, and its connection takes what is due."""
 
-    def __init__(self, account: Account, counts: dict[str, int], wake: Callable[[], object]) -> None:
+    def __init__(self, account: MemoryAccount, counts: dict[str, int], wake: Callable[[], object]) -> None:
         """`wake` is called when something becomes due. It must not enter the core."""
         self.is_closed = False
         self.skips_own = False

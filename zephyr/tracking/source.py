@@ -7,7 +7,7 @@ from typing import Final
 
 from zephyr.protocol.model import Instant, RingVersion
 from zephyr.protocol.operations import AskChanges, Changes
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 from zephyr.tracking.feeds import SILENCE_S
 
 KEPT_S: Final = 1.5 * SILENCE_S
@@ -16,10 +16,10 @@ TURNOVERS_PER_MEMORY: Final = 16
 """The turnover of a store grows by so much while its whole memory is written."""
 
 
-class Source:
+class JournalSource:
     """Answers the questions of all nodes, and of this one."""
 
-    def __init__(self, context: Context, epoch: int) -> None:
+    def __init__(self, context: JobContext, epoch: int) -> None:
         self.due_s = inf
         """The monotonic second at which `poll` has work."""
         self._context = context

@@ -15,7 +15,7 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
-from zephyr.resources.ledger import Account
+from zephyr.resources.ledger import MemoryAccount
 from zephyr.resources.policy import may_track
 from zephyr.tracking.entries import (
     COPIES_BYTES,
@@ -23,12 +23,12 @@ from zephyr.tracking.entries import (
     ENDING_BYTES,
     ENTRY_BYTES,
     STEP_BYTES,
-    Copies,
-    Entry,
-    Listed,
+    ListedEntries,
+    ReaderCopies,
+    TrackedEntry,
 )
-from zephyr.tracking.forgotten import Forgotten
-from zephyr.tracking.readers import Reader, Reason, Ticket
+from zephyr.tracking.forgotten import FlushedCopies
+from zephyr.tracking.readers import Reason, Ticket, TrackingReader
 
 READ_BYTES_MAX: Final = ENTRY_BYTES + COPY_BYTES + COPIES_BYTES + ENDING_BYTES + STEP_BYTES
 """The most that one read adds, without its key's length."""
@@ -40,21 +40,21 @@ HOLDERS_PER_STEP: Final = 256
 """Searching so many holders of an entry takes as long as one invalidation."""
 
 
-class Table:
+class TrackingTable:
     """The copies of all readers."""
 
-    def __init__(self, account: Account, tell: Callable[[Reader, Key, Reason], None]) -> None:
+    def __init__(self, account: MemoryAccount, tell: Callable[[TrackingReader, Key, Reason], None]) -> None:
         self.doubted_s = inf
         """The entries from this monotonic second on must go."""
         self.aged_s = -inf
         """So must those from before this one."""
         self.full_s = -inf
         """When a copy last had to go for lack of memory."""
-        self.listed = Listed(account)
-        self.forgotten = Forgotten()
+        self.listed = ListedEntries(account)
+        self.forgotten = FlushedCopies()
         self._account = account
         self._tell = tell
-        self._held: dict[Reader, Copies] = {}
+        self._held: dict[TrackingReader, ReaderCopies] = {}
         """The copies that are not forgotten."""
         self._kept_bytes: int | None = None
         """What a recall leaves to the account, until it is met."""
@@ -62,7 +62,7 @@ class Table:
         """When that first had to wait for a reader."""
         account.on_recall = self._on_recall
 
-    def hold(self, reader: Reader, read: Entry) -> Entry | None:
+    def hold(self, reader: TrackingReader, read: TrackedEntry) -> TrackedEntry | None:
         """Remember a read, and return the entry that stands for it. None if there is no room."""
         key, copies = read.key, self._held.get(reader)
         if (earlier := self.listed.by_key.get(key)) is not None:
@@ -78,23 +78,23 @@ class Table:
         if entry is read:
             self.listed.add(entry)
         if reader not in self._held:
-            self._held[reader] = Copies(self._account, reader, None)
+            self._held[reader] = ReaderCopies(self._account, reader, None)
         self._held[reader].add(entry)
         return entry
 
-    def name_after(self, ticket: Ticket, read: Entry) -> None:
+    def name_after(self, ticket: Ticket, read: TrackedEntry) -> None:
         """Remember a read that its ticket has no room for, only to name its key after the reply."""
         if not self._makes_room(read):
             return
         copies = self.forgotten.of(ticket)
         if copies is None:
-            copies = Copies(self._account, ticket.reader, ticket)
+            copies = ReaderCopies(self._account, ticket.reader, ticket)
             copies.add(read)
             self.forgotten.add(copies)
         elif read.key not in copies.by_key:
             copies.add(read)
 
-    def _makes_room(self, read: Entry) -> bool:
+    def _makes_room(self, read: TrackedEntry) -> bool:
         account, size_bytes, steps = self._account, READ_BYTES_MAX + len(read.key), 0
         before_bytes = account.used_bytes
         while not (may_track(account, size_bytes) or account.used_bytes + size_bytes <= before_bytes):
@@ -126,7 +126,7 @@ class Table:
             return 0
         return self._invalidate(entry, "change")
 
-    def forget(self, reader: Reader) -> None:
+    def forget(self, reader: TrackingReader) -> None:
         """Give up all copies of a reader. The caller must tell it, and `step` then names them."""
         copies = self._held.pop(reader, None)
         if copies is not None and copies.by_key:
@@ -159,7 +159,7 @@ class Table:
         """Return whether `step` has copies left that may be outdated, without their readers knowing."""
         return self.doubted_s < inf or self.listed.has_ended(now_s)
 
-    def _invalidate(self, entry: Entry, reason: Reason) -> int:
+    def _invalidate(self, entry: TrackedEntry, reason: Reason) -> int:
         self.listed.discard(entry)
         holders = [copies for copies in entry.holders if self._held.get(copies.reader) is copies]
         steps = len(entry.holders)
@@ -172,7 +172,7 @@ class Table:
                 copies.reader.tell_all("backlog")
         return steps
 
-    def _free(self, entry: Entry | None) -> int:
+    def _free(self, entry: TrackedEntry | None) -> int:
         """Finish the removal of a forgotten copy, if there was one."""
         if entry is None:
             return 0

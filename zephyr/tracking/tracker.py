@@ -26,17 +26,17 @@ from zephyr.protocol.requests import READ_AFTER_WRITE, READ_BEFORE_WRITE
 from zephyr.protocol.versions import needs_version
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.jobs import refused
-from zephyr.resources.scheduler import Kind, Worker
+from zephyr.resources.scheduler import WorkClass, Worker
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_expires_unix_ms, record_is_tombstone
-from zephyr.tracking.broadcast import Broadcast
-from zephyr.tracking.entries import Entry
+from zephyr.tracking.broadcast import BroadcastPrefixes
+from zephyr.tracking.entries import TrackedEntry
 from zephyr.tracking.feeds import SILENCE_S, Feeds
-from zephyr.tracking.follower import TICK_S, Follower
-from zephyr.tracking.in_flight import HELD_MAX_S, Flight, Flights
-from zephyr.tracking.readers import REASONS, Reader, Reason, Ticket
-from zephyr.tracking.source import Source
-from zephyr.tracking.table import Table
+from zephyr.tracking.follower import TICK_S, JournalFollower
+from zephyr.tracking.in_flight import HELD_MAX_S, InFlightRequest, InFlightRequests
+from zephyr.tracking.readers import REASONS, Reason, Ticket, TrackingReader
+from zephyr.tracking.source import JournalSource
+from zephyr.tracking.table import TrackingTable
 
 TOLD_WITHIN_S: Final = 3.0
 """Guarantee 11."""
@@ -72,13 +72,13 @@ class Tracker:
 
     def __init__(self, coordinator: Coordinator, epoch: int) -> None:
         context = self._context = coordinator.context
-        self.readers: dict[Reader, None] = {}
-        self.broadcast = Broadcast(context.ledger.accounts["tracking"])
+        self.readers: dict[TrackingReader, None] = {}
+        self.broadcast = BroadcastPrefixes(context.ledger.accounts["tracking"])
         self._coordinator = coordinator
-        self._source = Source(context, epoch)
-        self._follower: Follower | None = None
-        self._table = Table(context.ledger.accounts["tracking"], self._tell)
-        self._flights = Flights()
+        self._source = JournalSource(context, epoch)
+        self._follower: JournalFollower | None = None
+        self._table = TrackingTable(context.ledger.accounts["tracking"], self._tell)
+        self._flights = InFlightRequests()
         self._counts = dict.fromkeys(REASONS, 0)
         self._flushes: tuple[FlushMark, ...] = ()
         self._warming: dict[int, float] = {}
@@ -86,7 +86,7 @@ class Tracker:
         self._tick_s = inf
         self._urgent_s = inf
         """Since when the table has had urgent work."""
-        self._worker = Worker(context.scheduler, Kind.INVALIDATIONS, self._sweeps)
+        self._worker = Worker(context.scheduler, WorkClass.INVALIDATIONS, self._sweeps)
 
     def offer(self, services: Services) -> None:
         """Serve the peers."""
@@ -111,18 +111,18 @@ class Tracker:
 
     # --- readers --------------------------------------------------------------------------------------
 
-    def open(self, wake: Callable[[], object]) -> Reader:
+    def open(self, wake: Callable[[], object]) -> TrackingReader:
         """Return a new reader. A `TrackRequest` must follow."""
-        reader = Reader(self._context.ledger.accounts["invalidations"], self._counts, wake)
+        reader = TrackingReader(self._context.ledger.accounts["invalidations"], self._counts, wake)
         self.readers[reader] = None
         return reader
 
-    def dismiss(self, reader: Reader) -> None:
+    def dismiss(self, reader: TrackingReader) -> None:
         """Invalidate all copies of a reader, because a connection ends."""
         self._table.forget(reader)
         reader.tell_all(None)
 
-    def close(self, reader: Reader) -> None:
+    def close(self, reader: TrackingReader) -> None:
         """Forget a reader. After the last one, no journal is followed."""
         reader.close()
         del self.readers[reader]
@@ -141,7 +141,7 @@ class Tracker:
             return refused(needs_version(features.TRACKING, "tracking") if has_ring else context.no_ring_detail())
         if self._follower is None and self.readers:
             feeds = Feeds(context.settings.request_timeout, self._doubt)
-            self._follower = Follower(context, self._source, feeds, self._report)
+            self._follower = JournalFollower(context, self._source, feeds, self._report)
             self._follower.follow_ring(now)
             self._flushes, self._tick_s = context.replica.store.flush_marks, now.monotonic_s + TICK_S
         if self._follower is None or self._follower.follows_reachable():
@@ -169,7 +169,7 @@ class Tracker:
             self._coordinator.observers[result] = partial(self._end, request.key, is_deletion, flight)
         return result
 
-    def _begin(self, request: Request, ticket: Ticket) -> Flight | None:
+    def _begin(self, request: Request, ticket: Ticket) -> InFlightRequest | None:
         reader, is_read = ticket.reader, type(request) is ReadRequest
         if reader.is_closed:
             return None
@@ -182,14 +182,14 @@ class Tracker:
             request.is_tracked = is_tracked
         if not (is_tracked or is_quiet):
             return None
-        flight = Flight(ticket, request.key, self._generation(), is_read=is_read, is_quiet=is_quiet)
+        flight = InFlightRequest(ticket, request.key, self._generation(), is_read=is_read, is_quiet=is_quiet)
         self._flights.add(flight)
         return flight
 
     def _generation(self) -> int:
         return self._context.placements.generation + (0 if self._follower is None else self._follower.feeds.generation)
 
-    def _end(self, key: Key, is_deletion: bool, flight: Flight | None, outcome: Outcome, now: Instant) -> None:  # noqa: FBT001
+    def _end(self, key: Key, is_deletion: bool, flight: InFlightRequest | None, outcome: Outcome, now: Instant) -> None:  # noqa: FBT001
         """Take an outcome before its client does. So this node's readers hear of a write before its writer."""
         is_success = outcome.failure is None and not outcome.missing_bytes
         written = outcome.version if is_success and len(outcome.version) == VERSION_BYTES else b""
@@ -212,12 +212,12 @@ class Tracker:
             if not written or outcome.reads & READ_AFTER_WRITE:
                 self._hold(flight, outcome.seen, written, now)
 
-    def _hold(self, flight: Flight, record: bytes, written: Version, now: Instant) -> None:
+    def _hold(self, flight: InFlightRequest, record: bytes, written: Version, now: Instant) -> None:
         """Remember what a request has read. `record` is a value, a tombstone, or empty."""
         context, ticket, key, now_s = self._context, flight.ticket, flight.key, now.monotonic_s
         version = written or record[:VERSION_BYTES] or VERSION_ZERO
         is_value = len(record) > 0 and not record_is_tombstone(record)
-        read = Entry(key, version, now_s, is_miss=not is_value)
+        read = TrackedEntry(key, version, now_s, is_miss=not is_value)
         if ticket.drops_all or self._follower is None:
             ticket.reader.tell_after(ticket, key, "unfollowed")
             if ticket.drops_all and key not in ticket.keys:
@@ -256,7 +256,7 @@ class Tracker:
                 told_count += 1
         return lookup_count * LOOKUP_WORK + told_count * TELL_WORK
 
-    def _tell(self, reader: Reader, key: Key, reason: Reason) -> None:
+    def _tell(self, reader: TrackingReader, key: Key, reason: Reason) -> None:
         if not (reader.skips_own and reason == "change" and self._flights.holds_back(reader, key)):
             reader.tell(key, reason)
 
@@ -274,7 +274,7 @@ class Tracker:
 
     def _sweeps(self, now: Instant) -> bool:
         """Invalidate the copies that are due, while the turn has time. Return whether none is left."""
-        share = self._context.scheduler.shares[Kind.INVALIDATIONS]
+        share = self._context.scheduler.shares[WorkClass.INVALIDATIONS]
         while share.has_time():
             if not (steps := self._table.step(now.monotonic_s)):
                 return True
@@ -306,7 +306,7 @@ class Tracker:
                 self._tick(follower, now)
             self._end_warm_ups(now_s)
 
-    def _tick(self, follower: Follower, now: Instant) -> None:
+    def _tick(self, follower: JournalFollower, now: Instant) -> None:
         table, now_s = self._table, now.monotonic_s
         follower.tick(now)
         table.forgotten.resume_all()

@@ -8,7 +8,7 @@ from typing import Final
 from zephyr.protocol.model import Failure, Outcome, UpdateRequest
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN
 from zephyr.redis.draft import Draft
-from zephyr.store.entry import Entry
+from zephyr.store.entry import UnpackedEntry
 from zephyr.store.record import ValueType, type_words
 
 COUNTER_MIN: Final = INTEGER_MIN
@@ -22,9 +22,9 @@ def run_http(key: Draft, request: UpdateRequest) -> Outcome:
     entry = key.entry()
     expires_unix_ms = 0 if request.ttl_ms is None else key.now_unix_ms + request.ttl_ms
     if request.kind == "increment":
-        return _increment(key, entry or Entry(b"0", request.content_type, expires_unix_ms), request.step)
+        return _increment(key, entry or UnpackedEntry(b"0", request.content_type, expires_unix_ms), request.step)
     if request.kind == "put":
-        key.put_string(Entry(request.value, request.content_type, expires_unix_ms))
+        key.put_string(UnpackedEntry(request.value, request.content_type, expires_unix_ms))
     elif request.kind == "delete":
         key.delete()
     elif entry is None:
@@ -35,7 +35,7 @@ def run_http(key: Draft, request: UpdateRequest) -> Outcome:
     return Outcome()
 
 
-def _increment(key: Draft, entry: Entry, step: int) -> Outcome:
+def _increment(key: Draft, entry: UnpackedEntry, step: int) -> Outcome:
     if entry.value_type is not ValueType.STRING:
         return Outcome(Failure.WRONG_TYPE, f"the key holds {type_words(entry.value_type)}, not a counter")
     number = int(entry.value) if _COUNTER.fullmatch(entry.value) else COUNTER_MAX + 1

@@ -41,7 +41,7 @@ PART_COMMANDS_MAX: Final = 1024
 """More than a part runs."""
 
 
-class Part:
+class ReadPart:
     """The replies to some commands."""
 
     def __init__(self, replies: list[Reply], following: int) -> None:
@@ -54,7 +54,7 @@ class Part:
         return BodyReplies(pack_reply(self.replies), self.following)
 
 
-def part_of(key: Draft, block: Block, start: int, bytes_max: int, *, windows_picks: bool) -> Work[Part]:
+def part_of(key: Draft, block: Block, start: int, bytes_max: int, *, windows_picks: bool) -> Work[ReadPart]:
     """Make the replies to the first commands. The first of all continues at `start`."""
     replies: list[Reply] = []
     size_bytes = 0
@@ -74,11 +74,11 @@ def part_of(key: Draft, block: Block, start: int, bytes_max: int, *, windows_pic
         size_bytes += reply_bytes(reply)
         start = 0
         if key.window_following or size_bytes >= PART_BYTES_USUAL or key.meter.work >= PART_WORK_USUAL:
-            return Part(replies, key.window_following)
-    return Part(replies, 0)
+            return ReadPart(replies, key.window_following)
+    return ReadPart(replies, 0)
 
 
-class Reading:
+class LargeRead:
     """The reading of the state that one head names."""
 
     def __init__(self, request: ReadRequest, head: bytes, value_max: int, start: int = 0) -> None:
@@ -109,7 +109,7 @@ class Reading:
         request, done = self._request, len(self._replies)
         return ReadBody(request.key, self.head, encode(self.next_commands()), request.seed ^ done, self.start)
 
-    def next_part(self, body: Body, now_unix_ms: int, meter: Meter, *, windows_picks: bool = True) -> Work[Part]:
+    def next_part(self, body: Body, now_unix_ms: int, meter: Meter, *, windows_picks: bool = True) -> Work[ReadPart]:
         """Make the next replies. `windows_picks` tells whether the cluster has `features.WINDOWED_PICKS`."""
         request, done, entry = self._request, len(self._replies), unpack_entry(self.head)
         assert entry is not None
@@ -118,7 +118,7 @@ class Reading:
         bytes_max = min(reply_bytes_max(self._value_max), PAYLOAD_BYTES_MAX - PART_BYTES_USUAL)
         return part_of(key, self.next_commands(), self.start, bytes_max, windows_picks=windows_picks)
 
-    def is_last(self, part: Part) -> bool:
+    def is_last(self, part: ReadPart) -> bool:
         """Return whether the next part is the last."""
         return not part.following and len(self._replies) + len(part.replies) == len(self._request.commands)
 
@@ -189,7 +189,7 @@ class Reading:
         return outcome.replies is not None
 
 
-def reading_for(message: ReadBody, value_max: int) -> Reading:
+def reading_for(message: ReadBody, value_max: int) -> LargeRead:
     """Return the reading that a peer asks for. Raises `ValidationError`."""
     request = ReadRequest(message.key, seed=message.seed, commands=decode_block(message.commands))
-    return Reading(request, message.head, value_max, message.start)
+    return LargeRead(request, message.head, value_max, message.start)

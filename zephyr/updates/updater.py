@@ -22,10 +22,10 @@ from zephyr.protocol.requests import READ, WRITE
 from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
-from zephyr.redis.types.large import Growth
+from zephyr.redis.types.large import GrowthLimits
 from zephyr.resources.slices import SLICE_WORK
 from zephyr.store.compression import COMPRESS_WORK, VALUE_BYTES_MAX
-from zephyr.store.entry import Entry, pack_entry, unpack_entry
+from zephyr.store.entry import UnpackedEntry, pack_entry, unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record, record_expanded_bytes
 from zephyr.store.removals import DELETION, retold
@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 ROUND_WORK_MAX: Final = SLICE_WORK
 """Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
 SLOW_SCRIPTS_MAX: Final = 64
-ROUND_STEP_BYTES_USUAL: Final = 256 << 10
+ROUND_DELTA_BYTES_USUAL: Final = 256 << 10
 """A round also ends with the update that makes the head of a large collection this long."""
 
 
-class Base:
+class BaseValue:
     """What a round has found at a quorum."""
 
     def __init__(self, record: bytes, origin: Version = b"", *, is_ghost: bool = False) -> None:
@@ -59,12 +59,12 @@ class Base:
         self.applied: tuple[Version, ...] = ()
         """The contested plain writes that have taken effect before the record. They succeed if it is written again."""
 
-    def entry(self) -> Entry | None:
+    def entry(self) -> UnpackedEntry | None:
         """Return the entry, with its body if it has one."""
         entry = unpack_entry(self.record)
         return entry if entry is None or self.body is None else entry.with_body(self.body)
 
-    def is_like(self, other: Base) -> bool:
+    def is_like(self, other: BaseValue) -> bool:
         """Return whether updates come to the same on both. It does not matter which deletion a key is absent by."""
         if self.is_ghost != other.is_ghost or self.applied != other.applied:
             return False
@@ -73,11 +73,11 @@ class Base:
         return not self.applied and unpack_entry(self.record) is None and unpack_entry(other.record) is None
 
 
-class Decision:
+class Evaluation:
     """What the updates of a round come to. One of them may take several slices, and is then the last."""
 
     def __init__(
-        self, updater: Updater, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int
+        self, updater: Updater, base: BaseValue, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int
     ) -> None:
         self.is_made = False
         """Whether the last slice has run. Until then, only `work` and `count` have a meaning."""
@@ -126,15 +126,15 @@ class Decision:
         """Return whether a command that writes has begun, or has changed the value."""
         return len(self.record) > 0 or (self._paused is not None and self._paused.key.accesses & WRITE != 0)
 
-    def anew(self) -> Decision:
+    def anew(self) -> Evaluation:
         """Return the same decision before its first slice, when it holds no memory."""
-        return Decision(self._updater, self._base, self._requests, self._version, self._now_unix_ms)
+        return Evaluation(self._updater, self._base, self._requests, self._version, self._now_unix_ms)
 
-    def builds_on(self, base: Base) -> bool:
+    def builds_on(self, base: BaseValue) -> bool:
         """Return whether a later read has found the key as it was."""
         return base.is_like(self._base)
 
-    def holds_for(self, base: Base, requests: Sequence[UpdateRequest], version: Version) -> bool:
+    def holds_for(self, base: BaseValue, requests: Sequence[UpdateRequest], version: Version) -> bool:
         """Return whether a later read leads to the same decision. If so, the record gets that read's version."""
         count = self.count()
         if len(requests) < count or any(requests[at] is not self._requests[at] for at in range(count)):
@@ -154,7 +154,7 @@ class Decision:
         if run is not None and not self._runs(run, requests[len(outcomes)]):
             return
         while len(outcomes) < len(requests):
-            if self.work > ROUND_WORK_MAX or (self.body and len(self.record) > ROUND_STEP_BYTES_USUAL):
+            if self.work > ROUND_WORK_MAX or (self.body and len(self.record) > ROUND_DELTA_BYTES_USUAL):
                 break
             if not self._begins(requests[len(outcomes)]):
                 self._requests = requests[: len(outcomes) + 1]
@@ -212,7 +212,7 @@ class Decision:
         self.fault = draft.abandon(error)
         self.outcomes.append(Outcome(Failure.UNAVAILABLE, self.fault))
 
-    def _end(self, draft: Draft, request: UpdateRequest, changed: Entry | None, outcome: Outcome) -> None:
+    def _end(self, draft: Draft, request: UpdateRequest, changed: UnpackedEntry | None, outcome: Outcome) -> None:
         entry = self._entry
         if changed is None and draft.has_deleted and not isinstance(outcome.replies, Error):
             self._has_deleted = True
@@ -249,7 +249,7 @@ class Decision:
             return pack_record(version, b"", tombstone=True)
         return pack_record(version, b"", entry.expires_unix_ms, origin=base.origin)
 
-    def _pack(self, entry: Entry | None, version: Version, base: Base) -> bytes:
+    def _pack(self, entry: UnpackedEntry | None, version: Version, base: BaseValue) -> bytes:
         if entry is not None or not self._updater.has_endings():
             return pack_entry(entry, version, base.origin)
         return pack_entry(None, version, base.origin, DELETION if self._has_deleted else retold(base.ending))
@@ -270,7 +270,7 @@ class Updater:
         self._compresses = settings.compression == "on"
         self.is_too_large = is_too_large
         self._cluster_version = cluster_version
-        self._growth = Growth(settings)
+        self._growth = GrowthLimits(settings)
         self._slow_scripts: set[int] = set()
         """Hashes of the scripts that have taken the work of a whole round."""
         self._scripts: Scripts | None = None
@@ -295,13 +295,15 @@ class Updater:
         """Return whether an update calls a script that has been slow."""
         return bool(self._slow_scripts) and not self._slow_scripts.isdisjoint(_script_hashes(request))
 
-    def apply(self, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
+    def apply(
+        self, base: BaseValue, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int
+    ) -> Evaluation:
         """Run the first slice of a round's updates. The new record gets this version."""
-        decision = Decision(self, base, requests, version, now_unix_ms)
+        decision = Evaluation(self, base, requests, version, now_unix_ms)
         decision.advance()
         return decision
 
-    def draft(self, entry: Entry | None, request: UpdateRequest, version: Version, now_unix_ms: int) -> Draft:
+    def draft(self, entry: UnpackedEntry | None, request: UpdateRequest, version: Version, now_unix_ms: int) -> Draft:
         """Return the working copy for an update in the round with this version."""
         cluster_version = self._cluster_version()
         draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)

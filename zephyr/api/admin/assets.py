@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from zephyr.api.http.response import Response
+from zephyr.api.http.response import HttpResponse
 
 PAGE_PATH = b"/debug"
 FILES_PATH = "/debug/page/"
@@ -50,14 +50,14 @@ class Asset:
     tag: bytes
     """The ETag of the content."""
 
-    def response(self, if_none_match: bytes = b"") -> Response:
+    def response(self, if_none_match: bytes = b"") -> HttpResponse:
         """Return 200 with the content, or 304 if `If-None-Match` contains the current tag."""
         validators = b"ETag: %b\r\n%b" % (self.tag, _LOCKS)
         # The quotes are part of the tag. A `W/` before it does not matter (RFC 9110, section 13.1.2).
         if if_none_match.strip() == b"*" or self.tag in if_none_match:
-            return Response(304, validators)
+            return HttpResponse(304, validators)
         content = b"Content-Type: %b\r\nContent-Length: %d\r\n" % (self.content_type, len(self.content))
-        return Response(200, content + validators, self.content)
+        return HttpResponse(200, content + validators, self.content)
 
 
 @functools.cache

@@ -19,7 +19,7 @@ from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_dat
 from zephyr.api.http.scan import cursor_text, parse_cursor
 from zephyr.api.http.targets import key_text
 from zephyr.api.limits import checked_key
-from zephyr.api.scan import BEGINNING, Scan
+from zephyr.api.scan import BEGINNING, ClientScan
 from zephyr.config import SLOTS
 from zephyr.node import Node
 from zephyr.protocol import features
@@ -50,7 +50,7 @@ _ITEM_NAMES = {"hash": ("field", "value"), "zset": ("member", "score"), "set": (
 Json = dict[str, Any]
 
 
-class Browser:
+class KeyBrowser:
     """Makes the documents from the query of a request. Each method raises `RefusedError`."""
 
     def __init__(self, backend: Backend, now: Callable[[], Instant], node: Callable[[], Node]) -> None:
@@ -64,7 +64,7 @@ class Browser:
         database, cursor = _database(query), _text(query, "cursor")
         limit = parse_count("limit", _text(query, "limit", str(INSPECTED_KEYS_MAX)), INSPECTED_KEYS_MAX)
         start = parse_cursor(cursor) if cursor else BEGINNING
-        scan = Scan(ScanRequest(parse_prefix(_text(query, "prefix")), limit, start, database=database), SEARCH_S)
+        scan = ClientScan(ScanRequest(parse_prefix(_text(query, "prefix")), limit, start, database=database), SEARCH_S)
         with self._turn():
             began_s = self._now().monotonic_s
             while (request := scan.due(self._now().monotonic_s - began_s)) is not None:

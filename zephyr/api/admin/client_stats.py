@@ -10,7 +10,7 @@ from zephyr.api.http.targets import key_text
 from zephyr.protocol.keys import key_database, key_name
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.redis.replies import TOO_LARGE
-from zephyr.telemetry.error_stats import UNKNOWN_COMMAND, Sender, Trouble, Troubles
+from zephyr.telemetry.error_stats import UNKNOWN_COMMAND, ErrorCount, ErrorStats, Sender
 from zephyr.telemetry.slow_log import Rank, SlowLog
 
 SLOW_SHOWN_S = 300.0
@@ -19,7 +19,7 @@ HIDDEN_COMMAND = "(unknown)"
 _QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
 
 
-def experience(troubles: Troubles, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
+def experience(troubles: ErrorStats, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
     """Return the fields."""
     rows = [_trouble(row, now_s) for row in troubles.rows()]
     return {
@@ -41,7 +41,7 @@ def without_clients_text(info: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _trouble(row: Trouble, now_s: float) -> dict[str, Any]:
+def _trouble(row: ErrorCount, now_s: float) -> dict[str, Any]:
     return {
         **_sent(row.sender, row.command),
         "reason": row.reason,
@@ -54,7 +54,7 @@ def _trouble(row: Trouble, now_s: float) -> dict[str, Any]:
     }
 
 
-def _summary(row: Trouble) -> str:
+def _summary(row: ErrorCount) -> str:
     """Return words for people where the reason would mislead them or say too little. Programs rely on the reason."""
     if row.reason == UNKNOWN_COMMAND and row.detail:  # Only a command that Redis has comes with advice.
         return "not supported"

@@ -41,7 +41,7 @@ def _as_bits(slots: Iterable[int]) -> int:
     return int(digits[::-1], 2)
 
 
-class Copies:
+class ReplicaCounter:
     """Counts the copies for one node. It keeps each member's slots until the ring changes."""
 
     def __init__(self, node: Callable[[], Node]) -> None:
@@ -51,7 +51,7 @@ class Copies:
     async def count(self, nodes: Sequence[dict[str, Any]]) -> list[int]:
         """Return the number of slots with no live copy, with one, and so on up to the replication factor.
 
-        `nodes` are the answers of the members, as in `Gathered.nodes`.
+        `nodes` are the answers of the members, as in `ClusterSnapshot.nodes`.
         """
         node = self._node()
         rings, view, record = node.rebalancing.rings, node.view, node.record

@@ -1,7 +1,7 @@
 """The JSON documents of the pages for people and tools: a node's state, its view of the cluster, and its events.
 
 Each function only formats values of the node. The names in the documents are an interface: new names may be added, but
-no name may change. `Move`, `TimelineEntry` and the evidence in a certificate appear with the names of their fields. A
+no name may change. `SlotMove`, `TimelineEntry` and the evidence in a certificate appear with the names of their fields. A
 key is a percent-encoded string. Unknown values are null.
 """
 
@@ -19,7 +19,7 @@ from zephyr import __version__
 from zephyr.api.admin.client_stats import without_clients_text
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
-from zephyr.gossip.death_certificates import Certificate, Stub
+from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node
@@ -28,7 +28,7 @@ from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.loss_report import LossReport, slot_share
 from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
 from zephyr.protocol.versions import release_of
-from zephyr.ring.plan import Move
+from zephyr.ring.plan import SlotMove
 from zephyr.ring.slots import key_slot
 from zephyr.system.heap import resident_bytes
 from zephyr.telemetry.metrics import disagreements
@@ -209,7 +209,7 @@ def ring_page(node: Node) -> dict[str, Any]:
     }
 
 
-def plan_page(node: NodeStatus, moves: Sequence[Move]) -> dict[str, Any]:
+def plan_page(node: NodeStatus, moves: Sequence[SlotMove]) -> dict[str, Any]:
     """Return the slots that a change of the ring would move. The bytes are an estimate from this node's own slots."""
     own_slots = next((move.slots_before for move in moves if move.id == node.settings.id), 0)
     slot_bytes = node.store.bytes_used / own_slots if own_slots else None
@@ -282,7 +282,7 @@ def view_event(view: ClusterView) -> dict[str, Any]:
     return {"authority": view.authority, "digest": _digest(view), "disagreements": disagreements(view)}
 
 
-def certificate_page(held: Certificate | Stub, scheme: str = "http") -> dict[str, Any]:
+def certificate_page(held: DeathCertificate | ReportedDeath, scheme: str = "http") -> dict[str, Any]:
     """Return the report on a member's last death, or the URL of the report if another node made it."""
     url = f"{scheme}://{held.accuser_http}/debug/certificate/{quote(held.member.id, safe='')}"
     stub = {
@@ -291,7 +291,7 @@ def certificate_page(held: Certificate | Stub, scheme: str = "http") -> dict[str
         "accuser_url": url if held.accuser_http else None,
         "declared_at_unix_ms": held.declared_unix_ms,
     }
-    if isinstance(held, Stub):
+    if isinstance(held, ReportedDeath):
         return stub
     report = {
         **stub,

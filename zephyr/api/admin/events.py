@@ -23,7 +23,7 @@ HEARTBEAT = b": still here\n\n"
 """A heartbeat. It is a comment, so clients skip it."""
 
 
-class Follower:
+class EventStreamCursor:
     """The position of one client in the timeline."""
 
     __slots__ = ("_next", "_node", "_view")

@@ -28,9 +28,9 @@ from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
-from zephyr.api.admin.copies import LACKING, LACKING_PATH, Copies
+from zephyr.api.admin.copies import LACKING, LACKING_PATH, ReplicaCounter
 from zephyr.api.admin.debug import without_key_names
-from zephyr.api.admin.health import doubts, health_page
+from zephyr.api.admin.health import disputed_members, health_page
 from zephyr.api.admin.misses import misses_summary
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.http.openapi import CERTIFICATE, HISTORY, INFO, VIEWS
@@ -63,7 +63,7 @@ Document: TypeAlias = dict[str, Any]
 _Answer = TypeVar("_Answer")
 
 
-class Gathered(NamedTuple):
+class ClusterSnapshot(NamedTuple):
     """The answers of all members at one moment."""
 
     document: bytes
@@ -76,7 +76,7 @@ class Gathered(NamedTuple):
     """`document` without the names of keys."""
 
 
-class _Asked:
+class _QueriedMember:
     """A member, and the time that it has left. It is not charged while its answers wait for their turn here."""
 
     def __init__(self, member: Member) -> None:
@@ -84,7 +84,7 @@ class _Asked:
         self.left_s = ANSWER_MAX_S
 
 
-class _Rounds(Generic[_Answer]):
+class _SingleFlight(Generic[_Answer]):
     """One question to all members. Callers during a round, or shortly after it, share its answer."""
 
     def __init__(self) -> None:
@@ -109,7 +109,7 @@ class _Rounds(Generic[_Answer]):
             self._fresh_until_s = monotonic_s() + max(KEPT_S, KEPT_PER_PEER_S * peers)
 
 
-class Gatherer:
+class StatusCollector:
     """Asks the other members for one node. Call `close` at the end."""
 
     def __init__(self, node_id: NodeId) -> None:
@@ -118,11 +118,11 @@ class Gatherer:
         self._http = HttpPages(PEERS_MAX, ANSWER_BYTES_MAX)
         self._next_to_parse = asyncio.Lock()
         """Held for one turn of the loop. The answers come together, and would keep gossip and the lease waiting."""
-        self._states = _Rounds[Gathered]()
-        self._doubts = _Rounds[list[Document]]()
-        self._histories = _Rounds[bytes]()
+        self._states = _SingleFlight[ClusterSnapshot]()
+        self._doubts = _SingleFlight[list[Document]]()
+        self._histories = _SingleFlight[bytes]()
 
-    async def cluster(self, view: ClusterView, own: Callable[[], Document], copies: Copies) -> Gathered:
+    async def cluster(self, view: ClusterView, own: Callable[[], Document], copies: ReplicaCounter) -> ClusterSnapshot:
         """Return the answers of all members of the view.
 
         `own` returns the `views` and the `info` of this node. It is called when the others are asked, so that all data
@@ -158,7 +158,9 @@ class Gatherer:
         if member is None:
             return None
         try:
-            document = await self._get(_Asked(member), f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE)
+            document = await self._get(
+                _QueriedMember(member), f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE
+            )
         except (NoAnswerError, TimeoutError):
             return None
         # Only the report of the accuser itself has a cause.
@@ -178,8 +180,8 @@ class Gatherer:
         asked: list[MemberView],
         left_out: list[NodeId],
         own: Callable[[], Document],
-        copies: Copies,
-    ) -> Gathered:
+        copies: ReplicaCounter,
+    ) -> ClusterSnapshot:
         began_s = monotonic_s()
         mine = self._own_entry(view, own)
         said = await asyncio.gather(*(self._ask(row) for row in asked))
@@ -200,7 +202,7 @@ class Gatherer:
             head = json.dumps({**rest, "problems": health["problems"], "notices": health["notices"]})
             return f'{head[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode()
 
-        return Gathered(
+        return ClusterSnapshot(
             document(with_keys, sees_keys=True), list(nodes), left_out, document(without_keys, sees_keys=False)
         )
 
@@ -212,7 +214,7 @@ class Gatherer:
         if not self._is_linked(member):  # A release without pages for peers keeps none.
             return ""
         try:
-            return json.dumps({**await self._get(_Asked(member), "/debug/history", HISTORY), "id": member.id})
+            return json.dumps({**await self._get(_QueriedMember(member), "/debug/history", HISTORY), "id": member.id})
         except (NoAnswerError, TimeoutError):
             return ""
 
@@ -220,12 +222,12 @@ class Gatherer:
         return self.links is not None and self.links.reaches(member)
 
     async def _ask(self, row: MemberView) -> tuple[Document, str, str]:
-        """Return the entry of one member, for `Gathered.nodes` and as JSON."""
+        """Return the entry of one member, for `ClusterSnapshot.nodes` and as JSON."""
         said = await self._entry(row, dict)
         lacking = said.pop("lacking", None)
         texts = _texts(said)
         if said["answered"]:
-            doubted = doubts(said)
+            doubted = disputed_members(said)
             said["views"]["members"] = [item for item in said["views"]["members"] if item["id"] in doubted]
             said["lacking"] = lacking
         return said, *texts
@@ -236,7 +238,7 @@ class Gatherer:
         said = _silence(member.id, member.http)
         if row.is_restarting and row.gossip != "alive":
             return said | {"reason": VERDICT_RESTARTING}
-        asked = _Asked(member)
+        asked = _QueriedMember(member)
         try:
             views = _taken(narrow(await self._read(asked, "/debug/views")), VIEWS)
             if views["node"] != member.id:
@@ -251,11 +253,11 @@ class Gatherer:
                 said["reason"] = _GONE.get(row.gossip, failure)
         return said | {"took_ms": _ms_since(began_s)}
 
-    async def _get(self, asked: _Asked, path: str, schema: Document) -> Document:
+    async def _get(self, asked: _QueriedMember, path: str, schema: Document) -> Document:
         """Return the parts of a page that match this schema. Raises `NoAnswerError` or TimeoutError."""
         return _taken(await self._read(asked, path), schema)  # type: ignore[no-any-return]  # the schema of an object
 
-    async def _read(self, asked: _Asked, path: str) -> Document:
+    async def _read(self, asked: _QueriedMember, path: str) -> Document:
         member, began_s = asked.member, monotonic_s()
         async with asyncio.timeout(asked.left_s):
             if self.links is not None and self.links.reaches(member):

@@ -26,12 +26,12 @@ MANY_ERRORS = 30
 TROUBLES_NAMED_MAX = 3
 MEMBERS_NAMED_MAX = 5
 
-Said: TypeAlias = dict[str, Any]
+NodeEntry: TypeAlias = dict[str, Any]
 """One node's entry in `/debug/cluster`."""
 
 
 def health_page(
-    node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[NodeId], *, sees_keys: bool = False
+    node_id: NodeId, nodes: Sequence[NodeEntry], not_asked: Sequence[NodeId], *, sees_keys: bool = False
 ) -> dict[str, Any]:
     """Return the summary of all entries, as seen by the node `node_id`. The others may lack members without doubts."""
     own = next(node for node in nodes if node["id"] == node_id)
@@ -73,7 +73,7 @@ def health_page(
     }
 
 
-def doubts(node: Said) -> dict[NodeId, str]:
+def disputed_members(node: NodeEntry) -> dict[NodeId, str]:
     """Return the members about which a node's witnesses disagree, each with the reason."""
     is_cut = node["views"]["etcd"]["state"] == "unreachable" or _is_starting(node)
     return {
@@ -83,16 +83,16 @@ def doubts(node: Said) -> dict[NodeId, str]:
     }
 
 
-def _is_starting(node: Said) -> bool:
+def _is_starting(node: NodeEntry) -> bool:
     """Return whether a node has no ring, although nothing has gone wrong with etcd so far."""
     return _ring(node)[0] == "0" and (node["views"]["etcd"]["reason"] or "") in ("", REASON_AT_START)
 
 
-def _restarting(node: Said) -> list[NodeId]:
+def _restarting(node: NodeEntry) -> list[NodeId]:
     return [row["id"] for row in node["views"]["members"] if row["verdict"] == VERDICT_RESTARTING]
 
 
-def _of_zones(own: Said) -> Iterable[str]:
+def _of_zones(own: NodeEntry) -> Iterable[str]:
     """Yield the zones whose members hold far more keys than their weights ask for. The placement is intended."""
     rows = [row for row in own["views"]["members"] if row["in_ring"]]
     members = tuple(RingMember(row["id"], row.get("weight", 1.0), row.get("zone", "")) for row in rows)
@@ -109,7 +109,7 @@ def _some(ids: Sequence[NodeId]) -> str:
     return ", ".join(ids[:MEMBERS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def _of_memory(answered: Iterable[Said]) -> Iterable[str]:
+def _of_memory(answered: Iterable[NodeEntry]) -> Iterable[str]:
     for node in answered:
         if left_out := _info(node).get("copies_left_out"):
             yield f"{node['id']} had no memory for {left_out} copies in the last rebalancing"
@@ -117,7 +117,7 @@ def _of_memory(answered: Iterable[Said]) -> Iterable[str]:
             yield f"{node['id']} is near its memory limit, and has shrunk its store by {withheld_mib} MiB"
 
 
-def _problems_of_state_files(answered: Iterable[Said]) -> Iterable[str]:
+def _problems_of_state_files(answered: Iterable[NodeEntry]) -> Iterable[str]:
     for node in answered:
         file = _info(node).get("state_file", {})
         yield from (f"{node['id']}: {problem}" for problem in file.get("problems", ()))
@@ -126,7 +126,7 @@ def _problems_of_state_files(answered: Iterable[Said]) -> Iterable[str]:
             yield f"{node['id']} cannot serve {count} saved values without {absent}"
 
 
-def _notices_of_state_files(answered: Iterable[Said]) -> Iterable[str]:
+def _notices_of_state_files(answered: Iterable[NodeEntry]) -> Iterable[str]:
     """Yield what was lost at the start. Nothing can be done about it, so it is no problem."""
     for node in answered:
         file = _info(node).get("state_file", {})
@@ -134,7 +134,7 @@ def _notices_of_state_files(answered: Iterable[Said]) -> Iterable[str]:
         yield from (f"{node['id']}: {notice}" for notice in file.get("notices", ()))
 
 
-def _of_errors(answered: Iterable[Said], *, sees_keys: bool) -> Iterable[str]:
+def _of_errors(answered: Iterable[NodeEntry], *, sees_keys: bool) -> Iterable[str]:
     """Yield the most frequent of many recent errors. They may be an application's own fault, and so are no problem."""
     counts: Counter[str] = Counter()
     for node in answered:
@@ -145,7 +145,7 @@ def _of_errors(answered: Iterable[Said], *, sees_keys: bool) -> Iterable[str]:
         yield f"{counts.total()} requests were refused or failed in the last {RECENT_S} s ({named}); see zephyr top"
 
 
-def _notices(own: Said) -> Iterable[str]:
+def _notices(own: NodeEntry) -> Iterable[str]:
     """Yield what an operator should know, although it does not make the cluster unhealthy."""
     upgrade = own["views"]["upgrade"]
     if upgrade["state"] not in ("finished", None) and own["views"]["ring"]["owners"]:
@@ -154,7 +154,7 @@ def _notices(own: Said) -> Iterable[str]:
         yield f"{name} is drained, and owns nothing even after a restart; to end that, run zephyr drain {name} --undo"
 
 
-def _of_keyrings(answered: Iterable[Said]) -> Iterable[str]:
+def _of_keyrings(answered: Iterable[NodeEntry]) -> Iterable[str]:
     """Yield what is left to do when locking the cluster or rotating a key. Without any keyring, that is nothing."""
     by_keys: dict[str, list[NodeId]] = {}
     by_reason: dict[str, list[NodeId]] = {}
@@ -173,7 +173,7 @@ def _of_keyrings(answered: Iterable[Said]) -> Iterable[str]:
             yield f"plaintext is still accepted from peers on {', '.join(ids)}: {reason}"
 
 
-def _of_client_security(answered: Iterable[Said]) -> Iterable[str]:
+def _of_client_security(answered: Iterable[NodeEntry]) -> Iterable[str]:
     """Yield unusable files, and what is left to do when locking the client ports."""
     states = {node["id"]: _info(node).get("security", {}) for node in answered}
     yield from _merged(states)
@@ -191,11 +191,11 @@ def _merged(states: Mapping[NodeId, dict[str, Any]], field: str = "notices") -> 
     return (f"{', '.join(ids)}: {notice}" for notice, ids in by_notice.items())
 
 
-def _info(node: Said) -> dict[str, Any]:
+def _info(node: NodeEntry) -> dict[str, Any]:
     return node["info"] or {}
 
 
-def _of_the_ring(own: Said, answered: Iterable[Said]) -> Iterable[str]:
+def _of_the_ring(own: NodeEntry, answered: Iterable[NodeEntry]) -> Iterable[str]:
     mine = _ring(own)
     if mine[0] == "0":
         yield f"{own['id']} knows no ring yet"
@@ -205,7 +205,7 @@ def _of_the_ring(own: Said, answered: Iterable[Said]) -> Iterable[str]:
             yield f"{other['id']} has {_named(theirs, mine)}, {own['id']} has {_named(mine, theirs)}"
 
 
-def _ring(node: Said) -> tuple[str, str]:
+def _ring(node: NodeEntry) -> tuple[str, str]:
     """Return the number and the digest of a node's ring. The number is 0 without a ring."""
     ring = node["views"]["ring"]
     return ring["epoch"] or "0", ring["digest"] or ""
@@ -218,12 +218,12 @@ def _named(ring: tuple[str, str], other: tuple[str, str]) -> str:
     return f"ring {number}" if number != other[0] else f"ring {number} ({digest})"
 
 
-def _of_members(own: Said, answered: Iterable[Said]) -> Iterable[str]:
+def _of_members(own: NodeEntry, answered: Iterable[NodeEntry]) -> Iterable[str]:
     """Yield one sentence for each member on which a node's witnesses disagree, in this node's words if possible."""
-    told = doubts(own)
+    told = disputed_members(own)
     yield from (f"{member}: {reason}" for member, reason in told.items())
     for other in answered:
-        for member, reason in doubts(other).items():
+        for member, reason in disputed_members(other).items():
             if member not in told:
                 told[member] = reason
                 yield f"{member}, as {other['id']} sees it: {reason}"
@@ -234,12 +234,12 @@ def unreached_words(node_id: NodeId) -> str:
     return f" cannot reach {node_id} at the address that it announces"
 
 
-def _of_addresses(own: Said, answered: Sequence[Said]) -> Iterable[str]:
+def _of_addresses(own: NodeEntry, answered: Sequence[NodeEntry]) -> Iterable[str]:
     """Yield each member that runs, although most of the others cannot connect to it."""
     running = {node["id"] for node in answered}
     cut_from: dict[NodeId, list[NodeId]] = {}
     for node in answered:
-        doubted = doubts(node)
+        doubted = disputed_members(node)
         for row in node["views"]["members"]:
             if row["id"] in doubted and _runs_out_of_reach(row, has_answered=row["id"] in running):
                 cut_from.setdefault(row["id"], []).append(node["id"])
@@ -263,7 +263,7 @@ def _runs_out_of_reach(row: dict[str, Any], *, has_answered: bool) -> bool:
     return is_alive and row["routable"] is False and row["verdict"] != VERDICT_RESTARTING
 
 
-def _of_nodes(own: Said, nodes: Iterable[Said]) -> Iterable[str]:
+def _of_nodes(own: NodeEntry, nodes: Iterable[NodeEntry]) -> Iterable[str]:
     gone = {row["id"] for row in own["views"]["members"] if row["gossip"]["state"] in ("dead", "left")}
     gone.update(_restarting(own))
     for node in nodes:

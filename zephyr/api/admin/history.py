@@ -26,7 +26,7 @@ RECENT_STEPS = 3
 MINUTE_STEPS = 60 // STEP_S
 
 
-class _Reading(NamedTuple):
+class _CounterReading(NamedTuple):
     """The counters at one moment."""
 
     monotonic_s: float
@@ -36,13 +36,13 @@ class _Reading(NamedTuple):
     durations: Counter[str]
 
 
-class History:
+class LoadHistory:
     """The steps of one process, the oldest first, as JSON objects."""
 
     def __init__(self, counts: RequestCounts) -> None:
         self.steps: deque[dict[str, Any]] = deque(maxlen=STEPS_MAX)
         self._counts = counts
-        self._last: _Reading | None = None
+        self._last: _CounterReading | None = None
         self._causes: deque[dict[str, int]] = deque(maxlen=MINUTE_STEPS)
         """The misses by cause when each of the last steps began."""
 
@@ -75,7 +75,9 @@ class History:
     def sample(self, store: Store, now: Instant) -> None:
         """End a step, and begin the next. A step lasts longer than `STEP_S` if the event loop was blocked."""
         counts, last = self._counts, self._last
-        reading = _Reading(now.monotonic_s, counts.hits, counts.misses, store.evictions, Counter(counts.by_duration()))
+        reading = _CounterReading(
+            now.monotonic_s, counts.hits, counts.misses, store.evictions, Counter(counts.by_duration())
+        )
         self._last = reading
         self._causes.append(counts.by_cause())
         if last is None:

@@ -40,7 +40,7 @@ class _Incident:
 
 
 @dataclass
-class _Signs:
+class _MemberTimes:
     """The Unix ms at which this node saw what became of one member."""
 
     disconnected: int | None = None
@@ -59,17 +59,17 @@ class _Signs:
 
 def latest_incident(timeline: Iterable[TimelineEntry]) -> dict[str, Any]:
     """Return the field. Its `kind` is null if there was none."""
-    reader = _Reader()
+    reader = _TimelineReader()
     for entry in timeline:
         reader.read(entry)
     return asdict(reader.incident())
 
 
-class _Reader:
+class _TimelineReader:
     def __init__(self) -> None:
-        self._signs: dict[NodeId, _Signs] = {}
+        self._signs: dict[NodeId, _MemberTimes] = {}
         """Since each member was last known to be well."""
-        self._dead: dict[NodeId, _Signs] = {}
+        self._dead: dict[NodeId, _MemberTimes] = {}
         self._ended_unix_ms: int | None = None
         """When the last of `_dead` was back or replaced."""
         self._owners_left: int | None = None
@@ -110,7 +110,7 @@ class _Reader:
         )
 
     def _read_of_member(self, entry: TimelineEntry) -> None:
-        signs, at = self._signs.setdefault(entry.member, _Signs()), entry.at_unix_ms
+        signs, at = self._signs.setdefault(entry.member, _MemberTimes()), entry.at_unix_ms
         match entry.kind:
             case "peer-disconnected" if not signs.suspected and not signs.declared:
                 signs.disconnected = at
@@ -144,7 +144,7 @@ class _Reader:
             case "etcd-connected" if self._outage.back_s is None:
                 self._outage.back_s = _longest_s([self._outage.began_unix_ms], [at])
 
-    def _add(self, member: NodeId, signs: _Signs) -> None:
+    def _add(self, member: NodeId, signs: _MemberTimes) -> None:
         if self._ended_unix_ms is not None and self._ended_unix_ms < signs.first():
             self._dead = {}
         self._dead[member] = signs

@@ -1,6 +1,6 @@
 """Pages: all paths of a node except requests for keys. This is an ordinary aiohttp application.
 
-Its client is a `Page` (`zephyr.api.http.page`). Like a proxy, a page stands between this application and the
+Its client is a `AdminTransport` (`zephyr.api.http.page`). Like a proxy, a page stands between this application and the
 client's connection.
 """
 
@@ -19,19 +19,19 @@ import structlog
 from aiohttp import web
 
 from zephyr.api import errors
-from zephyr.api.access import Access, Role, audit
+from zephyr.api.access import AccessControl, Role, audit
 from zephyr.api.admin import debug
 from zephyr.api.admin.assets import PAGE_PATH, assets
-from zephyr.api.admin.browser import Browser
+from zephyr.api.admin.browser import KeyBrowser
 from zephyr.api.admin.client_stats import experience
-from zephyr.api.admin.copies import Copies, lacking_page
-from zephyr.api.admin.events import HEARTBEAT, Follower
-from zephyr.api.admin.gather import Gatherer
+from zephyr.api.admin.copies import ReplicaCounter, lacking_page
+from zephyr.api.admin.events import HEARTBEAT, EventStreamCursor
+from zephyr.api.admin.gather import StatusCollector
 from zephyr.api.admin.health import health_page
-from zephyr.api.admin.history import History
+from zephyr.api.admin.history import LoadHistory
 from zephyr.api.admin.incident import latest_incident
 from zephyr.api.admin.peer_pages import OwnPage, PeerPages
-from zephyr.api.admin.reservations import Disk, Reservations
+from zephyr.api.admin.reservations import Disk, DiskReservations
 from zephyr.api.admin.trends import of_events, of_load
 from zephyr.api.admission.controller import Caller
 from zephyr.api.backend import Backend, ask
@@ -39,17 +39,17 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
 from zephyr.api.http.headers import parse_event_id
 from zephyr.api.http.limits import HttpLimits
-from zephyr.api.http.page import Page
+from zephyr.api.http.page import AdminTransport
 from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_unix_ms, read_parameter
 from zephyr.api.http.request_stats import OTHER_PATH, count_problems
-from zephyr.api.http.response import Response
-from zephyr.api.http.responses import CLOSE, Responses
+from zephyr.api.http.response import HttpResponse
+from zephyr.api.http.responses import CLOSE, ResponseBuilder
 from zephyr.api.http.roles import KEY_NAMES_ROLE, role_of
-from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, Target, key_text, parse_key, parse_node_id
+from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, RequestTarget, key_text, parse_key, parse_node_id
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
 from zephyr.config import MEMBERS_MAX, Settings
-from zephyr.gossip.death_certificates import Stub
+from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node import Node
 from zephyr.node.shutdown import ORDER_KEPT_S
 from zephyr.protocol.events import (
@@ -62,7 +62,7 @@ from zephyr.protocol.events import (
 )
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import ExplainRequest, Failure, Instant, NodeId
-from zephyr.ring.plan import Plan, newcomers
+from zephyr.ring.plan import RebalancePlan, newcomers
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Metrics
 from zephyr.telemetry.request_counts import OTHER, PAGE
@@ -82,17 +82,17 @@ _EVENT_STREAM = {
 
 
 @dataclass(eq=False)
-class Pages:
+class AdminEndpoints:
     """The pages of one node."""
 
     settings: Settings
     backend: Backend
-    answers: Responses
+    answers: ResponseBuilder
     dispatch: Callable[[OperatorEvent], None]
     now: Callable[[], Instant]
     metrics: Metrics
     limits: HttpLimits
-    access: Access
+    access: AccessControl
     slow_log: SlowLog
     node: Node | None = None
     """None while the node is starting."""
@@ -105,18 +105,18 @@ class Pages:
     problems: list[Callable[[], list[str]]] = field(default_factory=list)
     """The same for what makes the cluster unhealthy."""
     disk: Disk | None = None
-    streams: dict[Page, asyncio.Event] = field(default_factory=dict)
+    streams: dict[AdminTransport, asyncio.Event] = field(default_factory=dict)
     """The endless answers in progress. Each has an event that wakes it."""
 
     def __post_init__(self) -> None:
         self._started = self.now()
         self._openapi_document: dict[str, Any] = {}
-        self.gatherer = Gatherer(self.settings.id)
-        self.history = History(self.metrics.requests)
-        self._copies = Copies(self.served_node)
-        self._reservations: Reservations | None = None
+        self.gatherer = StatusCollector(self.settings.id)
+        self.history = LoadHistory(self.metrics.requests)
+        self._copies = ReplicaCounter(self.served_node)
+        self._reservations: DiskReservations | None = None
         self._stop_turn = asyncio.Lock()
-        browser = Browser(self.backend, self.now, self.served_node)
+        browser = KeyBrowser(self.backend, self.now, self.served_node)
         self.application = web.Application(middlewares=[self._answer])
         self.application.on_response_prepare.append(_hide_server)
         # The connection has already checked the size of the headers.
@@ -288,7 +288,9 @@ class Pages:
         """Answer with the accuser's own report if it is available, otherwise like `_certificate`."""
         node, node_id = self.served_node(), _named(request)
         held = node.death_certificate(node_id)
-        if isinstance(held, Stub) and (told := await self.gatherer.certificate(node.view, held.accuser, node_id)):
+        if isinstance(held, ReportedDeath) and (
+            told := await self.gatherer.certificate(node.view, held.accuser, node_id)
+        ):
             return self._json(told)
         return await self._certificate(request)
 
@@ -296,7 +298,7 @@ class Pages:
         """Exchange status pages with other members over the peer links."""
         self.gatherer.links = PeerPages(self.served_node(), send, self._page_for_peer)
         if self.disk is not None:
-            self._reservations = Reservations(self.served_node(), self.disk, self.gatherer.links)
+            self._reservations = DiskReservations(self.served_node(), self.disk, self.gatherer.links)
 
     def _page_for_peer(self, path: str) -> OwnPage:
         match path.split("/"):
@@ -382,7 +384,7 @@ class Pages:
             raise RefusedError(
                 errors.BAD_PARAMETER, f"a ring has 1 to {MEMBERS_MAX} members; this one would have {len(members)}"
             )
-        plan = Plan(node.ring, members)
+        plan = RebalancePlan(node.ring, members)
         while (moves := plan.step()) is None:  # noqa: ASYNC110  # it works and waits for nothing, as in `_ring`
             await asyncio.sleep(0)
         return self._json(debug.plan_page(node.status(self.now()), moves))
@@ -427,8 +429,8 @@ class Pages:
         response = web.StreamResponse(headers=_EVENT_STREAM)
         if request.method == "HEAD":
             return response
-        follower = Follower(node, parse_event_id(request.headers.get("Last-Event-ID")))
-        page = cast("Page", request.transport)
+        follower = EventStreamCursor(node, parse_event_id(request.headers.get("Last-Event-ID")))
+        page = cast("AdminTransport", request.transport)
         page.header = CLOSE
         news = self.streams[page] = asyncio.Event()
         page.on_half_close = news.set
@@ -531,7 +533,7 @@ class Pages:
         return _written(self.answers.page(body, content_type, status))
 
 
-def _written(response: Response) -> web.Response:
+def _written(response: HttpResponse) -> web.Response:
     headers = {name.decode(): value.decode("latin-1") for name, value in response.headers}
     return web.Response(status=response.status, headers=headers, body=response.body or None)
 
@@ -541,15 +543,15 @@ async def _hide_server(_request: web.Request, response: web.StreamResponse) -> N
     response.headers.popall("Server", None)
 
 
-def _target(request: web.Request) -> Target:
+def _target(request: web.Request) -> RequestTarget:
     """Return the target as the client wrote it. aiohttp would decode keys as text."""
-    return cast("Page", request.transport).target
+    return cast("AdminTransport", request.transport).target
 
 
 def _caller(request: web.Request) -> Caller:
     if request.transport is None:
         raise ConnectionResetError
-    return cast("Page", request.transport).connection.caller
+    return cast("AdminTransport", request.transport).connection.caller
 
 
 def _sees_keys(request: web.Request) -> bool:

@@ -3,7 +3,7 @@
 The node that got the order asks the others by two paths of their pages for peers. A release that cannot reserve has no
 such pages, and says so.
 
-    /stop/reserve/ID    reserve for the order that the member ID has got -> `Outcome`
+    /stop/reserve/ID    reserve for the order that the member ID has got -> `DiskReservationResult`
     /stop/release/ID    that order is given up
 
 A reservation ends when the file is saved into it, when all its orders are given up, or after `KEPT_S`.
@@ -39,7 +39,7 @@ class Disk(Protocol):
     """This node's state folder (`zephyr.runtime.state_disk`)."""
 
     async def reserve(self, size_bytes: int) -> tuple[str, str]:
-        """Return the fields of an `Outcome`."""
+        """Return the fields of an `DiskReservationResult`."""
 
     async def unreserve(self) -> None:
         """Give the room back."""
@@ -48,7 +48,7 @@ class Disk(Protocol):
         """Return what an operator must repair, and what else is worth knowing."""
 
 
-class Outcome(msgspec.Struct, frozen=True):
+class DiskReservationResult(msgspec.Struct, frozen=True):
     """The answer of a member. Both texts are empty if it has its room."""
 
     obstacle: str
@@ -57,7 +57,7 @@ class Outcome(msgspec.Struct, frozen=True):
     """Why it has no reservation, although nothing is known to be in the way."""
 
 
-class Reservations:
+class DiskReservations:
     """Reserves this node's room, and has the other members reserve theirs."""
 
     def __init__(self, node: Node, disk: Disk, links: PeerPages) -> None:
@@ -89,7 +89,7 @@ class Reservations:
             if row.gossip == "alive" or (row.gossip == "suspect" and not row.is_restarting)
         ]
 
-    async def reserve_at(self, members: list[Member]) -> dict[NodeId, Outcome]:
+    async def reserve_at(self, members: list[Member]) -> dict[NodeId, DiskReservationResult]:
         """Have these members reserve their room."""
         outcomes = await asyncio.gather(*(self._ask(item, "reserve", RESERVE_MAX_S) for item in members))
         return {member.id: outcome for member, outcome in zip(members, outcomes, strict=True)}
@@ -98,49 +98,51 @@ class Reservations:
         """Give up this node's order."""
         await asyncio.gather(*(self._ask(item, "release", RELEASE_MAX_S) for item in members))
 
-    async def _ask(self, member: Member, verb: str, timeout_s: float) -> Outcome:
+    async def _ask(self, member: Member, verb: str, timeout_s: float) -> DiskReservationResult:
         own_id = self._node.settings.id
         try:
             if member.id == own_id:
-                return Outcome(**await asyncio.wait_for(self.serve(verb, own_id), timeout_s))
+                return DiskReservationResult(**await asyncio.wait_for(self.serve(verb, own_id), timeout_s))
             page = await self._links.read(member, f"/stop/{verb}/{own_id}", timeout_s)
         except TimeoutError:
-            return Outcome(f"it did not answer within {timeout_s:g} s")
+            return DiskReservationResult(f"it did not answer within {timeout_s:g} s")
         if isinstance(page, Refusal):
             if page.detail(str) == NO_SUCH_PAGE:
-                return Outcome("", "its release cannot reserve room")
-            return Outcome(f"it did not answer: {page.detail(str) or 'no reason is known'}"[:TEXT_CHARACTERS_MAX])
+                return DiskReservationResult("", "its release cannot reserve room")
+            return DiskReservationResult(
+                f"it did not answer: {page.detail(str) or 'no reason is known'}"[:TEXT_CHARACTERS_MAX]
+            )
         with contextlib.suppress(ValueError, RecursionError):
-            said = msgspec.json.decode(page.json, type=Outcome)
-            return Outcome(said.obstacle[:TEXT_CHARACTERS_MAX], said.doubt[:TEXT_CHARACTERS_MAX])
-        return Outcome("its answer cannot be read")
+            said = msgspec.json.decode(page.json, type=DiskReservationResult)
+            return DiskReservationResult(said.obstacle[:TEXT_CHARACTERS_MAX], said.doubt[:TEXT_CHARACTERS_MAX])
+        return DiskReservationResult("its answer cannot be read")
 
     # --- this node ------------------------------------------------------------------------------------
 
     async def serve(self, verb: str, by: NodeId) -> dict[str, Any]:
         """Return the page of a path above. The work goes on if the caller gives up, so it is never left half done."""
         if len(self._tasks) >= ORDERS_MAX or (verb == "reserve" and len(self._orders) >= ORDERS_MAX):
-            return msgspec.structs.asdict(Outcome("too many stops are under way"))
+            return msgspec.structs.asdict(DiskReservationResult("too many stops are under way"))
         work = self._reserve(by) if verb == "reserve" else self._release(by)
         return msgspec.structs.asdict(await asyncio.shield(spawn(asyncio.get_running_loop(), work, self._tasks)))
 
-    async def _reserve(self, by: NodeId) -> Outcome:
+    async def _reserve(self, by: NodeId) -> DiskReservationResult:
         async with self._turn:
             record = self._node.record
             size = StateSize(self._node.store, 0 if record is None else 2 * len(record.text))
             for _ in size.slices():
                 await asyncio.sleep(0)
-            outcome, loop = Outcome(*await self._disk.reserve(size.bytes_max)), asyncio.get_running_loop()
+            outcome, loop = DiskReservationResult(*await self._disk.reserve(size.bytes_max)), asyncio.get_running_loop()
             self._forget(by)
             self._orders[by] = loop.call_later(KEPT_S, lambda: spawn(loop, self._release(by), self._tasks))
             return outcome
 
-    async def _release(self, by: NodeId) -> Outcome:
+    async def _release(self, by: NodeId) -> DiskReservationResult:
         async with self._turn:
             self._forget(by)
             if not self._orders:
                 await self._disk.unreserve()
-            return Outcome("")
+            return DiskReservationResult("")
 
     def _forget(self, by: NodeId) -> None:
         if (timer := self._orders.pop(by, None)) is not None:

@@ -24,7 +24,7 @@ DISTANCE_MAX = 256.0
 HALVINGS = 32
 
 
-class Overload(NamedTuple):
+class OverloadedZone(NamedTuple):
     """The members of one zone that hold far too many keys, and the shares of the one that holds most."""
 
     zone: str
@@ -35,7 +35,7 @@ class Overload(NamedTuple):
 
 
 @functools.lru_cache(maxsize=1)
-def overloaded(members: tuple[RingMember, ...], replicas: int) -> list[Overload]:
+def overloaded(members: tuple[RingMember, ...], replicas: int) -> list[OverloadedZone]:
     """Return the zones whose members hold more than `SKEW_MAX` times the keys that they would hold without zones."""
     if len({member.zone for member in members}) <= 1:
         return []
@@ -44,7 +44,9 @@ def overloaded(members: tuple[RingMember, ...], replicas: int) -> list[Overload]
     for member, share, even_share in zip(members, shares(members, replicas), even, strict=True):
         if share > SKEW_MAX * even_share:
             by_zone.setdefault(member.zone, []).append((share, even_share, member.id))
-    return [Overload(zone, [item[2] for item in items], *max(items)[:2]) for zone, items in sorted(by_zone.items())]
+    return [
+        OverloadedZone(zone, [item[2] for item in items], *max(items)[:2]) for zone, items in sorted(by_zone.items())
+    ]
 
 
 def shares(members: Sequence[RingMember], replicas: int) -> list[float]:

@@ -23,12 +23,12 @@ from typing import Final, Protocol
 
 from zephyr.api.access import Token
 from zephyr.api.admission.memory_queue import MemoryQueues
-from zephyr.api.admission.queues import Gate, Stage, Turn, Waiter, Window
+from zephyr.api.admission.queues import AdmissionGate, InFlightLimit, QueuedWork, RequestStage, TurnBudget
 from zephyr.api.admission.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
 from zephyr.config import Settings
-from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.ledger import ClientAccount, MemoryLedger
 from zephyr.resources.request_policy import BATCH_CLAIMS_MAX, fits_small
 from zephyr.store.signatures import SIGNATURE_BYTES
 from zephyr.system.clock import monotonic_s
@@ -37,27 +37,29 @@ from zephyr.system.pauses import Pauses
 LIGHT_OPERATIONS_MAX: Final = 1024
 HEAVY_OPERATIONS_MAX: Final = 512
 """Operations that wait for peers. More would only queue up there, ahead of the light ones."""
-LIGHT_TURN: Final = Turn(slice_s=0.02, new_max=512)
+LIGHT_TURN: Final = TurnBudget(slice_s=0.02, new_max=512)
 """Queueing adds a third to the cost of a small request, so a few hundred of them start without it."""
-HEAVY_TURN: Final = Turn(slice_s=0.01, new_max=8)
+HEAVY_TURN: Final = TurnBudget(slice_s=0.01, new_max=8)
 RUNNING_PATIENCE: Final = 5
 """A batch that has begun waits this many times `--request-timeout` in a queue, unless the client set a deadline."""
 WINDOW_SHARE: Final = 1 / 4
 """Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
 
 
-class Admission:
+class AdmissionController:
     """The gates and queues of one node."""
 
-    def __init__(self, settings: Settings, ledger: Ledger, pauses: Pauses, shed: Counter[str]) -> None:
+    def __init__(self, settings: Settings, ledger: MemoryLedger, pauses: Pauses, shed: Counter[str]) -> None:
         """`shed` counts the work that was refused or dropped, by cause."""
         self._shed = shed
         self.pauses = pauses
         self.timeout_s = settings.request_timeout
         self.ledger = ledger
         window_bytes = int(ledger.accounts["peers"].bytes_max * WINDOW_SHARE)
-        self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
-        self.heavy = Gate(shed, Window(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_TURN, self._holds_heavy)
+        self.light = AdmissionGate(shed, InFlightLimit(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
+        self.heavy = AdmissionGate(
+            shed, InFlightLimit(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_TURN, self._holds_heavy
+        )
         self.bodies, self.responses = ledger.bodies, ledger.responses
         memory = self.memory = MemoryQueues(ledger, shed, self._on_progress)
         self.are_peers_behind: Callable[[], bool] = lambda: False
@@ -69,17 +71,17 @@ class Admission:
             "responses": memory.responses,
         }
 
-    def _holds_heavy(self, stage: Stage) -> bool:
-        return (stage is Stage.NEW and self._has_too_many_claims()) or self.are_peers_behind()
+    def _holds_heavy(self, stage: RequestStage) -> bool:
+        return (stage is RequestStage.NEW and self._has_too_many_claims()) or self.are_peers_behind()
 
     def _has_too_many_claims(self) -> bool:
-        return self.memory.responses.count(Stage.RUNNING) >= BATCH_CLAIMS_MAX
+        return self.memory.responses.count(RequestStage.RUNNING) >= BATCH_CLAIMS_MAX
 
     def _on_progress(self, now_s: float) -> None:
         if self._has_too_many_claims():
             self.heavy.note_progress(now_s)
 
-    def new_caller(self, token: Token, client: Client | None = None) -> Caller:
+    def new_caller(self, token: Token, client: CallerConnection | None = None) -> Caller:
         """Return the caller of a new connection."""
         return Caller(self, token, client)
 
@@ -92,7 +94,7 @@ class Admission:
         refuse: Callable[[RefusedError], None],
     ) -> None:
         """Queue for the room that `Reservation.take` did not give."""
-        stage = Stage.RUNNING if caller.gate is self.heavy else Stage.NEW
+        stage = RequestStage.RUNNING if caller.gate is self.heavy else RequestStage.NEW
         granted = partial(_granted, caller.room, size_bytes, resume)
         waiter = caller.waiter(granted, refuse, self.patience_s(stage, timeout_s))
         self.memory.responses.claim(stage, waiter, caller.room, size_bytes)
@@ -108,9 +110,9 @@ class Admission:
         if refused := await verdicts.get():
             raise refused
 
-    def patience_s(self, stage: Stage, timeout_s: float | None) -> float:
+    def patience_s(self, stage: RequestStage, timeout_s: float | None) -> float:
         """Return how long work may wait in a queue. `timeout_s` is the client's deadline, if it has set one."""
-        return timeout_s or self.timeout_s * (RUNNING_PATIENCE if stage is Stage.RUNNING else 1)
+        return timeout_s or self.timeout_s * (RUNNING_PATIENCE if stage is RequestStage.RUNNING else 1)
 
     def unreserved_room_bytes(self) -> int:
         """Return the size of the replies that an update may have without a reservation."""
@@ -139,7 +141,7 @@ def _granted(room: Reservation, size_bytes: int, resume: Callable[[], None]) -> 
     resume()
 
 
-class Client(Protocol):
+class CallerConnection(Protocol):
     """The connection behind a `Caller`."""
 
     def is_gone(self) -> bool:
@@ -174,7 +176,7 @@ class Caller:
         "wrote_s",
     )
 
-    def __init__(self, admission: Admission, token: Token, client: Client | None) -> None:
+    def __init__(self, admission: AdmissionController, token: Token, client: CallerConnection | None) -> None:
         self._admission = admission
         self.token = token
         self.authorization = ""
@@ -232,11 +234,13 @@ class Caller:
             self.fail(error)
             return None
 
-    def waiter(self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float) -> Waiter:
+    def waiter(
+        self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float
+    ) -> QueuedWork:
         """Return work of this caller that begins to wait now."""
         since_s = monotonic_s()
         on_resume = partial(self.guard, resume)
-        waiter = Waiter(
+        waiter = QueuedWork(
             self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None
         )
         waiter.on_progress, waiter.holds_memory = self.pass_pauses, self._holds_memory

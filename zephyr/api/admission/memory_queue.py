@@ -11,13 +11,13 @@ from collections import Counter
 from collections.abc import Callable
 
 from zephyr.api import errors
-from zephyr.api.admission.queues import Queue, Stage, Waiter
+from zephyr.api.admission.queues import QueuedWork, RequestStage, SheddingQueue
 from zephyr.api.admission.reservation import Reservation
 from zephyr.api.errors import Problem, RefusedError
-from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.ledger import ClientAccount, MemoryLedger
 from zephyr.resources.policy import recall
 from zephyr.resources.request_policy import (
-    Claim,
+    MemoryClaim,
     deadlock_victim,
     grant,
     holders_beyond_ceiling,
@@ -29,25 +29,25 @@ from zephyr.resources.request_policy import (
 from zephyr.system.clock import monotonic_s
 
 
-class MemoryQueue(Queue):
+class MemoryQueue(SheddingQueue):
     """The requests that wait for one account."""
 
     def __init__(
-        self, shed: Counter[str], ledger: Ledger, account: ClientAccount, subject: str, problem: Problem
+        self, shed: Counter[str], ledger: MemoryLedger, account: ClientAccount, subject: str, problem: Problem
     ) -> None:
         super().__init__(shed, subject, problem)
         self.account = account
         self._ledger = ledger
-        self.claims: dict[Waiter, Claim] = {}
+        self.claims: dict[QueuedWork, MemoryClaim] = {}
         self.before_sweep: Callable[[], object] = bool
         self.waiting_holders: Callable[[], set[object]] = set
         """Returns those of both queues."""
 
     def claim(
-        self, stage: Stage, waiter: Waiter, holder: Reservation, size_bytes: int, *, is_last: bool = False
+        self, stage: RequestStage, waiter: QueuedWork, holder: Reservation, size_bytes: int, *, is_last: bool = False
     ) -> None:
         """Queue for the bytes that `take` did not give. The holder has them when its work resumes."""
-        self.claims[waiter] = Claim(self.account, holder, size_bytes, is_last=is_last)
+        self.claims[waiter] = MemoryClaim(self.account, holder, size_bytes, is_last=is_last)
         self._ledger.bodies.end_transfer(holder)  # It needs more after all.
         self.account.waiting += 1
         self.account.total.waiting += 1
@@ -59,11 +59,11 @@ class MemoryQueue(Queue):
         for line in self._lines:
             for waiter in [waiter for waiter in line if self.claims[waiter].holder is holder]:
                 line.remove(waiter)
-                if self._leave(Stage.RECEIVED, waiter, now_s):
+                if self._leave(RequestStage.RECEIVED, waiter, now_s):
                     self._shed["overload"] += 1
                     waiter.refuse(RefusedError(refused.problem, refused.detail))
 
-    def _leave(self, stage: Stage, waiter: Waiter, now_s: float) -> bool:
+    def _leave(self, stage: RequestStage, waiter: QueuedWork, now_s: float) -> bool:
         del self.claims[waiter]
         self.account.waiting -= 1
         self.account.total.waiting -= 1
@@ -77,8 +77,8 @@ class MemoryQueue(Queue):
         if not self.claims:
             return
         met, now_s = grant(self._ledger, [*self.claims.values()], self.waiting_holders()), monotonic_s()
-        granted: list[Waiter] = []
-        for stage, line in zip(Stage, self._lines, strict=True):
+        granted: list[QueuedWork] = []
+        for stage, line in zip(RequestStage, self._lines, strict=True):
             for _ in range(len(line) if met else 0):
                 waiter = line.popleft()
                 claim = self.claims[waiter]
@@ -95,7 +95,7 @@ class MemoryQueue(Queue):
 class MemoryQueues:
     """Both queues. They share the total, so a request in one can wait for those in the other."""
 
-    def __init__(self, ledger: Ledger, shed: Counter[str], on_progress: Callable[[float], None]) -> None:
+    def __init__(self, ledger: MemoryLedger, shed: Counter[str], on_progress: Callable[[float], None]) -> None:
         self.bodies = MemoryQueue(shed, ledger, ledger.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
         self.responses = MemoryQueue(
             shed, ledger, ledger.responses, "other clients to read their responses", errors.OVERLOADED
@@ -123,7 +123,7 @@ class MemoryQueues:
         """Return whether requests wait for memory that the holders of this account could free."""
         return is_short(self._ledger, account, self._claims())
 
-    def _claims(self) -> list[Claim]:
+    def _claims(self) -> list[MemoryClaim]:
         return [*self.responses.claims.values(), *self.bodies.claims.values()]
 
     def _wake(self) -> None:

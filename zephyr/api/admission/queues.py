@@ -1,6 +1,6 @@
 """Queues in which client work waits for the event loop, for peers or for memory.
 
-A `Gate` shares out time and operations in flight; `zephyr.api.admission.memory_queue` does so with bytes. Both make work wait
+A `AdmissionGate` shares out time and operations in flight; `zephyr.api.admission.memory_queue` does so with bytes. Both make work wait
 before they refuse it, and both refuse by waiting time instead of queue length, after CoDel (Nichols and Jacobson,
 "Controlling Queue Delay", 2012):
 
@@ -53,7 +53,7 @@ STUCK_S: Final = 0.5
 """If a full gate sees no operation end for this long, they are waiting for a silent peer, and stop counting."""
 
 
-class Stage(enum.IntEnum):
+class RequestStage(enum.IntEnum):
     """How far a request has come. Lower stages go first, so that work already spent is not wasted."""
 
     RUNNING = 0
@@ -61,7 +61,7 @@ class Stage(enum.IntEnum):
     NEW = 2
 
 
-class Waiter:
+class QueuedWork:
     """Work in a queue. Exactly one of its callbacks is called, unless its client is gone."""
 
     def __init__(  # noqa: PLR0917
@@ -89,7 +89,7 @@ class Waiter:
         return now_s - self.counted_from_s > self.timeout_s * STALE_SHARE
 
 
-class _Pace:
+class _SheddingBudget:
     """How many refusals a queue can afford in one sweep."""
 
     def __init__(self) -> None:
@@ -110,15 +110,15 @@ class _Pace:
         return max(1, self._spare, int(whole))
 
 
-class Queue:
+class SheddingQueue:
     """Waiting work by stage, and the rule that sheds it."""
 
     def __init__(self, shed: Counter[str], subject: str, problem: Problem) -> None:
         self.waiting = 0
-        self._lines: tuple[deque[Waiter], ...] = tuple(deque() for _ in Stage)
-        self._overdue: deque[tuple[Waiter, str, float]] = deque()
+        self._lines: tuple[deque[QueuedWork], ...] = tuple(deque() for _ in RequestStage)
+        self._overdue: deque[tuple[QueuedWork, str, float]] = deque()
         """Work that no longer counts as waiting, and has yet to be told: its cause, and since when."""
-        self._pace = _Pace()
+        self._pace = _SheddingBudget()
         self._shed = shed
         self._subject = subject
         self._problem = problem
@@ -127,7 +127,7 @@ class Queue:
         self._sweep_timer: asyncio.TimerHandle | None = None
         self._is_woken = False
 
-    def wait(self, stage: Stage, waiter: Waiter) -> None:
+    def wait(self, stage: RequestStage, waiter: QueuedWork) -> None:
         """Queue work. Its callbacks never run inside this call."""
         if not self.waiting and not self._overdue:
             self._calm_s = waiter.since_s
@@ -143,7 +143,7 @@ class Queue:
             self._is_woken = True
             asyncio.get_running_loop().call_soon(self._on_woken)
 
-    def count(self, stage: Stage) -> int:
+    def count(self, stage: RequestStage) -> int:
         """Return how much work of this stage waits."""
         return len(self._lines[stage])
 
@@ -172,7 +172,7 @@ class Queue:
     def _serve(self) -> None:
         raise NotImplementedError
 
-    def _leave(self, stage: Stage, waiter: Waiter, now_s: float) -> bool:
+    def _leave(self, stage: RequestStage, waiter: QueuedWork, now_s: float) -> bool:
         """Account for work that was taken from its line. Return whether it is still wanted."""
         self.waiting -= 1
         waited_s = now_s - waiter.counted_from_s
@@ -182,11 +182,11 @@ class Queue:
         if waited_s >= waiter.timeout_s:
             self._overdue.append((waiter, "deadline", now_s))
             return False
-        if waited_s < TARGET_S and stage is Stage.NEW:
+        if waited_s < TARGET_S and stage is RequestStage.NEW:
             self._calm_s = now_s
         return True
 
-    def _refuse(self, waiter: Waiter, cause: str, now_s: float) -> None:
+    def _refuse(self, waiter: QueuedWork, cause: str, now_s: float) -> None:
         self._shed[cause] += 1
         detail = f"waited {now_s - waiter.since_s:.1f} s for {self._subject}; nothing was applied, try again later"
         waiter.refuse(RefusedError(self._problem, detail))
@@ -197,11 +197,11 @@ class Queue:
 
     def _sweep(self) -> None:
         now_s, allowance, overdue = monotonic_s(), self._pace.allowance(), self._overdue
-        for stage, line in zip(Stage, self._lines, strict=True):
-            is_early = stage is Stage.NEW and self.is_overloaded(now_s)
+        for stage, line in zip(RequestStage, self._lines, strict=True):
+            is_early = stage is RequestStage.NEW and self.is_overloaded(now_s)
             quota = min(SHED_PER_SWEEP_MAX, allowance - len(overdue)) if is_early else 0
-            kept: list[Waiter] = []
-            late: list[Waiter] = []
+            kept: list[QueuedWork] = []
+            late: list[QueuedWork] = []
             for waiter in line:
                 limit_s = waiter.timeout_s * OVERLOAD_SHARE if len(late) < quota else waiter.timeout_s
                 (kept if now_s - waiter.counted_from_s < limit_s else late).append(waiter)
@@ -221,13 +221,13 @@ class Queue:
             self._sweep_later()
         self.wake()
 
-    def _give_up(self, waiter: Waiter, now_s: float) -> None:
+    def _give_up(self, waiter: QueuedWork, now_s: float) -> None:
         """Decide to refuse work that was taken from its line."""
-        if self._leave(Stage.RECEIVED, waiter, now_s):  # A refusal is no sign of calm, however quick.
+        if self._leave(RequestStage.RECEIVED, waiter, now_s):  # A refusal is no sign of calm, however quick.
             self._overdue.append((waiter, "overload", now_s))
 
 
-class Window:
+class InFlightLimit:
     """Room for operations that wait for peers. It is full when either amount is used up."""
 
     def __init__(self, operations: int, size_bytes: int, moved_s: float = 0.0) -> None:
@@ -237,7 +237,7 @@ class Window:
         """When an operation last began or ended."""
 
 
-class Turn:
+class TurnBudget:
     """What a gate starts before the event loop must turn, and attend to gossip, etcd, peers and probes."""
 
     def __init__(self, slice_s: float, new_max: int) -> None:
@@ -246,16 +246,20 @@ class Turn:
         """Admitting a request costs nothing until its body arrives, so the slice alone would let the whole queue in."""
 
 
-class Gate(Queue):
+class AdmissionGate(SheddingQueue):
     """Lets work start while its slice of this turn of the event loop lasts, and its window has room."""
 
     def __init__(
-        self, shed: Counter[str], window: Window, turn: Turn, is_held: Callable[[Stage], bool] | None = None
+        self,
+        shed: Counter[str],
+        window: InFlightLimit,
+        turn: TurnBudget,
+        is_held: Callable[[RequestStage], bool] | None = None,
     ) -> None:
         """`is_held` returns whether something else keeps work of a stage from starting."""
         super().__init__(shed, "this node to catch up", OVERLOADED)
         self.empty_window = window
-        self.window = Window(window.operations, window.size_bytes)
+        self.window = InFlightLimit(window.operations, window.size_bytes)
         self.wave_bytes = min(window.size_bytes, WAVE_BYTES_MAX)
         self._turn = turn
         self._is_held = is_held
@@ -263,7 +267,7 @@ class Gate(Queue):
         self._has_turned = True
         """Whether the event loop has turned since the slice began."""
 
-    def is_open(self, stage: Stage, now_s: float) -> bool:
+    def is_open(self, stage: RequestStage, now_s: float) -> bool:
         """Return whether work may start at once. Otherwise it has to `wait`."""
         window = self.window
         if self.waiting or window.operations <= 0 or window.size_bytes <= 0:
@@ -284,8 +288,8 @@ class Gate(Queue):
     def _sweep(self) -> None:
         """New work is held back for the sake of work that waits for memory. So whatever holds memory is not new."""
         is_held = self._is_held
-        if is_held is not None and is_held(Stage.NEW) and not is_held(Stage.RECEIVED):
-            received, new = self._lines[Stage.RECEIVED], self._lines[Stage.NEW]
+        if is_held is not None and is_held(RequestStage.NEW) and not is_held(RequestStage.RECEIVED):
+            received, new = self._lines[RequestStage.RECEIVED], self._lines[RequestStage.NEW]
             for _ in range(len(new)):
                 waiter = new.popleft()
                 (received if waiter.holds_memory() else new).append(waiter)
@@ -298,11 +302,11 @@ class Gate(Queue):
     def _on_turn(self) -> None:
         self._has_turned = True
 
-    def _has_room(self, stage: Stage, now_s: float) -> bool:
+    def _has_room(self, stage: RequestStage, now_s: float) -> bool:
         if min(self.window.operations, self.window.size_bytes) <= 0:
             if now_s - self.window.moved_s < STUCK_S:
                 return False
-            self.window = Window(self.empty_window.operations, self.empty_window.size_bytes)
+            self.window = InFlightLimit(self.empty_window.operations, self.empty_window.size_bytes)
         return self._is_held is None or not self._is_held(stage)
 
     def _serve(self) -> None:
@@ -311,7 +315,7 @@ class Gate(Queue):
         new_left = self._turn.new_max
         running, received, _ = self._lines
         while self.waiting:
-            stage = Stage.RUNNING if running else Stage.RECEIVED if received else Stage.NEW
+            stage = RequestStage.RUNNING if running else RequestStage.RECEIVED if received else RequestStage.NEW
             if not self._has_room(stage, now_s):
                 return  # The end of an operation, or the next sweep, wakes the gate.
             if now_s >= self._slice_ends_s or not new_left:
@@ -320,9 +324,9 @@ class Gate(Queue):
             line = self._lines[stage]
             waiter = line.popleft()
             is_passed_over = len(line) > 0 and waiter.is_stale(now_s) and not line[-1].is_stale(now_s)
-            if is_passed_over and stage is Stage.NEW and self.is_overloaded(now_s):
+            if is_passed_over and stage is RequestStage.NEW and self.is_overloaded(now_s):
                 self._give_up(waiter, now_s)
             elif self._leave(stage, waiter, now_s):
-                new_left -= stage is Stage.NEW
+                new_left -= stage is RequestStage.NEW
                 waiter.resume()
             now_s = monotonic_s()

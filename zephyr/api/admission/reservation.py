@@ -32,7 +32,7 @@ class Reservation:
         self._is_closed = False
 
     def take(self, size_bytes: int) -> bool:
-        """Reserve a part of a response. If that returns False, wait for it: see `Admission.wait_for_room`."""
+        """Reserve a part of a response. If that returns False, wait for it: see `AdmissionController.wait_for_room`."""
         is_free = self.size_bytes + size_bytes <= SMALL_BYTES or self._is_closed
         if not (is_free or take(self._account, self, size_bytes)):
             return False

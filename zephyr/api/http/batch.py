@@ -15,14 +15,14 @@ from typing import Any, Final
 import msgspec
 
 from zephyr.api import errors
-from zephyr.api.batch import TOO_LARGE, VALUES_BYTES_MAX, Batch, Result
+from zephyr.api.batch import TOO_LARGE, VALUES_BYTES_MAX, ClientBatch, Result
 from zephyr.api.errors import Problem, RefusedError, shown
 from zephyr.api.http.headers import parse_content_type
 from zephyr.api.http.parameters import parse_optional_ttl_ms
-from zephyr.api.http.requests import Requests
-from zephyr.api.http.response import Response
-from zephyr.api.http.responses import Responses, entity_tag
-from zephyr.api.http.targets import Target, key_text, parse_key
+from zephyr.api.http.requests import KeyRequestBuilder
+from zephyr.api.http.response import HttpResponse
+from zephyr.api.http.responses import ResponseBuilder, entity_tag
+from zephyr.api.http.targets import RequestTarget, key_text, parse_key
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX
@@ -79,14 +79,14 @@ def check_length(body_bytes: int) -> None:
 class JsonBatch:
     """One client's batch, and the rows of its response."""
 
-    def __init__(self, requests: Requests, target: Target, timeout_s: float) -> None:
+    def __init__(self, requests: KeyRequestBuilder, target: RequestTarget, timeout_s: float) -> None:
         """Read the query. `timeout_s` is the cluster's deadline of one operation.
 
         Raises `RefusedError` (400) for a bad parameter.
         """
         self._options = requests.options("/batch", target.query)
         self._requests = requests
-        self.batch = Batch(self._options.timeout, timeout_s)
+        self.batch = ClientBatch(self._options.timeout, timeout_s)
         """The operations that are well-formed."""
         self._rows: list[bytes] = []
         """Until the response, only malformed operations have their rows."""
@@ -151,7 +151,7 @@ class JsonBatch:
 
     # --- the response -------------------------------------------------------------------------------
 
-    def response(self, responses: Responses) -> Response:
+    def response(self, responses: ResponseBuilder) -> HttpResponse:
         """Return the response, once the batch is complete. Each value gives way to its row, so call it once."""
         assert self.batch.is_complete
         requests, results = self.batch.requests[::-1], self.batch.results

@@ -10,7 +10,7 @@ from hmac import compare_digest
 from typing import Final
 
 from zephyr.api import errors
-from zephyr.api.access import Access, Role
+from zephyr.api.access import AccessControl, Role
 from zephyr.api.admission.controller import Caller
 from zephyr.api.errors import shown
 from zephyr.api.http.roles import PROBE_PATHS
@@ -19,10 +19,10 @@ from zephyr.config import Settings
 HOSTS_REMEMBERED: Final = 32
 
 
-class Guard:
+class RequestGuard:
     """Identifies the client of each request anew, because a proxy sends many clients' requests on one connection."""
 
-    def __init__(self, settings: Settings, access: Access) -> None:
+    def __init__(self, settings: Settings, access: AccessControl) -> None:
         self._access = access
         self._checks_hosts = bool(settings.allowed_hosts) and "*" not in settings.allowed_hosts
         self.is_needed = self._checks_hosts or access.is_locked

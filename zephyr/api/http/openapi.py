@@ -17,7 +17,7 @@ from zephyr.api import errors
 from zephyr.api.batch import VALUES_BYTES_MAX
 from zephyr.api.errors import FAILURES, Problem
 from zephyr.api.http import batch, cache_control, scan
-from zephyr.api.http.parameters import PARAMETERS, Options
+from zephyr.api.http.parameters import PARAMETERS, QueryOptions
 from zephyr.api.http.roles import role_of
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
@@ -25,8 +25,16 @@ from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Se
 from zephyr.membership.upgrade import UpgradeState
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
-from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
-from zephyr.ring.plan import Move
+from zephyr.protocol.model import (
+    Authority,
+    EtcdMemberState,
+    EtcdState,
+    Failure,
+    GossipMemberState,
+    ReplicaState,
+    TimelineEntry,
+)
+from zephyr.ring.plan import SlotMove
 from zephyr.store.removals import CAUSES
 
 DURATION_PATTERN = r"^(0*[1-9][0-9]*(\.[0-9]+)?|0*\.0*[1-9][0-9]*)((ms|s|m|h|d|w)([0-9]+(\.[0-9]+)?(ms|s|m|h|d))*)?$"
@@ -390,7 +398,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
     prefix = Annotated[str, Meta(max_length=KEY_BYTES_MAX)]
     cursor = Annotated[str, Meta(max_length=scan.CURSOR_CHARACTERS_MAX)]
     step = Annotated[int, Meta(ge=STEP_MIN, le=STEP_MAX)]
-    limit = {"type": "integer", "minimum": 1, "maximum": SCAN_LIMIT_MAX, "default": Options().limit}
+    limit = {"type": "integer", "minimum": 1, "maximum": SCAN_LIMIT_MAX, "default": QueryOptions().limit}
     deadline = "seconds (`30`, `1.5`) or with unit (`500ms`, `1.5s`, `5m`, `1h30m`, `7d`), above 0"
     above_members = "503 if the cluster has fewer members now."
     parameters = {
@@ -498,8 +506,8 @@ _Incarnation = Annotated[list[int], Meta(min_length=2, max_length=2)]
 _ProblemType = Annotated[str, Meta(pattern=f"^{errors.PROBLEM_TYPE_PREFIX}[a-z-]+$")]
 _Retryable = Annotated[bool, Meta(description="The same request may be sent again, and may then succeed.")]
 
-_GOSSIP = _object(state=GossipWitness, since_s=float | None, phi=float | None, rtt_ms=float | None)
-_ETCD = _object(state=EtcdWitness, revision=int, since_s=float)
+_GOSSIP = _object(state=GossipMemberState, since_s=float | None, phi=float | None, rtt_ms=float | None)
+_ETCD = _object(state=EtcdMemberState, revision=int, since_s=float)
 _MEMBER = _object(
     id=_Id, state=str, epoch=int, gossip=_GOSSIP, etcd=_ETCD, in_ring=bool, routable=bool, verdict=str, reason=str
 )
@@ -644,10 +652,10 @@ def _schemas() -> dict[str, Json]:
             copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
             copies_left_out=int, not_asked=list[_Id], notices=list[str], restarting=list[_Id], data_loss=_DATA_LOSS,
         ),
-        "Upgrade": _object(_UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipWitness, **versions)]),
+        "Upgrade": _object(_UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipMemberState, **versions)]),
         "Plan": _object(
             node=_Id, epoch=str, replicas=int, gained=int, bytes_gained=int | None,
-            members=[_object(**get_type_hints(Move), bytes_gained=int | None)],
+            members=[_object(**get_type_hints(SlotMove), bytes_gained=int | None)],
         ),
         "Ring": _object(epoch=str, digest=str, virtual_nodes=int, owners=[owner], pending=list[_Id]),
         "RingOrKey": {"oneOf": [_ref("schemas", "Ring"), _ref("schemas", "KeyOwners")]},

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 from zephyr.api.client_socket import ClientSocket
-from zephyr.api.http.targets import Target
+from zephyr.api.http.targets import RequestTarget
 
 
-class Page(asyncio.Transport):
+class AdminTransport(asyncio.Transport):
     """The client's connection, as the server of the pages sees it during one request.
 
     The node stands before that server like a proxy. It passes on a request with HTTP/1.0, so the answer ends when the
@@ -18,7 +18,7 @@ class Page(asyncio.Transport):
     connections, and the server of the pages is an ordinary one.
     """
 
-    def __init__(self, connection: ClientSocket, handler: Any, target: Target, header: bytes) -> None:
+    def __init__(self, connection: ClientSocket, handler: Any, target: RequestTarget, header: bytes) -> None:
         """Create the page. `handler` is the protocol of the other server."""
         super().__init__()
         self.target = target

@@ -132,7 +132,7 @@ def parse_prefix(text: str) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class QueryOptions:
     """The parameters of a request for keys, checked."""
 
     r: str | None = None

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.api.http.exchanges import BATCH_PATH, SCAN_PATH, Exchange
-from zephyr.api.http.parser import Request
-from zephyr.api.http.response import Response
+from zephyr.api.http.exchanges import BATCH_PATH, SCAN_PATH, HttpExchange
+from zephyr.api.http.parser import HttpRequest
+from zephyr.api.http.response import HttpResponse
 from zephyr.api.http.targets import KV_PREFIX
 from zephyr.protocol.keys import key_name
 from zephyr.system.clock import monotonic_s
-from zephyr.telemetry.error_stats import Sender, Troubles
+from zephyr.telemetry.error_stats import ErrorStats, Sender
 from zephyr.telemetry.slow_log import SlowRequest, shortened
 
 OTHER_PATH: Final = "(other)"
@@ -18,7 +18,7 @@ OTHER_PATH: Final = "(other)"
 _ROUTES: Final = (KV_PREFIX, BATCH_PATH, SCAN_PATH)
 
 
-def command_of(request: Request) -> str:
+def command_of(request: HttpRequest) -> str:
     """Return the method and the route, such as `GET /kv`. The parser knows only a few dozen methods."""
     for route in _ROUTES:
         if request.target.startswith(route):
@@ -26,14 +26,14 @@ def command_of(request: Request) -> str:
     return f"{request.method} {OTHER_PATH}".lstrip()
 
 
-def count_problems(troubles: Troubles, address: str, command: str, response: Response) -> None:
+def count_problems(troubles: ErrorStats, address: str, command: str, response: HttpResponse) -> None:
     """Count the error of a response, or those of the operations of a batch."""
     sender, now_s = Sender("http", address), monotonic_s()
     for problem, detail in response.problems or []:
         troubles.count(sender, command, problem.name, detail, now_s)
 
 
-def slow_request(address: str, exchange: Exchange, response: Response) -> SlowRequest:
+def slow_request(address: str, exchange: HttpExchange, response: HttpResponse) -> SlowRequest:
     """Return an entry for the slow log, without its times. Headers and the query stay out, as they may hold secrets."""
     request = exchange.request
     entry = SlowRequest(Sender("http", address), command_of(request), monotonic_s())

@@ -18,11 +18,11 @@ from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
-from zephyr.api.http.parameters import Options
-from zephyr.api.http.response import Response
-from zephyr.api.http.responses import Responses
+from zephyr.api.http.parameters import QueryOptions
+from zephyr.api.http.response import HttpResponse
+from zephyr.api.http.responses import ResponseBuilder
 from zephyr.api.http.targets import key_text
-from zephyr.api.scan import BEGINNING, Scan
+from zephyr.api.scan import BEGINNING, ClientScan
 from zephyr.config import KEY_BYTES_MAX, SLOTS
 from zephyr.protocol.model import ScanCursor, ScanRequest
 from zephyr.replication.queries.scan_part import LAST_RANK
@@ -56,13 +56,13 @@ def parse_cursor(text: str) -> ScanCursor:
     return cursor
 
 
-def scan_request(options: Options) -> ScanRequest:
+def scan_request(options: QueryOptions) -> ScanRequest:
     """Return the page that a query asks for. Raises `RefusedError` (400)."""
     cursor = parse_cursor(options.cursor) if options.cursor else BEGINNING
     return ScanRequest(options.prefix or b"", options.limit, cursor, options.timeout, options.database)
 
 
-def scan_response(responses: Responses, scan: Scan) -> Response:
+def scan_response(responses: ResponseBuilder, scan: ClientScan) -> HttpResponse:
     """Return the keys and the next cursor."""
     cursor = None if scan.cursor is None else cursor_text(scan.cursor)
     document = {"keys": [key_text(key) for key in scan.keys], "cursor": cursor}

@@ -7,11 +7,11 @@ receiver, until that has got the names of all its copies.
 from __future__ import annotations
 
 from zephyr.api.access import Role
-from zephyr.api.resp.session import Session, Shared
+from zephyr.api.resp.session import RedisServerState, RedisSession
 from zephyr.api.resp.tracking import Tracking, encode_broken_redirect, encode_invalidations
 
 
-def direct(sender: Session, state: Tracking, redirect: int) -> None:
+def direct(sender: RedisSession, state: Tracking, redirect: int) -> None:
     """Choose the receiver. If that is gone, the tracking connection stands in, to learn of the loss."""
     if sender.receiver is not None:
         del sender.receiver.senders[state]
@@ -22,7 +22,7 @@ def direct(sender: Session, state: Tracking, redirect: int) -> None:
         receiver.wake()
 
 
-def take(receiver: Session) -> bytes:
+def take(receiver: RedisSession) -> bytes:
     """Return what a connection must write now."""
     pieces: list[bytes] = []
     for state, sender in [*receiver.senders.items()]:
@@ -36,7 +36,7 @@ def take(receiver: Session) -> bytes:
     return b"".join(pieces)
 
 
-def _encoded(receiver: Session, sender: Session, state: Tracking, names: list[bytes] | None) -> bytes:
+def _encoded(receiver: RedisSession, sender: RedisSession, state: Tracking, names: list[bytes] | None) -> bytes:
     if state.redirect not in (0, receiver.id):
         if sender.protocol == 2:  # Nothing else can tell it.
             sender.leave("broken-redirect")
@@ -48,7 +48,7 @@ def _encoded(receiver: Session, sender: Session, state: Tracking, names: list[by
     return encode_invalidations(names, receiver.protocol)
 
 
-def _ends_revoked(receiver: Session, sender: Session, state: Tracking) -> bool:
+def _ends_revoked(receiver: RedisSession, sender: RedisSession, state: Tracking) -> bool:
     """End both connections if either has lost the role for the names of keys. Return whether it has."""
     if min(sender.caller.token.role, receiver.caller.token.role) >= Role.READ:
         return False
@@ -59,7 +59,7 @@ def _ends_revoked(receiver: Session, sender: Session, state: Tracking) -> bool:
     return True
 
 
-def end_revoked(api: Shared) -> None:
+def end_revoked(api: RedisServerState) -> None:
     """Check the roles of all tracking clients, after the tokens have changed."""
     for receiver in [*api.sessions.values()]:
         for state, sender in [*receiver.senders.items()]:
@@ -69,7 +69,7 @@ def end_revoked(api: Shared) -> None:
 # --- the end of a connection --------------------------------------------------------------------------
 
 
-def on_leaving(session: Session) -> None:
+def on_leaving(session: RedisSession) -> None:
     """Invalidate the copies that depend on a connection which the node is about to close."""
     _hand_over(session)
     for state, sender in session.senders.items():
@@ -77,14 +77,14 @@ def on_leaving(session: Session) -> None:
             session.commands.served_node().tracker.dismiss(state.reader)
 
 
-def awaits_names(receiver: Session) -> bool:
+def awaits_names(receiver: RedisSession) -> bool:
     """Return whether such a connection has more to get. At a stop, its senders are about to end too."""
     is_stop = receiver.api.listener.is_draining
     return any(is_stop or state.reader.awaits_names or state.reader.has_due() for state in receiver.senders)
 
 
-def on_closed(session: Session) -> None:
-    """Part a connection that has left `Shared.sessions` from its receiver and its senders."""
+def on_closed(session: RedisSession) -> None:
+    """Part a connection that has left `RedisServerState.sessions` from its receiver and its senders."""
     _hand_over(session)
     for state, sender in [*session.senders.items()]:
         if sender.tracking is state:
@@ -93,7 +93,7 @@ def on_closed(session: Session) -> None:
             session.stop_receiving(state)
 
 
-def _hand_over(session: Session) -> None:
+def _hand_over(session: RedisSession) -> None:
     """Leave the tracking of a connection that replies no more to its receiver."""
     state = session.tracking
     if state is None:

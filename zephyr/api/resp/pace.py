@@ -16,7 +16,7 @@ from zephyr.system.heap import note_building
 SLICE_S: Final = 0.005
 
 
-class Pace:
+class ConnectionSlice:
     """The slice of one connection."""
 
     def __init__(self, queue: asyncio.Lock) -> None:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition
 
 _DISCARDED: Final = "EXECABORT Transaction discarded because of"
 
 
-class Watch(NamedTuple):
+class WatchedKey(NamedTuple):
     """The watched key."""
 
     key: Key
@@ -20,16 +20,16 @@ class Watch(NamedTuple):
     has_other_keys: bool = False
 
 
-class Queued(NamedTuple):
+class QueuedCommand(NamedTuple):
     """A command that waits for EXEC."""
 
-    spec: Spec
+    spec: CommandSpec
     words: list[bytes]
     size_bytes: int
 
     def names(self) -> list[bytes]:
         """Return the keys that it may use, in whichever database."""
-        first, last, step = (3, 3, 1) if self.spec.kind is Kind.SCRIPT else self.spec.keys
+        first, last, step = (3, 3, 1) if self.spec.kind is CommandKind.SCRIPT else self.spec.keys
         return self.words[first : last + 1 or None : step] if first else []
 
 
@@ -37,7 +37,7 @@ class Transaction:
     """The commands between MULTI and EXEC."""
 
     def __init__(self) -> None:
-        self.commands: list[Queued] = []
+        self.commands: list[QueuedCommand] = []
         self.size_bytes = 0
         self.may_write = self.may_publish = False
         self.is_cached = False
@@ -45,7 +45,7 @@ class Transaction:
         self.error = ""
         """The reply to EXEC, once the transaction is doomed."""
 
-    def add(self, command: Queued) -> None:
+    def add(self, command: QueuedCommand) -> None:
         """Keep a command, unless the transaction is doomed."""
         if not self.error:
             self.commands.append(command)

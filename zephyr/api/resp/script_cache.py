@@ -19,7 +19,7 @@ from zephyr.redis.lua.interpreter import Interpreter, script_sha
 from zephyr.redis.lua.kinds import is_plainly_atomic
 from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.publishing import may_publish
-from zephyr.resources.ledger import Account
+from zephyr.resources.ledger import MemoryAccount
 
 SCRIPT_OVERHEAD_BYTES: Final = 256
 CLEARING_MAX: Final = 4
@@ -46,7 +46,7 @@ class ClearingLimits:
 class ScriptCache:
     """The texts of scripts by their SHA. The least recently used ones make room; clients then send them again."""
 
-    def __init__(self, account: Account) -> None:
+    def __init__(self, account: MemoryAccount) -> None:
         self.texts: OrderedDict[bytes, bytes] = OrderedDict()
         self.plain: set[bytes] = set()
         """Those of the texts that need no trial to be known as atomic."""

@@ -14,13 +14,13 @@ from typing import Any, Final
 
 from zephyr.api.listener import Listener
 from zephyr.api.resp.cluster.masters import Masters
-from zephyr.api.resp.cluster.sentinel_balancer import Spread
+from zephyr.api.resp.cluster.sentinel_balancer import SentinelBalancer
 from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
 from zephyr.api.resp.commands import sentinel, subscriptions
 from zephyr.api.resp.connection import RedisConnection
 from zephyr.api.resp.invalidations import end_revoked
 from zephyr.api.resp.run.redirects import Redirects
-from zephyr.api.resp.session import Shared
+from zephyr.api.resp.session import RedisServerState
 from zephyr.config import format_address
 from zephyr.node import Node
 from zephyr.protocol.events import DropSubscribers, PushMessage
@@ -34,7 +34,7 @@ IDS_PER_PROCESS: Final = 10**10
 port. Otherwise a CLIENT KILL or a REDIRECT that reaches another process would name a stranger with the same ID."""
 
 
-class RedisApi(Shared):
+class RedisApi(RedisServerState):
     """Adds the Redis ports to a listener, which drains and closes them together with the others."""
 
     def __init__(self, listener: Listener) -> None:
@@ -90,7 +90,7 @@ class RedisApi(Shared):
         self.masters = Masters(node, self.bound_address)
         self.listener.farewell = self._say_farewell
         names = [name.encode() for name in self.commands.settings.redis_sentinel_names]
-        self.spread = Spread(node, tell, self.view_changed.set, names or self.masters.listed_names)
+        self.spread = SentinelBalancer(node, tell, self.view_changed.set, names or self.masters.listed_names)
         node.services.add(ReportReadiness, self.spread.receive)
 
     async def follow(self) -> None:

@@ -10,20 +10,20 @@ from typing import Any
 
 from zephyr.api import errors
 from zephyr.api.admission.controller import Caller
-from zephyr.api.admission.queues import Stage
+from zephyr.api.admission.queues import RequestStage
 from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.resp.cluster.masters import SWITCH_MASTER, Masters
-from zephyr.api.resp.cluster.sentinel_balancer import Spread
+from zephyr.api.resp.cluster.sentinel_balancer import SentinelBalancer
 from zephyr.api.resp.cluster.topology import Topology
-from zephyr.api.resp.pace import Pace
-from zephyr.api.resp.queued import Transaction, Watch
+from zephyr.api.resp.pace import ConnectionSlice
+from zephyr.api.resp.queued import Transaction, WatchedKey
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.statistics import Statistics
 from zephyr.api.resp.tracking import Tracking
 from zephyr.api.resp.wire.packed_keys import PackedKeys
-from zephyr.api.resp.wire.pushes import Backlogs
+from zephyr.api.resp.wire.pushes import PushBuffers
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
@@ -35,7 +35,7 @@ from zephyr.telemetry.error_stats import Sender
 from zephyr.telemetry.metrics import Value
 
 
-class Shared:
+class RedisServerState:
     """What all Redis connections of a node share."""
 
     def __init__(self, listener: Listener) -> None:
@@ -54,8 +54,8 @@ class Shared:
         self.topology: Topology | None = None
         """None while the node starts, and if it takes no cluster clients."""
         self.masters: Masters | None = None
-        self.spread: Spread | None = None
-        self.sessions: dict[int, Session] = {}
+        self.spread: SentinelBalancer | None = None
+        self.sessions: dict[int, RedisSession] = {}
         self.session_count = 0
         self.id_base = 0
         """Client IDs count up from here."""
@@ -63,12 +63,12 @@ class Shared:
         self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
-        self.backlogs = Backlogs(accounts["pushes"])
-        self.monitor_backlogs = Backlogs(accounts["monitors"])
+        self.backlogs = PushBuffers(accounts["pushes"])
+        self.monitor_backlogs = PushBuffers(accounts["monitors"])
         """Apart from those of subscribers, so that a slow monitor takes none of their room."""
         self.delivered_count = 0
         self.long_work = asyncio.Lock()
-        """The queue of `Pace`."""
+        """The queue of `ConnectionSlice`."""
         self.commands.metrics.sources.append(self._metrics)
 
     def next_seed(self) -> int:
@@ -76,10 +76,10 @@ class Shared:
         self._seed += 1
         return self._seed
 
-    def new_session(self, caller: Caller) -> Session:
+    def new_session(self, caller: Caller) -> RedisSession:
         """Return the state of a new connection."""
         self.session_count += 1
-        return Session(self, caller, self.id_base + self.session_count)
+        return RedisSession(self, caller, self.id_base + self.session_count)
 
     def _metrics(self) -> dict[str, Value]:
         node = self.commands.node
@@ -97,15 +97,15 @@ def no_connection(_argument: object) -> None:
     """Stand in for a method of a connection that is not there."""
 
 
-class Session:
+class RedisSession:
     """What the handler of a command gets, besides the arguments."""
 
-    def __init__(self, api: Shared, caller: Caller, client_id: int) -> None:
+    def __init__(self, api: RedisServerState, caller: Caller, client_id: int) -> None:
         self.api = api
         self.commands = api.commands
         self.caller = caller
         self.id = client_id
-        self.pace = Pace(api.long_work)
+        self.pace = ConnectionSlice(api.long_work)
         self.window: Any = None
         """The `SlidingWindow` of its connection, which also runs the blocks of barriers."""
         self.opened_s = monotonic_s()
@@ -121,7 +121,7 @@ class Session:
         self.is_sentinel_port = False
         self.redirects_from_s = 0.0
         """Until this monotonic second, the keys of other nodes are served here."""
-        self.redirect: Callable[[Session, Spec, list[bytes] | PackedKeys], None] | None = None
+        self.redirect: Callable[[RedisSession, CommandSpec, list[bytes] | PackedKeys], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
         self.push: Callable[[bytes], object] = no_connection
         """Sends an encoded message between two whole replies."""
@@ -132,9 +132,9 @@ class Session:
         self.wake: Callable[[], object] = bool
         """Lets the connection look for invalidations, in this turn of the event loop."""
         self.tracking: Tracking | None = None
-        self.receiver: Session | None = None
+        self.receiver: RedisSession | None = None
         """The connection that takes its invalidations (`zephyr.api.resp.invalidations`)."""
-        self.senders: dict[Tracking, Session] = {}
+        self.senders: dict[Tracking, RedisSession] = {}
         """Those whose invalidations this one takes."""
         self.subscriptions: list[dict[bytes, bool]] = [{}, {}, {}]
         """By kind (`zephyr.protocol.pubsub`): name -> whether the core knows it. Others are for Sentinel's events."""
@@ -151,7 +151,7 @@ class Session:
         self.protocol = 2
         self.database = 0
         self.transaction: Transaction | None = None
-        self.watch: Watch | None = None
+        self.watch: WatchedKey | None = None
         self.stop_listening()
         self.labels["name"] = ""
         self.caller.token = self.commands.access.anonymous
@@ -245,7 +245,7 @@ class Session:
         """Return the client as errors and the slow log name it."""
         return Sender("redis", self.caller.address, self.labels["name"])
 
-    def count_refusals(self, spec: Spec, refusals: tuple[Error, ...]) -> None:
+    def count_refusals(self, spec: CommandSpec, refusals: tuple[Error, ...]) -> None:
         """Show on `/debug` what this client's scripts have ignored."""
         self.api.statistics.count_refusals(self.sender(), spec, refusals)
 
@@ -265,12 +265,12 @@ class Session:
         if not task.cancelled():
             self.caller.guard(done, task)
 
-    async def pass_heavy_gate(self, stage: Stage) -> None:
+    async def pass_heavy_gate(self, stage: RequestStage) -> None:
         """Wait for a turn among batches and scans. Raises `RefusedError`."""
         self.caller.gate = self.commands.admission.heavy
         await self.pass_gate(stage)
 
-    async def pass_gate(self, stage: Stage) -> None:
+    async def pass_gate(self, stage: RequestStage) -> None:
         """Wait for another turn at the gate of the current command. Raises `RefusedError`."""
         gate = self.caller.gate
         if not gate.is_open(stage, monotonic_s()):

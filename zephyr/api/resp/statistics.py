@@ -17,10 +17,10 @@ from zephyr.api.resp.reasons import (
     code_of,
     reason_of,
 )
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.redis.replies import INTERNAL_ERROR, Error
 from zephyr.system.clock import monotonic_s
-from zephyr.telemetry.error_stats import UNKNOWN_COMMAND, Sender, Troubles
+from zephyr.telemetry.error_stats import UNKNOWN_COMMAND, ErrorStats, Sender
 
 CODES_MAX: Final = 64
 """Once there are this many error codes, a further one that a script has made up counts as ERR."""
@@ -43,7 +43,7 @@ class CommandCounts:
 class Statistics:
     """The counts of all Redis connections of a node."""
 
-    def __init__(self, troubles: Troubles) -> None:
+    def __init__(self, troubles: ErrorStats) -> None:
         self.commands: dict[str, CommandCounts] = {}
         self.errors: dict[str, int] = {}
         """Error replies by their code."""
@@ -60,9 +60,9 @@ class Statistics:
             counts = self.commands[name] = CommandCounts()
         return counts
 
-    def count_error(self, sender: Sender, spec: Spec, error: Error, count: int = 1) -> None:
+    def count_error(self, sender: Sender, spec: CommandSpec, error: Error, count: int = 1) -> None:
         """Count the error of a command that exists. Its reply is counted separately."""
-        reason = reason_of(error, is_script=spec.kind is Kind.SCRIPT)
+        reason = reason_of(error, is_script=spec.kind is CommandKind.SCRIPT)
         if reason == INTERNAL_ERROR and error is not FAULT:  # The exception stayed in a draft, perhaps at another node.
             log.error("request-failed", protocol="redis", command=spec.title, detail=error.text)
         if reason in REJECTIONS:
@@ -87,9 +87,9 @@ class Statistics:
         """Count a command that succeeds, but cannot have the effect that its client waits for."""
         self._troubles.count(sender, command, reason, advice, monotonic_s())
 
-    def count_refusals(self, sender: Sender, spec: Spec, refusals: Iterable[Error]) -> None:
+    def count_refusals(self, sender: Sender, spec: CommandSpec, refusals: Iterable[Error]) -> None:
         """Count the refusals that the scripts of a command have got and ignored. They are no error replies."""
-        title = spec.title if spec.kind is Kind.SCRIPT else "EVAL"
+        title = spec.title if spec.kind is CommandKind.SCRIPT else "EVAL"
         for refusal in refusals:
             self._troubles.count(
                 sender, title, refusal.reason, f"ignored by redis.pcall: {refusal.text}", monotonic_s()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias
 
-from zephyr.tracking.readers import Reader, Ticket
+from zephyr.tracking.readers import Ticket, TrackingReader
 
 Mode: TypeAlias = Literal["", "optin", "optout", "bcast"]
 CHANNEL_NAME: Final = b"__redis__:invalidate"
@@ -16,7 +16,7 @@ _MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n$%d\r\n%b\r\n" % (len(CHANNEL_NAME), 
 class Tracking:
     """It exists from ON until OFF."""
 
-    def __init__(self, reader: Reader) -> None:
+    def __init__(self, reader: TrackingReader) -> None:
         self.reader = reader
         self.mode: Mode = ""
         self.redirect = 0

@@ -18,14 +18,14 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Literal, NamedTuple
 
-from zephyr.client.copy.comparison import Comparison, compare_key
+from zephyr.client.copy.comparison import KeyComparison, compare_key
 from zephyr.client.copy.values import (
+    CopySource,
+    CopyTarget,
     DatabaseSkippedError,
-    Listed,
+    ListedKey,
     RefusedKeyError,
     SkippedError,
-    Source,
-    Target,
     Value,
     Written,
 )
@@ -36,12 +36,12 @@ from zephyr.client.errors import ClientError
 class KeyResult(NamedTuple):
     """What became of one key."""
 
-    listed: Listed
+    listed: ListedKey
     outcome: Literal["copied", "kept", "gone", "failed", "skipped"]
     """`kept`: the target already has the key. `gone`: it expired or was deleted after it was listed."""
     value_bytes: int = 0
     reason: SkippedError | RefusedKeyError | None = None
-    difference: Comparison | None = None
+    difference: KeyComparison | None = None
     """For a key that was kept, if the target's value is not known to be the source's."""
 
     @property
@@ -51,12 +51,12 @@ class KeyResult(NamedTuple):
 
 
 def copy_keys(
-    source: Source, target: Target, prefix: bytes, *, overwrite: bool, concurrency: int
+    source: CopySource, target: CopyTarget, prefix: bytes, *, overwrite: bool, concurrency: int
 ) -> Generator[KeyResult, None, None]:
     """Copy the keys with a prefix, one database after the other. Raises ClientError if either side fails."""
     check_sides(source, target)
 
-    def job(listed: Listed) -> KeyResult:
+    def job(listed: ListedKey) -> KeyResult:
         result = copy_key(source, target, partial(target.write, overwrite=overwrite), listed)
         return result._replace(difference=_difference(source, target, listed)) if result.outcome == "kept" else result
 
@@ -64,7 +64,7 @@ def copy_keys(
 
 
 def copy_key(
-    source: Source, target: Target, write: Callable[[int, bytes, Value], Written], listed: Listed
+    source: CopySource, target: CopyTarget, write: Callable[[int, bytes, Value], Written], listed: ListedKey
 ) -> KeyResult:
     """Read one key, and pass it to `write` with its database in the target."""
 
@@ -83,9 +83,9 @@ def copy_key(
         return KeyResult(listed, "failed", reason=error)
 
 
-def _difference(source: Source, target: Target, listed: Listed) -> Comparison | None:
+def _difference(source: CopySource, target: CopyTarget, listed: ListedKey) -> KeyComparison | None:
     try:
         comparison = compare_key(source, target, listed)
     except ClientError as error:  # A copy needs no right to read the target.
-        return Comparison(listed, "unchecked", str(error))
+        return KeyComparison(listed, "unchecked", str(error))
     return comparison if comparison.outcome in ("value", "unchecked") else None

@@ -20,9 +20,9 @@ from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.urls import RedisUrl
 from zephyr.client.copy.values import (
     DatabaseSkippedError,
-    Identity,
-    Listed,
+    ListedKey,
     RefusedKeyError,
+    ServerIdentity,
     SkippedError,
     Value,
     Warn,
@@ -49,7 +49,7 @@ PLAIN_HEADERS = {"content-type": "application/octet-stream", "cache-control": "n
 NO_REDIS = "the node has no --redis"
 
 
-class Cluster:
+class ZephyrCluster:
     """A `Source` and a `Target`."""
 
     is_zephyr = True
@@ -73,9 +73,9 @@ class Cluster:
         """A text says why the Redis port cannot be used."""
         self._port_lock = threading.Lock()
 
-    def identity(self) -> Identity:
+    def identity(self) -> ServerIdentity:
         """Return the cluster's id."""
-        return Identity(self._id)
+        return ServerIdentity(self._id)
 
     def check(self) -> None:
         """Fail if the cluster cannot be reached."""
@@ -83,7 +83,7 @@ class Cluster:
         if self._urls:
             self._redis_port(0)
 
-    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[Listed]]:
+    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[ListedKey]]:
         """Yield pages of keys, in the order of their slots."""
         if self._urls:
             self._redis_port(0)
@@ -96,7 +96,7 @@ class Cluster:
                 query = {"database": number, "prefix": prefix, "limit": PAGE_KEYS_MAX, "cursor": cursor}
                 given = urlencode({name: item for name, item in query.items() if item}, quote_via=quote)
                 page = _checked(self._client.request("GET", f"/scan?{given}")).json()
-                yield [Listed(number, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, page["keys"])]
+                yield [ListedKey(number, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, page["keys"])]
                 cursor = page["cursor"]
 
     def has(self, database: int, key: bytes) -> bool:

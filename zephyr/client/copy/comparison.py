@@ -16,12 +16,12 @@ from typing import Literal, NamedTuple, TypeAlias
 from zephyr.client.copy.values import (
     LIST,
     SORTED_SET,
+    CopySource,
+    CopyTarget,
     DatabaseSkippedError,
-    Listed,
+    ListedKey,
     RefusedKeyError,
     SkippedError,
-    Source,
-    Target,
     Value,
 )
 from zephyr.client.copy.walk import check_sides, each_key, target_database, until_unchanged
@@ -38,30 +38,32 @@ COMPARED_HEADERS = ("content-type", "content-encoding")
 Outcome: TypeAlias = Literal["equal", "missing", "extra", "value", "expiry", "unchecked", "ignored"]
 
 
-class Comparison(NamedTuple):
+class KeyComparison(NamedTuple):
     """How one key differs. It is `ignored` if it has just expired or been deleted, or has been compared before."""
 
-    listed: Listed
+    listed: ListedKey
     outcome: Outcome
     detail: str = ""
 
 
-def compare_keys(source: Source, target: Target, prefix: bytes, concurrency: int) -> Generator[Comparison, None, None]:
+def compare_keys(
+    source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int
+) -> Generator[KeyComparison, None, None]:
     """Compare the keys with a prefix. Raises ClientError if either side fails."""
     check_sides(source, target)
     yield from each_key(source.keys(prefix), partial(compare_key, source, target), concurrency)
     yield from each_key(_target_keys(source, target, prefix), partial(_look_back, source, target), concurrency)
 
 
-def compare_key(source: Source, target: Target, listed: Listed) -> Comparison:
+def compare_key(source: CopySource, target: CopyTarget, listed: ListedKey) -> KeyComparison:
     """Compare one key of the source."""
     try:
-        return Comparison(listed, *until_unchanged(partial(_compare, source, target, listed)))
+        return KeyComparison(listed, *until_unchanged(partial(_compare, source, target, listed)))
     except (SkippedError, RefusedKeyError) as error:
-        return Comparison(listed, "unchecked", str(error))
+        return KeyComparison(listed, "unchecked", str(error))
 
 
-def _compare(source: Source, target: Target, listed: Listed, *, has_changed: bool) -> tuple[Outcome, str]:
+def _compare(source: CopySource, target: CopyTarget, listed: ListedKey, *, has_changed: bool) -> tuple[Outcome, str]:
     database, began_s = target_database(target, listed.database), monotonic_s()
     try:
         old = source.read(listed.database, listed.key, has_changed=has_changed)
@@ -81,7 +83,7 @@ def _compare(source: Source, target: Target, listed: Listed, *, has_changed: boo
     return ("equal", "") if is_expiry_same else ("expiry", _both(_ttl_text(old_s), _ttl_text(new_s)))
 
 
-def _target_keys(source: Source, target: Target, prefix: bytes) -> Iterator[list[Listed]]:
+def _target_keys(source: CopySource, target: CopyTarget, prefix: bytes) -> Iterator[list[ListedKey]]:
     if source.database is None:
         yield from target.keys(prefix)
     else:
@@ -89,20 +91,20 @@ def _target_keys(source: Source, target: Target, prefix: bytes) -> Iterator[list
             yield from target.keys(prefix, target_database(target, source.database))
 
 
-def _look_back(source: Source, target: Target, listed: Listed) -> Comparison:
+def _look_back(source: CopySource, target: CopyTarget, listed: ListedKey) -> KeyComparison:
     """Tell whether only the target has one of its keys."""
     try:
         if source.has(listed.database if source.database is None else source.database, listed.key):
-            return Comparison(listed, "ignored")
+            return KeyComparison(listed, "ignored")
     except (SkippedError, RefusedKeyError) as error:
-        return Comparison(listed, "unchecked", str(error))
+        return KeyComparison(listed, "unchecked", str(error))
     try:
         value = target.read(listed.database, listed.key)
     except (SkippedError, RefusedKeyError):
-        return Comparison(listed, "extra")
+        return KeyComparison(listed, "extra")
     if value is None or _ttl_s(value) <= EXPIRY_SLACK_S:
-        return Comparison(listed, "ignored")
-    return Comparison(listed, "extra", f"a {value.type_name}")
+        return KeyComparison(listed, "ignored")
+    return KeyComparison(listed, "extra", f"a {value.type_name}")
 
 
 def _value_difference(old: Value, new: Value) -> str:

@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 
 from zephyr.client.copy import KeyResult, copy_key
 from zephyr.client.copy.limits import SCRIPT_COMMANDS
-from zephyr.client.copy.values import SkippedError, Source, Target, Value, Written
+from zephyr.client.copy.values import CopySource, CopyTarget, SkippedError, Value, Written
 from zephyr.client.copy.walk import each_key
 from zephyr.redis.missing import why_missing
 
@@ -42,7 +42,7 @@ class CommandResult(NamedTuple):
     detail: str
 
 
-def check_commands(source: Source, target: Target) -> list[CommandResult]:
+def check_commands(source: CopySource, target: CopyTarget) -> list[CommandResult]:
     """Compare the source's statistics with the target's commands. Raises SkippedError if either does not tell."""
     calls = source.command_calls()
     lacking = target.lacking_commands(calls) if calls else set()
@@ -59,7 +59,9 @@ def check_commands(source: Source, target: Target) -> list[CommandResult]:
     return results
 
 
-def check_keys(source: Source, target: Target, prefix: bytes, concurrency: int) -> Generator[KeyResult, None, None]:
+def check_keys(
+    source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int
+) -> Generator[KeyResult, None, None]:
     """Yield what would become of each key in a copy to an empty target. Raises ClientError if either side fails."""
 
     @cache

@@ -13,7 +13,7 @@ from zephyr.client.copy.values import (
     SCRATCH_PREFIX,
     SET,
     SORTED_SET,
-    Kind,
+    CollectionCommands,
     RefusedKeyError,
     SkippedError,
     Value,
@@ -115,10 +115,10 @@ class Limits:
         return isinstance(reply, ErrorReply)
 
     @cached_property
-    def _missing_kinds(self) -> set[Kind]:
+    def _missing_kinds(self) -> set[CollectionCommands]:
         return {kind for kind in KINDS.values() if not self._has_kind(kind)}
 
-    def _has_kind(self, kind: Kind) -> bool:
+    def _has_kind(self, kind: CollectionCommands) -> bool:
         try:
             self._servers.run(0, SCRATCH_PREFIX, lambda link: link.ask([kind.length, SCRATCH_PREFIX]))
         except (RefusedKeyError, ClientError) as error:

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-from zephyr.client.copy.resp import Command, Connection, ErrorReply
+from zephyr.client.copy.resp import Command, ErrorReply, RespConnection
 from zephyr.client.copy.urls import RedisUrl
 from zephyr.client.copy.values import ChangedError, DatabaseSkippedError, RefusedKeyError
 from zephyr.client.errors import AccessDeniedError, ClientError
@@ -36,10 +36,10 @@ class HalfMovedError(TransientError):
         self.importer = importer
 
 
-class Link:
+class RedisLink:
     """A connection that has logged in."""
 
-    def __init__(self, url: RedisUrl, connection: Connection) -> None:
+    def __init__(self, url: RedisUrl, connection: RespConnection) -> None:
         self.url = url
         self.connection = connection
         self.database = 0

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from zephyr.client.copy.limits import is_valid_key
-from zephyr.client.copy.link import Address, Link, info_fields
+from zephyr.client.copy.link import Address, RedisLink, info_fields
 from zephyr.client.copy.resp import Command, ErrorReply
 from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.values import (
@@ -21,10 +21,10 @@ from zephyr.client.copy.values import (
     LIST,
     SORTED_SET,
     ChangedError,
+    CollectionCommands,
     DatabaseSkippedError,
     Item,
-    Kind,
-    Listed,
+    ListedKey,
     RefusedKeyError,
     SkippedError,
     Value,
@@ -71,10 +71,10 @@ class RedisSource:
                     calls[name.removeprefix("cmdstat_").lower()] += int(count[1])
         if not calls and not self.is_zephyr:  # At least the commands of this program would be there.
             raise SkippedError("the source does not answer INFO commandstats; its user needs +info")
-        del calls["client|no-touch"]  # `Link` has just sent it.
+        del calls["client|no-touch"]  # `RedisLink` has just sent it.
         return calls
 
-    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[Listed]]:
+    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[ListedKey]]:
         """Yield pages of keys, from each primary."""
         only = self.database if database is None else database
         servers, pattern = self._servers, re.sub(rb"[*?[\]\\]", rb"\\\g<0>", prefix) + b"*"
@@ -85,12 +85,12 @@ class RedisSource:
         for number in sorted(set().union(*held.values())) if only is None else [only]:
             seen, total = 0, sum(counts.get(number, 0) for counts in held.values())
             for names in self._names(primaries, number, pattern):
-                yield [Listed(number, name, at / max(at, total)) for at, name in enumerate(names, seen + 1)]
+                yield [ListedKey(number, name, at / max(at, total)) for at, name in enumerate(names, seen + 1)]
                 seen += len(names)
         if servers.primaries() != primaries:
             raise ClientError("slots of the source moved during the copy, so keys may have been missed")
         for address in primaries:
-            servers.run_at(address, 0, Link.check_current)
+            servers.run_at(address, 0, RedisLink.check_current)
 
     def _names(
         self, primaries: dict[Address | None, list[int]], database: int, pattern: bytes
@@ -110,7 +110,7 @@ class RedisSource:
     def _scan(self, address: Address | None, database: int, pattern: bytes) -> Iterator[list[bytes]]:
         cursor, scope = b"0", ""
 
-        def page(link: Link) -> list[bytes]:
+        def page(link: RedisLink) -> list[bytes]:
             nonlocal cursor, scope
             if link.is_replica:
                 link.check_current()
@@ -137,7 +137,7 @@ class RedisSource:
         """Return a key's value. The members of a collection are read as they are needed."""
         if not self._may_have(key):
             return None
-        reader = _Reader(self._servers, database, key, has_changed=has_changed)
+        reader = _KeyReader(self._servers, database, key, has_changed=has_changed)
         [type_name] = reader.ask([b"TYPE", key])
         if type_name == "none":
             return None
@@ -158,7 +158,7 @@ class RedisSource:
         return is_valid_key(key) or not self.is_zephyr
 
 
-def _key_counts(link: Link, *, may_probe: bool) -> dict[int, int]:
+def _key_counts(link: RedisLink, *, may_probe: bool) -> dict[int, int]:
     """Return the number of keys in each database that may have any. Our nodes count only their own replicas."""
     link.read_info()
     if not link.has_info:
@@ -168,7 +168,7 @@ def _key_counts(link: Link, *, may_probe: bool) -> dict[int, int]:
     return dict.fromkeys(range(DATABASES if link.is_zephyr else 1), 0) | counts
 
 
-def _probed_key_counts(link: Link) -> dict[int, int]:
+def _probed_key_counts(link: RedisLink) -> dict[int, int]:
     """Select one database after the other, until there is none."""
     counts: dict[int, int] = {}
     reason = f"it has more than {DATABASES_PROBED_MAX}"
@@ -186,7 +186,7 @@ def _probed_key_counts(link: Link) -> dict[int, int]:
     raise ClientError(f"{link.url} refuses INFO, which lists its databases, and {reason}; name one, as in {link.url}/0")
 
 
-class _Reader:
+class _KeyReader:
     """The commands on one key."""
 
     def __init__(self, servers: Servers, database: int, key: bytes, *, has_changed: bool) -> None:
@@ -195,12 +195,12 @@ class _Reader:
         self._key = key
         self._warn = servers.warn
         self._has_changed = has_changed
-        self._link: Link | None = None
+        self._link: RedisLink | None = None
 
     def ask(self, *commands: Command) -> list[Any]:
         """Return replies, and note the TTL. The earliest expiry counts, because the key may be replaced at any time."""
 
-        def job(link: Link) -> list[Any]:
+        def job(link: RedisLink) -> list[Any]:
             self._link, asked_s = link, monotonic_s()
             *replies, ttl_ms = link.ask(*commands, [b"PTTL", self._key])
             if ttl_ms != NO_EXPIRY:
@@ -210,7 +210,7 @@ class _Reader:
 
         return self._run(job)
 
-    def items(self, kind: Kind) -> Iterator[Item]:
+    def items(self, kind: CollectionCommands) -> Iterator[Item]:
         """Yield each member once."""
         for words in self._pages(kind):
             self.value.size_bytes += sum(map(len, words))
@@ -222,7 +222,7 @@ class _Reader:
                 self._check_field_expiry(words[::2])
                 yield from zip(words[::2], words[1::2], strict=True)
 
-    def _pages(self, kind: Kind) -> Iterator[list[bytes]]:
+    def _pages(self, kind: CollectionCommands) -> Iterator[list[bytes]]:
         [length] = self.ask([kind.length, self._key])
         is_short = length <= (PAGE_LIST_ITEMS if kind is LIST else PAGE_MEMBERS)
         watching, refusal = (None, "") if is_short else self._run(self._watch)
@@ -241,13 +241,13 @@ class _Reader:
             raise ChangedError(f"a collection of this size needs WATCH, MULTI and EXEC at the source: {refusal}")
         yield from self._watched_pages(kind, watching)
 
-    def _watch(self, link: Link) -> tuple[Link | None, str]:
+    def _watch(self, link: RedisLink) -> tuple[RedisLink | None, str]:
         """Return the link that now watches only this key, or else the server's refusal."""
         replies = link.attempt([b"MULTI"], [b"EXEC"], [b"WATCH", self._key])
         refusals = [reply.text for reply in replies if isinstance(reply, ErrorReply)]
         return (None, refusals[0]) if refusals else (link, "")
 
-    def _watched_pages(self, kind: Kind, watching: Link) -> Iterator[list[bytes]]:
+    def _watched_pages(self, kind: CollectionCommands, watching: RedisLink) -> Iterator[list[bytes]]:
         [length] = self.ask([kind.length, self._key])
         count = 0
         for words in self._list_pages(length) if kind is LIST else self._scanned_pages(kind):
@@ -259,7 +259,7 @@ class _Reader:
         if is_unchanged is None or self._link is not watching or not 0 < count == length:
             raise ChangedError(_CHANGED)
 
-    def _scanned_pages(self, kind: Kind) -> Iterator[list[bytes]]:
+    def _scanned_pages(self, kind: CollectionCommands) -> Iterator[list[bytes]]:
         seen: set[bytes] = set()
         cursor = None
         while cursor != b"0":
@@ -284,7 +284,7 @@ class _Reader:
             if any(ttl >= 0 for ttl in ttls):
                 raise SkippedError("hashes whose fields expire are not supported")
 
-    def _field_ttls(self, fields: list[bytes], link: Link) -> list[int]:
+    def _field_ttls(self, fields: list[bytes], link: RedisLink) -> list[int]:
         """Dragonfly reports such a version, but has only HTTL, or neither command."""
         for command in (b"HPTTL", b"HTTL"):
             if command not in link.unknown_commands:

@@ -15,11 +15,11 @@ from functools import cache, partial
 from itertools import chain, count
 
 from zephyr.client.copy.limits import Limits
-from zephyr.client.copy.link import Link
+from zephyr.client.copy.link import RedisLink
 from zephyr.client.copy.redis_source import RedisSource
 from zephyr.client.copy.resp import Command
 from zephyr.client.copy.servers import Servers
-from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, Item, Kind, Value, Written
+from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, CollectionCommands, Item, Value, Written
 from zephyr.config import SLOTS
 from zephyr.errors import ZephyrError
 from zephyr.ring.slots import key_slot
@@ -90,7 +90,7 @@ def _pages(items: Iterator[Item]) -> Iterator[list[Item]]:
     yield page
 
 
-def _adding(kind: Kind, key: bytes, page: list[Item]) -> Command:
+def _adding(kind: CollectionCommands, key: bytes, page: list[Item]) -> Command:
     return [kind.add, key, *chain.from_iterable(page)]
 
 
@@ -110,18 +110,20 @@ def _tags() -> dict[int, bytes]:
     return tags
 
 
-def _write_string(key: bytes, value: Value, link: Link, *, overwrite: bool) -> Written:
+def _write_string(key: bytes, value: Value, link: RedisLink, *, overwrite: bool) -> Written:
     if (ttl_ms := value.ttl_ms()) == 0:
         return "gone"
     options = [*([] if overwrite else [b"NX"]), *([b"PX", b"%d" % ttl_ms] if ttl_ms else [])]
     return "copied" if link.ask([b"SET", key, value.data, *options])[0] else "kept"
 
 
-def _try_page(scratch: bytes, adding: Command, link: Link) -> None:
+def _try_page(scratch: bytes, adding: Command, link: RedisLink) -> None:
     link.ask([b"UNWATCH"], [b"MULTI"], adding, [b"UNLINK", scratch], [b"EXEC"])
 
 
-def _write_small(key: bytes, value: Value, page: list[Item], link: Link, *, overwrite: bool, is_tried: bool) -> Written:
+def _write_small(
+    key: bytes, value: Value, page: list[Item], link: RedisLink, *, overwrite: bool, is_tried: bool
+) -> Written:
     assert value.kind is not None
     if is_tried:
         link.ask([b"UNWATCH"])
@@ -137,7 +139,7 @@ def _write_small(key: bytes, value: Value, page: list[Item], link: Link, *, over
     return "copied"
 
 
-def _add_page(scratch: bytes, adding: Command, link: Link) -> None:
+def _add_page(scratch: bytes, adding: Command, link: RedisLink) -> None:
     link.ask([b"UNWATCH"], [b"MULTI"], adding, _renewal(scratch), [b"EXEC"])
 
 
@@ -145,7 +147,7 @@ def _renewal(scratch: bytes) -> Command:
     return [b"PEXPIRE", scratch, b"%d" % SCRATCH_TTL_MS]
 
 
-def _publish(scratch: bytes, key: bytes, value: Value, length: int, link: Link, *, overwrite: bool) -> Written:
+def _publish(scratch: bytes, key: bytes, value: Value, length: int, link: RedisLink, *, overwrite: bool) -> Written:
     """The length tells whether the scratch key was evicted between two pages, or got a page of a list twice."""
     assert value.kind is not None
     if (ttl_ms := value.ttl_ms()) == 0:

@@ -30,7 +30,7 @@ class NotRespError(Exception):
     """The other end speaks another protocol."""
 
 
-class Connection:
+class RespConnection:
     """Replies are bytes, int, None, lists, str for a status, and `ErrorReply`."""
 
     def __init__(self, connected: socket.socket) -> None:

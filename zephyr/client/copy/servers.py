@@ -1,6 +1,6 @@
 """The servers behind Redis URLs: logging in, finding a key's server, and trying again.
 
-A job is a function of a `Link`, and must be safe to run twice. What follows its failure:
+A job is a function of a `RedisLink`, and must be safe to run twice. What follows its failure:
 
     no connection, no reply, TRYAGAIN, LOADING, ...     it runs again, for up to `wait_max_s`
     MOVED                                               the same, with a new slot map
@@ -20,10 +20,10 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TypeVar
 
-from zephyr.client.copy.link import Address, HalfMovedError, Link, TransientError
-from zephyr.client.copy.resp import Connection, NotRespError
+from zephyr.client.copy.link import Address, HalfMovedError, RedisLink, TransientError
+from zephyr.client.copy.resp import NotRespError, RespConnection
 from zephyr.client.copy.urls import RedisUrl
-from zephyr.client.copy.values import Identity, RefusedKeyError, Warn
+from zephyr.client.copy.values import RefusedKeyError, ServerIdentity, Warn
 from zephyr.client.errors import ClientError, UnavailableError, UnreachableError
 from zephyr.config import SLOTS
 from zephyr.ring.slots import key_slot
@@ -57,13 +57,13 @@ class Servers:
         self._tls = {url: url.tls(ca, trusts_system=trusts_system) for url in urls}
         self._token = token
         self._timeout_s, self._wait_max_s = timeout_s, wait_max_s
-        self._links: dict[tuple[int, Address | None], Link] = {}
+        self._links: dict[tuple[int, Address | None], RedisLink] = {}
         self._owners: list[Address | None] = []
         """The primary of each slot. Empty without cluster mode."""
         self._closed = threading.Event()
 
     @cached_property
-    def first(self) -> Link:
+    def first(self) -> RedisLink:
         """The first link that was made, for what it says of the server. An unreachable one fails at once."""
         try:
             link = self._link(None)
@@ -77,17 +77,17 @@ class Servers:
             raise ClientError(f"{link.url} is no node of a cluster, so it must be the only URL")
         return link
 
-    def identity(self) -> Identity:
+    def identity(self) -> ServerIdentity:
         """Return what tells this cluster or server from others."""
         if cluster_id := self.first.info.get("zephyr_cluster_id"):
-            return Identity(cluster_id)
+            return ServerIdentity(cluster_id)
         marks = [
             self.run_at(address, 0, lambda link: (link.info.get("run_id", ""), link.connection.peer()))
             for address in self.primaries()
         ]
         name = " ".join(sorted(run_id for run_id, _ in marks)).strip()
         may_be_shared = self.first.has_info and not name  # A proxy can give each user other keys at one address.
-        return Identity(name, frozenset(() if may_be_shared else (peer for _, peer in marks)))
+        return ServerIdentity(name, frozenset(() if may_be_shared else (peer for _, peer in marks)))
 
     def primaries(self) -> dict[Address | None, list[int]]:
         """Return the servers that together hold all keys, with their slots. None stands for the one of the URLs."""
@@ -107,11 +107,11 @@ class Servers:
                 found.setdefault(importer, set()).add(slot)
         return found
 
-    def run(self, database: int, key: bytes, job: Callable[[Link], Result]) -> Result:
+    def run(self, database: int, key: bytes, job: Callable[[RedisLink], Result]) -> Result:
         """Run a job at the server of a key."""
         return self._run(lambda: self._owners[key_slot(key)] if self._owners else None, database, job)
 
-    def run_at(self, address: Address | None, database: int, job: Callable[[Link], Result]) -> Result:
+    def run_at(self, address: Address | None, database: int, job: Callable[[RedisLink], Result]) -> Result:
         """Run a job that concerns a whole server. Any error reply is a ClientError."""
         try:
             return self._run(lambda: address, database, job)
@@ -124,7 +124,7 @@ class Servers:
         for link in list(self._links.values()):
             link.connection.close()
 
-    def _run(self, place: Callable[[], Address | None], database: int, job: Callable[[Link], Result]) -> Result:
+    def _run(self, place: Callable[[], Address | None], database: int, job: Callable[[RedisLink], Result]) -> Result:
         give_up_s, pause_s = 0.0, PAUSE_MIN_S
         while True:
             address = place()
@@ -150,7 +150,7 @@ class Servers:
             self._follow_slots()
 
     def _run_once(
-        self, address: Address | None, database: int, job: Callable[[Link], Result], *, is_asking: bool
+        self, address: Address | None, database: int, job: Callable[[RedisLink], Result], *, is_asking: bool
     ) -> Result:
         link = self._link(address)
         link.select(database)
@@ -160,7 +160,7 @@ class Servers:
         finally:
             link.is_asking = False
 
-    def _read_exports(self, link: Link) -> list[tuple[Address, int]]:
+    def _read_exports(self, link: RedisLink) -> list[tuple[Address, int]]:
         """A server marks such slots only in its own line. The importer may be new, and absent from the slot map."""
         [reply] = link.attempt([b"CLUSTER", b"NODES"])
         if not isinstance(reply, bytes):
@@ -181,7 +181,7 @@ class Servers:
                 self._drop(address)
         return None
 
-    def _read_slots(self, link: Link) -> None:
+    def _read_slots(self, link: RedisLink) -> None:
         owners: list[Address | None] = [None] * SLOTS
         for first, last, (name, port, *_), *_ in link.ask([b"CLUSTER", b"SLOTS"])[0]:
             host = link.url.host if name in (None, b"", b"?") else name.decode(errors="replace")
@@ -190,7 +190,7 @@ class Servers:
             raise TransientError("some slots of the cluster have no server")
         self._owners = owners
 
-    def _link(self, address: Address | None) -> Link:
+    def _link(self, address: Address | None) -> RedisLink:
         name = threading.get_ident(), address
         if self._closed.is_set():
             raise ConnectionError("the copy has ended")
@@ -206,14 +206,14 @@ class Servers:
         if link := self._links.pop((threading.get_ident(), address), None):
             link.connection.close()
 
-    def _connect(self, url: RedisUrl, address: Address) -> Link:
+    def _connect(self, url: RedisUrl, address: Address) -> RedisLink:
         try:
             connected = self._socket(url, address, address[0])
         except ssl.SSLCertVerificationError:
             if address[0] == url.host:
                 raise
             connected = self._socket(url, address, url.host)  # Hosted clusters announce addresses, but certify a name.
-        link = Link(url._replace(host=address[0], port=address[1]), Connection(connected))
+        link = RedisLink(url._replace(host=address[0], port=address[1]), RespConnection(connected))
         is_demanded = self.demands_password and bool(self._token)
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(link.connection.close)

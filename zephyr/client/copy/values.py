@@ -34,7 +34,7 @@ class DatabaseSkippedError(SkippedError):
     """One side does not offer the key's database."""
 
 
-class Listed(NamedTuple):
+class ListedKey(NamedTuple):
     """A key of the source."""
 
     database: int
@@ -43,7 +43,7 @@ class Listed(NamedTuple):
     """About how much of its database has been listed."""
 
 
-class Kind(NamedTuple):
+class CollectionCommands(NamedTuple):
     """A type of collection, and its commands."""
 
     length: bytes
@@ -55,10 +55,10 @@ class Kind(NamedTuple):
     """The words of one member."""
 
 
-HASH = Kind(b"HLEN", (b"HGETALL",), b"HSCAN", b"HSET", 2)
-SET = Kind(b"SCARD", (b"SMEMBERS",), b"SSCAN", b"SADD", 1)
-SORTED_SET = Kind(b"ZCARD", (b"ZRANGE", b"0", b"-1", b"WITHSCORES"), b"ZSCAN", b"ZADD", 2)
-LIST = Kind(b"LLEN", (b"LRANGE", b"0", b"-1"), b"", b"RPUSH", 1)
+HASH = CollectionCommands(b"HLEN", (b"HGETALL",), b"HSCAN", b"HSET", 2)
+SET = CollectionCommands(b"SCARD", (b"SMEMBERS",), b"SSCAN", b"SADD", 1)
+SORTED_SET = CollectionCommands(b"ZCARD", (b"ZRANGE", b"0", b"-1", b"WITHSCORES"), b"ZSCAN", b"ZADD", 2)
+LIST = CollectionCommands(b"LLEN", (b"LRANGE", b"0", b"-1"), b"", b"RPUSH", 1)
 KINDS = {"hash": HASH, "set": SET, "zset": SORTED_SET, "list": LIST}
 """By the reply to TYPE."""
 
@@ -70,7 +70,7 @@ class Value:
     data: bytes = b""
     headers: Mapping[str, str] = field(default_factory=dict)
     """What a string that was written by HTTP has besides its data."""
-    kind: Kind | None = None
+    kind: CollectionCommands | None = None
     items: Iterator[Item] = field(default_factory=lambda: iter(()))
     """Each member of one state, once. It reads the source, and raises ChangedError at the end if that has changed."""
     size_bytes: int = 0
@@ -87,7 +87,7 @@ class Value:
         return None if self.expires_s is None else max(0, int((self.expires_s - monotonic_s()) * 1000))
 
 
-class Identity(NamedTuple):
+class ServerIdentity(NamedTuple):
     """What tells one side from another."""
 
     name: str
@@ -95,12 +95,12 @@ class Identity(NamedTuple):
     peers: frozenset[str] = frozenset()
     """Where its Redis ports were reached."""
 
-    def is_same(self, other: Identity) -> bool:
+    def is_same(self, other: ServerIdentity) -> bool:
         """Return whether both are known to be one cluster or server."""
         return self.name == other.name if self.name and other.name else bool(self.peers & other.peers)
 
 
-class Source(Protocol):
+class CopySource(Protocol):
     """Where keys come from. Threads share it. Its methods raise ClientError if it fails as a whole."""
 
     @property
@@ -111,10 +111,10 @@ class Source(Protocol):
     def is_zephyr(self) -> bool:
         """Whether it is one of our clusters."""
 
-    def identity(self) -> Identity:
+    def identity(self) -> ServerIdentity:
         """Return what tells it from others."""
 
-    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[Listed]]:
+    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[ListedKey]]:
         """Yield pages of keys, by default of the database of its URL, or else of all. A key may appear twice."""
 
     def has(self, database: int, key: bytes) -> bool:
@@ -127,7 +127,7 @@ class Source(Protocol):
         """Return how often it has run each Redis command. Raises SkippedError if it does not tell."""
 
 
-class Target(Source, Protocol):
+class CopyTarget(CopySource, Protocol):
     """Where keys go. It is read to compare them."""
 
     def check(self) -> None:

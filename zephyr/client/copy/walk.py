@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
-from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, Listed, Source, Target
+from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, CopySource, CopyTarget, ListedKey
 from zephyr.client.errors import ClientError
 
 ATTEMPTS_MAX = 3
@@ -17,7 +17,7 @@ ATTEMPTS_MAX = 3
 Result = TypeVar("Result")
 
 
-def check_sides(source: Source, target: Target) -> None:
+def check_sides(source: CopySource, target: CopyTarget) -> None:
     """Fail unless both sides can be reached, and are not the same."""
     if target.database is not None and source.database is None:
         raise ValueError("--to names a database, but --from does not: name one in both, or in neither")
@@ -27,7 +27,7 @@ def check_sides(source: Source, target: Target) -> None:
         raise ClientError("the source and the target are the same cluster")
 
 
-def target_database(target: Target, database: int) -> int:
+def target_database(target: CopyTarget, database: int) -> int:
     """Return where the keys of a database of the source go."""
     return database if target.database is None else target.database
 
@@ -41,7 +41,7 @@ def until_unchanged(job: Callable[..., Result]) -> Result:
 
 
 def each_key(
-    pages: Iterator[list[Listed]], job: Callable[[Listed], Result], concurrency: int
+    pages: Iterator[list[ListedKey]], job: Callable[[ListedKey], Result], concurrency: int
 ) -> Generator[Result, None, None]:
     """Yield the result of a job for each key, in order."""
     pending: deque[Future[Result]] = deque()

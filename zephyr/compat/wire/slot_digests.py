@@ -16,7 +16,7 @@ from zephyr.compat.wire.slot_pages import pack_slots, unpack_slots
 from zephyr.config import SLOTS
 from zephyr.protocol.model import NodeId
 from zephyr.protocol.operations import Compare, Differences, Fields
-from zephyr.replication.repair.comparison import Comparison
+from zephyr.replication.repair.comparison import ReplicaComparison
 from zephyr.store.store import Store
 
 STRETCH_SLOTS: Final = 2048
@@ -32,7 +32,7 @@ PAUSE_MIN_S: Final = 0.05
 _SLOT: Final = struct.Struct(">HQ")
 
 
-class SlotWalk(Comparison):
+class SlotWalk(ReplicaComparison):
     """One comparison with one member, from the first slot to the last."""
 
     def __init__(self, own_id: NodeId, store: Store, is_shared: Callable[[int], bool], step_s: float) -> None:

@@ -25,7 +25,7 @@ from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_SLOTS_MAX
 from zephyr.protocol.model import RingVersion
 from zephyr.protocol.operations import Pull, PullPage
 from zephyr.protocol.pages import GHOST, SlotPart
-from zephyr.replication.repair.pairs import Page, PairSource, parts_of
+from zephyr.replication.repair.pairs import PairPage, PairSource, parts_of
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.ranges import range_slot
 from zephyr.store.record import VERSION_BYTES, record_version
@@ -76,12 +76,12 @@ class SlotSource:
         slots, held, mark = unpack_slots(request.slots), request.held, request.cursor
         if not 0 < len(slots) == len(held) <= PULL_PAGE_SLOTS_MAX or len(mark) not in (0, _MARK.size):
             raise ValidationError("slots, whether they are empty, and a mark")
-        page = Page()
+        page = PairPage()
         done, next_mark = self._fill(page, slots, held, mark, has_ghosts)
         return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts), self._pairs.use_times(page))
 
     def _fill(
-        self, page: Page, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
+        self, page: PairPage, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
     ) -> tuple[int, bytes]:
         """Fill a page. Return the number of complete slots, and the mark for the next page."""
         number, first = _MARK.unpack(mark) if mark else (0, 0)

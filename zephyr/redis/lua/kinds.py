@@ -82,7 +82,7 @@ def evident(scripts: Scripts, words: list[bytes], key: Draft) -> Atomic | None:
     """Like `classifying`, as far as the first commands show that a script is atomic. `key` is any absent one."""
     declared_keys(words)
     scripts.compile(words[1])
-    opening = scripts.trying(lambda interpreter: _Trial(interpreter, words, key).opening())
+    opening = scripts.trying(lambda interpreter: _DryRun(interpreter, words, key).opening())
     return atomic(words, key.cluster_version) if opening == "stays" else None
 
 
@@ -91,7 +91,7 @@ def classifying(interpreter: Interpreter, words: list[bytes], key: Draft, count_
 
     Raises `CommandError` if it is refused, and `LimitError`, also beyond `count_max` removals.
     """
-    trial = _Trial(interpreter, words, key)
+    trial = _DryRun(interpreter, words, key)
     opening = trial.opening()
     if opening != "removes":
         return Split(None) if opening == "lists" else atomic(words, key.cluster_version)
@@ -123,7 +123,7 @@ def deviation(removals: list[int], place: int, call: Words | None) -> str:
     return "" if removals[place : place + 1] == ([] if call is None else [hash(tuple(call))]) else DECIDES
 
 
-class _Trial:
+class _DryRun:
     """The runs of one script without effect."""
 
     def __init__(self, interpreter: Interpreter, words: Words, key: Draft) -> None:

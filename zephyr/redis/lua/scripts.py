@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar, cast
 
 from zephyr.protocol import features
-from zephyr.protocol.pubsub import Post
+from zephyr.protocol.pubsub import Publication
 from zephyr.protocol.versions import needs_version
 from zephyr.redis import publishing
 from zephyr.redis.arguments import integer, wrong_arity
@@ -127,7 +127,7 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
         return error_of(error)
     copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
     others = [other for other in declared_keys(words) if other != name] if words[2] != b"1" else _NO_KEYS
-    posts: list[Post] = []
+    posts: list[Publication] = []
     try:
         while (call := interpreter.next_call(copier)) is not None:
             key.room_bytes = copier.bytes_left

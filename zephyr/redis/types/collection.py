@@ -11,7 +11,7 @@ from typing import Final
 
 from zephyr.redis.replies import ITEM_BYTES, packed_bytes
 from zephyr.resources.slices import ITEM_WORK, Meter, Work
-from zephyr.store.entry import Entry
+from zephyr.store.entry import UnpackedEntry
 from zephyr.store.large.body import RANKED_VALUE_BYTES
 from zephyr.store.record import ValueType, type_extension
 
@@ -21,7 +21,7 @@ PIECE_BYTES_MAX: Final = 256 << 10
 """Limits of a *piece*: the members that are copied out of a collection at once. A single one may be larger."""
 
 
-class Kind:
+class CollectionType:
     """A type of collection, and the codec of its packed form. Each has a module (`zephyr.redis.types.kinds`)."""
 
     def __init__(self, value_type: ValueType, tag: bytes, version: int) -> None:
@@ -31,7 +31,7 @@ class Kind:
         """The start of its DUMP."""
         self.version = version
         """The cluster version from which all members know it."""
-        self.new_entry = Entry(b"", value_type=value_type, extensions=type_extension(value_type))
+        self.new_entry = UnpackedEntry(b"", value_type=value_type, extensions=type_extension(value_type))
 
     def empty(self) -> Collection:
         """Return a new collection."""
@@ -64,7 +64,7 @@ class Kind:
 class Collection:
     """The value of a key that is no string."""
 
-    def __init__(self, kind: Kind, size_bytes: int = ITEM_BYTES) -> None:
+    def __init__(self, kind: CollectionType, size_bytes: int = ITEM_BYTES) -> None:
         self.kind = kind
         self.size_bytes = size_bytes
         """An upper bound for the size of the packed form."""

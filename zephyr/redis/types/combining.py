@@ -1,7 +1,7 @@
 """How a command on several keys makes one reply of those for each key.
 
 Sets can have millions of members, so each function is a generator that pauses after each piece. Long replies
-are `Packed`, and free their sources as they grow. Sets are spread over *buckets* by a hash of their members, and only
+are `PackedItems`, and free their sources as they grow. Sets are spread over *buckets* by a hash of their members, and only
 one bucket at a time becomes Python objects.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
-from zephyr.redis.replies import OK, Array, Packed, Reply, pieces_of, reply_bytes
+from zephyr.redis.replies import OK, Array, PackedItems, Reply, pieces_of, reply_bytes
 from zephyr.resources.slices import at_once
 
 Combining: TypeAlias = Generator[None, None, Reply]
@@ -49,7 +49,7 @@ def joined(arrays: list[Any]) -> Combining:
     """MGET."""
     if len(arrays) < ITEMS_PER_STEP:
         return [array[0] for array in arrays]
-    values = Packed([])
+    values = PackedItems([])
     for piece in pieces_of(_taking_values(arrays)):
         values.add(piece)
         yield
@@ -89,10 +89,10 @@ def _combining(sets: list[Any], in_others: int | None) -> Combining:
     return (yield from _selecting(sets, in_others, size_bytes // BUCKET_BYTES_USUAL + 1))
 
 
-def _selecting(sets: list[Any], in_others: int | None, bucket_count: int) -> Generator[None, None, Packed]:
+def _selecting(sets: list[Any], in_others: int | None, bucket_count: int) -> Generator[None, None, PackedItems]:
     firsts = yield from _spreading(sets[:1], bucket_count)
     others = yield from _spreading(sets[1:], bucket_count)
-    result = Packed(_EMPTY)
+    result = PackedItems(_EMPTY)
     for number in range(bucket_count):
         members: dict[Any, None] = {}
         counts: Counter[Any] = Counter()
@@ -109,12 +109,12 @@ def _selecting(sets: list[Any], in_others: int | None, bucket_count: int) -> Gen
     return result
 
 
-def _spreading(sets: list[Any], bucket_count: int) -> Generator[None, None, list[Packed]]:
-    buckets = [Packed(_EMPTY) for _ in range(bucket_count)]
+def _spreading(sets: list[Any], bucket_count: int) -> Generator[None, None, list[PackedItems]]:
+    buckets = [PackedItems(_EMPTY) for _ in range(bucket_count)]
     unpacked: list[list[bytes]] = [[] for _ in range(bucket_count)]
     unpacked_bytes = 0
     for one in sets:
-        for piece in one.taking() if type(one) is Packed else _pieces(one.items):
+        for piece in one.taking() if type(one) is PackedItems else _pieces(one.items):
             for member in piece:
                 unpacked[crc32(member) % bucket_count].append(member)
                 unpacked_bytes += len(member) + 2
@@ -127,7 +127,7 @@ def _spreading(sets: list[Any], bucket_count: int) -> Generator[None, None, list
     return buckets
 
 
-def _pack(unpacked: list[list[bytes]], buckets: list[Packed]) -> None:
+def _pack(unpacked: list[list[bytes]], buckets: list[PackedItems]) -> None:
     for number, members in enumerate(unpacked):
         buckets[number].add(members)
         members.clear()

@@ -8,11 +8,11 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.redis.arguments import add, integer, wrong_arity
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import long_double, long_sum
 from zephyr.redis.replies import ITEM_BYTES, OK, ArityError, CommandError, Reply, reply_bytes
-from zephyr.redis.types.collection import Collection, Kind, Members
+from zephyr.redis.types.collection import Collection, CollectionType, Members
 from zephyr.redis.types.members import draw, joined, listed, open_members, picked, put_all, random_options, remove_all
 from zephyr.redis.types.packed import PackedMembers
 from zephyr.redis.types.scans import scan_page
@@ -22,7 +22,7 @@ from zephyr.store.record import ValueType
 _decode: Final[Callable[[bytes], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
 
 
-class _Hash(Kind):
+class _Hash(CollectionType):
     def empty(self) -> Collection:
         return PackedMembers(self, {})
 
@@ -33,8 +33,8 @@ class _Hash(Kind):
         return encode(items)
 
 
-HASH: Final[Kind] = _Hash(ValueType.HASH, b"Zh", version=2)
-HASHES: Final = Group("Hashes", HASH)
+HASH: Final[CollectionType] = _Hash(ValueType.HASH, b"Zh", version=2)
+HASHES: Final = CommandGroup("Hashes", HASH)
 
 
 def _fields(key: Draft) -> Members:

@@ -13,12 +13,12 @@ from zephyr.config import Settings
 from zephyr.protocol import features
 from zephyr.protocol.limits import step_bytes_max
 from zephyr.protocol.versions import needs_version
-from zephyr.redis.replies import LimitError, StepTooLargeError, TooLargeError
-from zephyr.redis.types.collection import Collection, Kind, Members, Ranked
+from zephyr.redis.replies import DeltaTooLargeError, LimitError, TooLargeError
+from zephyr.redis.types.collection import Collection, CollectionType, Members, Ranked
 from zephyr.resources.slices import ITEM_WORK, Meter, Work, at_once
-from zephyr.store.entry import Entry
+from zephyr.store.entry import UnpackedEntry
 from zephyr.store.large.body import Body, Changes, empty_body
-from zephyr.store.large.head import NO_STATE, join_steps, pack_cut, pack_pair, pack_step, state_of, step_of
+from zephyr.store.large.head import NO_REVISION, delta_of, join_deltas, pack_cut, pack_delta, pack_pair, revision_of
 from zephyr.store.large.ordered import LEAF_BYTES_MAX, LEAF_WORK
 from zephyr.store.record import ValueType, head_extensions
 
@@ -33,7 +33,7 @@ PENDING_BYTES_MAX: Final = 256 << 10
 """Limits of the changes that a command leaves for the next one to make in the body, without a pause."""
 
 
-class Growth:
+class GrowthLimits:
     """The limits of large collections at one node."""
 
     def __init__(self, settings: Settings) -> None:
@@ -62,7 +62,7 @@ class Growth:
     def check_step(self, size_bytes: int) -> None:
         """Refuse a step that would not fit into a head."""
         if size_bytes > self.step_bytes_max:
-            raise StepTooLargeError(
+            raise DeltaTooLargeError(
                 f"ERR one atomic step may change {self.step_bytes_max} bytes of members; nothing was changed"
             )
 
@@ -70,7 +70,9 @@ class Growth:
 class LargeMembers(Ranked):
     """A large collection of any kind. Only a sorted set has ranks. Changes reach the body together, and late."""
 
-    def __init__(self, kind: Kind, body: Body, step: bytes, growth: Growth | None, meter: Meter) -> None:
+    def __init__(
+        self, kind: CollectionType, body: Body, step: bytes, growth: GrowthLimits | None, meter: Meter
+    ) -> None:
         """`step` has led to the body."""
         super().__init__(kind, body.entries.size_bytes)
         self.changed_bytes = 0
@@ -202,23 +204,23 @@ class LargeMembers(Ranked):
         rest = yield from body.cutting(start, stop, self._meter)
         self._use(rest)
 
-    def heading(self, entry: Entry, state: bytes) -> Work[Entry]:
+    def heading(self, entry: UnpackedEntry, state: bytes) -> Work[UnpackedEntry]:
         """Make the entry of the changed collection. Its step includes the earlier changes of the round."""
         body = yield from self._body.changing(self._pending, self._meter)
         yield from _packing(self._changes, self._pairs, self._meter)
-        step = step_of(state_of(self._step), state, self._pairs, body)
-        step = join_steps([self._step, step]) if state_of(self._step) == state else step
+        step = delta_of(revision_of(self._step), state, self._pairs, body)
+        step = join_deltas([self._step, step]) if revision_of(self._step) == state else step
         extensions = head_extensions(entry.value_type)
-        return Entry(step, entry.content_type, entry.expires_unix_ms, entry.value_type, extensions, body)
+        return UnpackedEntry(step, entry.content_type, entry.expires_unix_ms, entry.value_type, extensions, body)
 
 
-def empty_large(like: Members, growth: Growth | None, meter: Meter) -> LargeMembers:
+def empty_large(like: Members, growth: GrowthLimits | None, meter: Meter) -> LargeMembers:
     """Return a large collection of the same kind, whose step starts from nothing."""
     body = empty_body(is_ranked=like.kind.value_type is ValueType.ZSET)
-    return LargeMembers(like.kind, body, pack_step(NO_STATE, NO_STATE, {}, body), growth, meter)
+    return LargeMembers(like.kind, body, pack_delta(NO_REVISION, NO_REVISION, {}, body), growth, meter)
 
 
-def enlarging(packed: Members, growth: Growth, meter: Meter) -> Work[LargeMembers]:
+def enlarging(packed: Members, growth: GrowthLimits, meter: Meter) -> Work[LargeMembers]:
     """Make the large form of a packed collection."""
     growth.check_step(packed.size_bytes)
     large, start = empty_large(packed, growth, meter), 0

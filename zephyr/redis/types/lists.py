@@ -7,10 +7,10 @@ from typing import Final
 from msgspec.msgpack import encode
 
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, Group
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
-from zephyr.redis.types.collection import Collection, Kind
+from zephyr.redis.types.collection import Collection, CollectionType
 from zephyr.redis.types.packed import decode_array
 from zephyr.resources.slices import ITEM_WORK, Meter, Work
 from zephyr.store.record import ValueType
@@ -24,7 +24,7 @@ _ZERO_RANK: Final = (
 
 
 class _Items(Collection):
-    def __init__(self, kind: Kind, items: list[bytes], size_bytes: int) -> None:
+    def __init__(self, kind: CollectionType, items: list[bytes], size_bytes: int) -> None:
         super().__init__(kind, size_bytes)
         self.items = items
 
@@ -35,7 +35,7 @@ class _Items(Collection):
         return encode(self.items)
 
 
-class _List(Kind):
+class _List(CollectionType):
     def empty(self) -> Collection:
         return _Items(self, [], ITEM_BYTES)
 
@@ -49,8 +49,8 @@ class _List(Kind):
         return _Items(self, items, ITEM_BYTES + sum(map(packed_bytes, items)))
 
 
-LIST: Final[Kind] = _List(ValueType.LIST, b"Zl", version=3)
-LISTS: Final = Group("Lists", LIST)
+LIST: Final[CollectionType] = _List(ValueType.LIST, b"Zl", version=3)
+LISTS: Final = CommandGroup("Lists", LIST)
 
 
 def _list(key: Draft) -> _Items:

@@ -13,8 +13,8 @@ from msgspec.msgpack import encode
 
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Packed, Reply, packed_bytes, reply_bytes
-from zephyr.redis.types.collection import Collection, Kind, Members, Ranked
+from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, PackedItems, Reply, packed_bytes, reply_bytes
+from zephyr.redis.types.collection import Collection, CollectionType, Members, Ranked
 from zephyr.redis.types.large import LargeMembers
 from zephyr.redis.types.packed import PackedRanked
 from zephyr.resources.slices import ITEM_WORK, Work
@@ -28,7 +28,7 @@ SORTED_IN_PLACE_MAX: Final = 4096
 """With more new members, a sorted set turns large before it takes them. Each would move all later ones."""
 
 
-def open_members(key: Draft, kind: Kind) -> Members:
+def open_members(key: Draft, kind: CollectionType) -> Members:
     """Return the value, which must be of this kind."""
     members = key.open(kind)
     assert isinstance(members, Members)
@@ -113,8 +113,8 @@ def picked(
 
 
 def popping(key: Draft, pieces: Iterator[Any], shown: Callable[[Any], list[Any]], *, is_pairs: bool) -> Work[Reply]:
-    """Like `joined`, for the reply to an update, which has no windows. One of several pieces is `Packed`."""
-    array = Packed(Array([], is_pairs))
+    """Like `joined`, for the reply to an update, which has no windows. One of several pieces is `PackedItems`."""
+    array = PackedItems(Array([], is_pairs))
     for piece in pieces:
         more, before_bytes = shown(piece), array.size_bytes
         array.add(more)

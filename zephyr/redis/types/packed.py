@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.redis.replies import ITEM_BYTES
-from zephyr.redis.types.collection import SCORE_BYTES, Kind, Members, Ranked
+from zephyr.redis.types.collection import SCORE_BYTES, CollectionType, Members, Ranked
 from zephyr.resources.slices import ITEM_WORK
 
 decode_array: Final[Callable[[bytes], list[bytes]]] = Decoder(list[bytes]).decode
@@ -19,7 +19,7 @@ decode_array: Final[Callable[[bytes], list[bytes]]] = Decoder(list[bytes]).decod
 class PackedMembers(Members):
     """A decoded hash or set. Members keep the order in which they were added."""
 
-    def __init__(self, kind: Kind, items: dict[bytes, bytes], size_bytes: int = ITEM_BYTES) -> None:
+    def __init__(self, kind: CollectionType, items: dict[bytes, bytes], size_bytes: int = ITEM_BYTES) -> None:
         super().__init__(kind, size_bytes)
         self._items = items
         self._numbered: list[bytes] | None = None
@@ -65,7 +65,7 @@ class PackedMembers(Members):
 class PackedRanked(Ranked):
     """A decoded sorted set."""
 
-    def __init__(self, kind: Kind, sort_keys: list[bytes], size_bytes: int = ITEM_BYTES) -> None:
+    def __init__(self, kind: CollectionType, sort_keys: list[bytes], size_bytes: int = ITEM_BYTES) -> None:
         super().__init__(kind, size_bytes)
         self._sort_keys = sort_keys
         self._by_member: dict[bytes, bytes] | None = None

@@ -10,7 +10,7 @@ from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.draft import Draft
 from zephyr.redis.globs import STRETCH_BYTES, Glob
 from zephyr.redis.replies import CommandError, Reply
-from zephyr.redis.types.collection import Kind
+from zephyr.redis.types.collection import CollectionType
 from zephyr.redis.types.members import open_members
 from zephyr.resources.slices import ITEM_WORK, Work
 
@@ -21,7 +21,7 @@ _CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
 
 
 def scan_page(
-    key: Draft, kind: Kind, cursor: bytes, words: tuple[bytes, ...], shown: Callable[[bytes], bytes] | None
+    key: Draft, kind: CollectionType, cursor: bytes, words: tuple[bytes, ...], shown: Callable[[bytes], bytes] | None
 ) -> Work[Reply]:
     """Run `key cursor [MATCH pattern] [COUNT count]`. `shown` turns a value into the item after its member."""
     if not _CURSOR.fullmatch(cursor) or abs(int(cursor or b"0")) >> 64:

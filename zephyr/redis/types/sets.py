@@ -8,10 +8,10 @@ from typing import Any, Final
 from msgspec.msgpack import encode
 
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes
-from zephyr.redis.types.collection import Collection, Kind, Members
+from zephyr.redis.types.collection import Collection, CollectionType, Members
 from zephyr.redis.types.combining import difference, intersection, union
 from zephyr.redis.types.members import (
     draw,
@@ -31,7 +31,7 @@ from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.record import ValueType
 
 
-class _Set(Kind):
+class _Set(CollectionType):
     def empty(self) -> Collection:
         return PackedMembers(self, {})
 
@@ -45,8 +45,8 @@ class _Set(Kind):
         return packed_bytes(member)
 
 
-SET: Final[Kind] = _Set(ValueType.SET, b"ZS", version=3)
-SETS: Final = Group("Sets", SET)
+SET: Final[CollectionType] = _Set(ValueType.SET, b"ZS", version=3)
+SETS: Final = CommandGroup("Sets", SET)
 
 
 def _members(key: Draft) -> Members:

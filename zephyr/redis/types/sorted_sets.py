@@ -8,11 +8,11 @@ from typing import Any, Final
 from msgspec.msgpack import encode
 
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, integer
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRITE, Group
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRITE, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import double
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, double_text, packed_bytes
-from zephyr.redis.types.collection import SCORE_BYTES, Collection, Kind, Ranked
+from zephyr.redis.types.collection import SCORE_BYTES, Collection, CollectionType, Ranked
 from zephyr.redis.types.members import draw, each, joined, popping, put_all, random_options, rank_pieces, remove_all
 from zephyr.redis.types.packed import PackedRanked, decode_array
 from zephyr.redis.types.pruning import prune
@@ -24,7 +24,7 @@ from zephyr.store.record import ValueType
 _ADD_OPTIONS: Final = (b"nx", b"xx", b"gt", b"lt", b"ch", b"incr")
 
 
-class _SortedSet(Kind):
+class _SortedSet(CollectionType):
     def empty(self) -> Collection:
         return PackedRanked(self, [])
 
@@ -57,8 +57,8 @@ def _has_score(sort_key: bytes) -> bool:
     return not isnan(score) and sort_key.startswith(pack_score(score))
 
 
-ZSET: Final[Kind] = _SortedSet(ValueType.ZSET, b"Zz", version=3)
-SORTED_SETS: Final = Group("Sorted sets", ZSET)
+ZSET: Final[CollectionType] = _SortedSet(ValueType.ZSET, b"Zz", version=3)
+SORTED_SETS: Final = CommandGroup("Sorted sets", ZSET)
 
 
 def _members(key: Draft) -> Ranked:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.redis.arguments import INTEGER_MIN, SYNTAX_ERROR, add, integer
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, GROW, READ, Group
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, GROW, READ, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.expiry import EX, PX, SCALES
 from zephyr.redis.floats import long_double, long_sum
 from zephyr.redis.replies import OK, CommandError, Reply
 from zephyr.redis.types.combining import all_ok, joined
 
-STRINGS: Final = Group("Strings")
+STRINGS: Final = CommandGroup("Strings")
 _EXPIRY_OPTIONS: Final = dict.fromkeys(SCALES, "expiry")
 _SET_OPTIONS: Final = {**_EXPIRY_OPTIONS, b"keepttl": "expiry", b"nx": "condition", b"xx": "condition", b"get": "get"}
 _GETEX_OPTIONS: Final = {**_EXPIRY_OPTIONS, b"persist": "expiry"}

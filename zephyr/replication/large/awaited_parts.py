@@ -14,7 +14,7 @@ from zephyr.protocol import features
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import AwaitParts, QueuedParts, reply_of
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 from zephyr.replication.large.parts import LEASE_MIN_S, pack_ids, unpack_ids
 
 HEARTBEAT_S: Final = 0.1
@@ -24,7 +24,7 @@ assert 4 * HEARTBEAT_S < LEASE_MIN_S
 class AwaitedParts:
     """The ids of those parts, by owner."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: JobContext) -> None:
         self.due_s = inf
         """The monotonic second at which `poll` has work."""
         self._context = context

@@ -21,12 +21,12 @@ from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import MALFORMED, BodyReplies, Message, ReadBody, Refusal, call_of
 from zephyr.protocol.peer import Status
-from zephyr.replication.jobs import Job, refused
+from zephyr.replication.jobs import QuorumJob, refused
 from zephyr.replication.large.awaited_parts import AwaitedParts
 from zephyr.replication.large.parts import DEADLINE_FACTOR, TOO_MANY, Parts, PartTask, work_s
-from zephyr.replication.reads import Read
+from zephyr.replication.reads import QuorumRead
 from zephyr.store.large.head import is_head
-from zephyr.updates.large_reads import Part, Reading
+from zephyr.updates.large_reads import LargeRead, ReadPart
 
 PATIENCE_S: Final = 0.05
 """Least time for which an owner may take to answer before the next one is asked too."""
@@ -39,7 +39,7 @@ QUEUED_EXTRA_S: Final = 30.0
 ABANDONED: Final = "the client has gone"
 
 
-class BodyRead(Job[ReadRequest]):
+class BodyRead(QuorumJob[ReadRequest]):
     """The commands of one read. It is `asking` while a peer runs a part, and otherwise `idle`."""
 
     def __init__(
@@ -61,7 +61,7 @@ class BodyRead(Job[ReadRequest]):
 
     def _take_head(self, found: Outcome) -> None:
         self._found = found
-        self._reading = Reading(self.request, found.record or b"", self.context.settings.value_max)
+        self._reading = LargeRead(self.request, found.record or b"", self.context.settings.value_max)
         self._source: NodeId = ""
         self._lacking: tuple[NodeId, ...] = ()
         """The nodes that were asked for the current part."""
@@ -159,7 +159,7 @@ class BodyRead(Job[ReadRequest]):
     def _is_open(self, _now: Instant) -> bool:
         return self.outcome is None
 
-    def _on_part(self, part: Part, now: Instant) -> None:
+    def _on_part(self, part: ReadPart, now: Instant) -> None:
         self._leave_queue()
         try:
             self._reading.add(part.replies, part.following)
@@ -206,7 +206,7 @@ class BodyRead(Job[ReadRequest]):
             self.end(self.timed_out(), now)
         elif self._is_stale:
             self.wake_at(self.deadline_s)
-            Read(self.context, self.request, self.slot, self.deadline_s, self._on_read).start(now)
+            QuorumRead(self.context, self.request, self.slot, self.deadline_s, self._on_read).start(now)
         elif now.monotonic_s < (hedge_s := self._hedge_s(now)):
             self.wake_at(hedge_s)
         else:

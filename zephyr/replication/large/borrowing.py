@@ -17,10 +17,10 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import Message, PullSnapshot, Refusal, SnapshotPage
 from zephyr.protocol.requests import Signal
-from zephyr.replication.jobs import Context, Job, refused
+from zephyr.replication.jobs import JobContext, QuorumJob, refused
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
-from zephyr.store.large.head import body_bytes, is_ranked, state_of
+from zephyr.store.large.head import body_bytes, is_ranked, revision_of
 from zephyr.store.large.loans import Loan
 from zephyr.store.store import VALUE_SHARE_MAX
 
@@ -28,20 +28,25 @@ PAGE_TIMEOUT_S: Final = 0.5
 ROOM_WAIT_S: Final = 0.005
 
 
-class Borrowing(Job[ReadRequest]):
+class BodyCopy(QuorumJob[ReadRequest]):
     """Gets the body that a reference names, from this node or page by page from one owner after the other."""
 
     def __init__(
-        self, context: Context, key: Key, step: bytes, deadline_s: float, done: Callable[[Any, Outcome, Instant], None]
+        self,
+        context: JobContext,
+        key: Key,
+        step: bytes,
+        deadline_s: float,
+        done: Callable[[Any, Outcome, Instant], None],
     ) -> None:
         super().__init__(context, ReadRequest(key), key_slot(key), deadline_s, done)
-        found = context.replica.store.bodies.find(key, state_of(step))
+        found = context.replica.store.bodies.find(key, revision_of(step))
         self.loan = Loan(body_bytes(step) if found is None else 0)
         """It has the body at the end. The caller closes it."""
         self.loan.body = found
         self._step = step
         self._sources: list[NodeId] = []
-        self._snapshot = Snapshot(state_of(self._step), is_ranked=is_ranked(self._step))
+        self._snapshot = Snapshot(revision_of(self._step), is_ranked=is_ranked(self._step))
 
     def start(self, now: Instant) -> None:
         """Look here, or ask the first owner."""
@@ -65,7 +70,7 @@ class Borrowing(Job[ReadRequest]):
     def _pass_over(self) -> None:
         del self._sources[0]
         self.waiting.clear()
-        self._snapshot = Snapshot(state_of(self._step), is_ranked=is_ranked(self._step))
+        self._snapshot = Snapshot(revision_of(self._step), is_ranked=is_ranked(self._step))
 
     def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
         """Continue with any answer, because a state is the same by every ring."""

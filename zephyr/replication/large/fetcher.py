@@ -40,14 +40,14 @@ from zephyr.protocol.operations import (
 )
 from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 from zephyr.replication.pacing import PacedCaller
-from zephyr.resources.scheduler import Kind, Worker
+from zephyr.resources.scheduler import WorkClass, Worker
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
-from zephyr.store.large.head import NO_STATE, base_of, is_head, state_of
-from zephyr.store.large.holding import Holding, Lack
-from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES
+from zephyr.store.large.head import NO_REVISION, base_of, is_head, revision_of
+from zephyr.store.large.holding import HeldCollection, MissingBody
+from zephyr.store.record import DELTA_BYTES_MIN, VERSION_BYTES
 
 FETCHES_MAX: Final = 4
 """Limit of the keys that have a call in flight, or are between two calls of a snapshot."""
@@ -66,10 +66,10 @@ NEAR_S: Final = 1.0
 STALLED_MAX_S: Final = 15.0
 
 
-class _Task:
+class _BodyFetch:
     """The search for one body."""
 
-    def __init__(self, key: Key, lack: Lack, ask_s: float, caller: PacedCaller) -> None:
+    def __init__(self, key: Key, lack: MissingBody, ask_s: float, caller: PacedCaller) -> None:
         self.key = key
         self.slot = key_slot(key)
         self.lack = lack
@@ -96,24 +96,24 @@ class _Task:
 class BodyFetcher:
     """The searches of one node."""
 
-    def __init__(self, context: Context, is_healing: Callable[[], bool]) -> None:
+    def __init__(self, context: JobContext, is_healing: Callable[[], bool]) -> None:
         """`is_healing` returns whether this node is copying slots, so that many bodies may be missing."""
         self.steps_taken = self.snapshots_taken = self.pages_taken = self.lost = 0
         self._is_healing = is_healing
         self._context = context
         self._store = context.replica.store
         self._bodies = self._store.bodies
-        self._tasks: dict[Key, _Task] = {}
+        self._tasks: dict[Key, _BodyFetch] = {}
         self._news: dict[Key, None] = {}
-        self._queue: list[tuple[float, int, _Task]] = []
+        self._queue: list[tuple[float, int, _BodyFetch]] = []
         """A heap of the tasks without a call. An entry counts only if it has its task's `due_s`."""
-        self._fetching: dict[_Task, None] = {}
+        self._fetching: dict[_BodyFetch, None] = {}
         """The tasks that count towards `FETCHES_MAX`."""
-        self._parked: OrderedDict[_Task, None] = OrderedDict()
+        self._parked: OrderedDict[_BodyFetch, None] = OrderedDict()
         """The tasks that wait for a place among those."""
-        self._share = context.scheduler.shares[Kind.BODIES]
-        self._builder = Worker(context.scheduler, Kind.BODIES, self._build_slice)
-        self._searcher = Worker(context.scheduler, Kind.BODIES, self._search_slice)
+        self._share = context.scheduler.shares[WorkClass.BODIES]
+        self._builder = Worker(context.scheduler, WorkClass.BODIES, self._build_slice)
+        self._searcher = Worker(context.scheduler, WorkClass.BODIES, self._search_slice)
 
     def follow_store(self) -> None:
         """Take the news of the store's bodies, and ask for a `poll` if they need one."""
@@ -186,14 +186,14 @@ class BodyFetcher:
             if task is None and lack is not None:
                 has_gap = self._bodies.holdings[key].body is not None
                 caller = PacedCaller(self._context.calls, pacing.BODIES)
-                task = self._tasks[key] = _Task(key, lack, now_s + GAP_WAIT_S if has_gap else now_s, caller)
+                task = self._tasks[key] = _BodyFetch(key, lack, now_s + GAP_WAIT_S if has_gap else now_s, caller)
                 self._schedule(task, -inf if has_gap else now_s)
             elif task is not None and not task.caller.is_open:
                 if task in self._parked:
                     self._parked.move_to_end(task, last=False)
                 self._schedule(task, -inf)
 
-    def _next_task(self, now_s: float) -> _Task | None:
+    def _next_task(self, now_s: float) -> _BodyFetch | None:
         if self._parked and len(self._fetching) < FETCHES_MAX:
             parked = next(iter(self._parked))
             del self._parked[parked]
@@ -206,7 +206,7 @@ class BodyFetcher:
                 return task
         return None
 
-    def _schedule(self, task: _Task, due_s: float) -> None:
+    def _schedule(self, task: _BodyFetch, due_s: float) -> None:
         if due_s < task.due_s:
             task.due_s = due_s
             heappush(self._queue, (due_s, self._context.calls.next_id(), task))
@@ -214,7 +214,7 @@ class BodyFetcher:
 
     # --- one search -----------------------------------------------------------------------------------
 
-    def _advance(self, task: _Task, now: Instant) -> None:
+    def _advance(self, task: _BodyFetch, now: Instant) -> None:
         """End a task, or let it take a step, make a call or wait."""
         key, lack, bodies = task.key, task.lack, self._bodies
         head = self._store.stored(task.slot, key)
@@ -241,14 +241,14 @@ class BodyFetcher:
         else:
             self._call(task, PullSnapshot(key, task.pinned, lack.snapshot.start), 0, now)
 
-    def _end(self, task: _Task) -> None:
+    def _end(self, task: _BodyFetch) -> None:
         del self._tasks[task.key]
         self._fetching.pop(task, None)
         self._parked.pop(task, None)
         if task.key in self._bodies.lacking:
             self.hurry(task.key)
 
-    def _takes_step(self, task: _Task, holding: Holding) -> bool:
+    def _takes_step(self, task: _BodyFetch, holding: HeldCollection) -> bool:
         """Begin a step towards the head. A snapshot goes no further than the state of its next page."""
         bodies, snapshot = self._bodies, task.lack.snapshot
         step = bodies.next_step(task.key, holding.wanted)
@@ -263,17 +263,17 @@ class BodyFetcher:
         bodies.apply(task.key, step, snapshot)
         return True
 
-    def _should_move(self, task: _Task) -> bool:
+    def _should_move(self, task: _BodyFetch) -> bool:
         """Return whether the backlog is long, or has a gap. A move needs a page since the last question."""
         lack = task.lack
         is_long = lack.backlog_bytes > self._store.bytes_max * MOVE_SHARE or len(lack.backlog) > MOVE_STEPS
         return (is_long or lack.has_gap) and task.asked_at is None and task.failed_moves < FAILED_MOVES_MAX
 
-    def _ask(self, task: _Task, holding: Holding, head: bytes, now: Instant) -> None:
+    def _ask(self, task: _BodyFetch, holding: HeldCollection, head: bytes, now: Instant) -> None:
         """Ask the source again, or else the next one."""
         context, snapshot = self._context, task.lack.snapshot
         own = holding.states(STATES_MAX // 2 - 1) if snapshot is None else [snapshot.state]
-        position = (own[0] if own else NO_STATE, -1 if snapshot is None else snapshot.start)
+        position = (own[0] if own else NO_REVISION, -1 if snapshot is None else snapshot.start)
         if position == task.asked_at:  # Its last answer has not helped.
             self._give_up_source(task, has_denied=False)
         task.progress_s = min(task.progress_s, now.monotonic_s)
@@ -287,17 +287,17 @@ class BodyFetcher:
             task.source, task.pinned = min(left, key=context.routes.is_suspected), b""
         states = [*own, *holding.reachable(own)[-STATES_MAX // 2 :]]
         if snapshot is None:
-            states.insert(0, NO_STATE)
+            states.insert(0, NO_REVISION)
         elif task.pinned == snapshot.state and _path(holding, snapshot, holding.wanted):
             states = []  # No step is missing.
         task.asked_at, task.lack.has_gap, task.lack.is_fetching = position, False, True
         self._call(task, PullBody(task.key, head, tuple(states)), len(head), now)
 
-    def _pause(self, task: _Task, head: bytes, now: Instant) -> None:
+    def _pause(self, task: _BodyFetch, head: bytes, now: Instant) -> None:
         """Wait after the last source, or give the head up."""
         is_denied = not self._context.placements.of(task.slot).unreachable and all(task.failed.values())
-        task.denials = (task.denials if task.denied_state == state_of(head) else 0) + 1 if is_denied else 0
-        task.failed, task.denied_state, task.ask_s = {}, state_of(head), now.monotonic_s + pacing.BODIES.retry_s
+        task.denials = (task.denials if task.denied_state == revision_of(head) else 0) + 1 if is_denied else 0
+        task.failed, task.denied_state, task.ask_s = {}, revision_of(head), now.monotonic_s + pacing.BODIES.retry_s
         task.lack.is_fetching = task.lack.snapshot is not None
         self._fetching.pop(task, None)
         is_stalled = now.monotonic_s >= task.progress_s + STALLED_MAX_S and not self._is_healing()
@@ -313,7 +313,7 @@ class BodyFetcher:
     def _may_call(self) -> bool:
         return self._context.calls.has(features.LARGE_COLLECTIONS)
 
-    def _call(self, task: _Task, request: PullBody | PullSnapshot, size_bytes: int, now: Instant) -> None:
+    def _call(self, task: _BodyFetch, request: PullBody | PullSnapshot, size_bytes: int, now: Instant) -> None:
         context = self._context
         if not self._may_call():
             self._give_up_source(task, has_denied=True)
@@ -327,10 +327,10 @@ class BodyFetcher:
         task.due_s, self._fetching[task] = inf, None
         self._parked.pop(task, None)
 
-    def _give_up_source(self, task: _Task, *, has_denied: bool) -> None:
+    def _give_up_source(self, task: _BodyFetch, *, has_denied: bool) -> None:
         task.failed[task.source], task.pinned, task.asked_at = has_denied, b"", None
 
-    def _on_answered(self, task: _Task, snapshot: Snapshot | None, event: PeerAnswered, now: Instant) -> None:
+    def _on_answered(self, task: _BodyFetch, snapshot: Snapshot | None, event: PeerAnswered, now: Instant) -> None:
         is_lacking = self._bodies.lacking.get(task.key) is task.lack
         if is_lacking and snapshot is None:
             news = reply_of(event, BodyNews)
@@ -343,7 +343,7 @@ class BodyFetcher:
         else:
             self._schedule(task, -inf)
 
-    def _takes_news(self, task: _Task, news: BodyNews, now: Instant) -> bool:
+    def _takes_news(self, task: _BodyFetch, news: BodyNews, now: Instant) -> bool:
         key, lack, bodies, replica = task.key, task.lack, self._bodies, self._context.replica
         if news.head:
             is_stored = is_head(news.head) and isinstance(
@@ -353,10 +353,10 @@ class BodyFetcher:
                 return is_stored
         snapshot, step = lack.snapshot, news.step
         if step:
-            if len(step) < STEP_BYTES_MIN or base_of(step) == state_of(step):
+            if len(step) < DELTA_BYTES_MIN or base_of(step) == revision_of(step):
                 return False
             bodies.add_to_backlog(key, step)
-            task.fetched, task.pinned = state_of(step), news.state
+            task.fetched, task.pinned = revision_of(step), news.state
         elif snapshot is not None and (
             news.state == snapshot.state or _path(bodies.holdings[key], snapshot, news.state)
         ):
@@ -374,7 +374,7 @@ class BodyFetcher:
             task.fetched = news.state
         return True
 
-    def _take_page(self, task: _Task, snapshot: Snapshot, event: PeerAnswered, now: Instant) -> None:
+    def _take_page(self, task: _BodyFetch, snapshot: Snapshot, event: PeerAnswered, now: Instant) -> None:
         key, bodies, page = task.key, self._bodies, reply_of(event, SnapshotPage)
         if event.status == Status.NO_BODY:
             task.pinned = b""
@@ -393,7 +393,7 @@ class BodyFetcher:
                 bodies.install(key, snapshot.state, snapshot.body())
 
 
-def _path(holding: Holding, snapshot: Snapshot, goal: bytes) -> list[bytes]:
+def _path(holding: HeldCollection, snapshot: Snapshot, goal: bytes) -> list[bytes]:
     return holding.path(goal, lambda state: state == snapshot.state)
 
 

@@ -18,16 +18,16 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import AwaitParts, BodyReplies, QueuedParts, ReadBody, Refusal, bad_request
 from zephyr.protocol.peer import Status
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 from zephyr.replication.large.sources import NO_BODY
 from zephyr.replication.requests import REQUESTS_MAX
 from zephyr.resources.policy import NO_MEMORY, may_build_answer, takes_forwarded
-from zephyr.resources.scheduler import Deferred, Kind, Task
+from zephyr.resources.scheduler import Deferred, Task, WorkClass
 from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.body import Body
-from zephyr.store.large.head import is_head, state_of
+from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.record import record_is_valid
-from zephyr.updates.large_reads import Part, Reading, reading_for
+from zephyr.updates.large_reads import LargeRead, ReadPart, reading_for
 from zephyr.updates.peaks import decoded_bytes
 
 WORD_S: Final = 20e-6
@@ -42,7 +42,7 @@ TASKS_MAX: Final = REQUESTS_MAX
 TOO_MANY: Final = "too many long reads of large collections are waiting"
 
 
-def work_s(reading: Reading) -> float:
+def work_s(reading: LargeRead) -> float:
     """Return the time that the next part may take because its commands are long."""
     return WORD_S * max([len(words) for words in reading.next_commands()], default=0)
 
@@ -70,7 +70,7 @@ class _Lease:
 class PartTask(Task):
     """One part of a reading, on a body of this node."""
 
-    def __init__(self, context: Context, reading: Reading, body: Body, now_unix_ms: int) -> None:
+    def __init__(self, context: JobContext, reading: LargeRead, body: Body, now_unix_ms: int) -> None:
         self._scheduler = context.scheduler
         self._windows_picks = context.calls.has(features.WINDOWED_PICKS)
         self.reading = reading
@@ -80,11 +80,11 @@ class PartTask(Task):
         self._meter = Meter()
         self.on_turn: Callable[[Instant], bool] = _always
         """Returns whether the part is still wanted."""
-        self.on_part: Callable[[Part, Instant], None] | None = None
+        self.on_part: Callable[[ReadPart, Instant], None] | None = None
         self._now_unix_ms = now_unix_ms
-        self._sliced: Sliced[Part] | None = None
+        self._sliced: Sliced[ReadPart] | None = None
 
-    def next_slice(self) -> Part | None:
+    def next_slice(self) -> ReadPart | None:
         """Run a slice. Return the part after the last."""
         meter, work_before = self._meter, self._meter.work
         sliced = self._sliced = self._sliced or Sliced(
@@ -118,7 +118,7 @@ def _always(_now: Instant) -> bool:
 class Parts:
     """The parts that run at one node."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: JobContext) -> None:
         self.context = context
         self._bodies = context.replica.store.bodies
         self._scheduler = context.scheduler
@@ -134,16 +134,16 @@ class Parts:
 
     def _begin(self, task: PartTask, now: Instant) -> None:
         if task.is_wanted(now) and not task.advance(now):
-            self._scheduler.add(Kind.LONG_READS, task)
+            self._scheduler.add(WorkClass.LONG_READS, task)
 
-    def task(self, key: Key, reading: Reading, now: Instant) -> PartTask | None:
+    def task(self, key: Key, reading: LargeRead, now: Instant) -> PartTask | None:
         """Return the task that runs the next part of a reading here, or None without the body."""
-        body = self._bodies.find(key, state_of(reading.head))
+        body = self._bodies.find(key, revision_of(reading.head))
         return (
             None if body is None else PartTask(self.context, reading, body, self.context.clock.now_unix_ms(now.unix_ms))
         )
 
-    def first_slice(self, task: PartTask) -> Part | None:
+    def first_slice(self, task: PartTask) -> ReadPart | None:
         """Return the part, if the turn has time for a slice and that completes it."""
         return task.next_slice() if self._scheduler.has_time() else None
 
@@ -153,14 +153,14 @@ class Parts:
             return False
         self.pin(task.reading)
         if task.work:
-            self._scheduler.add(Kind.LONG_READS, task)
+            self._scheduler.add(WorkClass.LONG_READS, task)
         else:
-            self._scheduler.add(Kind.READS, Deferred(partial(self._begin, task)))
+            self._scheduler.add(WorkClass.READS, Deferred(partial(self._begin, task)))
         return True
 
-    def pin(self, reading: Reading) -> None:
+    def pin(self, reading: LargeRead) -> None:
         """Keep and count the body for the next slice or part of a reading."""
-        self._bodies.pin(state_of(reading.head))
+        self._bodies.pin(revision_of(reading.head))
 
     def _serve(
         self, message: ReadBody, _version: RingVersion, now: Instant, *, is_in_batch: bool = False
@@ -211,11 +211,11 @@ class Parts:
                 lease.until_s = -inf
         return QueuedParts(pack_ids(kept))
 
-    def _answer_later(self, ticket: int, reading: Reading, part: Part, _now: Instant) -> None:
+    def _answer_later(self, ticket: int, reading: LargeRead, part: ReadPart, _now: Instant) -> None:
         self._end_lease(ticket)
         self.context.requests.answer_later(ticket, self._answer(reading, part))
 
-    def _answer(self, reading: Reading, part: Part) -> BodyReplies:
+    def _answer(self, reading: LargeRead, part: ReadPart) -> BodyReplies:
         if not reading.is_last(part):
             self.pin(reading)
         return part.message()

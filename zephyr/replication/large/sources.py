@@ -25,7 +25,7 @@ from zephyr.protocol.operations import (
 from zephyr.protocol.peer import Status
 from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
-from zephyr.store.large.head import NO_STATE, is_head, state_of
+from zephyr.store.large.head import NO_REVISION, is_head, revision_of
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 
 NO_BODY: Final = Refusal(Status.NO_BODY)
@@ -85,7 +85,7 @@ class BodySource:
             replica.serve_repair(RepairRecord(key, head), replica.version, now)
         own = replica.store.stored(key_slot(key), key) or b""
         is_ahead = is_head(own) and key not in bodies.lacking and own[:VERSION_BYTES] > head[:VERSION_BYTES]
-        state = state_of(own if is_ahead else head)
+        state = revision_of(own if is_ahead else head)
         body = bodies.find(key, state)
         if body is None:
             is_near = key in bodies.lacking and bodies.next_step(key, bodies.holdings[key].wanted)
@@ -94,9 +94,9 @@ class BodySource:
         step = bodies.bridge(key, state, starts) if key in bodies.holdings else b""
         if len(step) + len(own) > PAYLOAD_BYTES_MAX:
             step = b""
-        if not step and starts - {NO_STATE} and state not in starts and (throttle := self._throttle_of(key, now)):
+        if not step and starts - {NO_REVISION} and state not in starts and (throttle := self._throttle_of(key, now)):
             throttle.pause_s = min(max(2 * throttle.pause_s, PAUSE_FIRST_S), PAUSE_MAX_S)
-        if not step or NO_STATE not in starts:  # The caller needs a snapshot, or is in the middle of one.
+        if not step or NO_REVISION not in starts:  # The caller needs a snapshot, or is in the middle of one.
             bodies.pin(state)
             self._note_fetch(key, now)
         return BodyNews(state, body.is_ranked, step, own if is_ahead else b"")

@@ -31,17 +31,17 @@ from zephyr.protocol.operations import (
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import needs_version
-from zephyr.replication.jobs import BODY_PAUSE_S, FAILURES, Context, refused
-from zephyr.replication.large.borrowing import Borrowing
+from zephyr.replication.jobs import BODY_PAUSE_S, FAILURES, JobContext, refused
+from zephyr.replication.large.borrowing import BodyCopy
 from zephyr.replication.paxos.evaluation import EXTRA_S
 from zephyr.replication.paxos.forwarding import Forwarder
 from zephyr.replication.paxos.late_writes import SIGNED_FROM_S
-from zephyr.replication.paxos.outliers import DOUBT_S, SLOW_S, Fitness
-from zephyr.replication.paxos.proposer import Rounds
+from zephyr.replication.paxos.outliers import DOUBT_S, SLOW_S, OutlierDetector
+from zephyr.replication.paxos.proposer import PaxosProposer
 from zephyr.replication.paxos.queue import QueuedUpdate
-from zephyr.replication.placement import Placement
+from zephyr.replication.placement import ReplicaPlacement
 from zephyr.resources.policy import NO_MEMORY, takes_forwarded
-from zephyr.resources.scheduler import Kind, WorkTask
+from zephyr.resources.scheduler import WorkClass, WorkTask
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.loans import Loan
 from zephyr.updates.codec import (
@@ -59,14 +59,14 @@ DECLINED: Final = (Failure.UNAVAILABLE, Failure.CLOCK_SKEW)
 _FORWARDED: Final[Call] = (Operation.UPDATE, ())
 
 
-class Updates:
+class UpdateDispatcher:
     """The updates of one node: those of its clients, and those that peers forward to it."""
 
-    def __init__(self, context: Context, rounds: Rounds, is_restoring: Callable[[], bool]) -> None:
+    def __init__(self, context: JobContext, rounds: PaxosProposer, is_restoring: Callable[[], bool]) -> None:
         self.context = context
         self.rounds = rounds
         self.forwarder = Forwarder(context)
-        self.fitness = Fitness(context, lambda: rounds.has_long_work() or is_restoring())
+        self.fitness = OutlierDetector(context, lambda: rounds.has_long_work() or is_restoring())
 
     def offer(self, services: Services) -> None:
         """Register the operations that forward updates."""
@@ -135,7 +135,7 @@ class Updates:
 class _ForwardedCall:
     """The updates of one call of a peer, until all have ended."""
 
-    def __init__(self, context: Context, reply: Callable[[tuple[UpdateOutcome, ...]], Message]) -> None:
+    def __init__(self, context: JobContext, reply: Callable[[tuple[UpdateOutcome, ...]], Message]) -> None:
         self.ticket = context.calls.next_id()
         self._requests = context.requests
         self._reply = reply
@@ -167,13 +167,13 @@ class Update(QueuedUpdate):
 
     def __init__(
         self,
-        context: Context,
+        context: JobContext,
         request: UpdateRequest,
         slot: int,
         deadline_s: float,
         done: Callable[[Any, Outcome, Instant], None] | None = None,
         *,
-        updates: Updates,
+        updates: UpdateDispatcher,
         offered_by_ring: RingVersion = NO_RING,
     ) -> None:
         super().__init__(context, request, slot, deadline_s, done)
@@ -191,7 +191,7 @@ class Update(QueuedUpdate):
         self._loan: Loan | None = None
         self._answer: tuple[NodeId, Message | Refusal] = ("", MALFORMED)
 
-    def admit(self, placement: Placement) -> Outcome | None:
+    def admit(self, placement: ReplicaPlacement) -> Outcome | None:
         """Refuse an update whose read or write cannot succeed, so that it does not fail a whole round."""
         if self.request.commands:
             if (
@@ -217,7 +217,7 @@ class Update(QueuedUpdate):
             if source is None:
                 self.updates.rounds.add(self, now)
             else:
-                Borrowing(self.context, source[0], source[1], self.deadline_s, self._on_borrowed).start(now)
+                BodyCopy(self.context, source[0], source[1], self.deadline_s, self._on_borrowed).start(now)
             if self.outcome is None and self.state == "idle":
                 self.wake_at(self.deadline_s)
         else:
@@ -235,7 +235,7 @@ class Update(QueuedUpdate):
             return False
         return left_s < (self.context.settings.request_timeout / 2 if self.request.commands else 0.0)
 
-    def _on_borrowed(self, borrowing: Borrowing, outcome: Outcome, now: Instant) -> None:
+    def _on_borrowed(self, borrowing: BodyCopy, outcome: Outcome, now: Instant) -> None:
         borrowing.done = None  # The callback would form a cycle.
         self._loan = borrowing.loan
         if self.outcome is not None:
@@ -323,7 +323,7 @@ class Update(QueuedUpdate):
             self.state, self.may_be_applied = "idle", True
             self._decodes(now)
             scheduler, decoding = self.context.scheduler, partial(decoding_outcome, reply, self._sent)
-            scheduler.add(Kind.LONG_UPDATES, WorkTask(scheduler, decoding, self._decodes, self._take_outcome))
+            scheduler.add(WorkClass.LONG_UPDATES, WorkTask(scheduler, decoding, self._decodes, self._take_outcome))
 
     def _decodes(self, now: Instant) -> bool:
         """Move the deadline while long replies are decoded. Return whether the client still waits."""

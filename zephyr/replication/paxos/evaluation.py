@@ -19,7 +19,7 @@ from typing import Final
 from zephyr.protocol.model import Instant
 from zephyr.replication.paxos.queue import QueuedUpdate, in_time
 from zephyr.resources.scheduler import Task
-from zephyr.updates.updater import Decision
+from zephyr.updates.updater import Evaluation
 
 SHORT_TURNS_MAX: Final = 3
 EXTRA_S: Final = 30.0
@@ -28,15 +28,15 @@ WRITE_FACTOR: Final = 3
 """The write gets this many times as long as the slices took, because each replica needs as many for the delta."""
 
 
-class Deciding(Task):
+class EvaluationTask(Task):
     """The decision of one round, from its first pause to the end of the round."""
 
     def __init__(
         self,
-        decision: Decision,
+        decision: Evaluation,
         now: Instant,
-        on_turn: Callable[[Deciding, Instant], bool],
-        on_slice: Callable[[Deciding, Instant], None],
+        on_turn: Callable[[EvaluationTask, Instant], bool],
+        on_slice: Callable[[EvaluationTask, Instant], None],
     ) -> None:
         """`on_turn` returns whether the round still needs the decision."""
         self.decision = decision
@@ -68,7 +68,7 @@ class Deciding(Task):
         self.decision = self.decision.anew()
 
 
-class Overtime:
+class DeadlineExtension:
     """The time that a long round needs beyond the deadlines of its key's updates, as of its last turn."""
 
     def __init__(self, began_s: float, request_timeout_s: float, now: Instant) -> None:

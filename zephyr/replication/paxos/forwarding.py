@@ -24,7 +24,7 @@ from zephyr.protocol.operations import (
     reply_of,
 )
 from zephyr.replication.batches import SHARED_DEADLINE_S
-from zephyr.replication.jobs import Context, Job
+from zephyr.replication.jobs import JobContext, QuorumJob
 from zephyr.updates.codec import UPDATE_BYTES, encode_update, frame_bytes
 
 assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
@@ -32,7 +32,7 @@ assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
 
 class _Call:
     def __init__(
-        self, owner: NodeId, room_bytes: int, updates: list[Job[UpdateRequest]], messages: list[ForwardUpdate]
+        self, owner: NodeId, room_bytes: int, updates: list[QuorumJob[UpdateRequest]], messages: list[ForwardUpdate]
     ) -> None:
         self.owner = owner
         self.room_bytes = room_bytes
@@ -43,13 +43,13 @@ class _Call:
 class Forwarder:
     """Collects updates for other owners, and hands each its answer."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: JobContext) -> None:
         self._context = context
         self._unsent: list[_Call] = []
         self._with_room: dict[object, _Call] = {}
 
     def add(
-        self, update: Job[UpdateRequest], request: UpdateRequest, owner: NodeId, now: Instant, *, is_long: bool
+        self, update: QuorumJob[UpdateRequest], request: UpdateRequest, owner: NodeId, now: Instant, *, is_long: bool
     ) -> None:
         """Queue an update until the end of the turn. A long one has most of its time only while it makes progress."""
         placement, deadline_s = update.placement, update.deadline_s
@@ -89,7 +89,9 @@ class Forwarder:
         self._unsent.clear()
         self._with_room.clear()
 
-    def _on_answered(self, owner: NodeId, updates: list[Job[UpdateRequest]], event: PeerAnswered, now: Instant) -> None:
+    def _on_answered(
+        self, owner: NodeId, updates: list[QuorumJob[UpdateRequest]], event: PeerAnswered, now: Instant
+    ) -> None:
         if event.status <= UNSENT:
             self._context.routes.latencies.unanswered[owner] += len(updates)
         for at, reply in enumerate(_replies(event, len(updates))):

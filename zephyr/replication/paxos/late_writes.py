@@ -20,7 +20,7 @@ from typing import Final
 
 from zephyr.protocol.model import Failure, Instant, Outcome, Version
 from zephyr.replication.jobs import refused
-from zephyr.replication.paxos.lineage import Inquiry
+from zephyr.replication.paxos.lineage import LineageQuery
 from zephyr.replication.paxos.phases import Prepare
 from zephyr.replication.paxos.queue import QueuedUpdate, UpdateQueue
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, FLAG_VALUE_TYPE, FLAGS_AT, VERSION_BYTES, version_after
@@ -55,7 +55,7 @@ def needs_inquiry(update: QueuedUpdate, record: bytes) -> bool:
     return update.is_queued_late and len(record) > 0 and record[FLAGS_AT] & FLAG_VALUE_TYPE != 0
 
 
-def is_cleared_by(inquiry: Inquiry | None, update: QueuedUpdate, record: bytes, now: Instant) -> bool:
+def is_cleared_by(inquiry: LineageQuery | None, update: QueuedUpdate, record: bytes, now: Instant) -> bool:
     """Return whether no other connection has had a round since the deadline, or since this one wrote the record."""
     if inquiry is None or not update.request.signature:
         return False

@@ -15,13 +15,13 @@ from typing import Any
 
 from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, Version
 from zephyr.protocol.operations import Message, Recall, Recalled, Refusal
-from zephyr.replication.jobs import Job
+from zephyr.replication.jobs import QuorumJob
 from zephyr.replication.paxos.phases import Prepare
-from zephyr.replication.placement import Placement
+from zephyr.replication.placement import ReplicaPlacement
 from zephyr.store.record import VERSION_MAX, record_origin
 
 
-def is_applied(version: Version, read: Prepare, base: bytes, inquiry: Inquiry | None) -> bool | None:
+def is_applied(version: Version, read: Prepare, base: bytes, inquiry: LineageQuery | None) -> bool | None:
     """Return whether a write has been applied, or None if that is unknown. `base` is what flushes left of the read."""
     if read.newest() < version:
         return False  # And the round's promises keep it out.
@@ -32,7 +32,7 @@ def is_applied(version: Version, read: Prepare, base: bytes, inquiry: Inquiry | 
     return False if inquiry is not None and inquiry.horizon < version else None
 
 
-class Inquiry(Job[ReadRequest]):
+class LineageQuery(QuorumJob[ReadRequest]):
     """A question to the owners that have answered a round's read. Without all their answers, it knows nothing."""
 
     def __init__(
@@ -53,7 +53,7 @@ class Inquiry(Job[ReadRequest]):
         """Return whether no other node has run a round of the key after the one with this version."""
         return max(self.horizon, self._rival) < version
 
-    def admit(self, _placement: Placement) -> Outcome | None:
+    def admit(self, _placement: ReplicaPlacement) -> Outcome | None:
         """Refuse nothing, because any ring's members remember what they saw."""
         return None
 

@@ -45,7 +45,7 @@ from zephyr.protocol.model import (
 )
 from zephyr.protocol.operations import AskBusy, BusyReport, Refusal, UpdateOutcome, reply_of
 from zephyr.protocol.requests import Signal
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 from zephyr.ring.slots import key_slot
 from zephyr.updates.codec import encode_update
 
@@ -86,7 +86,7 @@ _PASSED: Final = ("", Failure.PRECONDITION.value)
 
 
 @dataclass(slots=True)
-class _Probe:
+class _HealthProbe:
     sent_s: float
     ends_s: float
     wait_s: float
@@ -96,7 +96,7 @@ class _Probe:
 
 
 @dataclass(slots=True)
-class _Recovery:
+class _Readmission:
     """How an owner gets, or got, over the last time that it was unfit."""
 
     passes_needed: int
@@ -104,17 +104,17 @@ class _Recovery:
     recovered_s: float = inf
 
 
-class Fitness:
+class OutlierDetector:
     """This node's opinion of the other owners, and its answers to their probes."""
 
-    def __init__(self, context: Context, has_long_work: Callable[[], bool]) -> None:
+    def __init__(self, context: JobContext, has_long_work: Callable[[], bool]) -> None:
         self._has_long_work = has_long_work
         self.unfit = context.routes.unfit
         """The owners that are passed over."""
         self._is_busy = False
         self._context = context
-        self._probes: dict[NodeId, _Probe] = {}
-        self._recoveries: dict[NodeId, _Recovery] = {}
+        self._probes: dict[NodeId, _HealthProbe] = {}
+        self._recoveries: dict[NodeId, _Readmission] = {}
         self._late: dict[NodeId, int] = {}
         """Doubted owner -> by how many its late probes lead."""
         self._sent_count = 0
@@ -159,7 +159,7 @@ class Fitness:
         jitter_s = self._jitter_s() if node_id in self._late else 0.0
         next_s = now.monotonic_s + self._period_s(node_id) + jitter_s
         wait_s = self._wait_s(node_id, now) + jitter_s
-        probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + wait_s, wait_s, next_s)
+        probe = self._probes[node_id] = _HealthProbe(now.monotonic_s, now.monotonic_s + wait_s, wait_s, next_s)
         message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
         on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
@@ -196,7 +196,7 @@ class Fitness:
                 return key
         return None
 
-    def _on_answered(self, node_id: NodeId, probe: _Probe, event: PeerAnswered, now: Instant) -> None:
+    def _on_answered(self, node_id: NodeId, probe: _HealthProbe, event: PeerAnswered, now: Instant) -> None:
         if self._probes.get(node_id) is not probe or event.status == UNANSWERED:
             return
         if now.monotonic_s >= probe.ends_s and probe.wait_s < self._wait_s(node_id, now):
@@ -224,7 +224,7 @@ class Fitness:
         if node_id in self.unfit:
             self._passed(node_id, probe, now)
 
-    def _passed(self, node_id: NodeId, probe: _Probe, now: Instant) -> None:
+    def _passed(self, node_id: NodeId, probe: _HealthProbe, now: Instant) -> None:
         recovery = self._recoveries[node_id]
         recovery.passes += 1
         probe.ends_s -= PROBE_S * (1 - PASSES_MIN / recovery.passes_needed)
@@ -240,7 +240,7 @@ class Fitness:
             self._recoveries = {owner: item for owner, item in self._recoveries.items() if item.recovered_s > since_s}
             last = self._recoveries.get(node_id)
             first = PASSES_LATE if self._late.get(node_id) == LATE_MAX else PASSES_MIN
-            self._recoveries[node_id] = _Recovery(first if last is None else min(2 * last.passes_needed, PASSES_MAX))
+            self._recoveries[node_id] = _Readmission(first if last is None else min(2 * last.passes_needed, PASSES_MAX))
             detail = f"is passed over for updates; its probe failed: {reason}"
             self._news.append(TimelineEntry(now.unix_ms, "owner-unfit", node_id, "node", detail))
         self._recoveries[node_id].passes = 0

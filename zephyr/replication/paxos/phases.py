@@ -24,12 +24,12 @@ from zephyr.protocol.operations import (
     call_of,
 )
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.jobs import BODY_PAUSE_S, UNCONFIRMED, Context, Job, refused
+from zephyr.replication.jobs import BODY_PAUSE_S, UNCONFIRMED, JobContext, QuorumJob, refused
 from zephyr.replication.paxos.outliers import SLOW_S
-from zephyr.replication.placement import Placement
-from zephyr.replication.reads import NO_VERSION, Read
-from zephyr.replication.write_states import Facts, OwnerState, Step, owners_in
-from zephyr.replication.writes import Write
+from zephyr.replication.placement import ReplicaPlacement
+from zephyr.replication.reads import NO_VERSION, QuorumRead
+from zephyr.replication.write_states import OwnerState, WriteFacts, WriteStep, owners_in
+from zephyr.replication.writes import QuorumWrite
 from zephyr.store.large.head import is_head, without_change
 from zephyr.store.record import VERSION_BYTES
 
@@ -38,12 +38,12 @@ BODY_PAUSE_MAX_S: Final = 0.1
 _WRITE_GUESS: Final = int(Operation.WRITE_GUESS)
 
 
-class Prepare(Read):
+class Prepare(QuorumRead):
     """The first phase: a quorum read at which each owner promises to accept no write below the round's ballot."""
 
     def __init__(
         self,
-        context: Context,
+        context: JobContext,
         request: ReadRequest,
         slot: int,
         deadline_s: float,
@@ -61,7 +61,7 @@ class Prepare(Read):
         """Whether only this node's replica was asked."""
         self._local_ending = b""
 
-    def read_locally(self, placement: Placement, now: Instant) -> bool:
+    def read_locally(self, placement: ReplicaPlacement, now: Instant) -> bool:
         """Ask only this node's replica. Return whether the round can build on its answer until a peer confirms that."""
         replica = self.context.replica
         found = replica.read(ReadRecord(self.request.key, self.ballot), replica.version, now)
@@ -79,11 +79,11 @@ class Prepare(Read):
         """Ask a quorum, also after a local read."""
         if self.is_local:
             self.best, self.mark, self.is_local = b"", NO_VERSION, False
-        Read.begin(self, now)
+        QuorumRead.begin(self, now)
 
     def ending(self) -> bytes:
         """Take this node's word for a local read, which stands only if a peer knows nothing newer."""
-        return self._local_ending if self.is_local else Read.ending(self)
+        return self._local_ending if self.is_local else QuorumRead.ending(self)
 
     def newest(self) -> Version:
         """Return the highest version that the key is known to have had."""
@@ -111,7 +111,7 @@ class Prepare(Read):
     def repair_owners(self, now: Instant) -> bool:
         """Remember a new plain write that the round spreads. Reads may return it, whatever becomes of the round."""
         version = self.best[:VERSION_BYTES]
-        if version <= self._replaced or not Read.repair_owners(self, now):
+        if version <= self._replaced or not QuorumRead.repair_owners(self, now):
             return False
         if self.is_unsettled(version, now) and not self.is_overtaken():
             self.context.replica.history.note_use(self.best)
@@ -128,7 +128,7 @@ class Prepare(Read):
         if self._awaits_body():
             self.wait(now, self.failed(), BODY_PAUSE_S)
         else:
-            Read.give_up(self, now)
+            QuorumRead.give_up(self, now)
 
     def await_slow_owners(self, overdue_s: float, now: Instant) -> None:
         """Do not wait long for a silent owner, if another one lacks only the body."""
@@ -141,7 +141,7 @@ class Prepare(Read):
         return is_head(self.best) and self.waits().has_unready_owner
 
 
-class Accept(Write):
+class Accept(QuorumWrite):
     """The second phase: a write of the record that the round has decided on, under its ballot.
 
     It makes one attempt, because the record depends on what the round has read. Where a plain write would make
@@ -150,7 +150,7 @@ class Accept(Write):
 
     def __init__(
         self,
-        context: Context,
+        context: JobContext,
         request: WriteRequest,
         slot: int,
         deadline_s: float,
@@ -166,19 +166,19 @@ class Accept(Write):
 
     def take_failure(self, owner: NodeId, status: int, reason: str) -> None:
         """Do not give up on an owner that lacks only the body."""
-        Write.take_failure(self, owner, status, reason)
+        QuorumWrite.take_failure(self, owner, status, reason)
         if status == Status.NO_BODY and is_head(self.record):
             self.states[owner] = OwnerState.FETCHING
 
-    def take_step(self, step: Step, facts: Facts, now: Instant) -> None:
+    def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
         """Report a conflict, and set the timer for the owners that are fetching."""
-        if step is Step.CONFLICT:
+        if step is WriteStep.CONFLICT:
             self.end(self.failed(Failure.CONFLICT, "another write came in between"), now)
-        elif step is Step.WAIT and self.is_troubled and OwnerState.FETCHING in self.states.values():
+        elif step is WriteStep.WAIT and self.is_troubled and OwnerState.FETCHING in self.states.values():
             self.state = "asking" if self.waiting else "idle"
             self.wake_at(min(self.due_s, now.monotonic_s + self._pause_s))
         else:
-            Write.take_step(self, step, facts, now)
+            QuorumWrite.take_step(self, step, facts, now)
 
     def on_unsettled_ring(self, now: Instant, fallback: Outcome | None = None) -> None:
         """Report a conflict, because the owners of the next ring have promised nothing."""
@@ -225,9 +225,9 @@ class FastAccept(Accept):
         """Return `WriteGuess`."""
         return _WRITE_GUESS, (self.request.key, self.record, self._base, self._mark)
 
-    def facts(self, now: Instant) -> Facts:
+    def facts(self, now: Instant) -> WriteFacts:
         """Say that only this node was read."""
-        facts = Write.facts(self, now)
+        facts = QuorumWrite.facts(self, now)
         facts.is_fast_path = True
         return facts
 
@@ -236,7 +236,7 @@ class FastAccept(Accept):
         if self.states[node_id] is OwnerState.DISAGREES:
             self.advance(now)
         else:
-            Job.on_refusal(self, node_id, refusal, now)
+            QuorumJob.on_refusal(self, node_id, refusal, now)
 
     def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
         """Record an answer. An owner that disagrees after the round has ended gets the record too."""
@@ -247,15 +247,15 @@ class FastAccept(Accept):
             if self.state == "tail":
                 self._insist(now)
         else:
-            Write.take(self, node_id, reply, now)
+            QuorumWrite.take(self, node_id, reply, now)
             self.is_confirmed = self.is_confirmed or self.states[node_id] is OwnerState.STORED
 
-    def take_step(self, step: Step, facts: Facts, now: Instant) -> None:
+    def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
         """Insist on a confirmed record. Look in time whether the last peer that can confirm it is suspected."""
-        if step is Step.INSIST:
+        if step is WriteStep.INSIST:
             self._insist(now)
             self.advance(now)
-        elif step is Step.WAIT and self.is_troubled and not self.is_confirmed:
+        elif step is WriteStep.WAIT and self.is_troubled and not self.is_confirmed:
             self.wake_at(min(self.due_s, now.monotonic_s + SLOW_S))
         else:
             Accept.take_step(self, step, facts, now)
@@ -266,7 +266,7 @@ class FastAccept(Accept):
     def _insist(self, now: Instant) -> None:
         for owner in owners_in(OwnerState.DISAGREES, self.states):
             self.states[owner] = OwnerState.ASKED
-            self.ask(owner, Write.call(self), len(self.request.key) + len(self.record), now)
+            self.ask(owner, QuorumWrite.call(self), len(self.request.key) + len(self.record), now)
 
     def wake(self, now: Instant) -> None:
         """Go on waiting for a peer that is only late. The fast path is closed until it answers."""

@@ -26,7 +26,7 @@ GENERATION_KEYS_MAX: Final = 10_000
 UNFULFILLED_KEYS_MAX: Final = 4096
 
 
-class _Generation:
+class _PromiseBucket:
     def __init__(self) -> None:
         self.versions: dict[int, Version] = {}
         """Hash of the key -> version."""
@@ -40,8 +40,8 @@ class Promises:
     def __init__(self) -> None:
         self.highest: Version = b""
         """The highest promise for any key. Most writes are above it, and need no lookup."""
-        self._young = _Generation()
-        self._old = _Generation()
+        self._young = _PromiseBucket()
+        self._old = _PromiseBucket()
         """A key is in only one of the generations."""
         self._forgotten: Version = b""
         """The highest version of the forgotten promises. It counts for all keys, so that no promise is ever broken. A
@@ -60,7 +60,7 @@ class Promises:
 
     def clear(self) -> None:
         """Forget all promises."""
-        self.highest, self._forgotten, self._young, self._old = b"", b"", _Generation(), _Generation()
+        self.highest, self._forgotten, self._young, self._old = b"", b"", _PromiseBucket(), _PromiseBucket()
         self._inherited = b""
 
     def add(self, key: Key, version: Version) -> None:
@@ -77,7 +77,7 @@ class Promises:
             young.rivals[key_hash] = max(min(version, before), young.rivals.get(key_hash, b""))
         if len(young.versions) >= GENERATION_KEYS_MAX:
             self._forgotten = max(self._forgotten, max(old.versions.values(), default=b""))
-            self._young, self._old = _Generation(), young
+            self._young, self._old = _PromiseBucket(), young
 
     def rival(self, key: Key, ballot: Version) -> Version:
         """Return the highest version that may have been promised to another node than the one that stamped `ballot`."""

@@ -20,24 +20,26 @@ from typing import Final
 from zephyr.protocol.events import Note
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Failure, Instant, TimelineEntry
-from zephyr.replication.jobs import Context, refused
+from zephyr.replication.jobs import JobContext, refused
 from zephyr.replication.large.fetcher import BodyFetcher
 from zephyr.replication.large.sources import BodySource
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX, QueuedUpdate, UpdateQueue
-from zephyr.replication.paxos.round import Proposer, Round
+from zephyr.replication.paxos.round import PaxosRound, ProposerContext
 from zephyr.replication.paxos.states import Ready, attempt_at_once
 from zephyr.replication.paxos.values import RoundValues
-from zephyr.updates.updater import Decision, Updater
+from zephyr.updates.updater import Evaluation, Updater
 
 REPORT_PERIOD_S: Final = 10.0
 
 
-class Rounds(Proposer):
+class PaxosProposer(ProposerContext):
     """The rounds of the keys that have updates on this node."""
 
-    def __init__(self, context: Context, updater: Updater, body_fetcher: BodyFetcher, body_source: BodySource) -> None:
+    def __init__(
+        self, context: JobContext, updater: Updater, body_fetcher: BodyFetcher, body_source: BodySource
+    ) -> None:
         super().__init__(context, updater, RoundValues(context, body_fetcher, body_source))
-        self.current: dict[Key, Round] = {}
+        self.current: dict[Key, PaxosRound] = {}
         self._reported_s = -inf
 
     def add(self, update: QueuedUpdate, now: Instant) -> None:
@@ -45,7 +47,7 @@ class Rounds(Proposer):
         key, update.is_queued_late = update.request.key, now.monotonic_s > update.late_s
         round_ = self.current.get(key)
         if round_ is None:
-            round_ = self.current[key] = Round(self, UpdateQueue(update))
+            round_ = self.current[key] = PaxosRound(self, UpdateQueue(update))
             if update.placement.is_alone:
                 attempt_at_once(round_, now)  # There are no calls to share.
             else:
@@ -59,12 +61,12 @@ class Rounds(Proposer):
     def on_round_ended(self, queue: UpdateQueue, now: Instant) -> None:
         """Begin the key's next round, or forget the key."""
         if queue.waiting:
-            round_ = self.current[queue.key] = Round(self, queue)
+            round_ = self.current[queue.key] = PaxosRound(self, queue)
             round_.enter(Ready(round_), now)
         else:
             del self.current[queue.key]
 
-    def account(self, decision: Decision, now: Instant) -> None:
+    def account(self, decision: Evaluation, now: Instant) -> None:
         """Count the work of a slice, and log a bug that it has met. Clients may repeat that at any rate."""
         self.context.scheduler.spend(decision.work)
         if decision.fault and now.monotonic_s >= self._reported_s + REPORT_PERIOD_S:

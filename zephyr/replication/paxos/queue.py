@@ -8,8 +8,8 @@ from typing import Any, Final
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import ARRAY_ITEMS_MAX
 from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, Version
-from zephyr.replication.jobs import Context, Job
-from zephyr.replication.placement import Placement
+from zephyr.replication.jobs import JobContext, QuorumJob
+from zephyr.replication.placement import ReplicaPlacement
 from zephyr.updates.codec import is_lending
 
 QUEUED_UPDATES_MAX: Final = 1000
@@ -17,12 +17,12 @@ QUEUED_UPDATES_MAX: Final = 1000
 assert QUEUED_UPDATES_MAX <= ARRAY_ITEMS_MAX, "one inquiry can name them all"
 
 
-class QueuedUpdate(Job[UpdateRequest]):
+class QueuedUpdate(QuorumJob[UpdateRequest]):
     """An update as its queue sees it."""
 
     def __init__(
         self,
-        context: Context,
+        context: JobContext,
         request: UpdateRequest,
         slot: int,
         deadline_s: float,
@@ -78,7 +78,7 @@ class UpdateQueue:
         updates, self.batch, self.waiting = self.batch + self.waiting, [], []
         return updates
 
-    def gather(self, placement: Placement, now: Instant) -> None:
+    def gather(self, placement: ReplicaPlacement, now: Instant) -> None:
         """Make the batch as long as possible. Updates whose owners have changed are admitted and dispatched again."""
         for update in in_time(self.take_all(), now):
             if update.placement is placement:

@@ -5,20 +5,20 @@ from __future__ import annotations
 from typing import Any
 
 from zephyr.protocol.model import Failure, Instant, Outcome
-from zephyr.replication.jobs import Context, Job
-from zephyr.replication.paxos.evaluation import Deciding, Overtime
+from zephyr.replication.jobs import JobContext, QuorumJob
+from zephyr.replication.paxos.evaluation import DeadlineExtension, EvaluationTask
 from zephyr.replication.paxos.proposal import Proposal
 from zephyr.replication.paxos.queue import UpdateQueue, in_time
-from zephyr.replication.paxos.transitions import ENDED, NEW, TRANSITIONS, State
+from zephyr.replication.paxos.transitions import ENDED, NEW, TRANSITIONS, RoundState
 from zephyr.replication.paxos.values import RoundValues
 from zephyr.replication.paxos.waits import RoundWaits
-from zephyr.updates.updater import Decision, Updater
+from zephyr.updates.updater import Evaluation, Updater
 
 
-class Proposer:
+class ProposerContext:
     """A node as its rounds see it."""
 
-    def __init__(self, context: Context, updater: Updater, values: RoundValues) -> None:
+    def __init__(self, context: JobContext, updater: Updater, values: RoundValues) -> None:
         self.context = context
         self.updater = updater
         self.values = values
@@ -27,7 +27,7 @@ class Proposer:
         self.update_count = 0
         self.retry_count = 0
 
-    def account(self, decision: Decision, now: Instant) -> None:
+    def account(self, decision: Evaluation, now: Instant) -> None:
         """Hear that a slice of a decision has run."""
         raise NotImplementedError
 
@@ -36,28 +36,28 @@ class Proposer:
         raise NotImplementedError
 
 
-class Round:
+class PaxosRound:
     """The round of one batch of updates. It makes *attempts*, each with a ballot of its own."""
 
-    def __init__(self, proposer: Proposer, queue: UpdateQueue) -> None:
+    def __init__(self, proposer: ProposerContext, queue: UpdateQueue) -> None:
         self.proposer = proposer
         self.queue = queue
         self.state = NEW
         self.retries = 0
         self.in_doubt: Proposal | None = None
         """The proposal that an owner may have. While there is one, the batch and its outcomes are fixed."""
-        self.unchanging: Decision | None = None
-        self.sliced: Deciding | None = None
+        self.unchanging: Evaluation | None = None
+        self.sliced: EvaluationTask | None = None
         """Decisions that hold if a later read finds their base: one of the fast path that changes nothing, and one that
         has taken several slices."""
-        self.overtime: Overtime | None = None
+        self.overtime: DeadlineExtension | None = None
 
-    def move_to(self, state: State) -> None:
+    def move_to(self, state: RoundState) -> None:
         """Make a transition."""
         assert state.name in TRANSITIONS[self.state.name], f"a round that is {self.state.name} cannot be {state.name}"
         self.state = state
 
-    def enter(self, state: State, now: Instant) -> None:
+    def enter(self, state: RoundState, now: Instant) -> None:
         """Make a transition, and let the state begin. It may have ended on return."""
         self.move_to(state)
         state.begin(now)
@@ -77,7 +77,7 @@ class Round:
 
     # --- the end --------------------------------------------------------------------------------------
 
-    def succeed(self, outcomes: list[Outcome], last_phase: Job[Any], now: Instant) -> None:
+    def succeed(self, outcomes: list[Outcome], last_phase: QuorumJob[Any], now: Instant) -> None:
         """End with an outcome for each update of the batch."""
         quorum, batch = last_phase.outcome, self.queue.batch
         assert quorum is not None

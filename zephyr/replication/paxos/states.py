@@ -11,18 +11,18 @@ from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, Version, WriteRequest
 from zephyr.replication.jobs import OTHER_RING_PAUSE_S, refused
 from zephyr.replication.paxos import late_writes
-from zephyr.replication.paxos.evaluation import Deciding, Overtime
-from zephyr.replication.paxos.lineage import Inquiry, is_applied
+from zephyr.replication.paxos.evaluation import DeadlineExtension, EvaluationTask
+from zephyr.replication.paxos.lineage import LineageQuery, is_applied
 from zephyr.replication.paxos.phases import Accept, FastAccept, Prepare
 from zephyr.replication.paxos.proposal import Proposal, Recovery
 from zephyr.replication.paxos.queue import QueuedUpdate, in_time
-from zephyr.replication.paxos.round import Round
-from zephyr.replication.paxos.transitions import Name, State
+from zephyr.replication.paxos.round import PaxosRound
+from zephyr.replication.paxos.transitions import Name, RoundState
 from zephyr.replication.paxos.waits import SMALL_RECORD_BYTES
-from zephyr.replication.placement import Placement
+from zephyr.replication.placement import ReplicaPlacement
 from zephyr.replication.write_states import OwnerState
 from zephyr.replication.writes import new_version, outbid
-from zephyr.resources.scheduler import Kind
+from zephyr.resources.scheduler import WorkClass
 from zephyr.store.record import (
     VERSION_BYTES,
     pack_record,
@@ -31,7 +31,7 @@ from zephyr.store.record import (
     version_is_of_update,
 )
 from zephyr.store.signatures import signature_of, signed
-from zephyr.updates.updater import Base, Decision
+from zephyr.updates.updater import BaseValue, Evaluation
 
 RETRIES_MAX: Final = 32
 """Limit of times that one round starts again."""
@@ -41,10 +41,10 @@ BODY_POLL_S: Final = 0.005
 _CAME_BETWEEN: Final = "another write came in between, which may include this one"
 
 
-class Ready(State):
+class Ready(RoundState):
     """The next attempt begins at the end of the turn, with the updates that arrive until then."""
 
-    def __init__(self, round_: Round) -> None:
+    def __init__(self, round_: PaxosRound) -> None:
         super().__init__("ready")
         self.round = round_
 
@@ -74,7 +74,7 @@ class Ready(State):
             round_.pass_on(now)
         return True
 
-    def _read(self, placement: Placement, now: Instant) -> None:
+    def _read(self, placement: ReplicaPlacement, now: Instant) -> None:
         round_, queue, context = self.round, self.round.queue, self.round.proposer.context
         deadline_s = 0.0
         trace: Trace | None = None
@@ -98,7 +98,7 @@ class Ready(State):
         else:
             round_.enter(Preparing(round_, read), now)
 
-    def _has_fast_path(self, placement: Placement) -> bool:
+    def _has_fast_path(self, placement: ReplicaPlacement) -> bool:
         """Return whether this node and any one peer are a quorum for reads, and nothing speaks against trying."""
         round_, context, updater = self.round, self.round.proposer.context, self.round.proposer.updater
         if round_.retries or round_.sliced is not None or not placement.is_owner or placement.second:
@@ -114,10 +114,10 @@ class Ready(State):
         return context.calls.has(features.SHORT_ROUNDS)
 
 
-class Paused(State):
+class Paused(RoundState):
     """The round is *fetching* or *backing off* until a monotonic second."""
 
-    def __init__(self, name: Name, round_: Round, until_s: float) -> None:
+    def __init__(self, name: Name, round_: PaxosRound, until_s: float) -> None:
         super().__init__(name)
         self.round = round_
         self.until_s = until_s
@@ -129,10 +129,10 @@ class Paused(State):
         attempt_at_once(self.round, now)
 
 
-class Preparing(State):
+class Preparing(RoundState):
     """The first phase is under way."""
 
-    def __init__(self, round_: Round, read: Prepare) -> None:
+    def __init__(self, round_: PaxosRound, read: Prepare) -> None:
         super().__init__("preparing")
         self.round = round_
         self.read = read
@@ -150,14 +150,14 @@ class Preparing(State):
             self.round.fail(outcome, now)
 
 
-class Promised(State):
+class Promised(RoundState):
     """What the two states between the phases share: they `act` on a read as soon as there is room and time."""
 
-    def __init__(self, name: Name, round_: Round, read: Prepare) -> None:
+    def __init__(self, name: Name, round_: PaxosRound, read: Prepare) -> None:
         super().__init__(name)
         self.round = round_
         self.read = read
-        self.inquiry: Inquiry | None = None
+        self.inquiry: LineageQuery | None = None
 
     def begin(self, now: Instant) -> None:
         self.resume(now)
@@ -187,11 +187,11 @@ class Promised(State):
         """Start an inquiry, unless the attempt has made one or cannot. Return whether it has started."""
         if self.inquiry is not None or not self.round.proposer.context.calls.has(features.RECALL):
             return False
-        self.inquiry = Inquiry(self.read, versions, self._on_inquired)
+        self.inquiry = LineageQuery(self.read, versions, self._on_inquired)
         self.inquiry.start(now)
         return True
 
-    def _on_inquired(self, inquiry: Inquiry, _outcome: Outcome, now: Instant) -> None:
+    def _on_inquired(self, inquiry: LineageQuery, _outcome: Outcome, now: Instant) -> None:
         inquiry.done = None
         self.resume(now)
 
@@ -199,7 +199,7 @@ class Promised(State):
 class Evaluating(Promised):
     """The round applies its updates to the value that it has read."""
 
-    def __init__(self, round_: Round, read: Prepare) -> None:
+    def __init__(self, round_: PaxosRound, read: Prepare) -> None:
         super().__init__("evaluating", round_, read)
 
     def act(self, now: Instant) -> None:
@@ -212,7 +212,7 @@ class Evaluating(Promised):
         elif self._sorts_out_contested(base, now) and self._sorts_out_late(base, now):
             self._decide(base, now)
 
-    def _sorts_out_contested(self, base: Base, now: Instant) -> bool:
+    def _sorts_out_contested(self, base: BaseValue, now: Instant) -> bool:
         """Note the plain writes that have been applied. Return False if the round must wait for an inquiry."""
         unknown: list[QueuedUpdate] = []
         for update in self.round.queue.batch:
@@ -229,7 +229,7 @@ class Evaluating(Promised):
                 update.end(Outcome(Failure.UNKNOWN, _CAME_BETWEEN), now)
         return True
 
-    def _sorts_out_late(self, base: Base, now: Instant) -> bool:
+    def _sorts_out_late(self, base: BaseValue, now: Instant) -> bool:
         """Refuse the late writes that could undo another. Return False if the round must ask the owners first."""
         queue, read = self.round.queue, self.read
         queue.note_found(read.newest())
@@ -250,7 +250,7 @@ class Evaluating(Promised):
                 base.origin = min(base.origin, late_writes.latest_origin(update, read, now))
         return True
 
-    def _decide(self, base: Base, now: Instant) -> None:
+    def _decide(self, base: BaseValue, now: Instant) -> None:
         """Run the first slice of the updates, unless the round has already decided on the same base."""
         round_, read, proposer = self.round, self.read, self.round.proposer
         batch = round_.queue.batch = in_time(round_.queue.batch, now)
@@ -271,7 +271,7 @@ class Evaluating(Promised):
             proposer.account(decision, now)
             self._follow(decision, now)
 
-    def _has_lost_to_first_owner(self, base: Base) -> bool:
+    def _has_lost_to_first_owner(self, base: BaseValue) -> bool:
         """Return whether a round of the first owner has undone long work here. Its next rounds would do so again."""
         sliced = self.round.sliced
         if sliced is None or not sliced.is_long or not base.record or sliced.decision.builds_on(base):
@@ -280,7 +280,7 @@ class Evaluating(Promised):
         writer = self.round.proposer.context.routes.writer_of(version)
         return version_is_of_update(version) and self.read.placement.reachable[:1] == (writer,)
 
-    def _follow(self, decision: Decision, now: Instant) -> None:
+    def _follow(self, decision: Evaluation, now: Instant) -> None:
         round_, read = self.round, self.read
         if read.is_local and not (decision.is_made and decision.record and decision.body is None):
             round_.unchanging = decision if decision.is_made and not decision.record else None
@@ -288,8 +288,8 @@ class Evaluating(Promised):
             return
         round_.queue.shorten_batch(decision.count())
         if not decision.is_made:
-            round_.sliced = Deciding(decision, now, self._on_turn, self._on_slice)
-            round_.proposer.context.scheduler.add(Kind.LONG_UPDATES, round_.sliced)
+            round_.sliced = EvaluationTask(decision, now, self._on_turn, self._on_slice)
+            round_.proposer.context.scheduler.add(WorkClass.LONG_UPDATES, round_.sliced)
         elif decision.record:
             round_.proposer.values.stage(round_.queue.key, decision)
             proposal = Proposal(read.best[:VERSION_BYTES], decision.record, decision.outcomes, [])
@@ -297,12 +297,14 @@ class Evaluating(Promised):
         else:
             round_.succeed(decision.outcomes, read, now)
 
-    def _on_turn(self, sliced: Deciding, now: Instant) -> bool:
+    def _on_turn(self, sliced: EvaluationTask, now: Instant) -> bool:
         """Keep the updates of a long round waiting. If one of the batch has ended, the others get a new round."""
         round_, queue = self.round, self.round.queue
-        overtime: Overtime | None = None
+        overtime: DeadlineExtension | None = None
         if sliced.is_long:
-            overtime = round_.overtime = Overtime(sliced.began_s, round_.proposer.context.settings.request_timeout, now)
+            overtime = round_.overtime = DeadlineExtension(
+                sliced.began_s, round_.proposer.context.settings.request_timeout, now
+            )
         left = in_time(queue.batch, now) if overtime is None else overtime.grant(queue.batch, now)
         if len(left) < len(queue.batch):
             queue.waiting = left + queue.waiting
@@ -312,7 +314,7 @@ class Evaluating(Promised):
             queue.waiting = overtime.grant(queue.waiting, now)
         return True
 
-    def _on_slice(self, sliced: Deciding, now: Instant) -> None:
+    def _on_slice(self, sliced: EvaluationTask, now: Instant) -> None:
         round_, queue, decision = self.round, self.round.queue, sliced.decision
         round_.proposer.account(decision, now)
         round_.proposer.values.count_draft(queue.key, decision.new_bytes())
@@ -332,7 +334,7 @@ class Evaluating(Promised):
 class Recovering(Promised):
     """The round finds out what has become of its in-doubt proposal, and completes it if it can."""
 
-    def __init__(self, round_: Round, read: Prepare, proposal: Proposal) -> None:
+    def __init__(self, round_: PaxosRound, read: Prepare, proposal: Proposal) -> None:
         super().__init__("recovering", round_, read)
         self.proposal = proposal
 
@@ -351,10 +353,10 @@ class Recovering(Promised):
             round_.fail(Outcome(Failure.UNKNOWN, _CAME_BETWEEN), now)
 
 
-class Accepting(State):
+class Accepting(RoundState):
     """The second phase is under way, with the ballot of the read."""
 
-    def __init__(self, round_: Round, read: Prepare, proposal: Proposal) -> None:
+    def __init__(self, round_: PaxosRound, read: Prepare, proposal: Proposal) -> None:
         super().__init__("accepting")
         self.round = round_
         self.read = read
@@ -404,13 +406,13 @@ class Accepting(State):
 # --- transitions that several states make -------------------------------------------------------------
 
 
-def attempt_at_once(round_: Round, now: Instant) -> None:
+def attempt_at_once(round_: PaxosRound, now: Instant) -> None:
     """Make a round ready, and do not wait for the end of the turn."""
     round_.move_to(Ready(round_))
     round_.state.resume(now)
 
 
-def _take_promises(round_: Round, read: Prepare, now: Instant) -> None:
+def _take_promises(round_: PaxosRound, read: Prepare, now: Instant) -> None:
     context = round_.proposer.context
     if read.best >= read.ballot or (read.mark >= read.ballot and context.clock.observe(read.mark, now.unix_ms)):
         outbid(context, round_.retries, now)  # The promises count only above all that the key has held.
@@ -421,7 +423,7 @@ def _take_promises(round_: Round, read: Prepare, now: Instant) -> None:
         round_.enter(Recovering(round_, read, round_.in_doubt), now)
 
 
-def _retry(round_: Round, now: Instant, pause_s: float = 0.0) -> None:
+def _retry(round_: PaxosRound, now: Instant, pause_s: float = 0.0) -> None:
     round_.retries += 1
     round_.proposer.retry_count += 1
     if round_.retries > RETRIES_MAX:
@@ -435,7 +437,7 @@ def _retry(round_: Round, now: Instant, pause_s: float = 0.0) -> None:
 # --- one phase for many updates -----------------------------------------------------------------------
 
 
-def _strictest_quorum(batch: list[QueuedUpdate], placement: Placement) -> str | None:
+def _strictest_quorum(batch: list[QueuedUpdate], placement: ReplicaPlacement) -> str | None:
     first = batch[0].request.quorum
     if all(update.request.quorum == first for update in batch):
         return first

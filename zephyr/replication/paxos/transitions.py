@@ -62,7 +62,7 @@ TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
 """State -> the states that may follow -> when. `Round.move_to` allows no others."""
 
 
-class State:
+class RoundState:
     """One stay of a round in a state."""
 
     def __init__(self, name: Name) -> None:
@@ -81,5 +81,5 @@ class State:
         return False
 
 
-NEW: Final = State("new")
-ENDED: Final = State("ended")
+NEW: Final = RoundState("new")
+ENDED: Final = RoundState("ended")

@@ -10,21 +10,21 @@ from __future__ import annotations
 from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 from zephyr.replication.large.fetcher import BodyFetcher
 from zephyr.replication.large.sources import BodySource
 from zephyr.replication.paxos.phases import Prepare
 from zephyr.replication.paxos.queue import UpdateQueue
-from zephyr.store.large.head import state_of
+from zephyr.store.large.head import revision_of
 from zephyr.store.record import FLAG_LARGE, FLAG_TOMBSTONE, FLAGS_AT, record_origin
 from zephyr.updates.codec import is_lending
-from zephyr.updates.updater import Base, Decision
+from zephyr.updates.updater import BaseValue, Evaluation
 
 
 class RoundValues:
     """Supplies the bases of one node's rounds, and stages their results."""
 
-    def __init__(self, context: Context, fetcher: BodyFetcher, source: BodySource) -> None:
+    def __init__(self, context: JobContext, fetcher: BodyFetcher, source: BodySource) -> None:
         self._context = context
         self._bodies = context.replica.store.bodies
         self._fetcher = fetcher
@@ -46,17 +46,17 @@ class RoundValues:
         """Return the monotonic second before which a round would outrun a peer that fetches the value."""
         return self._source.round_due_s(key, now)
 
-    def base(self, queue: UpdateQueue, read: Prepare) -> Base | None:
+    def base(self, queue: UpdateQueue, read: Prepare) -> BaseValue | None:
         """Return the value that a read has found, or None if this node must `fetch` it."""
         record = self._context.replica.store.after_flushes(queue.key, read.best)
-        base = Base(record, is_ghost=read.is_ghost())
+        base = BaseValue(record, is_ghost=read.is_ghost())
         if (not record or record[FLAGS_AT] & FLAG_TOMBSTONE) and record == read.best:
             base.ending = read.ending()
         if self._context.calls.has(features.RECALL):
             # A write that has expired or was evicted has still taken effect, and must not be repeated.
             base.origin = record_origin(record) if record else read.mark if base.is_ghost else read.ballot
         if record and record[FLAGS_AT] & FLAG_LARGE:
-            revision = state_of(record)
+            revision = revision_of(record)
             base.body = self._bodies.find(queue.key, revision)
             if base.body is None:
                 return None
@@ -76,11 +76,11 @@ class RoundValues:
         """Count the memory of a result that is made in slices. `stage` or a size of 0 ends that."""
         self._bodies.count_draft(key, size_bytes)
 
-    def stage(self, key: Key, decision: Decision) -> None:
+    def stage(self, key: Key, decision: Evaluation) -> None:
         """Keep what the new record does not hold, in place of the round's earlier result."""
         if decision.body is not None:
             self.unstage(key)
-            revision = self._staged[key] = state_of(decision.record)
+            revision = self._staged[key] = revision_of(decision.record)
             self._bodies.offer(key, revision, decision.body, decision.replaced_bytes)
 
     def unstage(self, key: Key) -> None:

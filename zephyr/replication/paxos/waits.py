@@ -7,26 +7,26 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol.model import Instant
-from zephyr.replication.jobs import Context
-from zephyr.replication.paxos.transitions import State
-from zephyr.resources.scheduler import Deferred, Kind
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.paxos.transitions import RoundState
+from zephyr.resources.scheduler import Deferred, WorkClass
 
 SMALL_RECORD_BYTES: Final = 4096
 
 
 class RoundWaits:
-    """The waiting rounds of one node. Each wait ends with one call of `State.resume`."""
+    """The waiting rounds of one node. Each wait ends with one call of `RoundState.resume`."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: JobContext) -> None:
         self.proposals = context.ledger.accounts["proposals"]
         """The records that no quorum has acknowledged yet. Admission sees only the bytes of the commands."""
         self._context = context
-        self._ready: list[State] = []
-        self._without_room: list[State] = []
-        self._paused: dict[State, float] = {}
+        self._ready: list[RoundState] = []
+        self._without_room: list[RoundState] = []
+        self._paused: dict[RoundState, float] = {}
         """State -> the monotonic second at which it resumes."""
 
-    def await_turn_end(self, state: State) -> None:
+    def await_turn_end(self, state: RoundState) -> None:
         """Resume at the end of this turn."""
         self._ready.append(state)
         self._context.requests.is_turn_open = True
@@ -44,7 +44,7 @@ class RoundWaits:
 
     # --- pauses ---------------------------------------------------------------------------------------
 
-    def pause(self, state: State, until_s: float) -> None:
+    def pause(self, state: RoundState, until_s: float) -> None:
         """Resume at that monotonic second, or with the next ring."""
         self._paused[state] = until_s
         self._context.requests.wake_by(until_s)
@@ -67,7 +67,7 @@ class RoundWaits:
         # Even the largest record gets its turn beside a steady flow of small ones.
         return self.proposals.used_bytes + min(record_bytes, bytes_max // 2) <= bytes_max
 
-    def await_room(self, state: State) -> None:
+    def await_room(self, state: RoundState) -> None:
         """Resume when there may be room."""
         self._without_room.append(state)
 
@@ -83,14 +83,14 @@ class RoundWaits:
 
     # --- time -----------------------------------------------------------------------------------------
 
-    def await_time(self, state: State) -> None:
+    def await_time(self, state: RoundState) -> None:
         """Resume in a later turn, as a task of the scheduler."""
         if state.is_costly():
-            self._context.scheduler.add(Kind.COSTLY_ROUNDS, Deferred(state.resume))
+            self._context.scheduler.add(WorkClass.COSTLY_ROUNDS, Deferred(state.resume))
         else:
-            self._context.scheduler.add(Kind.ROUNDS, Deferred(partial(self._resume_if_cheap, state)))
+            self._context.scheduler.add(WorkClass.ROUNDS, Deferred(partial(self._resume_if_cheap, state)))
 
-    def _resume_if_cheap(self, state: State, now: Instant) -> None:
+    def _resume_if_cheap(self, state: RoundState, now: Instant) -> None:
         if state.is_costly():  # Its script has proved slow meanwhile.
             self.await_time(state)
         else:

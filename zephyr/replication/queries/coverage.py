@@ -13,11 +13,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from zephyr.protocol.calls import Services
-from zephyr.protocol.events import CompleteSurvey, PeerAnswered
+from zephyr.protocol.events import CompleteQuery, PeerAnswered
 from zephyr.protocol.model import NO_RING, Failure, Instant, NodeId, RingVersion, SurveyResult
 from zephyr.protocol.operations import OPERATION_OF, OPERATIONS, Fields, Message, Refusal, call_of, decode_answer
 from zephyr.protocol.peer import Status
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 
 SURVEYS_MAX: Final = 64
 """Limit of open surveys at one node. Any further one is refused as overload."""
@@ -26,7 +26,7 @@ ASK_AGAIN_S: Final = 0.05
 
 
 @dataclass
-class Survey:
+class CoverageQuery:
     """One question, and the answers so far."""
 
     question: Message
@@ -46,28 +46,28 @@ class Survey:
     """Id of each call without an answer -> member."""
 
 
-def ring_refusal(context: Context, version: RingVersion, now: Instant) -> Refusal | None:
+def ring_refusal(context: JobContext, version: RingVersion, now: Instant) -> Refusal | None:
     """Refuse a question whose answer depends on the ring, unless the caller has the same one, and it is confirmed."""
     if version != context.replica.version:
         return context.replica.other_ring(version)
     return Refusal(Status.UNCONFIRMED) if now.monotonic_s >= context.replica.confirmed_until_s else None
 
 
-class Surveys:
+class CoverageQueries:
     """The open surveys of one node. Their effects leave with those of the other requests."""
 
-    def __init__(self, context: Context, services: Services) -> None:
+    def __init__(self, context: JobContext, services: Services) -> None:
         """Create the table. This node answers its own questions through `services`, like any other member."""
         self._context = context
         self._services = services
-        self._open: dict[int, Survey] = {}
+        self._open: dict[int, CoverageQuery] = {}
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         return min((survey.due_s for survey in self._open.values()), default=inf)
 
-    def begin(self, survey: Survey, now: Instant) -> int:
-        """Start a survey, and return the id in the `CompleteSurvey` that follows."""
+    def begin(self, survey: CoverageQuery, now: Instant) -> int:
+        """Start a survey, and return the id in the `CompleteQuery` that follows."""
         if len(self._open) >= SURVEYS_MAX:
             detail = f"{SURVEYS_MAX} listings and explanations are under way"
             return self.refuse(replace(survey.conclude({}), failure=Failure.OVERLOADED, detail=detail))
@@ -79,7 +79,7 @@ class Surveys:
     def refuse(self, result: SurveyResult) -> int:
         """Like `begin`, for a survey that fails before anybody is asked."""
         request_id = self._context.calls.next_id()
-        self._context.requests.emit(CompleteSurvey(request_id, result))
+        self._context.requests.emit(CompleteQuery(request_id, result))
         return request_id
 
     def poll(self, now: Instant) -> None:
@@ -90,7 +90,7 @@ class Surveys:
             elif now.monotonic_s >= survey.due_s or survey.ring_version != self._context.replica.version:
                 self._ask(survey, now)
 
-    def _ask(self, survey: Survey, now: Instant) -> None:
+    def _ask(self, survey: CoverageQuery, now: Instant) -> None:
         """Ask all members by the current ring, and forget the answers of an earlier round."""
         context, question = self._context, survey.question
         version = survey.ring_version = context.replica.version
@@ -115,7 +115,7 @@ class Surveys:
             if not survey.waiting:
                 self._conclude(survey, now)
 
-    def _take(self, survey: Survey, node_id: NodeId, status: int, payload: Fields, now: Instant) -> None:
+    def _take(self, survey: CoverageQuery, node_id: NodeId, status: int, payload: Fields, now: Instant) -> None:
         reply = decode_answer(status, payload, OPERATIONS[OPERATION_OF[type(survey.question)]].reply)
         if not isinstance(reply, Refusal):
             survey.replies[node_id] = reply
@@ -123,10 +123,10 @@ class Surveys:
             survey.is_refused = True
             self._context.note_other_ring(node_id, reply, now)
 
-    def _conclude(self, survey: Survey, now: Instant) -> None:
+    def _conclude(self, survey: CoverageQuery, now: Instant) -> None:
         result = survey.conclude(survey.replies if survey.ring_version == self._context.replica.version else {})
         if result.failure is not None and survey.is_refused and now.monotonic_s + ASK_AGAIN_S < survey.deadline_s:
             survey.due_s = now.monotonic_s + ASK_AGAIN_S
         else:
             del self._open[survey.request_id]
-            self._context.requests.emit(CompleteSurvey(survey.request_id, result))
+            self._context.requests.emit(CompleteQuery(survey.request_id, result))

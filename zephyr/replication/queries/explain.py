@@ -8,11 +8,11 @@ from typing import Final
 
 from zephyr.protocol import features
 from zephyr.protocol.keys import Key
-from zephyr.protocol.model import ExplainRequest, Explanation, Instant, Miss, NodeId, ReplicaState, RingVersion
+from zephyr.protocol.model import ExplainRequest, Explanation, Instant, MissCause, NodeId, ReplicaState, RingVersion
 from zephyr.protocol.operations import Explain, KeyState
-from zephyr.replication.jobs import Context
-from zephyr.replication.miss_causes import Copy, agreed_ending
-from zephyr.replication.queries.coverage import Survey
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.miss_causes import OwnerCopy, agreed_removal
+from zephyr.replication.queries.coverage import CoverageQuery
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.head import value_bytes
 from zephyr.store.record import (
@@ -27,9 +27,9 @@ from zephyr.store.removals import (
     DELETED,
     EVICTED,
     UNKNOWN,
-    ending_cause,
-    ending_unix_ms,
     is_retold,
+    removal_cause,
+    removal_unix_ms,
 )
 from zephyr.store.signatures import is_stamped_by
 
@@ -37,13 +37,15 @@ TIMEOUT_S: Final = 1.0
 """The result names the owners that did not answer within this time."""
 
 
-def explain(context: Context, request: ExplainRequest, is_living: Callable[[NodeId], bool], now: Instant) -> Survey:
+def explain(
+    context: JobContext, request: ExplainRequest, is_living: Callable[[NodeId], bool], now: Instant
+) -> CoverageQuery:
     """Return the survey that asks each member of the ring for its state of a key."""
     conclude = partial(_explanation, context, request.key)
-    return Survey(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living)
+    return CoverageQuery(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living)
 
 
-def _explanation(context: Context, key: Key, replies: dict[NodeId, KeyState]) -> Explanation:
+def _explanation(context: JobContext, key: Key, replies: dict[NodeId, KeyState]) -> Explanation:
     slot = key_slot(key)
     owners = context.placements.of(slot).owners
     holders = [node_id for node_id, reply in replies.items() if reply.state != "absent" or reply.hinted]
@@ -51,7 +53,7 @@ def _explanation(context: Context, key: Key, replies: dict[NodeId, KeyState]) ->
     return Explanation(key, slot, owners, tuple(rows), miss=_miss(context, slot, replies))
 
 
-def _miss(context: Context, slot: int, replies: dict[NodeId, KeyState]) -> Miss | None:
+def _miss(context: JobContext, slot: int, replies: dict[NodeId, KeyState]) -> MissCause | None:
     """Judge the owners' states as a read of all of them would."""
     placement = context.placements.of(slot)
     copies = {node_id: _copy(replies[node_id]) for node_id in placement.owners if node_id in replies}
@@ -61,22 +63,22 @@ def _miss(context: Context, slot: int, replies: dict[NodeId, KeyState]) -> Miss 
     searched = [replies[node_id] for node_id in (*placement.owners, *placement.second) if node_id in replies]
     if any(reply.state == "value" and reply.version >= newest for reply in searched):
         return None
-    ending = agreed_ending(copies, newest, placement.default_read_need)
-    cause = ending_cause(ending)
+    ending = agreed_removal(copies, newest, placement.default_read_need)
+    cause = removal_cause(ending)
     if cause == UNKNOWN:
-        return Miss(CAUSES[cause])
+        return MissCause(CAUSES[cause])
     nodes: list[NodeId] = []
     if cause == EVICTED and not is_retold(ending):
         nodes = [node_id for node_id, copy in copies.items() if copy.ending == ending]
     elif cause == DELETED and not is_retold(ending):
         nodes = [node_id for node_id in context.replica.member_ids() if is_stamped_by(newest, node_id)]
-    return Miss(CAUSES[cause], ending_unix_ms(ending), nodes[0] if nodes else "")
+    return MissCause(CAUSES[cause], removal_unix_ms(ending), nodes[0] if nodes else "")
 
 
-def _copy(reply: KeyState) -> Copy:
+def _copy(reply: KeyState) -> OwnerCopy:
     if reply.state in ("value", "tombstone"):
-        return Copy(reply.version, reply.mark, reply.is_in_sync)
-    return Copy(b"", reply.mark or reply.version, reply.is_in_sync)
+        return OwnerCopy(reply.version, reply.mark, reply.is_in_sync)
+    return OwnerCopy(b"", reply.mark or reply.version, reply.is_in_sync)
 
 
 def _row(node_id: NodeId, reply: KeyState | None) -> ReplicaState:
@@ -87,7 +89,7 @@ def _row(node_id: NodeId, reply: KeyState | None) -> ReplicaState:
     return ReplicaState(node_id, *entry, *role, reply.value_type, reply.size_bytes)
 
 
-def serve_explain(context: Context, request: Explain, _version: RingVersion, now: Instant) -> KeyState:
+def serve_explain(context: JobContext, request: Explain, _version: RingVersion, now: Instant) -> KeyState:
     """Return this node's state of a key."""
     replica, key, slot = context.replica, request.key, key_slot(request.key)
     is_owner = context.placements.of(slot).is_owner

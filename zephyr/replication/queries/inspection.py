@@ -23,18 +23,20 @@ from zephyr.protocol.model import (
     ValueFacts,
 )
 from zephyr.protocol.operations import Inspect, Inspected, KeyFacts, Refusal, bad_request
-from zephyr.replication.jobs import Context
-from zephyr.replication.queries.coverage import Survey, ring_refusal
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Body
-from zephyr.store.large.head import is_head, state_of, value_bytes
+from zephyr.store.large.head import is_head, revision_of, value_bytes
 from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_type, record_version
 
 TIMEOUT_S: Final = 1.0
 """The answers that have come by then must do."""
 
 
-def inspect(context: Context, request: InspectRequest, is_routable: Callable[[NodeId], bool], now: Instant) -> Survey:
+def inspect(
+    context: JobContext, request: InspectRequest, is_routable: Callable[[NodeId], bool], now: Instant
+) -> CoverageQuery:
     """Return the survey that asks the owners of the keys."""
     slots = [key_slot(name) for name in request.names]
 
@@ -42,10 +44,10 @@ def inspect(context: Context, request: InspectRequest, is_routable: Callable[[No
         return is_routable(node_id) and any(node_id in context.placements.of(slot).owners for slot in slots)
 
     question = Inspect(request.database, request.names, request.wants_preview)
-    return Survey(question, now.monotonic_s + TIMEOUT_S, partial(_inspection, context, slots), is_asked)
+    return CoverageQuery(question, now.monotonic_s + TIMEOUT_S, partial(_inspection, context, slots), is_asked)
 
 
-def _inspection(context: Context, slots: list[int], replies: dict[NodeId, Inspected]) -> Inspection:
+def _inspection(context: JobContext, slots: list[int], replies: dict[NodeId, Inspected]) -> Inspection:
     values: list[ValueFacts | None] = []
     for at, slot in enumerate(slots):
         placement = context.placements.of(slot)
@@ -71,7 +73,7 @@ def _newest_value(found: list[KeyFacts]) -> ValueFacts | None:
 
 
 def serve_inspect(
-    context: Context,
+    context: JobContext,
     preview_of: Callable[[bytes, Body | None], Preview | None],
     request: Inspect,
     version: RingVersion,
@@ -99,5 +101,5 @@ def serve_inspect(
     return Inspected(tuple(rows))
 
 
-def _body(context: Context, key: Key, record: bytes) -> Body | None:
-    return context.replica.store.bodies.find(key, state_of(record)) if is_head(record) else None
+def _body(context: JobContext, key: Key, record: bytes) -> Body | None:
+    return context.replica.store.bodies.find(key, revision_of(record)) if is_head(record) else None

@@ -20,8 +20,8 @@ from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.limits import LIST_PAGE_SLOTS_MAX, SAMPLE_KEYS_MAX, SAMPLE_SEGMENT_BYTES_MAX
 from zephyr.protocol.model import Failure, Instant, NodeId, PrefixSum, RingVersion, Sample, SampleRequest
 from zephyr.protocol.operations import Refusal, Sampled, SampleKeys
-from zephyr.replication.jobs import Context
-from zephyr.replication.queries.coverage import Survey, ring_refusal
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.head import is_head
 from zephyr.store.record import record_is_tombstone
@@ -36,12 +36,14 @@ _SEGMENT: Final = re.compile(rb"[^:/|]*[:/|]|[^._-]*[._-]")
 """`user_profile:` is one segment, and `user_` is one only in a name without the usual separators."""
 
 
-def sample(context: Context, request: SampleRequest, is_routable: Callable[[NodeId], bool], now: Instant) -> Survey:
+def sample(
+    context: JobContext, request: SampleRequest, is_routable: Callable[[NodeId], bool], now: Instant
+) -> CoverageQuery:
     """Return the survey that asks each reachable member for its part of a sample."""
     members = [item for item in context.replica.member_ids() if is_routable(item) and item not in request.passed_over]
     limit = max(1, min(SAMPLE_KEYS_MAX, KEYS_OF_ALL // max(1, len(members))))
     question = SampleKeys(request.database, request.prefix, request.first_slot, tuple(members), limit)
-    return Survey(question, now.monotonic_s + TIMEOUT_S, partial(_sample, members), lambda item: item in members)
+    return CoverageQuery(question, now.monotonic_s + TIMEOUT_S, partial(_sample, members), lambda item: item in members)
 
 
 def _sample(members: list[NodeId], replies: dict[NodeId, Sampled]) -> Sample:
@@ -55,7 +57,7 @@ def _sample(members: list[NodeId], replies: dict[NodeId, Sampled]) -> Sample:
     return result
 
 
-def serve_sample(context: Context, request: SampleKeys, version: RingVersion, now: Instant) -> Sampled | Refusal:
+def serve_sample(context: JobContext, request: SampleKeys, version: RingVersion, now: Instant) -> Sampled | Refusal:
     """Return this node's part of a sample."""
     if refusal := ring_refusal(context, version, now):
         return refusal
@@ -68,7 +70,7 @@ def serve_sample(context: Context, request: SampleKeys, version: RingVersion, no
     return Sampled(len(slots), picked, tuple(sums.by_segment.values()))
 
 
-def _is_left_to_this_node(context: Context, slot: int, members: set[NodeId]) -> bool:
+def _is_left_to_this_node(context: JobContext, slot: int, members: set[NodeId]) -> bool:
     for owner in context.placements.of(slot).owners:
         if owner in members:
             return owner == context.id and context.replica.knows_all_of(slot)

@@ -30,8 +30,8 @@ from zephyr.protocol.keys import in_database
 from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ScanCursor, ScanPage, ScanRequest, Version
 from zephyr.protocol.operations import KeyList, ListKeys
-from zephyr.replication.jobs import Context
-from zephyr.replication.queries.coverage import Survey
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.queries.coverage import CoverageQuery
 from zephyr.replication.queries.scan_part import FIRST_RANK, key_rank
 from zephyr.ring.slots import key_slot
 
@@ -40,18 +40,20 @@ Place: TypeAlias = tuple[int, int, bytes]
 _NOWHERE: Final = (0, 0, b"")
 
 
-def scan_refusal(context: Context, request: ScanRequest) -> Outcome | None:
+def scan_refusal(context: JobContext, request: ScanRequest) -> Outcome | None:
     """Refuse a scan for keys that the cluster's version cannot hold."""
     if request.database:
         return context.version_refusal()
     return context.version_refusal("a type other than string") if request.value_type else None
 
 
-def scan(context: Context, request: ScanRequest, is_routable: Callable[[NodeId], bool], now: Instant) -> Survey:
+def scan(
+    context: JobContext, request: ScanRequest, is_routable: Callable[[NodeId], bool], now: Instant
+) -> CoverageQuery:
     """Return the survey that asks each reachable member of the ring for its part of a page."""
     deadline_s = now.monotonic_s + (request.timeout_s or context.settings.request_timeout)
     question = _question(request, context.calls.cluster_version())
-    return Survey(question, deadline_s, partial(_page, context, request, question), is_routable)
+    return CoverageQuery(question, deadline_s, partial(_page, context, request, question), is_routable)
 
 
 def _question(request: ScanRequest, cluster_version: int) -> ListKeys:
@@ -72,7 +74,7 @@ def _question(request: ScanRequest, cluster_version: int) -> ListKeys:
     return question
 
 
-def _page(context: Context, request: ScanRequest, question: ListKeys, replies: dict[NodeId, KeyList]) -> ScanPage:
+def _page(context: JobContext, request: ScanRequest, question: ListKeys, replies: dict[NodeId, KeyList]) -> ScanPage:
     start: Place = (question.first, question.rank, question.after_key)
     ends: list[Place] = [(reply.slot, reply.rank, reply.after_key) for reply in replies.values()]
     end = min(min(ends, default=_NOWHERE), (question.end, 0, b""))
@@ -128,7 +130,7 @@ def _covered(request: ScanRequest, slots: set[int]) -> set[int]:
     return slots if bits is None else {slot for slot in slots if bits >> slot & 1}
 
 
-def _counts(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> dict[int, int]:
+def _counts(context: JobContext, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> dict[int, int]:
     """Return the count of each slot in which any owner has counted a value."""
     counts = {node_id: _counts_from(first_slot, end_slot, reply) for node_id, reply in replies.items()}
     out_of_sync = {(node_id, slot) for node_id, reply in replies.items() for slot in reply.out_of_sync}
@@ -157,7 +159,7 @@ def _counts_from(first_slot: int, end_slot: int, reply: KeyList) -> list[int]:
     return counts
 
 
-def _shortfall(context: Context, slot: int) -> str:
+def _shortfall(context: JobContext, slot: int) -> str:
     """Say why a page cannot begin at a slot."""
     if not context.replica.ring.members:
         return context.no_ring_detail()
@@ -165,7 +167,7 @@ def _shortfall(context: Context, slot: int) -> str:
     return "too few replicas of some keys answered" + (f"; absent: {absent}" if absent else "")
 
 
-def _first_unanswered(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> int:
+def _first_unanswered(context: JobContext, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> int:
     """Return the first of these slots for which too few owners in sync have answered. `SLOTS` if there is none."""
     out_of_sync = {node_id: {*reply.out_of_sync} for node_id, reply in replies.items()}
     if len(replies) == len(context.replica.member_ids()) and not any(out_of_sync.values()):

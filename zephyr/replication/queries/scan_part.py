@@ -13,7 +13,7 @@ from zephyr.protocol.keys import DatabaseKey, Key, in_database
 from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import Instant, RingVersion, Version
 from zephyr.protocol.operations import KeyList, ListKeys, Refusal, bad_request
-from zephyr.replication.jobs import Context
+from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import ring_refusal
 from zephyr.store.ranges import POSITIONS, key_position, range_positions
 from zephyr.store.record import VERSION_BYTES, record_expires_unix_ms, record_is_tombstone, record_type, record_version
@@ -30,7 +30,7 @@ def key_rank(key: Key) -> int:
     return FIRST_RANK + key_position(key)
 
 
-def serve_list(context: Context, request: ListKeys, version: RingVersion, now: Instant) -> KeyList | Refusal:
+def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now: Instant) -> KeyList | Refusal:
     """Return this node's part of a page."""
     replica = context.replica
     if not request.first < request.end <= request.first + LIST_PAGE_SLOTS_MAX:
@@ -39,7 +39,7 @@ def serve_list(context: Context, request: ListKeys, version: RingVersion, now: I
         return bad_request("a count has no filter")
     if refusal := ring_refusal(context, version, now):
         return refusal
-    part, wanted = _Part(replica.store, request, replica.clock.now_unix_ms(now.unix_ms)), {*request.slots}
+    part, wanted = _ScanPart(replica.store, request, replica.clock.now_unix_ms(now.unix_ms)), {*request.slots}
     for slot in range(request.first, request.end):
         if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
             continue
@@ -50,7 +50,7 @@ def serve_list(context: Context, request: ListKeys, version: RingVersion, now: I
     return part.ending_at(request.end)
 
 
-class _Part:
+class _ScanPart:
     """A part, while it is being filled."""
 
     def __init__(self, store: Store, request: ListKeys, unix_ms: int) -> None:

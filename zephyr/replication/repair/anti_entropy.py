@@ -25,7 +25,7 @@ from zephyr.protocol.operations import Compare, CompareTree, Differences, Refusa
 from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
-from zephyr.replication.repair.comparison import Comparison
+from zephyr.replication.repair.comparison import ReplicaComparison
 from zephyr.replication.repair.merkle import Examined, SharedTree, TreeWalk
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import Transfer
@@ -51,7 +51,7 @@ class AntiEntropy:
         """Members of this round that are still to be compared, in order -> whether without long pauses."""
         self._shared: dict[NodeId, SharedTree] = {}
         self._examined: dict[NodeId, Examined] = {}
-        self._comparison: Comparison | None = None
+        self._comparison: ReplicaComparison | None = None
         """The comparison with the current member, once it has begun."""
         self._transfer = Transfer(rebalancing.transfers, rebalancing.owns, is_needed=False, holders=rebalancing.holders)
         """The ranges to fetch from the current member."""
@@ -128,7 +128,7 @@ class AntiEntropy:
         request = transfer.request() if transfer.slots else comparison.request(transfers.clock.now_unix_ms(now.unix_ms))
         return [self._caller.call(node_id, request, partial(self._take_reply, comparison), now)]
 
-    def _new_comparison(self, node_id: NodeId) -> Comparison:
+    def _new_comparison(self, node_id: NodeId) -> ReplicaComparison:
         ring, store = self._rebalancing.ring, self._store
         if not self._rebalancing.transfers.calls.has(features.MERKLE_REPAIR):
             step_s = ROUND_S / (ring.replicas * store.items / STRETCH_KEYS + 1)
@@ -152,7 +152,7 @@ class AntiEntropy:
                 self._shared[node_id] = shared
         return shared
 
-    def _take_reply(self, comparison: Comparison, event: PeerAnswered, now: Instant) -> None:
+    def _take_reply(self, comparison: ReplicaComparison, event: PeerAnswered, now: Instant) -> None:
         """Note the ranges that differ, or store the records that this node lacked."""
         if event.status != Status.OK:
             return

@@ -29,7 +29,7 @@ SLICE_SLOTS: Final = 1024
 """Limit of slots that one slice examines."""
 
 
-class DepartedSlots:
+class SlotCleanup:
     """The departed slots of one node."""
 
     def __init__(self, node_id: NodeId, store: Store) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from zephyr.protocol.operations import Fields, Message
 
 
-class Comparison(ABC):
+class ReplicaComparison(ABC):
     """One comparison with one member. It asks for digests, and names the ranges that a transfer should list."""
 
     def __init__(self, pause_s: float, full_page_pause_s: float = 0.0) -> None:

@@ -49,7 +49,7 @@ from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
-from zephyr.store.forgotten import Forgotten
+from zephyr.store.forgotten import ForgottenGhosts
 from zephyr.store.record import (
     entry_cluster_version,
     record_expires_unix_ms,
@@ -76,7 +76,7 @@ class _Hint(NamedTuple):
 _Page: TypeAlias = list[tuple[Key, _Hint]]
 
 
-class _Target:
+class _MemberHints:
     """The hints for one member."""
 
     def __init__(self, node_id: NodeId, calls: Calls) -> None:
@@ -89,7 +89,7 @@ class _Target:
         """Whether the member could not be reached at the last step. If so, it is checked at each step of any target."""
 
 
-class Hints:
+class HintedHandoff:
     """The hints of one node."""
 
     def __init__(
@@ -98,7 +98,7 @@ class Hints:
         calls: Calls,
         take: Callable[[Key, bytes, Instant], object],
         lend: Callable[[int], None],
-        forgotten: Forgotten,
+        forgotten: ForgottenGhosts,
     ) -> None:
         """Create an empty set of hints.
 
@@ -115,7 +115,7 @@ class Hints:
         self._bytes_max = shares.hints
         self._bytes_of_target_max = shares.hints_of_target
         self._window_s = settings.hint_window
-        self._targets: dict[NodeId, _Target] = {}
+        self._targets: dict[NodeId, _MemberHints] = {}
         self._restarting: Collection[NodeId] = ()
         self.pending_bytes = 0
         """Memory of all hints."""
@@ -151,7 +151,7 @@ class Hints:
         """
         if node_id in self._restarting:
             return False
-        target = self._targets.get(node_id) or _Target(node_id, self._calls)
+        target = self._targets.get(node_id) or _MemberHints(node_id, self._calls)
         standing = target.hints.get(key)
         if standing is not None and record_version(standing.record) >= record_version(record):
             return True
@@ -183,7 +183,7 @@ class Hints:
             del self._targets[node_id]
         return hint
 
-    def _count(self, target: _Target, growth_bytes: int) -> None:
+    def _count(self, target: _MemberHints, growth_bytes: int) -> None:
         target.bytes += growth_bytes
         self.pending_bytes += growth_bytes
         self._lend(growth_bytes)
@@ -215,7 +215,7 @@ class Hints:
                     effects.append(self._send(node_id, target, ring, now))
         return effects
 
-    def _expire(self, node_id: NodeId, target: _Target, now: Instant) -> None:
+    def _expire(self, node_id: NodeId, target: _MemberHints, now: Instant) -> None:
         for key in list(islice(target.hints, SWEEP_HINTS_MAX)):
             hint = target.hints[key]
             is_old = hint.from_s + self._window_s <= now.monotonic_s
@@ -224,7 +224,7 @@ class Hints:
                 self.counts["expired"] += 1
                 self._remove(node_id, key)
 
-    def _send(self, node_id: NodeId, target: _Target, ring: Ring, now: Instant) -> SendPeer:
+    def _send(self, node_id: NodeId, target: _MemberHints, ring: Ring, now: Instant) -> SendPeer:
         page: _Page = []
         size = 0
         for key, hint in islice(target.hints.items(), HINT_PAGE_CALLS_MAX):
@@ -245,7 +245,7 @@ class Hints:
     def _may_be_deleted(self, key: Key, record: bytes) -> bool:
         return self._forgotten.may_hide(key_slot(key), record)
 
-    def _take_answers(self, target: _Target, page: _Page, ring: Ring, event: PeerAnswered, now: Instant) -> None:
+    def _take_answers(self, target: _MemberHints, page: _Page, ring: Ring, event: PeerAnswered, now: Instant) -> None:
         """Handle the answer for each hint of a page. Without a valid answer, the hints stay."""
         node_id = target.node_id
         if self._targets.get(node_id) is not target or event.status != Status.OK or len(event.payload) != len(page):

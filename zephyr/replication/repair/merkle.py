@@ -29,7 +29,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.limits import TREE_NODES_MAX
 from zephyr.protocol.model import NodeId
 from zephyr.protocol.operations import CompareTree, Fields, TreeDigests
-from zephyr.replication.repair.comparison import Comparison
+from zephyr.replication.repair.comparison import ReplicaComparison
 from zephyr.ring.transition import AnyRing
 from zephyr.store.digest import DIGEST_MASK
 from zephyr.store.ranges import is_range, range_children, range_slot
@@ -136,7 +136,7 @@ class Examined:
             self.gaps.pop(node, None)
 
 
-class TreeWalk(Comparison):
+class TreeWalk(ReplicaComparison):
     """One comparison with one member: down the tree first, and then through the ranges that differ."""
 
     def __init__(self, own_id: NodeId, shared: SharedTree, examined: Examined, *, spare_entries: int) -> None:

@@ -15,7 +15,7 @@ from zephyr.store.record import entry_cluster_version, record_to_send, record_ve
 from zephyr.store.store import Store
 
 
-class Page:
+class PairPage:
     """A page that is being filled. It accepts items up to its limits, and a first item of any size."""
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class PairSource:
 
     def serve_fetch(self, request: Fetch) -> FetchPage:
         """Answer a peer with the records of some keys."""
-        page, done = Page(), 0
+        page, done = PairPage(), 0
         for key in request.keys:
             record = self.sendable(key_slot(key), key)
             if record and not page.takes(key, record):
@@ -66,7 +66,7 @@ class PairSource:
             return None
         return record_to_send(record, self._calls.cluster_version()) if record else None
 
-    def use_times(self, page: Page) -> tuple[int, ...]:
+    def use_times(self, page: PairPage) -> tuple[int, ...]:
         """Return when each key of a page was last used, if the cluster's version has that field."""
         if not self._calls.has(features.USE_TIMES):
             return ()

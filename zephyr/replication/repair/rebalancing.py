@@ -61,10 +61,10 @@ from zephyr.replication.loss.log import LossLog
 from zephyr.replication.loss.own_copies import OwnCopies
 from zephyr.replication.pacing import spread
 from zephyr.replication.repair.range_pages import serve_ranges, slots_done
-from zephyr.replication.repair.retention.holders import Holders
+from zephyr.replication.repair.retention.holders import CopyHolders
 from zephyr.replication.repair.retention.read_copies import ReadCopies
-from zephyr.replication.repair.retention.surplus_scan import Census
-from zephyr.replication.repair.sources import Source, Sources
+from zephyr.replication.repair.retention.surplus_scan import SurplusScan
+from zephyr.replication.repair.sources import TransferSource, TransferSources
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
@@ -118,12 +118,12 @@ class Rebalancing:
         """The next slot to examine since the ring changed. Later slots have not been examined either."""
         self.pending_first = 0
         """Number of pending slots when all slots had been examined."""
-        self.holders = Holders(node_id, transfers.store, ring)
+        self.holders = CopyHolders(node_id, transfers.store, ring)
         self.read_copies = ReadCopies(transfers.store, transfers.clock, self.holders)
         self._slot_source = SlotSource(transfers.pairs)
-        self.census = Census(transfers, self.holders)
-        self._sources = Sources(self._new_source, transfers.calls.cluster_version)
-        self._hand_over = Sources(self._new_source, transfers.calls.cluster_version)
+        self.census = SurplusScan(transfers, self.holders)
+        self._sources = TransferSources(self._new_source, transfers.calls.cluster_version)
+        self._hand_over = TransferSources(self._new_source, transfers.calls.cluster_version)
         """The sources of the slots that this node keeps, while they get fewer owners."""
         self._is_shrinking = False
         """Whether the slots that are being examined get fewer owners."""
@@ -138,8 +138,8 @@ class Rebalancing:
         self._source_count = 0
         """Number of sources when the audit last learned of all slots without one. -1 after a scan."""
 
-    def _new_source(self, node_id: NodeId) -> Source:
-        return Source(self.transfers, self.owns, self.holders, node_id)
+    def _new_source(self, node_id: NodeId) -> TransferSource:
+        return TransferSource(self.transfers, self.owns, self.holders, node_id)
 
     # --- state for other modules ----------------------------------------------------------------------
 
@@ -355,7 +355,7 @@ class Rebalancing:
             self._hand_over.without_pending(self._sources.without_pending(self.audit.open.intersection(slots)))
         )
 
-    def _ask(self, sources: Sources, living: Container[NodeId], now: Instant) -> list[Effect]:
+    def _ask(self, sources: TransferSources, living: Container[NodeId], now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         for node_id, source in sources.members.items():
             if node_id not in living:
@@ -367,7 +367,7 @@ class Rebalancing:
                 effects.append(source.caller.call(node_id, request, take, now, self.value_max))
         return effects
 
-    def _take_page(self, sources: Sources, source: Source, event: PeerAnswered, now: Instant) -> None:
+    def _take_page(self, sources: TransferSources, source: TransferSource, event: PeerAnswered, now: Instant) -> None:
         if sources.members.get(source.source) is not source:
             return
         if event.status == Status.UNCONFIRMED:

@@ -28,7 +28,7 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.pacing import RESTORE, spread
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, testify, weigh
-from zephyr.replication.repair.saved_pages import Leftover, Page, SavedPages
+from zephyr.replication.repair.saved_pages import Leftover, SavedPage, SavedPages
 from zephyr.store.pages import current_parts
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
@@ -36,7 +36,7 @@ PAGES_ASKED_MAX: Final = 4
 """Limit of pages whose answers are awaited."""
 
 
-class _Part:
+class _SavedSlotPart:
     """The entries of a slot in a page, and what the other owners say of its values."""
 
     def __init__(self, saved: SlotPart, *, lacks_owner: bool) -> None:
@@ -52,17 +52,17 @@ class _Part:
 class _Question:
     """A page that waits for answers. They count only if all arrive in time, because they age."""
 
-    def __init__(self, page: Page, deadline_s: float, forgotten_count: int) -> None:
+    def __init__(self, page: SavedPage, deadline_s: float, forgotten_count: int) -> None:
         self.page = page
         self.loaded = page.parts()
-        self.parts: list[_Part] = []
+        self.parts: list[_SavedSlotPart] = []
         self.unasked: list[SlotPart] = []
         """The parts of which most owners are absent."""
         self.deadline_s = deadline_s
         self.forgotten_count = forgotten_count
         """That of the store when the owners were asked (`zephyr.store.forgotten`)."""
         self.member_count = 0
-        self.calls: dict[int, list[_Part]] = {}
+        self.calls: dict[int, list[_SavedSlotPart]] = {}
         """The open calls, and the parts that each asks about."""
 
 
@@ -159,17 +159,17 @@ class Restore:
         self.follow(living)
         return effects
 
-    def _drop(self, page: Page) -> None:
+    def _drop(self, page: SavedPage) -> None:
         parts = page.parts()
         self._rebalancing.resumed.difference_update([part.slot for part in parts])
         self.pages.release(page)
         self.pages.withdraw(self.pages.release_bodies(parts, []))
 
-    def _ask(self, page: Page, living: Container[NodeId], now: Instant) -> list[Effect]:
+    def _ask(self, page: SavedPage, living: Container[NodeId], now: Instant) -> list[Effect]:
         rebalancing = self._rebalancing
         question = _Question(page, now.monotonic_s + RESTORE.timeout_s, self._store.forgotten.count)
         self._questions.append(question)
-        asked: dict[NodeId, list[_Part]] = {}
+        asked: dict[NodeId, list[_SavedSlotPart]] = {}
         for saved in [part for part in question.loaded if rebalancing.owns(part.slot)]:
             others = rebalancing.others(saved.slot)
             absent = [node_id for node_id in others if node_id not in living]
@@ -177,7 +177,7 @@ class Restore:
             if 2 * len(absent) > len(others):
                 question.unasked.append(saved)
                 continue
-            part = _Part(saved, lacks_owner=bool(absent))
+            part = _SavedSlotPart(saved, lacks_owner=bool(absent))
             question.parts.append(part)
             for node_id in others if part.keys else {}:
                 if node_id in living:
@@ -232,7 +232,7 @@ class Restore:
         pages.withdraw(states)
         self._transfers.progress += 1
 
-    def _witnessed(self, part: _Part, saved: SlotPart, undecided: list[SlotPart], now: Instant) -> SlotPart:
+    def _witnessed(self, part: _SavedSlotPart, saved: SlotPart, undecided: list[SlotPart], now: Instant) -> SlotPart:
         """Return what may be stored of a part, and add its waiting values to `undecided`."""
         store, versions = self._store, self.pages.keys.versions
         dropped: set[Key] = set()

@@ -26,7 +26,7 @@ from zephyr.replication.repair.restore_evidence import (
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import without_older
 from zephyr.store.large.body import Body
-from zephyr.store.large.head import is_head, state_of
+from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.pages import check_parts
 from zephyr.store.record import VERSION_BYTES
 from zephyr.store.store import Store
@@ -35,7 +35,7 @@ PACKED_SHARE_MAX: Final = 31 / 32
 """Share of the store that unchecked pages may take with all else that cannot be evicted. Writes need the rest."""
 
 
-class Page:
+class SavedPage:
     """A page of the file, or what is left of one."""
 
     def __init__(self, number: int, packed: bytes) -> None:
@@ -60,9 +60,9 @@ class SavedPages:
     """All that a node holds of its state file."""
 
     def __init__(self, store: Store) -> None:
-        self.due: list[Page] = []
+        self.due: list[SavedPage] = []
         """The last one is checked first, so that the allocator can return its memory."""
-        self.waiting: list[Page] = []
+        self.waiting: list[SavedPage] = []
         self.keys = SavedKeys()
         self._store = store
         self._versions_bytes = 0
@@ -94,7 +94,7 @@ class SavedPages:
 
     def keep(self, packed: bytes, count: int) -> None:
         """Hold a page of the file."""
-        page, versions = Page(len(self.due), packed), self.keys.versions
+        page, versions = SavedPage(len(self.due), packed), self.keys.versions
         self.due.append(page)
         self._headless.clear()
         self._store.memory.restored_bytes += page.size_bytes
@@ -113,7 +113,7 @@ class SavedPages:
 
     # --- checking -------------------------------------------------------------------------------------
 
-    def release(self, page: Page) -> None:
+    def release(self, page: SavedPage) -> None:
         """Stop counting a page that is neither due nor waiting."""
         self._store.memory.restored_bytes -= page.size_bytes
         for slot in page.waiting_slots:
@@ -129,7 +129,7 @@ class SavedPages:
         for part in unasked:
             rows[part.slot] = b""
         parts = sorted(unasked + undecided, key=lambda part: part.slot)
-        page = Page(number, pack_page(parts))
+        page = SavedPage(number, pack_page(parts))
         page.size_bytes += sum([len(item) for item in rows.values()])
         page.waiting_slots, page.waiting_values = list(rows), sum([len(part.entries) for part in parts])
         for slot, item in rows.items():
@@ -211,4 +211,4 @@ class Leftover:
 
 
 def _states(parts: list[SlotPart]) -> list[bytes]:
-    return [state_of(record) for part in parts for record in part.entries.values() if is_head(record)]
+    return [revision_of(record) for part in parts for record in part.entries.values() if is_head(record)]

@@ -25,7 +25,7 @@ from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
-from zephyr.replication.repair.retention.holders import Holders
+from zephyr.replication.repair.retention.holders import CopyHolders
 from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 BLOCK_SLOTS: Final = 128
@@ -35,11 +35,11 @@ _SILENT: Final = 1
 _DEAD: Final = 2
 
 
-class Source(Transfer):
+class TransferSource(Transfer):
     """A member that sends this node the slots that it lacks. `slots` has those in which it is the member's turn."""
 
     def __init__(
-        self, transfers: TransferContext, owns: Callable[[int], bool], holders: Holders, node_id: NodeId
+        self, transfers: TransferContext, owns: Callable[[int], bool], holders: CopyHolders, node_id: NodeId
     ) -> None:
         super().__init__(transfers, owns, is_needed=True, holders=holders)
         self.source = node_id
@@ -78,11 +78,11 @@ class Source(Transfer):
         self.restart()
 
 
-class Sources:
+class TransferSources:
     """The members that still have to send slots."""
 
-    def __init__(self, make: Callable[[NodeId], Source], cluster_version: Callable[[], int]) -> None:
-        self.members: dict[NodeId, Source] = {}
+    def __init__(self, make: Callable[[NodeId], TransferSource], cluster_version: Callable[[], int]) -> None:
+        self.members: dict[NodeId, TransferSource] = {}
         self._make = make
         self._cluster_version = cluster_version
         self._free: list[int] = []

@@ -19,13 +19,13 @@ from __future__ import annotations
 from collections.abc import Container
 
 from zephyr.protocol.keys import Key
-from zephyr.resources.scheduler import Share
+from zephyr.resources.scheduler import RunQueue
 from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.body import Body, Snapshot, empty_body
-from zephyr.store.large.deltas import Backlogs, Log
+from zephyr.store.large.deltas import DeltaBacklogs, DeltaLog
 from zephyr.store.large.head import (
     CHANGES_MAX,
-    NO_STATE,
+    NO_REVISION,
     applying,
     base_of,
     body_bytes,
@@ -33,13 +33,13 @@ from zephyr.store.large.head import (
     is_head,
     is_ranked,
     pairs_in,
-    state_of,
+    revision_of,
     without_change,
 )
-from zephyr.store.large.holding import BRIDGE_BYTES_MAX, Holding, Lack
+from zephyr.store.large.holding import BRIDGE_BYTES_MAX, HeldCollection, MissingBody
 from zephyr.store.large.loans import Loans
-from zephyr.store.large.revisions import KEPT_BYTES, Link, States
-from zephyr.store.large.sharing import Unfreed, unshared_bytes
+from zephyr.store.large.revisions import KEPT_BYTES, RevisionCache, RevisionLink
+from zephyr.store.large.sharing import LazyFree, unshared_bytes
 from zephyr.store.record import record_value
 
 
@@ -60,10 +60,10 @@ class _Build:
 class Bodies:
     """The holdings by key."""
 
-    def __init__(self, memory_bytes: int, share: Share) -> None:
+    def __init__(self, memory_bytes: int, share: RunQueue) -> None:
         self._share = share
-        self.holdings: dict[Key, Holding] = {}
-        self.lacking: dict[Key, Lack] = {}
+        self.holdings: dict[Key, HeldCollection] = {}
+        self.lacking: dict[Key, MissingBody] = {}
         """The keys that are not complete."""
         self.awaited: dict[Key, bytes] = {}
         """The keys that lacked their bodies at `await_lacking`, until they have that state or a later one."""
@@ -78,11 +78,11 @@ class Bodies:
         self.has_news = False
         """Whether there are such keys, or new work for `work_slice`. The fetcher resets both."""
         self.loans = Loans(memory_bytes, self._count)
-        self.unfreed = Unfreed(self._note_work)
-        self._states = States(memory_bytes, self.unfreed)
+        self.unfreed = LazyFree(self._note_work)
+        self._states = RevisionCache(memory_bytes, self.unfreed)
         self._work_account = share.account
-        self._log = Log(memory_bytes)
-        self._backlogs = Backlogs(memory_bytes)
+        self._log = DeltaLog(memory_bytes)
+        self._backlogs = DeltaBacklogs(memory_bytes)
         self._new_bytes = self._unused_bytes = 0
         """Memory of leaves that no head counts, and what heads count for leaves that have yet to come."""
         self._builds: dict[Key, _Build] = {}
@@ -136,7 +136,7 @@ class Bodies:
         body = self.offered.pop(state, None)
         if body is not None and state in self._offered_bytes:
             self._new_bytes -= self._offered_bytes.pop(state)
-            self._states.end(Link(state, body))
+            self._states.end(RevisionLink(state, body))
             self._count()
 
     def await_lacking(self) -> None:
@@ -149,14 +149,14 @@ class Bodies:
         """Follow a head that was stored. The step of a copy has to wait, because a page may bring hundreds."""
         holding = self.holdings.get(key)
         if holding is None:
-            holding = self.holdings[key] = Holding()
+            holding = self.holdings[key] = HeldCollection()
         self._set_clock(now_ms)
         step, lack = record_value(head), holding.lack
         if lack is not None:
             lack.has_gap = lack.has_gap or base_of(step) != holding.wanted
             self._put_off(key, lack, lack.head)
             lack.head = head
-        state = holding.wanted = state_of(step)
+        state = holding.wanted = revision_of(step)
         self._log.add(holding, step)
         if (body := self.find(key, state)) is not None:
             self.install(key, state, body)
@@ -164,7 +164,9 @@ class Bodies:
             self.apply(key, step)
         if holding.latest is None or holding.latest.state != state:
             if lack is None:
-                lack = holding.lack = self.lacking[key] = Lack(without_change(replaced) if is_head(replaced) else b"")
+                lack = holding.lack = self.lacking[key] = MissingBody(
+                    without_change(replaced) if is_head(replaced) else b""
+                )
                 lack.head = head
             self._owe(holding)
             self._note_change(key)
@@ -225,7 +227,7 @@ class Bodies:
     def next_step(self, key: Key, goal: bytes) -> bytes:
         """Return a step from a state that is here towards another. It is empty without a path."""
         holding = self.holdings[key]
-        path = holding.path(goal, lambda state: state == NO_STATE or self.find(key, state) is not None)
+        path = holding.path(goal, lambda state: state == NO_REVISION or self.find(key, state) is not None)
         return holding.first_step(path) if path else b""
 
     def bridge(self, key: Key, goal: bytes, starts: Container[bytes]) -> bytes:
@@ -241,7 +243,9 @@ class Bodies:
         if snapshot is not None:
             base: Body | None = snapshot.body()
         else:
-            base = empty_body(is_ranked=is_ranked(step)) if base_of(step) == NO_STATE else self.find(key, base_of(step))
+            base = (
+                empty_body(is_ranked=is_ranked(step)) if base_of(step) == NO_REVISION else self.find(key, base_of(step))
+            )
         if base is None:
             return
         self._end_build(key)
@@ -254,7 +258,7 @@ class Bodies:
 
     def _advances(self, key: Key, build: _Build) -> bool:
         """Run a slice of a step. Return whether the step has ended."""
-        state, work_before = state_of(build.step), build.meter.work
+        state, work_before = revision_of(build.step), build.meter.work
         try:
             is_done = build.work.advance()
         except ValueError:
@@ -337,43 +341,43 @@ class Bodies:
         self.lacking[key].is_fetching = False
         self._count()
 
-    def _put_off(self, key: Key, lack: Lack, head: bytes) -> None:
+    def _put_off(self, key: Key, lack: MissingBody, head: bytes) -> None:
         """Keep the step of a head that is not stored, if it continues what is here or on its way."""
         base = base_of(head)
-        if base == state_of(head) or state_of(head) in lack.backlog or not self._backlogs.has_room():
+        if base == revision_of(head) or revision_of(head) in lack.backlog or not self._backlogs.has_room():
             return
-        if lack.is_fetching or base == NO_STATE or base in lack.backlog or self.find(key, base) is not None:
+        if lack.is_fetching or base == NO_REVISION or base in lack.backlog or self.find(key, base) is not None:
             self.add_to_backlog(key, record_value(head))
 
-    def _pass(self, holding: Holding, reached: bytes) -> None:
+    def _pass(self, holding: HeldCollection, reached: bytes) -> None:
         if holding.lack is not None:
             self._backlogs.remove_up_to(holding.lack, reached)
             self._owe(holding)
 
-    def _forget_step(self, holding: Holding, state: bytes) -> None:
+    def _forget_step(self, holding: HeldCollection, state: bytes) -> None:
         holding.log.pop(state, None)
         if (lack := holding.lack) is not None:
             self._backlogs.remove(lack, state)
             lack.head = without_change(lack.head) if state == holding.wanted else lack.head
 
-    def _owe(self, holding: Holding) -> None:
+    def _owe(self, holding: HeldCollection) -> None:
         lack = holding.lack
         assert lack is not None
         body = holding.body if lack.snapshot is None else lack.snapshot.body()
         self._set_owed(lack, body_bytes(lack.head) - (0 if body is None else body.entries.size_bytes))
 
-    def _set_owed(self, lack: Lack, owed_bytes: int) -> None:
+    def _set_owed(self, lack: MissingBody, owed_bytes: int) -> None:
         self._unused_bytes += max(0, owed_bytes) - max(0, lack.owed_bytes)
         self._new_bytes += max(0, -owed_bytes) - max(0, -lack.owed_bytes)
         lack.owed_bytes = owed_bytes
 
-    def _drop_snapshot(self, holding: Holding, successor: Body | None) -> None:
+    def _drop_snapshot(self, holding: HeldCollection, successor: Body | None) -> None:
         if holding.lack is not None and holding.lack.snapshot is not None:
             tree, holding.lack.snapshot = holding.lack.snapshot.body().entries, None
             if successor is None or successor.entries is not tree:
                 self.unfreed.add(tree, tree.size_bytes)
 
-    def _end_lack(self, key: Key, holding: Holding) -> None:
+    def _end_lack(self, key: Key, holding: HeldCollection) -> None:
         if holding.lack is not None:
             self._end_build(key)
             self._drop_snapshot(holding, holding.body)
@@ -384,7 +388,7 @@ class Bodies:
             holding.lack = None
             self._note_change(key)
 
-    def _end_chain(self, holding: Holding) -> None:
+    def _end_chain(self, holding: HeldCollection) -> None:
         if holding.latest is not None:
             self._states.end(holding.latest)
             holding.latest = None
@@ -410,7 +414,7 @@ class Bodies:
         """Assert that the holdings are those of the store's heads, and that the sums are right. For tests."""
         holdings, lacks = self.holdings, self.lacking.values()
         assert {key: item.wanted for key, item in holdings.items()} == {
-            key: state_of(head) for key, head in heads.items()
+            key: revision_of(head) for key, head in heads.items()
         }
         assert {*self.lacking} == {key for key, item in holdings.items() if item.states(1) != [item.wanted]}
         assert {*self.awaited, *self._builds} <= {*self.lacking}

@@ -16,7 +16,7 @@ from mmh3 import mmh3_32_digest
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.resources.slices import ITEM_WORK, Meter, Work, at_once
-from zephyr.store.large.ordered import EMPTY, LEAF_ENTRIES_MAX, Loader, Ordered, bound_between
+from zephyr.store.large.ordered import EMPTY, LEAF_ENTRIES_MAX, Loader, OrderedMap, bound_between
 
 Changes: TypeAlias = dict[bytes, bytes | None]
 """Member -> its new value, or None to remove it."""
@@ -54,7 +54,7 @@ class Span:
 class Body:
     """The members in one state."""
 
-    def __init__(self, entries: Ordered, *, is_ranked: bool) -> None:
+    def __init__(self, entries: OrderedMap, *, is_ranked: bool) -> None:
         self.entries = entries
         self.is_ranked = is_ranked
         self.count = entries.count // 2 if is_ranked else entries.count

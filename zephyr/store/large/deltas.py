@@ -6,26 +6,26 @@ from collections import deque
 from typing import Final
 
 from zephyr.resources.limits import STORE_PARTS
-from zephyr.store.large.head import base_of, state_of
-from zephyr.store.large.holding import Holding, Lack
+from zephyr.store.large.head import base_of, revision_of
+from zephyr.store.large.holding import HeldCollection, MissingBody
 from zephyr.store.large.revisions import KEPT_BYTES
 
 LOG_MS: Final = 60_000
 
 
-class Log:
+class DeltaLog:
     """The limits of age and memory that the logs of all holdings share. The oldest step goes first."""
 
     def __init__(self, memory_bytes: int) -> None:
         self.bytes_used = 0
         self._bytes_max = STORE_PARTS["deltas"].of(memory_bytes)
         self._now_ms = 0
-        self._queue: deque[tuple[Holding, bytes, int, int]] = deque()
+        self._queue: deque[tuple[HeldCollection, bytes, int, int]] = deque()
         """(holding, state, size, unix ms) for each step."""
 
-    def add(self, holding: Holding, step: bytes) -> None:
+    def add(self, holding: HeldCollection, step: bytes) -> None:
         """Keep a step, if it tells anything new and fits."""
-        state, size_bytes = state_of(step), len(step) + KEPT_BYTES
+        state, size_bytes = revision_of(step), len(step) + KEPT_BYTES
         if state != base_of(step) and state not in holding.log and size_bytes <= self._bytes_max:
             holding.log[state] = step
             self._queue.append((holding, state, size_bytes, self._now_ms))
@@ -41,7 +41,7 @@ class Log:
             holding.log.pop(state, None)
 
 
-class Backlogs:
+class DeltaBacklogs:
     """The memory of all backlogs."""
 
     def __init__(self, memory_bytes: int) -> None:
@@ -52,27 +52,27 @@ class Backlogs:
         """Return whether the step of another head may wait."""
         return self.bytes_used < self._bytes_max
 
-    def add(self, lack: Lack, step: bytes) -> None:
+    def add(self, lack: MissingBody, step: bytes) -> None:
         """Keep a step, in place of any other to the same state."""
-        self.remove(lack, state_of(step))
-        lack.backlog[state_of(step)] = step
+        self.remove(lack, revision_of(step))
+        lack.backlog[revision_of(step)] = step
         self._count(lack, len(step) + KEPT_BYTES)
 
-    def remove(self, lack: Lack, state: bytes) -> None:
+    def remove(self, lack: MissingBody, state: bytes) -> None:
         """Forget the step to a state."""
         if (step := lack.backlog.pop(state, None)) is not None:
             self._count(lack, -len(step) - KEPT_BYTES)
 
-    def remove_up_to(self, lack: Lack, reached: bytes) -> None:
+    def remove_up_to(self, lack: MissingBody, reached: bytes) -> None:
         """Forget the steps that lead to a state. Later states have higher names."""
         for state in [state for state in lack.backlog if state <= reached]:
             self.remove(lack, state)
 
-    def clear(self, lack: Lack) -> None:
+    def clear(self, lack: MissingBody) -> None:
         """Forget all steps of a key."""
         lack.backlog = {}
         self._count(lack, -lack.backlog_bytes)
 
-    def _count(self, lack: Lack, growth_bytes: int) -> None:
+    def _count(self, lack: MissingBody, growth_bytes: int) -> None:
         lack.backlog_bytes += growth_bytes
         self.bytes_used += growth_bytes

@@ -5,7 +5,7 @@ functions here take a step or a whole head alike.
 
     any        pairs of a member and its new value or nil, as msgpack values without a header
     4 bytes    the number of pairs
-    16 bytes   the base: the state that the change applies to. `NO_STATE` stands for an empty collection
+    16 bytes   the base: the state that the change applies to. `NO_REVISION` stands for an empty collection
     16 bytes   the state: the version of the round that made it. A step with the same base and state tells nothing
     1 byte     1 if the body is ranked
     6 bytes    the memory of the body. The store counts it for the head, so the body has its room before it arrives
@@ -24,24 +24,24 @@ from msgspec.msgpack import encode
 from zephyr.resources.slices import ITEM_WORK, Meter, Work, at_once
 from zephyr.store.large.body import Body, Changes, Span
 from zephyr.store.record import (
+    DELTA_BYTES_MIN,
     FLAG_LARGE,
     FLAGS_AT,
     HEADER_BYTES,
-    STEP_BYTES_MIN,
     VERSION_ZERO,
     record_value_at,
     record_value_bytes,
 )
 
-NO_STATE: Final = VERSION_ZERO
+NO_REVISION: Final = VERSION_ZERO
 BODY_OVERHEAD_BYTES: Final = 640
 """Memory of what `zephyr.store.large.bodies` keeps for each key."""
 _SIZE_AT: Final = -6
 _RANKED_AT: Final = -7
-_STATE_AT: Final = -23
+_REVISION_AT: Final = -23
 _BASE_AT: Final = -39
 _PAIRS_AT: Final = -43
-assert _PAIRS_AT == -STEP_BYTES_MIN
+assert _PAIRS_AT == -DELTA_BYTES_MIN
 CHANGES_MAX: Final = 100_000
 """Limit of the pairs that are held decoded while a step is applied."""
 CHANGE_BYTES: Final = 220
@@ -61,14 +61,14 @@ def is_head(record: bytes | None) -> bool:
     return record is not None and len(record) >= HEADER_BYTES and record[FLAGS_AT] & FLAG_LARGE != 0
 
 
-def state_of(step: bytes) -> bytes:
+def revision_of(step: bytes) -> bytes:
     """Return the state after a step."""
-    return step[_STATE_AT:_RANKED_AT]
+    return step[_REVISION_AT:_RANKED_AT]
 
 
 def base_of(step: bytes) -> bytes:
     """Return the state before a step."""
-    return step[_BASE_AT:_STATE_AT]
+    return step[_BASE_AT:_REVISION_AT]
 
 
 def is_ranked(step: bytes) -> bool:
@@ -109,28 +109,28 @@ def pack_cut(start: int, stop: int, span: Span | None = None) -> bytes:
     return encode(None) + encode(cut)
 
 
-def step_of(base: bytes, state: bytes, pairs: list[bytes], body: Body) -> bytes:
+def delta_of(base: bytes, state: bytes, pairs: list[bytes], body: Body) -> bytes:
     """Return the step whose packed pairs have led to a body."""
     size_bytes = body.entries.size_bytes + BODY_OVERHEAD_BYTES
     ending = (b"\1" if body.is_ranked else b"\0") + size_bytes.to_bytes(-_SIZE_AT, "big")
     return b"".join(pairs) + (len(pairs).to_bytes(4, "big") + base + state + ending)
 
 
-def pack_step(base: bytes, state: bytes, changes: Changes, body: Body) -> bytes:
-    """Like `step_of`, for a few changes."""
-    return step_of(base, state, [pack_pair(member, value) for member, value in changes.items()], body)
+def pack_delta(base: bytes, state: bytes, changes: Changes, body: Body) -> bytes:
+    """Like `delta_of`, for a few changes."""
+    return delta_of(base, state, [pack_pair(member, value) for member, value in changes.items()], body)
 
 
-def join_steps(steps: list[bytes]) -> bytes:
+def join_deltas(steps: list[bytes]) -> bytes:
     """Return one step for several that follow each other."""
     count = min(sum([pairs_in(step) for step in steps]), 0xFFFFFFFF)
     pairs = b"".join([step[:_PAIRS_AT] for step in steps])
-    return pairs + count.to_bytes(4, "big") + base_of(steps[0]) + steps[-1][_STATE_AT:]
+    return pairs + count.to_bytes(4, "big") + base_of(steps[0]) + steps[-1][_REVISION_AT:]
 
 
 def standstill(step: bytes) -> bytes:
     """Return the step that only names the state after another one."""
-    return bytes(4) + state_of(step) + step[_STATE_AT:]
+    return bytes(4) + revision_of(step) + step[_REVISION_AT:]
 
 
 def without_change(head: bytes) -> bytes:

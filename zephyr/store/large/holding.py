@@ -6,18 +6,18 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.store.large.body import Body, Snapshot
-from zephyr.store.large.head import NO_STATE, base_of, join_steps, pairs_in, state_of
-from zephyr.store.large.revisions import Link
+from zephyr.store.large.head import NO_REVISION, base_of, join_deltas, pairs_in, revision_of
+from zephyr.store.large.revisions import RevisionLink
 from zephyr.store.record import record_value
 
-PATH_STEPS_MAX: Final = 20_000
+PATH_DELTAS_MAX: Final = 20_000
 """Limit of steps that a search through the log follows, in about 5 ms. A replica further behind gets a snapshot."""
 BRIDGE_PAIRS_MAX: Final = 500
 BRIDGE_BYTES_MAX: Final = 256 << 10
 """Limits of the steps that are joined into one."""
 
 
-class Lack:
+class MissingBody:
     """What a holding has while it lacks the body of its head."""
 
     def __init__(self, last_head: bytes) -> None:
@@ -37,17 +37,17 @@ class Lack:
         """Memory that the head counts, but that is not in use yet. Negative if more is in use."""
 
 
-class Holding:
+class HeldCollection:
     """One large collection."""
 
     def __init__(self) -> None:
-        self.wanted = NO_STATE
+        self.wanted = NO_REVISION
         """The state that the head names."""
-        self.latest: Link | None = None
+        self.latest: RevisionLink | None = None
         """The last state that was made here."""
         self.log: dict[bytes, bytes] = {}
         """State -> the step that has led to it."""
-        self.lack: Lack | None = None
+        self.lack: MissingBody | None = None
 
     @property
     def body(self) -> Body | None:
@@ -68,7 +68,7 @@ class Holding:
         path: list[bytes] = []
         while not is_start(goal):
             step = self._step_to(goal)
-            if not step or len(path) == PATH_STEPS_MAX:
+            if not step or len(path) == PATH_DELTAS_MAX:
                 return []
             path.append(step)
             goal = base_of(step)
@@ -91,7 +91,7 @@ class Holding:
             if steps and (pairs > BRIDGE_PAIRS_MAX or size_bytes > BRIDGE_BYTES_MAX):
                 break
             steps.append(record_value(step) if self.lack is not None and step is self.lack.head else step)
-        return steps[0] if len(steps) == 1 else join_steps(steps)
+        return steps[0] if len(steps) == 1 else join_deltas(steps)
 
     def reachable(self, starts: list[bytes]) -> list[bytes]:
         """Return the states to which the backlog leads from some others, the latest last."""
@@ -99,6 +99,6 @@ class Holding:
         states: list[bytes] = []
         for step in [] if self.lack is None else self.lack.backlog.values():
             if base_of(step) in known:
-                known.add(state_of(step))
-                states.append(state_of(step))
+                known.add(revision_of(step))
+                states.append(revision_of(step))
         return states

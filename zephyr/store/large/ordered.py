@@ -40,7 +40,7 @@ _pack: Final[Callable[[object], bytes]] = Encoder().encode
 _unpack: Final[Callable[[bytes], tuple[list[bytes], list[bytes]]]] = Decoder(tuple[list[bytes], list[bytes]]).decode
 
 
-class Row:
+class SiblingRow:
     """Neighboring children of one height, while they are collected."""
 
     def __init__(self, bounds: list[bytes], children: list[Any], counts: list[int]) -> None:
@@ -54,7 +54,7 @@ class Row:
         self.children.append(child)
         self.counts.append(count)
 
-    def extend(self, node: Ordered, start: int, stop: int) -> None:
+    def extend(self, node: OrderedMap, start: int, stop: int) -> None:
         """Append some children of a node."""
         self.bounds += node.bounds[start:stop]
         self.children += node.children[start:stop]
@@ -71,27 +71,27 @@ class Row:
         self.add_leaves(bound, keys[:half], values[:half])
         self.add_leaves(bound_between(keys[half - 1], keys[half]), keys[half:], values[half:])
 
-    def add_nodes(self, bound: bytes, below: Row, height: int) -> None:
+    def add_nodes(self, bound: bytes, below: SiblingRow, height: int) -> None:
         """Append the children of a lower row, in as many nodes as they need."""
         count = len(below.children)
         if 0 < count <= CHILDREN_MAX:
-            node = Ordered(height, below.bounds, below.children, below.counts)
+            node = OrderedMap(height, below.bounds, below.children, below.counts)
             self.add(bound, node, node.count)
             return
         parts = (count + CHILDREN_MAX - 1) // CHILDREN_MAX
         for part in range(parts):
             start, stop = count * part // parts, count * (part + 1) // parts
-            node = Ordered(height, below.bounds[start:stop], below.children[start:stop], below.counts[start:stop])
+            node = OrderedMap(height, below.bounds[start:stop], below.children[start:stop], below.counts[start:stop])
             self.add(below.bounds[start] if part else bound, node, node.count)
 
-    def root(self, height: int) -> Ordered:
+    def root(self, height: int) -> OrderedMap:
         """Return the map that consists of these children. Leaves have height 0."""
         row = self
         while len(row.children) > CHILDREN_MAX:
-            above = Row([], [], [])
+            above = SiblingRow([], [], [])
             above.add_nodes(b"", row, height)
             row, height = above, height + 1
-        node = Ordered(height if row.children else 0, row.bounds, row.children, row.counts)
+        node = OrderedMap(height if row.children else 0, row.bounds, row.children, row.counts)
         while node.height and len(node.children) == 1:
             node = node.children[0]
         return node
@@ -120,7 +120,7 @@ class _Edit:
         return end
 
 
-class Ordered:
+class OrderedMap:
     """A node of the tree. The root stands for the map."""
 
     def __init__(self, height: int, bounds: list[bytes], children: list[Any], counts: list[int]) -> None:
@@ -135,7 +135,7 @@ class Ordered:
             count += counts[at]
             size_bytes += len(bounds[at])
             if height:
-                node: Ordered = children[at]
+                node: OrderedMap = children[at]
                 size_bytes += node.size_bytes
             else:
                 leaf: bytes = children[at]
@@ -166,7 +166,7 @@ class Ordered:
         at = self.child_of(key)
         before: int = sum(self.counts[:at])
         if self.height:
-            node: Ordered = self.children[at]
+            node: OrderedMap = self.children[at]
             return before + node.rank(key)
         return before + bisect_left(_unpack(self.children[at])[0], key)
 
@@ -179,7 +179,7 @@ class Ordered:
             if stop <= 0 or stop <= start:
                 break
             if start < count and self.height:
-                node: Ordered = self.children[at]
+                node: OrderedMap = self.children[at]
                 size_bytes += node.bytes_between(start, stop)
             elif start < count:
                 leaf: bytes = self.children[at]
@@ -200,7 +200,7 @@ class Ordered:
             if stop <= 0:
                 return
             if start < count and self.height:
-                node: Ordered = self.children[at]
+                node: OrderedMap = self.children[at]
                 node._collect(start, stop, keys, values)
             elif start < count:
                 leaf_keys, leaf_values = _unpack(self.children[at])
@@ -213,7 +213,7 @@ class Ordered:
         """Yield the packed leaves with their numbers of entries, from the one that holds this rank."""
         for at, count in enumerate(self.counts):
             if start < count and self.height:
-                node: Ordered = self.children[at]
+                node: OrderedMap = self.children[at]
                 yield from node.leaves(start)
             elif start < count:
                 yield self.children[at], count
@@ -221,7 +221,7 @@ class Ordered:
 
     def changing(
         self, changes: dict[bytes, bytes | None], meter: Meter, replaced: dict[bytes, bytes] | None = None
-    ) -> Work[Ordered]:
+    ) -> Work[OrderedMap]:
         """Make the map with these values. None removes a key. `replaced` gets the values that the keys had."""
         tree, runs = self, [list(changes)]
         if len(changes) > RUN_KEYS_MAX:
@@ -232,22 +232,22 @@ class Ordered:
                 if tree.count:
                     tree = tree._changed(edit, edit.pass_end()).root(tree.height)
                 else:
-                    row = Row([], [], [])
+                    row = SiblingRow([], [], [])
                     _change_leaf(row, b"", _EMPTY_LEAF, edit, edit.pass_end())
                     tree = row.root(0)
                 if meter.pauses():
                     yield
         return tree
 
-    def _changed(self, edit: _Edit, end: int) -> Row:
+    def _changed(self, edit: _Edit, end: int) -> SiblingRow:
         """Return this node's children after the changes before `end`, or as many as the slice has room for."""
-        row, done, keys = Row([], [], []), 0, edit.keys
+        row, done, keys = SiblingRow([], [], []), 0, edit.keys
         while edit.done < end and not (done and edit.meter.is_full()):
             at = self.child_of(keys[edit.done])
             stop: int = end if at + 1 == len(self.bounds) else bisect_left(keys, self.bounds[at + 1], edit.done, end)
             row.extend(self, done, at)
             if self.height:
-                node: Ordered = self.children[at]
+                node: OrderedMap = self.children[at]
                 _add_joined(row, self.bounds[at], node._changed(edit, stop), node.height)
             else:
                 _change_leaf(row, self.bounds[at], self.children[at], edit, stop)
@@ -257,9 +257,9 @@ class Ordered:
         edit.meter.replaced_bytes += NODE_BYTES + PLACES_BYTES * len(self.children)
         return row
 
-    def filtering(self, keeps: Callable[[bytes, bytes], bool], meter: Meter) -> Work[Ordered]:
+    def filtering(self, keeps: Callable[[bytes, bytes], bool], meter: Meter) -> Work[OrderedMap]:
         """Make the map of the entries whose key and value pass a test. It shares the leaves that lose nothing."""
-        row, last = Row([], [], []), b""
+        row, last = SiblingRow([], [], []), b""
         kept_keys: list[bytes] = []
         kept_values: list[bytes] = []
         kept_bytes = 0
@@ -291,7 +291,7 @@ class Ordered:
         return bisect_right(self.bounds, key, 1) - 1
 
 
-EMPTY: Final = Ordered(0, [], [], [])
+EMPTY: Final = OrderedMap(0, [], [], [])
 _EMPTY_LEAF: Final = _pack(([], []))
 
 
@@ -308,7 +308,7 @@ class Loader:
 
         The first may begin with keys that have arrived, because two maps with equal entries can differ in their leaves.
         """
-        row, last = Row([], [], []), self._last
+        row, last = SiblingRow([], [], []), self._last
         for leaf in leaves:
             keys, values = _unpack(leaf)
             if not 0 < len(keys) == len(values) <= LEAF_ENTRIES_MAX:
@@ -323,24 +323,24 @@ class Loader:
             row.add(bound_between(before, keys[known]), new, len(keys) - known)
         self.tree, self._last = _appended(self.tree, row).root(self.tree.height), last
 
-    def replace(self, tree: Ordered) -> None:
+    def replace(self, tree: OrderedMap) -> None:
         """Continue with a changed `tree`, without its entries beyond the last key that has arrived."""
         self.tree = _up_to(tree, self._last).root(tree.height) if tree.count else EMPTY
 
 
-def _appended(node: Ordered, leaves: Row) -> Row:
+def _appended(node: OrderedMap, leaves: SiblingRow) -> SiblingRow:
     """Return the children of a node, with more leaves after its last one."""
     if not node.height:
-        return Row(node.bounds + leaves.bounds, node.children + leaves.children, node.counts + leaves.counts)
-    row = Row([], [], [])
+        return SiblingRow(node.bounds + leaves.bounds, node.children + leaves.children, node.counts + leaves.counts)
+    row = SiblingRow([], [], [])
     row.extend(node, 0, len(node.children) - 1)
     row.add_nodes(node.bounds[-1], _appended(node.children[-1], leaves), node.height - 1)
     return row
 
 
-def _up_to(node: Ordered, last: bytes) -> Row:
+def _up_to(node: OrderedMap, last: bytes) -> SiblingRow:
     """Return the children of a node, without the entries beyond a key."""
-    row, at = Row([], [], []), node.child_of(last)
+    row, at = SiblingRow([], [], []), node.child_of(last)
     row.extend(node, 0, at)
     if node.height:
         row.add_nodes(node.bounds[at], _up_to(node.children[at], last), node.height - 1)
@@ -367,7 +367,7 @@ def _in_runs(keys: list[bytes], meter: Meter) -> Work[list[list[bytes]]]:
     return runs
 
 
-def _change_leaf(row: Row, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> None:
+def _change_leaf(row: SiblingRow, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> None:
     """Append a leaf to a row, after the changes before `end`."""
     keys, values = _unpack(leaf)
     count, changed = len(keys), edit.keys[edit.done : end]
@@ -398,12 +398,15 @@ def _change_leaf(row: Row, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> 
     row.add_leaves(bound, keys, values)
 
 
-def _add_joined(row: Row, bound: bytes, below: Row, height: int) -> None:
+def _add_joined(row: SiblingRow, bound: bytes, below: SiblingRow, height: int) -> None:
     """Append the children of a changed node to a row. Few of them join the node before."""
     if row.children and 0 < len(below.children) <= CHILDREN_MAX // SPARSE:
-        earlier: Ordered = row.children.pop()
+        earlier: OrderedMap = row.children.pop()
         bounds = [*earlier.bounds, bound, *below.bounds[1:]]
-        bound, below = row.bounds.pop(), Row(bounds, earlier.children + below.children, earlier.counts + below.counts)
+        bound, below = (
+            row.bounds.pop(),
+            SiblingRow(bounds, earlier.children + below.children, earlier.counts + below.counts),
+        )
         row.counts.pop()
     row.add_nodes(bound, below, height)
 

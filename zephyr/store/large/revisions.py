@@ -19,8 +19,8 @@ from typing import Final
 
 from zephyr.resources.limits import STORE_PARTS
 from zephyr.store.large.body import Body
-from zephyr.store.large.ordered import EMPTY, Ordered
-from zephyr.store.large.sharing import Unfreed, unshared_bytes
+from zephyr.store.large.ordered import EMPTY, OrderedMap
+from zephyr.store.large.sharing import LazyFree, unshared_bytes
 
 PAST_MS: Final = 3000
 PINS_MAX: Final = 256
@@ -34,14 +34,14 @@ DOUBTFUL_SHARE: Final = 1 / 64
 _JUST_NOW: Final = -1
 
 
-class Link:
+class RevisionLink:
     """One state in the chain of a key."""
 
     def __init__(self, state: bytes, body: Body) -> None:
         self.state = state
         self.body = body
-        self.older: Link | None = None
-        self.newer: Link | None = None
+        self.older: RevisionLink | None = None
+        self.newer: RevisionLink | None = None
         self.size_bytes = 0
         """Its charge. The latest body has none, because the store counts it for the head."""
         self.doubtful_bytes = 0
@@ -50,16 +50,16 @@ class Link:
         """Whether it has been the end of its chain ever since it was made."""
 
 
-class States:
+class RevisionCache:
     """The kept states of one store. A state has the same body everywhere, so its name is enough to find it."""
 
-    def __init__(self, memory_bytes: int, unfreed: Unfreed) -> None:
-        self.kept: dict[bytes, Link] = {}
-        self.latest: dict[bytes, Link] = {}
+    def __init__(self, memory_bytes: int, unfreed: LazyFree) -> None:
+        self.kept: dict[bytes, RevisionLink] = {}
+        self.latest: dict[bytes, RevisionLink] = {}
         """The states that heads count."""
         self.shared_bytes = 0
         """What is charged more than once."""
-        self._ends: dict[Ordered, int] = {}
+        self._ends: dict[OrderedMap, int] = {}
         """Map -> the number of chains that end with it."""
         self.recent_bytes = 0
         self.pinned_bytes = 0
@@ -76,9 +76,9 @@ class States:
 
     # --- chains ---------------------------------------------------------------------------------------
 
-    def succeed(self, latest: Link | None, state: bytes, body: Body) -> Link:
+    def succeed(self, latest: RevisionLink | None, state: bytes, body: Body) -> RevisionLink:
         """Return the new end of a chain. The earlier one becomes a recent state."""
-        link = self.latest[state] = Link(state, body)
+        link = self.latest[state] = RevisionLink(state, body)
         self._count_end(link, is_end=True)
         if latest is not None:
             self._supersede(latest)
@@ -89,7 +89,7 @@ class States:
             self._trim_recent()
         return link
 
-    def end(self, latest: Link) -> None:
+    def end(self, latest: RevisionLink) -> None:
         """Give up a chain, except for its pinned and lent states."""
         self._supersede(latest)
         self._count_end(latest, is_end=True)
@@ -103,11 +103,11 @@ class States:
             link = following
         self._keep(latest)
 
-    def _supersede(self, link: Link) -> None:
+    def _supersede(self, link: RevisionLink) -> None:
         if self.latest.get(link.state) is link:
             del self.latest[link.state]
 
-    def _count_end(self, link: Link, *, is_end: bool) -> None:
+    def _count_end(self, link: RevisionLink, *, is_end: bool) -> None:
         if link.is_end != is_end:
             link.is_end, entries = is_end, link.body.entries
             before = self._ends.pop(entries, 0)
@@ -116,38 +116,38 @@ class States:
             if before and count:
                 self.shared_bytes += (count - before) * entries.size_bytes
 
-    def _keep(self, link: Link) -> None:
+    def _keep(self, link: RevisionLink) -> None:
         if (twin := self.kept.get(link.state)) is not None:  # An undone step has made this state the latest again.
             self._drop(twin)
         self.kept[link.state] = link
         self._charge(link, self._measure(link))
         self._review(link)
 
-    def _measure(self, link: Link) -> int:
-        following: Ordered = EMPTY if link.newer is None else link.newer.body.entries
+    def _measure(self, link: RevisionLink) -> int:
+        following: OrderedMap = EMPTY if link.newer is None else link.newer.body.entries
         link.doubtful_bytes = 0
         return unshared_bytes(link.body.entries, following) + KEPT_BYTES
 
-    def _charge(self, link: Link, size_bytes: int) -> None:
+    def _charge(self, link: RevisionLink, size_bytes: int) -> None:
         if link.is_recent:
             self.recent_bytes += size_bytes - link.size_bytes
         else:
             self.pinned_bytes += size_bytes - link.size_bytes
         link.size_bytes = size_bytes
 
-    def _age(self, link: Link) -> None:
+    def _age(self, link: RevisionLink) -> None:
         self._end_recency(link)
         self._review(link)
 
-    def _end_recency(self, link: Link) -> None:
+    def _end_recency(self, link: RevisionLink) -> None:
         if link.is_recent:
             link.is_recent = False
             self.recent_bytes -= link.size_bytes
             self.pinned_bytes += link.size_bytes
 
-    def _review(self, first: Link) -> None:
+    def _review(self, first: RevisionLink) -> None:
         """Drop a state that has no reason to stay. Its charge may then make the one before it too large."""
-        link: Link | None = first
+        link: RevisionLink | None = first
         while link is not None:
             if link.size_bytes > self._recent_bytes_max:
                 self._end_recency(link)
@@ -155,7 +155,7 @@ class States:
                 return
             link = self._drop(link)
 
-    def _drop(self, link: Link) -> Link | None:
+    def _drop(self, link: RevisionLink) -> RevisionLink | None:
         """Take a state out of its chain. Return the one before it."""
         older, newer, size_bytes = link.older, link.newer, link.size_bytes
         del self.kept[link.state]

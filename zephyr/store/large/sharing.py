@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from zephyr.store.large.ordered import CHILD_BYTES, PLACES_BYTES, Ordered
+from zephyr.store.large.ordered import CHILD_BYTES, PLACES_BYTES, OrderedMap
 
 COMPARED_NODES_MAX: Final = 256
 """If more nodes of one height differ, they count as a whole. Comparing their children would take over 10 ms."""
@@ -18,7 +18,7 @@ FREED_NODE_WORK: Final = 8192
 class _Level:
     """The subtrees of one height that another map may share, in order. Leaves have height -1."""
 
-    def __init__(self, root: Ordered) -> None:
+    def __init__(self, root: OrderedMap) -> None:
         self.height = root.height
         self.bounds = [b""]
         self.children: list[Any] = [root]
@@ -27,7 +27,7 @@ class _Level:
         bounds: list[bytes] = []
         children: list[Any] = []
         for at in range(len(self.children)):
-            node: Ordered = self.children[at]
+            node: OrderedMap = self.children[at]
             if node.children:
                 bounds += node.bounds
                 bounds[len(children)] = self.bounds[at]
@@ -57,7 +57,7 @@ class _Level:
         if self.height < 0:
             leaf: bytes = self.children[at]
             return len(leaf)
-        node: Ordered = self.children[at]
+        node: OrderedMap = self.children[at]
         return node.size_bytes
 
     def _keep(self, places: list[int], rest_at: int) -> None:
@@ -65,7 +65,7 @@ class _Level:
         self.children = [self.children[at] for at in places] + self.children[rest_at:]
 
 
-def unshared_bytes(tree: Ordered, other: Ordered) -> int:
+def unshared_bytes(tree: OrderedMap, other: OrderedMap) -> int:
     """Return the memory that a map keeps alive beside another, or more if they differ in very many places."""
     ours, theirs, size_bytes = _Level(tree), _Level(other), tree.size_bytes
     while ours.children and theirs.children:
@@ -81,14 +81,14 @@ def unshared_bytes(tree: Ordered, other: Ordered) -> int:
     return max(0, size_bytes)
 
 
-class Unfreed:
+class LazyFree:
     """Maps that nobody needs any longer. Python would free a gigabyte of leaves in one step."""
 
     def __init__(self, on_added: Callable[[], None]) -> None:
-        self.nodes: list[Ordered] = []
+        self.nodes: list[OrderedMap] = []
         self._on_added = on_added
 
-    def add(self, tree: Ordered, own_bytes: int) -> None:
+    def add(self, tree: OrderedMap, own_bytes: int) -> None:
         """Take a map, of which no other shares that much."""
         if own_bytes > FREED_AT_ONCE_BYTES_MAX:
             self.nodes.append(tree)

@@ -18,7 +18,7 @@ NAME_BYTES_MAX: Final = 256
 UNANSWERED_HOSTS_MAX: Final = 1024
 
 
-class Peer:
+class MasterCandidate:
     """A member at one of its ports."""
 
     def __init__(self, node_id: NodeId, address: Address) -> None:
@@ -33,28 +33,28 @@ class Masters:
 
     def __init__(self, node: Node, bound_address: Address) -> None:
         self._node = node
-        self._own = Peer(node.member.id, node.member.extension(STANDALONE_PORT) or bound_address)
+        self._own = MasterCandidate(node.member.id, node.member.extension(STANDALONE_PORT) or bound_address)
         self.listed_names = [*dict.fromkeys((USUAL_NAME, node.settings.cluster.encode()))]
         self._asked_names: dict[bytes, None] = {}
         """The most recent one comes last."""
-        self._known: dict[NodeId, Peer] = {}
+        self._known: dict[NodeId, MasterCandidate] = {}
         """The peers that have not been announced as gone."""
-        self._lost: Peer | None = None
+        self._lost: MasterCandidate | None = None
         """The peer that has gone last."""
         self.is_cut_off = False
         """As of the last `events`. A node that stops loses peers that are well, so it does not count."""
         self.unanswered_hosts: dict[str, None] = {}
         """Those that have asked for a master since this node last knew one. The most recent one comes last."""
-        self._successor: Peer | None = None
+        self._successor: MasterCandidate | None = None
         """The peer for the `farewell`. A node that has left the cluster may know none by then."""
 
-    def peers(self) -> list[Peer]:
+    def peers(self) -> list[MasterCandidate]:
         """Return the other members that serve, beginning after this node's id."""
         own_id, members = self._own.id, serving_members(self._node, STANDALONE_PORT)
         names = sorted(members, key=lambda name: (name < own_id, name))
-        return [Peer(name, members[name][1]) for name in names if name != own_id]
+        return [MasterCandidate(name, members[name][1]) for name in names if name != own_id]
 
-    def master(self) -> Peer | None:
+    def master(self) -> MasterCandidate | None:
         """Return this node if it is ready, or else a peer that probably is."""
         if not self._node.readiness():
             return self._own
@@ -98,5 +98,5 @@ class Masters:
     def _names(self) -> list[bytes]:
         return [*dict.fromkeys([*self.listed_names, *self._asked_names])]
 
-    def _switch(self, old: Peer, new: Peer) -> list[tuple[bytes, bytes]]:
+    def _switch(self, old: MasterCandidate, new: MasterCandidate) -> list[tuple[bytes, bytes]]:
         return [(SWITCH_MASTER, b"%b %b %b" % (name, old.place, new.place)) for name in self._names()]

@@ -18,7 +18,7 @@ from hashlib import blake2b
 from math import inf
 from typing import Final
 
-from zephyr.api.resp.cluster.masters import STANDALONE_PORT, Peer
+from zephyr.api.resp.cluster.masters import STANDALONE_PORT, MasterCandidate
 from zephyr.api.resp.cluster.slot_map import hex_id, is_cut_off, serving_members
 from zephyr.node import Node
 from zephyr.protocol import features
@@ -34,7 +34,7 @@ REPEAT_S: Final = 1.0
 """Reports get no answer, and are lost while a link is down. So they are repeated."""
 
 
-def chosen(client_host: str, peers: list[Peer]) -> Peer | None:
+def chosen(client_host: str, peers: list[MasterCandidate]) -> MasterCandidate | None:
     """Return the master of a client. Nodes of all releases must make the same choice."""
     return max(peers, key=lambda peer: _rank(client_host, peer.id), default=None)
 
@@ -43,10 +43,10 @@ def _rank(client_host: str, node_id: NodeId) -> bytes:
     return blake2b(f"{client_host} {node_id}".encode(), digest_size=8).digest()
 
 
-class Change:
+class MasterChange:
     """The masters before and after, as subscribers hear of it."""
 
-    def __init__(self, before: list[Peer], after: list[Peer], names: list[bytes]) -> None:
+    def __init__(self, before: list[MasterCandidate], after: list[MasterCandidate], names: list[bytes]) -> None:
         self._before, self._after, self._names = before, after, names
         staying = {peer.id for peer in after}
         self._gone = [peer for peer in before if peer.id not in staying]
@@ -71,7 +71,7 @@ class Change:
         return events
 
 
-class Spread:
+class SentinelBalancer:
     """Knows the nodes that are ready for Sentinel's clients, and tells the other sentinels whether this one is."""
 
     def __init__(
@@ -86,10 +86,10 @@ class Spread:
         self._tell = tell
         self._wake = wake
         self.names = names
-        self.masters: list[Peer] = []
+        self.masters: list[MasterCandidate] = []
         """Only `poll` changes them, so each answer is followed by the events that outdate it."""
-        self._announced: list[Peer] = []
-        """The masters of the last `Change`. Never empty again, because subscribers stay where they are."""
+        self._announced: list[MasterCandidate] = []
+        """The masters of the last `MasterChange`. Never empty again, because subscribers stay where they are."""
         self._reports: dict[NodeId, tuple[int, bool]] = {}
         """Peer -> (its epoch, whether it is ready)."""
         self._is_ready = False
@@ -97,12 +97,12 @@ class Spread:
         self.due_s = inf
         """When `poll` has work, unless the view changes before."""
 
-    def sentinels(self) -> list[Peer]:
+    def sentinels(self) -> list[MasterCandidate]:
         """Return the other members that serve, at their Sentinel ports."""
         members = serving_members(self._node, SENTINEL_PORT)
-        return [Peer(name, at) for name, (_, at) in members.items() if name != self._node.member.id]
+        return [MasterCandidate(name, at) for name, (_, at) in members.items() if name != self._node.member.id]
 
-    def poll(self, now_s: float) -> Change | None:
+    def poll(self, now_s: float) -> MasterChange | None:
         """Follow the node's view and readiness, and report the latter if that is due."""
         node = self._node
         sentinels = [row.member.id for row in node.view.members if row.member.extension(SENTINEL_PORT)]
@@ -114,14 +114,14 @@ class Spread:
                 self._tell(sentinels, *call_of(ReportReadiness(node.member.id, node.member.epoch, self._is_ready)))
         return self._choose() if node.settings.redis_sentinel_port else None
 
-    def _choose(self) -> Change | None:
+    def _choose(self) -> MasterChange | None:
         node = self._node
         self._reports = {row.member.id: self._report_of(row.member) for row in node.view.members}
         self._reports[node.member.id] = node.member.epoch, self._is_ready
         is_lost = is_cut_off(node)
         rows = [row for row in node.view.members if row.routable or (is_lost and not row.is_restarting)]
         after = [
-            Peer(row.member.id, row.member.extension(STANDALONE_PORT))
+            MasterCandidate(row.member.id, row.member.extension(STANDALONE_PORT))
             for row in rows
             if row.in_ring and row.member.state == "serving" and self._reports[row.member.id][1]
             if is_address(row.member.extension(STANDALONE_PORT))
@@ -130,7 +130,7 @@ class Spread:
         if not after or [(peer.id, peer.place) for peer in after] == [(peer.id, peer.place) for peer in before]:
             return None
         self._announced = after
-        return Change(before, after, self.names)
+        return MasterChange(before, after, self.names)
 
     def _report_of(self, member: Member) -> tuple[int, bool]:
         node, report = self._node, self._reports.get(member.id)

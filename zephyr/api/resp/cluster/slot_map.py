@@ -13,7 +13,7 @@ from hashlib import sha1
 from itertools import groupby
 from typing import Final, TypeAlias
 
-from zephyr.api.resp.wire.encoding import Encoded, encode
+from zephyr.api.resp.wire.encoding import EncodedReply, encode
 from zephyr.config import SLOTS, parse_address
 from zephyr.node import Node
 from zephyr.protocol.member import is_address
@@ -74,21 +74,21 @@ class SlotMap:
         lives = [(shard.node_id, primaries.get(shard.node_id), shard.ranges) for shard in self.shards if shard.ranges]
         self.digest = sha1(repr(lives).encode(), usedforsecurity=False).digest()
         """The same at all members that give each slot to the same process."""
-        self._slots: Encoded | None = None
+        self._slots: EncodedReply | None = None
 
-    def slots(self) -> Encoded:
+    def slots(self) -> EncodedReply:
         """Return the reply to CLUSTER SLOTS, which can have thousands of ranges."""
         if self._slots is None:
             self._slots = self._encode_slots()
         return self._slots
 
-    def _encode_slots(self) -> Encoded:
+    def _encode_slots(self) -> EncodedReply:
         rows = []
         for shard in self.shards:
             primary = encode([shard.host.encode(), shard.port, shard.id.encode()], 2)
             rows += [(first, last, primary) for first, last in shard.ranges]
         data = b"*%d\r\n" % len(rows) + b"".join([b"*3\r\n:%d\r\n:%d\r\n%b" % row for row in sorted(rows)])
-        return Encoded(data, data)
+        return EncodedReply(data, data)
 
 
 def serving_members(node: Node, extension: str) -> Primaries:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.api.access import audit
-from zephyr.api.resp.session import Session
+from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, is_integer
@@ -20,17 +20,17 @@ _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _BAD_ID: Final = "ERR client-id should be greater than 0"
 
 
-def whoami(session: Session) -> object:
+def whoami(session: RedisSession) -> object:
     """ACL WHOAMI."""
     return _user(session).encode()
 
 
-def info(session: Session) -> object:
+def info(session: RedisSession) -> object:
     """CLIENT INFO."""
     return verbatim(_described(session))
 
 
-def list_(session: Session, *options: bytes) -> object:
+def list_(session: RedisSession, *options: bytes) -> object:
     """CLIENT LIST [TYPE type | ID id [id ...]]."""
     sessions = [*session.api.sessions.values()]
     if len(options) == 2 and options[0].lower() == b"type":
@@ -46,7 +46,7 @@ def list_(session: Session, *options: bytes) -> object:
     return verbatim("".join(map(_described, sessions)))
 
 
-def kill(session: Session, *options: bytes) -> object:
+def kill(session: RedisSession, *options: bytes) -> object:
     """CLIENT KILL address, and CLIENT KILL filter value [filter value ...]."""
     if len(options) == 1:
         if not _kill_all(session, [_filter(b"addr", options[0])]):
@@ -54,7 +54,7 @@ def kill(session: Session, *options: bytes) -> object:
         return OK
     if len(options) % 2 or len(options) > FILTER_WORDS_MAX:
         raise CommandError(SYNTAX_ERROR)
-    tests: list[Callable[[Session], bool]] = []
+    tests: list[Callable[[RedisSession], bool]] = []
     skips_self = True
     for at in range(0, len(options), 2):
         name, value = options[at].lower(), options[at + 1]
@@ -67,7 +67,7 @@ def kill(session: Session, *options: bytes) -> object:
     return _kill_all(session, tests)
 
 
-def _filter(name: bytes, value: bytes) -> Callable[[Session], bool]:
+def _filter(name: bytes, value: bytes) -> Callable[[RedisSession], bool]:
     if name == b"id":
         client_id = integer(value, _BAD_ID)
         if client_id < 1:
@@ -87,7 +87,7 @@ def _filter(name: bytes, value: bytes) -> Callable[[Session], bool]:
     raise CommandError(SYNTAX_ERROR)
 
 
-def _kill_all(session: Session, tests: list[Callable[[Session], bool]]) -> int:
+def _kill_all(session: RedisSession, tests: list[Callable[[RedisSession], bool]]) -> int:
     victims = [other for other in session.api.sessions.values() if all(test(other) for test in tests)]
     audit(session.caller, "client-kill", count=len(victims))
     for victim in victims:
@@ -98,12 +98,12 @@ def _kill_all(session: Session, tests: list[Callable[[Session], bool]]) -> int:
     return len(victims)
 
 
-def _user(session: Session) -> str:
+def _user(session: RedisSession) -> str:
     token = session.caller.token
     return "default" if token is session.commands.access.anonymous else token.name
 
 
-def _described(session: Session) -> str:
+def _described(session: RedisSession) -> str:
     transaction, now_s = session.transaction, monotonic_s()
     flags = {"O": session.is_monitor, "P": session.subscription_count > 0, "x": transaction is not None}
     if (tracking := session.tracking) is not None:

@@ -13,7 +13,7 @@ from zephyr.api.keyspace import Selection
 from zephyr.api.resp.cluster.maps_in_use import KEPT_S, LONG_AGO, OLD_MAP_S, age_s, stamp_of
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import CUT_OFF
-from zephyr.api.resp.session import Session
+from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.config import SLOTS
 from zephyr.protocol import features
@@ -29,7 +29,7 @@ LISTED_S: Final = 60.0
 their DEL to the same node, and do not follow one."""
 
 
-def accept(session: Session) -> object:
+def accept(session: RedisSession) -> object:
     """READONLY, READWRITE and ASKING, which change nothing here."""
     settings = session.commands.settings
     if not session.is_cluster and (not settings.cluster_listener or settings.redis_standalone == "on"):
@@ -37,7 +37,7 @@ def accept(session: Session) -> object:
     return OK
 
 
-def _slot_map(session: Session) -> SlotMap:
+def _slot_map(session: RedisSession) -> SlotMap:
     accept(session)
     topology = session.api.topology
     if topology is None or not session.commands.served_node().view.owners:
@@ -48,11 +48,11 @@ def _slot_map(session: Session) -> SlotMap:
     return topology.map
 
 
-def _epoch(session: Session) -> int:
+def _epoch(session: RedisSession) -> int:
     return session.commands.served_node().view.number
 
 
-async def _settled_map(session: Session) -> SlotMap:
+async def _settled_map(session: RedisSession) -> SlotMap:
     accept(session)
     await asyncio.sleep(SETTLE_S)
     slot_map, topology = _slot_map(session), session.api.topology
@@ -61,11 +61,11 @@ async def _settled_map(session: Session) -> SlotMap:
     return slot_map
 
 
-def _away(session: Session, slot_map: SlotMap) -> list[Shard]:
+def _away(session: RedisSession, slot_map: SlotMap) -> list[Shard]:
     return away_members(session.commands.served_node(), slot_map, monotonic_s())
 
 
-def own_share(session: Session, selection: Selection, began_s: float | None) -> Selection:
+def own_share(session: RedisSession, selection: Selection, began_s: float | None) -> Selection:
     """Limit a scan that began at this second to the slots for which a cluster client asks this node.
 
     Without a beginning, those are the slots of the current map alone.
@@ -80,7 +80,7 @@ def own_share(session: Session, selection: Selection, began_s: float | None) -> 
     return selection._replace(slots=slots)
 
 
-def stamped(session: Session, stamp: int) -> tuple[int, float]:
+def stamped(session: RedisSession, stamp: int) -> tuple[int, float]:
     """Return the stamp for a scan's next cursor, given that of the last one or 0, and when the scan began."""
     now = session.commands.now()
     if not session.is_cluster or not session.commands.served_node().calls.has(features.MAPS_IN_USE):
@@ -91,17 +91,17 @@ def stamped(session: Session, stamp: int) -> tuple[int, float]:
     return LONG_AGO if lasted_s > KEPT_S else stamp, now.monotonic_s - lasted_s
 
 
-async def slots(session: Session) -> object:
+async def slots(session: RedisSession) -> object:
     """CLUSTER SLOTS."""
     return (await _settled_map(session)).slots()
 
 
-async def shards(session: Session) -> object:
+async def shards(session: RedisSession) -> object:
     """CLUSTER SHARDS. It has no members that are away, because go-redis would send them its scans and flushes."""
     return [_described(session, shard) for shard in (await _settled_map(session)).shards]
 
 
-def _described(session: Session, shard: Shard) -> dict[bytes, object]:
+def _described(session: RedisSession, shard: Shard) -> dict[bytes, object]:
     node: dict[bytes, object] = {
         b"id": shard.id.encode(),
         b"port": shard.port,
@@ -115,7 +115,7 @@ def _described(session: Session, shard: Shard) -> dict[bytes, object]:
     return {b"slots": [slot for ends in shard.ranges for slot in ends], b"nodes": [node]}
 
 
-async def nodes(session: Session) -> object:
+async def nodes(session: RedisSession) -> object:
     """CLUSTER NODES."""
     slot_map, lines = await _settled_map(session), []
     away = _away(session, slot_map)
@@ -127,7 +127,7 @@ async def nodes(session: Session) -> object:
     return verbatim("".join(lines))
 
 
-def info(session: Session) -> object:
+def info(session: RedisSession) -> object:
     """CLUSTER INFO. The state stays `ok` while slots have failed, or clients would give up the other slots too."""
     slot_map = _slot_map(session)
     fields = {
@@ -144,13 +144,13 @@ def info(session: Session) -> object:
     return verbatim("".join(f"cluster_{name}:{value}\r\n" for name, value in fields.items()))
 
 
-def myid(session: Session) -> object:
+def myid(session: RedisSession) -> object:
     """CLUSTER MYID."""
     accept(session)
     return hex_id(session.commands.settings.id).encode()
 
 
-def keyslot(session: Session, name: bytes) -> object:
+def keyslot(session: RedisSession, name: bytes) -> object:
     """CLUSTER KEYSLOT key."""
     accept(session)
     return key_slot(name)

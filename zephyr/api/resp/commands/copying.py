@@ -8,16 +8,16 @@ from math import inf
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.databases import database_index
 from zephyr.api.resp.failures import refusal_of
-from zephyr.api.resp.session import Session
+from zephyr.api.resp.session import RedisSession
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.model import Failure, Outcome, ReadRequest
 from zephyr.redis.arguments import SYNTAX_ERROR
-from zephyr.redis.moves import Move, MoveError, Steps, advance
+from zephyr.redis.moves import KeyMove, MoveError, Steps, advance
 from zephyr.redis.replies import CommandError, Reply
 from zephyr.system.clock import monotonic_s
 
 
-async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
+async def rename(session: RedisSession, old_name: bytes, new_name: bytes) -> Reply:
     """RENAME key newkey. It outlives its connection, because it may hold updates that are in neither key."""
     move = _move(session, old_name, session.key(new_name))
     task = asyncio.get_running_loop().create_task(_run(session, "rename", move, move.rename()))
@@ -26,7 +26,7 @@ async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
     return await asyncio.shield(task)
 
 
-async def copy(session: Session, old_name: bytes, new_name: bytes, *options: bytes) -> Reply:
+async def copy(session: RedisSession, old_name: bytes, new_name: bytes, *options: bytes) -> Reply:
     """COPY key newkey [DB index] [REPLACE]."""
     database, may_replace, at = session.database, False, 0
     while at < len(options):
@@ -41,13 +41,13 @@ async def copy(session: Session, old_name: bytes, new_name: bytes, *options: byt
     return await _run(session, "copy", move, move.copy(may_replace=may_replace))
 
 
-def _move(session: Session, old_name: bytes, new: Key) -> Move:
+def _move(session: RedisSession, old_name: bytes, new: Key) -> KeyMove:
     commands = session.commands
     version = commands.served_node().calls.cluster_version()
-    return Move(session.key(old_name), new, commands.settings, version, lambda: commands.now().unix_ms)
+    return KeyMove(session.key(old_name), new, commands.settings, version, lambda: commands.now().unix_ms)
 
 
-async def _run(session: Session, name: str, move: Move, steps: Steps) -> Reply:
+async def _run(session: RedisSession, name: str, move: KeyMove, steps: Steps) -> Reply:
     caller, arrival_s = session.caller, session.caller.arrival_s
     is_punctual = monotonic_s() - arrival_s <= session.commands.settings.request_timeout
     try:

@@ -9,15 +9,15 @@ from random import Random
 from typing import Final
 
 from zephyr.api import errors
-from zephyr.api.admission.queues import Stage
+from zephyr.api.admission.queues import RequestStage
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import CURSOR_END, Selection, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.api.resp.cluster.maps_in_use import LONG_AGO
 from zephyr.api.resp.commands.cluster import own_share, stamped
 from zephyr.api.resp.failures import succeeded
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.wire.encoding import Pieces
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.wire.encoding import ChunkedReply
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
@@ -42,14 +42,14 @@ def database_index(text: bytes) -> int:
     return database
 
 
-def select(session: Session, index: bytes) -> object:
+def select(session: RedisSession, index: bytes) -> object:
     """SELECT index."""
     session.database = database_index(index)
     return OK
 
 
 async def select_keys(
-    session: Session,
+    session: RedisSession,
     pattern: bytes = b"*",
     value_type: int | None = None,
     *,
@@ -61,18 +61,20 @@ async def select_keys(
     For `began_s`, see `own_share`.
     """
     glob, prefix = Glob(pattern), _WILDCARD.split(pattern, 1)[0]
-    await session.pass_heavy_gate(Stage.RUNNING if is_script else Stage.NEW)
+    await session.pass_heavy_gate(RequestStage.RUNNING if is_script else RequestStage.NEW)
     matching = None if pattern == prefix + b"*" else partial(session.pace.select, glob.matches)
     selection = Selection(session.database, prefix, value_type, matching)
     return selection if is_script else own_share(session, selection, began_s)
 
 
-async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
+async def scan(session: RedisSession, cursor: bytes, *options: bytes) -> object:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     return await scan_page(session, cursor, options)
 
 
-async def scan_page(session: Session, cursor: bytes, options: Sequence[bytes], *, is_script: bool = False) -> object:
+async def scan_page(
+    session: RedisSession, cursor: bytes, options: Sequence[bytes], *, is_script: bool = False
+) -> object:
     """Return the reply to a SCAN."""
     if not _CURSOR.fullmatch(cursor) or abs(int(cursor)) >> 64:
         raise CommandError("ERR invalid cursor")
@@ -98,13 +100,13 @@ async def scan_page(session: Session, cursor: bytes, options: Sequence[bytes], *
     return [b"%d" % (following and following + stamp * CURSOR_END), names]
 
 
-async def keys(session: Session, pattern: bytes) -> object:
+async def keys(session: RedisSession, pattern: bytes) -> object:
     """KEYS pattern."""
     reply = _KeysReply(session)
     try:
         selection = await select_keys(session, pattern, began_s=monotonic_s())
         await list_keys(session.commands, session.caller, selection, reply.add)
-        return Pieces([b"*%d\r\n" % reply.count, *reply.pieces])
+        return ChunkedReply([b"*%d\r\n" % reply.count, *reply.pieces])
     finally:
         reply.pieces.clear()  # The traceback of a refusal would keep them until the next collection.
 
@@ -112,7 +114,7 @@ async def keys(session: Session, pattern: bytes) -> object:
 class _KeysReply:
     """The reply to KEYS. It begins with the number of keys, so none of it can be sent before the last page."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: RedisSession) -> None:
         self.count = 0
         self.pieces: list[bytes] = []
         self._size_bytes = 0
@@ -128,10 +130,10 @@ class _KeysReply:
         await admission.reserve(session.caller, len(piece))
         self.count += len(names)
         self.pieces.append(piece)
-        await session.pass_heavy_gate(Stage.RUNNING)
+        await session.pass_heavy_gate(RequestStage.RUNNING)
 
 
-async def randomkey(session: Session) -> object:
+async def randomkey(session: RedisSession) -> object:
     """RANDOMKEY: one of the first keys from a random slot on."""
     selection, rng = await select_keys(session), Random(session.api.next_seed())  # noqa: S311
     for cursor in (rng.randint(selection.first_slot, selection.end_slot) % SLOTS, 0):
@@ -145,22 +147,22 @@ async def randomkey(session: Session) -> object:
     return None
 
 
-async def dbsize(session: Session) -> object:
+async def dbsize(session: RedisSession) -> object:
     """DBSIZE."""
     return await count_keys(session.commands, session.caller, await select_keys(session))
 
 
-async def flushdb(session: Session, *options: bytes) -> object:
+async def flushdb(session: RedisSession, *options: bytes) -> object:
     """FLUSHDB [ASYNC | SYNC]."""
     return await _flush(session, session.database, options)
 
 
-async def flushall(session: Session, *options: bytes) -> object:
+async def flushall(session: RedisSession, *options: bytes) -> object:
     """FLUSHALL [ASYNC | SYNC]."""
     return await _flush(session, ALL_DATABASES, options)
 
 
-async def _flush(session: Session, database: int, options: tuple[bytes, ...]) -> object:
+async def _flush(session: RedisSession, database: int, options: tuple[bytes, ...]) -> object:
     if [option.lower() for option in options] not in ([], [b"async"], [b"sync"]):
         raise CommandError(SYNTAX_ERROR)
     succeeded(await session.commands.flush(session.caller, b"", FLUSH_TIMEOUT_S, database=database))

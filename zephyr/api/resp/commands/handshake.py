@@ -9,7 +9,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.info import REDIS_VERSION
 from zephyr.api.resp.commands.sentinel import check_welcome
 from zephyr.api.resp.commands.subscriptions import end_if_promoted
-from zephyr.api.resp.session import Session
+from zephyr.api.resp.session import RedisSession
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, wrong_arity
 from zephyr.redis.replies import OK, ArityError, CommandError, TooLargeError, one_line
 
@@ -19,7 +19,7 @@ _VERSIONS: Final = {"7.0": REDIS_VERSION, "7.4": "7.4.0"}
 _LABEL: Final = re.compile(rb"[!-~]*")
 
 
-def auth(session: Session, *credentials: bytes) -> object:
+def auth(session: RedisSession, *credentials: bytes) -> object:
     """AUTH [username] password. The password is a token's secret, which identifies it without a name."""
     if len(credentials) > 2:
         raise CommandError(SYNTAX_ERROR)
@@ -31,7 +31,7 @@ def auth(session: Session, *credentials: bytes) -> object:
     return OK
 
 
-def hello(session: Session, version: bytes | None = None, *options: bytes) -> object:
+def hello(session: RedisSession, version: bytes | None = None, *options: bytes) -> object:
     """HELLO [protover [AUTH username password] [SETNAME name]]."""
     protocol = session.protocol
     if version is not None:
@@ -70,19 +70,19 @@ def _hello_options(words: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
     return given
 
 
-def quit_(session: Session, *_ignored: bytes) -> object:
+def quit_(session: RedisSession, *_ignored: bytes) -> object:
     """QUIT."""
     session.has_quit = True
     return OK
 
 
-def reset(session: Session) -> object:
+def reset(session: RedisSession) -> object:
     """RESET."""
     session.reset()
     return "RESET"
 
 
-def ping(session: Session, *text: bytes) -> object:
+def ping(session: RedisSession, *text: bytes) -> object:
     """PING [message]."""
     if len(text) > 1:
         raise ArityError(wrong_arity("ping"))
@@ -91,13 +91,13 @@ def ping(session: Session, *text: bytes) -> object:
     return text[0] if text else "PONG"
 
 
-def client_setname(session: Session, name: bytes) -> object:
+def client_setname(session: RedisSession, name: bytes) -> object:
     """CLIENT SETNAME name."""
     session.labels["name"] = _label(name, "Client names")
     return OK
 
 
-def client_setinfo(session: Session, option: bytes, value: bytes) -> object:
+def client_setinfo(session: RedisSession, option: bytes, value: bytes) -> object:
     """CLIENT SETINFO LIB-NAME | LIB-VER value."""
     label = one_line(option[:LABEL_BYTES_MAX])
     if option.lower() not in (b"lib-name", b"lib-ver"):

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from zephyr import __version__
 from zephyr.api.resp.cluster.slot_map import hex_id
 from zephyr.api.resp.commands import sentinel
-from zephyr.api.resp.session import Session
+from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.node.status import StoreStatus
 from zephyr.protocol.keys import DATABASES
@@ -31,12 +31,12 @@ PATTERNS_MAX: Final = 32
 Fields: TypeAlias = dict[str, object]
 
 
-def time_(_session: Session) -> object:
+def time_(_session: RedisSession) -> object:
     """TIME."""
     return [b"%d" % part for part in divmod(time.time_ns() // 1000, 1_000_000)]
 
 
-def config_get(session: Session, *patterns: bytes) -> object:
+def config_get(session: RedisSession, *patterns: bytes) -> object:
     """CONFIG GET pattern [pattern ...]."""
     if len(patterns) > PATTERNS_MAX:
         raise CommandError(f"ERR CONFIG GET takes at most {PATTERNS_MAX} patterns")
@@ -65,14 +65,14 @@ def config_get(session: Session, *patterns: bytes) -> object:
     return {name: str(value).encode() for name, value in values.items() if any(test(name) for test in tests)}
 
 
-def config_resetstat(session: Session) -> object:
+def config_resetstat(session: RedisSession) -> object:
     """CONFIG RESETSTAT. It resets what INFO shows. Metrics and `/info` count on."""
     store = session.commands.served_node().status(session.commands.now()).store
     session.api.statistics.reset(_counters(session, store))
     return OK
 
 
-def info(session: Session, *names: bytes) -> object:
+def info(session: RedisSession, *names: bytes) -> object:
     """INFO [section ...]."""
     readers = _SENTINEL_SECTIONS if session.is_sentinel_port else _SECTIONS
     known = {b"all", b"everything", b"default", *[title.lower().encode() for title in readers]}
@@ -88,7 +88,7 @@ def info(session: Session, *names: bytes) -> object:
     return verbatim("\r\n".join(sections))
 
 
-def _server(session: Session, _store: StoreStatus) -> Fields:
+def _server(session: RedisSession, _store: StoreStatus) -> Fields:
     api, now = session.api, session.commands.now()
     uptime_s = int(now.monotonic_s - api.started.monotonic_s)
     return {
@@ -108,7 +108,7 @@ def _server(session: Session, _store: StoreStatus) -> Fields:
     }
 
 
-def _clients(session: Session, _store: StoreStatus) -> Fields:
+def _clients(session: RedisSession, _store: StoreStatus) -> Fields:
     connections_max = session.commands.settings.connections_max
     return {
         "connected_clients": len(session.api.sessions),
@@ -118,7 +118,7 @@ def _clients(session: Session, _store: StoreStatus) -> Fields:
     }
 
 
-def _memory(session: Session, store: StoreStatus) -> Fields:
+def _memory(session: RedisSession, store: StoreStatus) -> Fields:
     return {
         "used_memory": store.bytes_used,
         "used_memory_human": f"{store.bytes_used / (1 << 20):.2f}M",
@@ -129,7 +129,7 @@ def _memory(session: Session, store: StoreStatus) -> Fields:
     }
 
 
-def _persistence(session: Session, _store: StoreStatus) -> Fields:
+def _persistence(session: RedisSession, _store: StoreStatus) -> Fields:
     """Ioredis holds its commands back while a server is loading. It sends nothing that could get it sent away."""
     is_loading = not session.commands.served_node().view.owners
     if is_loading and session.commands.is_cut_off():
@@ -137,7 +137,7 @@ def _persistence(session: Session, _store: StoreStatus) -> Fields:
     return {"loading": int(is_loading), "aof_enabled": 0}
 
 
-def _counters(session: Session, store: StoreStatus) -> dict[str, int]:
+def _counters(session: RedisSession, store: StoreStatus) -> dict[str, int]:
     invalidations = session.commands.served_node().tracker.status(session.commands.now()).invalidations
     return {
         "total_connections_received": session.api.session_count,
@@ -151,7 +151,7 @@ def _counters(session: Session, store: StoreStatus) -> dict[str, int]:
     }
 
 
-def _stats(session: Session, store: StoreStatus) -> Fields:
+def _stats(session: RedisSession, store: StoreStatus) -> Fields:
     names, statistics = session.commands.served_node().hub.subscribers.by_name, session.api.statistics
     tracking = session.commands.served_node().tracker.status(session.commands.now())
     return {
@@ -165,7 +165,7 @@ def _stats(session: Session, store: StoreStatus) -> Fields:
     }
 
 
-def _commandstats(session: Session, _store: StoreStatus) -> Fields:
+def _commandstats(session: RedisSession, _store: StoreStatus) -> Fields:
     """A command's time includes its waits, which overlap with those of others."""
     fields: Fields = {}
     for name, counts in sorted(session.api.statistics.commands.items()):
@@ -178,11 +178,11 @@ def _commandstats(session: Session, _store: StoreStatus) -> Fields:
     return fields
 
 
-def _errorstats(session: Session, _store: StoreStatus) -> Fields:
+def _errorstats(session: RedisSession, _store: StoreStatus) -> Fields:
     return {f"errorstat_{code}": f"count={count}" for code, count in sorted(session.api.statistics.errors.items())}
 
 
-def _keyspace(_session: Session, store: StoreStatus) -> Fields:
+def _keyspace(_session: RedisSession, store: StoreStatus) -> Fields:
     """Count this node's replicas. Parsers need `avg_ttl`, for which 0 means unknown."""
     return {
         f"db{database}": f"keys={count},expires={expiring},avg_ttl=0"
@@ -190,7 +190,7 @@ def _keyspace(_session: Session, store: StoreStatus) -> Fields:
     }
 
 
-_SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
+_SECTIONS: Final[dict[str, Callable[[RedisSession, StoreStatus], Fields]]] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
@@ -203,7 +203,7 @@ _SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
     "Cluster": lambda session, _: {"cluster_enabled": int(session.is_cluster)},
     "Keyspace": _keyspace,
 }
-_SENTINEL_SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
+_SENTINEL_SECTIONS: Final[dict[str, Callable[[RedisSession, StoreStatus], Fields]]] = {
     **{title: _SECTIONS[title] for title in ("Server", "Clients", "Stats", "CPU")},
     "Sentinel": lambda session, _: sentinel.info_fields(session),
 }

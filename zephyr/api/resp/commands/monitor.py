@@ -9,18 +9,18 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.api.access import audit
-from zephyr.api.monitors import WORDS_MAX, Watcher
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
+from zephyr.api.monitors import WORDS_MAX, MonitorClient
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
-from zephyr.protocol.pubsub import Post
+from zephyr.protocol.pubsub import Publication
 from zephyr.redis.replies import OK, CommandError
 
 MONITORS_MAX: Final = 16
 """Limit for one node. Each monitor adds to the cost of every request."""
 
 
-def monitor(session: Session) -> object:
+def monitor(session: RedisSession) -> object:
     """MONITOR."""
     if session.transaction is not None:
         raise CommandError("ERR Command not allowed inside a transaction")
@@ -29,11 +29,11 @@ def monitor(session: Session) -> object:
         if len(watchers) >= MONITORS_MAX:
             raise CommandError(f"ERR a node has at most {MONITORS_MAX} monitors; CLIENT LIST shows them with flags=O")
         audit(session.caller, "monitor")
-        watchers[session.caller] = Watcher(session.push, session.leave)
+        watchers[session.caller] = MonitorClient(session.push, session.leave)
     return OK
 
 
-def show(session: Session, spec: Spec, command: list[bytes] | PackedKeys) -> None:
+def show(session: RedisSession, spec: CommandSpec, command: list[bytes] | PackedKeys) -> None:
     """Send a valid command to the monitors."""
     if session.caller.token.role < spec.role:
         return
@@ -46,7 +46,7 @@ def show(session: Session, spec: Spec, command: list[bytes] | PackedKeys) -> Non
     session.commands.monitors.show(session.caller, session.database, words, count)
 
 
-def show_posts(session: Session, spec: Spec, name: bytes, posts: list[Post]) -> None:
+def show_posts(session: RedisSession, spec: CommandSpec, name: bytes, posts: list[Publication]) -> None:
     """Send the PUBLISH commands that have joined an earlier one's request."""
     for _, channel, text in posts:
         show(session, spec, [name, channel, text])

@@ -6,8 +6,8 @@ from typing import Final
 
 from zephyr.api.admission.reservation import TINY_BYTES
 from zephyr.api.resp.script_cache import ScriptCache
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis.blocks import SCRIPTS_OFF, run_block
@@ -27,13 +27,13 @@ class NoRoom:
         self.size_bytes = size_bytes
 
 
-def _cache(session: Session) -> ScriptCache:
+def _cache(session: RedisSession) -> ScriptCache:
     if not session.commands.settings.runs_scripts:
         raise CommandError(SCRIPTS_OFF)
     return session.api.scripts
 
 
-def eval_(name: bytes, session: Session, text: bytes, *arguments: bytes) -> list[bytes]:
+def eval_(name: bytes, session: RedisSession, text: bytes, *arguments: bytes) -> list[bytes]:
     """EVAL script numkeys [key] [argument ...], or EVAL_RO."""
     words = [name, text, *arguments]
     declared_keys(words)
@@ -41,7 +41,7 @@ def eval_(name: bytes, session: Session, text: bytes, *arguments: bytes) -> list
     return words
 
 
-def evalsha(name: bytes, session: Session, sha: bytes, *arguments: bytes) -> list[bytes]:
+def evalsha(name: bytes, session: RedisSession, sha: bytes, *arguments: bytes) -> list[bytes]:
     """EVALSHA sha numkeys [key] [argument ...], or EVALSHA_RO. `name` is that of the command with the text."""
     text = _cache(session).get(sha)
     if text is None:
@@ -49,7 +49,7 @@ def evalsha(name: bytes, session: Session, sha: bytes, *arguments: bytes) -> lis
     return [name, text, *arguments]
 
 
-def evident_kind(session: Session, words: list[bytes]) -> Atomic | None:
+def evident_kind(session: RedisSession, words: list[bytes]) -> Atomic | None:
     """Return how an EVAL runs, if it is atomic by its first commands. Raises `CommandError`."""
     cache = _cache(session)
     if words[2] in (b"0", b"1") and words[1] in cache.plain:
@@ -60,7 +60,7 @@ def evident_kind(session: Session, words: list[bytes]) -> Atomic | None:
     return evident(cache.interpreter, words, local_draft(session))
 
 
-def local_draft(session: Session) -> Draft:
+def local_draft(session: RedisSession) -> Draft:
     """Return the absent key of a script that runs at this node alone. That needs nothing of older owners."""
     commands, node = session.commands, session.commands.served_node()
     version = (
@@ -69,7 +69,7 @@ def local_draft(session: Session) -> Draft:
     return Draft(None, commands.now().unix_ms, commands.settings.value_max, 0, version)
 
 
-def run_here(session: Session, spec: Spec, words: list[bytes], *, has_room: bool = False) -> object:
+def run_here(session: RedisSession, spec: CommandSpec, words: list[bytes], *, has_room: bool = False) -> object:
     """Run an EVAL that has no key. Return its reply, or `NoRoom` if the reply has to wait."""
     key = local_draft(session)
     _, replies = run_block(key, [words], _cache(session).interpreter)
@@ -82,26 +82,26 @@ def run_here(session: Session, spec: Spec, words: list[bytes], *, has_room: bool
     return reply
 
 
-async def run_with_room(session: Session, spec: Spec, words: list[bytes], dropped: NoRoom) -> object:
+async def run_with_room(session: RedisSession, spec: CommandSpec, words: list[bytes], dropped: NoRoom) -> object:
     """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
     await session.commands.admission.reserve(session.caller, dropped.size_bytes)
     return run_here(session, spec, words, has_room=True)
 
 
-def load(session: Session, text: bytes) -> object:
+def load(session: RedisSession, text: bytes) -> object:
     """SCRIPT LOAD script."""
     sha = _cache(session).add(text)
     session.api.scripts.share(text)
     return sha
 
 
-def exists(session: Session, *shas: bytes) -> object:
+def exists(session: RedisSession, *shas: bytes) -> object:
     """SCRIPT EXISTS sha [sha ...]."""
     cache = _cache(session)
     return [int(cache.get(sha) is not None) for sha in shas]
 
 
-def flush(session: Session, *options: bytes) -> object:
+def flush(session: RedisSession, *options: bytes) -> object:
     """SCRIPT FLUSH [ASYNC | SYNC]."""
     if [option.lower() for option in options] not in ([], [b"async"], [b"sync"]):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")

@@ -18,11 +18,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.api.resp.cluster.masters import Masters, Peer
-from zephyr.api.resp.cluster.sentinel_balancer import Spread, chosen
+from zephyr.api.resp.cluster.masters import MasterCandidate, Masters
+from zephyr.api.resp.cluster.sentinel_balancer import SentinelBalancer, chosen
 from zephyr.api.resp.cluster.slot_map import hex_id
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.redis.replies import CommandError
 
@@ -36,7 +36,7 @@ _NO_MASTER: Final = "IDONTKNOW this node is not ready, and knows no other that i
 """After this code, unlike after a null, all clients but Lettuce ask the next node."""
 
 
-def check_served(_session: Session, spec: Spec, _command: list[bytes] | PackedKeys) -> None:
+def check_served(_session: RedisSession, spec: CommandSpec, _command: list[bytes] | PackedKeys) -> None:
     """Refuse a command that the Sentinel port does not serve. Clients know the beginning of the error from Redis."""
     name = spec.name.partition("|")[0]
     if name not in _SERVED:
@@ -45,7 +45,7 @@ def check_served(_session: Session, spec: Spec, _command: list[bytes] | PackedKe
         )
 
 
-def check_welcome(session: Session) -> None:
+def check_welcome(session: RedisSession) -> None:
     """Refuse the HELLO of a client of Sentinel while this node knows no master for it.
 
     `--redis` has other clients too, so it refuses only the hosts that have asked in vain.
@@ -56,7 +56,7 @@ def check_welcome(session: Session) -> None:
         raise CommandError(_NO_MASTER)
 
 
-def _masters(session: Session) -> Masters:
+def _masters(session: RedisSession) -> Masters:
     if session.is_cluster:
         raise CommandError(
             "ERR this port is for cluster clients: use --redis for Sentinel, and --redis-cluster-port for a cluster"
@@ -66,30 +66,30 @@ def _masters(session: Session) -> Masters:
     return session.api.masters
 
 
-def _spread(session: Session) -> Spread:
+def _spread(session: RedisSession) -> SentinelBalancer:
     if session.api.spread is None:
         raise CommandError(_STARTING)
     return session.api.spread
 
 
-def _names(session: Session) -> list[bytes]:
+def _names(session: RedisSession) -> list[bytes]:
     return _spread(session).names if session.is_sentinel_port else _masters(session).listed_names
 
 
-def _others(session: Session) -> list[Peer]:
+def _others(session: RedisSession) -> list[MasterCandidate]:
     return _spread(session).sentinels() if session.is_sentinel_port else _masters(session).peers()
 
 
-def _found(session: Session) -> Peer | None:
+def _found(session: RedisSession) -> MasterCandidate | None:
     return chosen(session.host, _spread(session).masters) if session.is_sentinel_port else _masters(session).master()
 
 
-def _check_name(session: Session, name: bytes) -> None:
+def _check_name(session: RedisSession, name: bytes) -> None:
     if name not in _names(session) and session.is_sentinel_port:
         raise CommandError("ERR No such master with that name; see --redis-sentinel-names")
 
 
-def _master(session: Session, name: bytes) -> Peer:
+def _master(session: RedisSession, name: bytes) -> MasterCandidate:
     _check_name(session, name)
     if not session.is_sentinel_port:
         _masters(session).remember(name)
@@ -100,19 +100,19 @@ def _master(session: Session, name: bytes) -> Peer:
     return found
 
 
-def _described(name: bytes, peer: Peer, flags: bytes) -> dict[bytes, bytes]:
+def _described(name: bytes, peer: MasterCandidate, flags: bytes) -> dict[bytes, bytes]:
     """Predis reads these fields by their position."""
     address = {b"ip": peer.host.encode(), b"port": b"%d" % peer.port}
     return {b"name": name, **address, b"runid": hex_id(peer.id).encode(), b"flags": flags}
 
 
-def _described_master(session: Session, name: bytes, peer: Peer) -> dict[bytes, bytes]:
+def _described_master(session: RedisSession, name: bytes, peer: MasterCandidate) -> dict[bytes, bytes]:
     counts = {b"config-epoch": 0, b"num-slaves": 0, b"num-other-sentinels": len(_others(session)), b"quorum": 1}
     fields = _described(name, peer, b"master") | {b"role-reported": b"master"}
     return fields | {field: b"%d" % count for field, count in counts.items()}
 
 
-def master_address(session: Session, name: bytes) -> object:
+def master_address(session: RedisSession, name: bytes) -> object:
     """SENTINEL GET-MASTER-ADDR-BY-NAME name."""
     if session.is_sentinel_port and name not in _names(session):
         return None
@@ -120,37 +120,37 @@ def master_address(session: Session, name: bytes) -> object:
     return [found.host.encode(), b"%d" % found.port]
 
 
-def master(session: Session, name: bytes) -> object:
+def master(session: RedisSession, name: bytes) -> object:
     """SENTINEL MASTER name."""
     return _described_master(session, name, _master(session, name))
 
 
-def masters(session: Session) -> object:
+def masters(session: RedisSession) -> object:
     """SENTINEL MASTERS. redis-py looks for its name in this list, so the names are the same on all nodes."""
     found = _found(session)
     return [] if found is None else [_described_master(session, name, found) for name in _names(session)]
 
 
-def sentinels(session: Session, name: bytes) -> object:
+def sentinels(session: RedisSession, name: bytes) -> object:
     """SENTINEL SENTINELS name."""
     _check_name(session, name)
     return [_described(hex_id(peer.id).encode(), peer, b"sentinel") for peer in _others(session)]
 
 
-def replicas(session: Session, name: bytes) -> object:
+def replicas(session: RedisSession, name: bytes) -> object:
     """SENTINEL REPLICAS name, and SLAVES."""
     _check_name(session, name)
     return []
 
 
-def role(session: Session) -> object:
+def role(session: RedisSession) -> object:
     """ROLE."""
     if session.is_sentinel_port:
         return [b"sentinel", _names(session)]
     return [b"master", 0, []]
 
 
-def info_fields(session: Session) -> dict[str, object]:
+def info_fields(session: RedisSession) -> dict[str, object]:
     """Return INFO's section on Sentinel."""
     found = _found(session)
     names = [] if found is None else _names(session)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from zephyr.api.resp.session import Session
+from zephyr.api.resp.session import RedisSession
 from zephyr.protocol.model import Instant
 from zephyr.redis.arguments import integer
 from zephyr.redis.replies import OK, CommandError
 from zephyr.telemetry.slow_log import SlowRequest
 
 
-def get(session: Session, *counts: bytes) -> object:
+def get(session: RedisSession, *counts: bytes) -> object:
     """SLOWLOG GET [count]: the latest entries first. -1 asks for all."""
     if len(counts) > 1:
         raise CommandError("ERR unknown subcommand or wrong number of arguments for 'get'. Try SLOWLOG HELP.")
@@ -36,12 +36,12 @@ def _described(entry: SlowRequest, now: Instant) -> object:
     ]
 
 
-def length(session: Session) -> object:
+def length(session: RedisSession) -> object:
     """SLOWLOG LEN."""
     return len(session.commands.slow_log.entries)
 
 
-def reset(session: Session) -> object:
+def reset(session: RedisSession) -> object:
     """SLOWLOG RESET."""
     session.commands.slow_log.clear()
     return OK

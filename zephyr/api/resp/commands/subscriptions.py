@@ -18,12 +18,12 @@ from zephyr.api import errors
 from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.failures import succeeded
-from zephyr.api.resp.session import Session, Shared
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.session import RedisServerState, RedisSession
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.tracking import CHANNEL_NAME as INVALIDATIONS
-from zephyr.api.resp.wire.encoding import Encoded, encode
+from zephyr.api.resp.wire.encoding import EncodedReply, encode
 from zephyr.protocol.events import DropSubscribers, PushMessage
-from zephyr.protocol.model import CensusRequest, Failure, Outcome, SubscribeRequest
+from zephyr.protocol.model import Failure, Outcome, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.pubsub import CHANNEL, COUNTED_NAMES_MAX, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import glob
 from zephyr.redis.publishing import checked_name
@@ -59,7 +59,7 @@ _WHILE_SUBSCRIBED: Final = ("subscribe", "ping", "quit", "reset")
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
-def check_while_subscribed(spec: Spec) -> None:
+def check_while_subscribed(spec: CommandSpec) -> None:
     """Refuse a command whose reply a client of RESP2 could not tell from a message."""
     if not spec.name.endswith(_WHILE_SUBSCRIBED):
         raise CommandError(
@@ -68,7 +68,7 @@ def check_while_subscribed(spec: Spec) -> None:
         )
 
 
-async def subscribe(kind: int, session: Session, *names: bytes) -> object:
+async def subscribe(kind: int, session: RedisSession, *names: bytes) -> object:
     """SUBSCRIBE channel [channel ...], SSUBSCRIBE and PSUBSCRIBE. It adds all names or none."""
     if not all(_is_event(session, kind, name) for name in names[:SUBSCRIPTIONS_MAX]):
         session.commands.access.require(session.caller, Role.READ)
@@ -83,7 +83,7 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
         if shared and not await _join(session, SubscribeRequest(session.id, kind, shared), may_refuse=not start):
             # After an error, ioredis forgets the subscriptions that it was restoring. Without a reply, it tries again.
             session.leave("unserved-subscriber")
-            return Encoded(b"", b"")
+            return EncodedReply(b"", b"")
         for name in some:
             if name not in held:
                 held[name] = new[name]
@@ -95,10 +95,10 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
         command = f"{_PREFIXES[kind].decode().upper()}SUBSCRIBE"
         session.api.statistics.count_in_vain(session.sender(), command, "no-keyspace-events", _NO_KEYSPACE_EVENTS)
     data = b"".join(replies)
-    return Encoded(data, data)
+    return EncodedReply(data, data)
 
 
-def _admitted(session: Session, kind: int, names: tuple[bytes, ...]) -> dict[bytes, bool]:
+def _admitted(session: RedisSession, kind: int, names: tuple[bytes, ...]) -> dict[bytes, bool]:
     """Return the new names, and whether each is for the core. Raises `CommandError` unless all of them fit."""
     held, node = session.subscriptions[kind], session.commands.node
     new = {checked_name(name): not _is_event(session, kind, name) for name in names if name not in held}
@@ -116,7 +116,7 @@ def _admitted(session: Session, kind: int, names: tuple[bytes, ...]) -> dict[byt
     return new
 
 
-def _is_event(session: Session, kind: int, name: bytes) -> bool:
+def _is_event(session: RedisSession, kind: int, name: bytes) -> bool:
     """Return whether a subscription is only for Sentinel's events."""
     if session.is_sentinel_port:
         return True
@@ -129,26 +129,26 @@ def _is_event(session: Session, kind: int, name: bytes) -> bool:
     return _EVENT_PATTERN.fullmatch(name) is not None
 
 
-def _is_open(session: Session, kind: int, name: bytes) -> bool:
+def _is_open(session: RedisSession, kind: int, name: bytes) -> bool:
     """Return whether a subscription gets Sentinel's events although messages may match it too."""
     if kind != PATTERN or not name or name[0] not in _EVENT_STARTS:
         return False
     return not session.is_cluster and _OPEN_PATTERN.fullmatch(name) is not None
 
 
-def end_if_promoted(session: Session) -> None:
+def end_if_promoted(session: RedisSession) -> None:
     """Disconnect a client whose pattern gets only events, although its role now entitles it to the messages too."""
     patterns = session.subscriptions[PATTERN]
     if any(not (is_shared or _is_event(session, PATTERN, name)) for name, is_shared in patterns.items()):
         session.leave("missed-message")
 
 
-def _event_count(session: Session, kind: int, names: dict[bytes, bool]) -> int:
+def _event_count(session: RedisSession, kind: int, names: dict[bytes, bool]) -> int:
     """Return how many of these subscriptions get Sentinel's events."""
     return sum([not is_shared or _is_open(session, kind, name) for name, is_shared in names.items()])
 
 
-async def _join(session: Session, request: SubscribeRequest, *, may_refuse: bool) -> bool:
+async def _join(session: RedisSession, request: SubscribeRequest, *, may_refuse: bool) -> bool:
     """Return in the turn of the event loop in which the core has added the subscriptions. False if it cannot now.
 
     An error would say that the command has added nothing, so only its first slice `may_refuse`.
@@ -179,7 +179,7 @@ def _result(outcome: Outcome) -> Outcome:
     return succeeded(outcome)
 
 
-def unsubscribe(kind: int, session: Session, *names: bytes) -> object:
+def unsubscribe(kind: int, session: RedisSession, *names: bytes) -> object:
     """UNSUBSCRIBE [channel ...], SUNSUBSCRIBE and PUNSUBSCRIBE."""
     _check_request(session, names)
     replies: list[bytes] = []
@@ -187,17 +187,17 @@ def unsubscribe(kind: int, session: Session, *names: bytes) -> object:
         session.unsubscribe(kind, name)
         replies.append(_confirmation(session, kind, b"unsubscribe", name))
     data = b"".join(replies) or _confirmation(session, kind, b"unsubscribe", None)
-    return Encoded(data, data)
+    return EncodedReply(data, data)
 
 
-def _check_request(session: Session, names: tuple[bytes, ...]) -> None:
+def _check_request(session: RedisSession, names: tuple[bytes, ...]) -> None:
     if session.transaction is not None:
         raise CommandError("ERR Command not allowed inside a transaction")
     if len(names) > SUBSCRIPTIONS_MAX:
         raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
 
 
-def _confirmation(session: Session, kind: int, word: bytes, name: bytes | None) -> bytes:
+def _confirmation(session: RedisSession, kind: int, word: bytes, name: bytes | None) -> bytes:
     word = _PREFIXES[kind] + word
     shards = len(session.subscriptions[SHARD_CHANNEL])
     count = shards if kind == SHARD_CHANNEL else session.subscription_count - shards
@@ -216,14 +216,16 @@ def _encoded(items: list[object], protocol: int) -> bytes:
 # --- PUBSUB -------------------------------------------------------------------------------------------
 
 
-async def _census(session: Session, kind: int, pattern: bytes | None, names: tuple[bytes, ...]) -> dict[bytes, int]:
+async def _census(
+    session: RedisSession, kind: int, pattern: bytes | None, names: tuple[bytes, ...]
+) -> dict[bytes, int]:
     """Cluster clients ask each node, and add up the replies, or they ask the node of a shard channel's slot.
 
     Subscribers stay where they are when a slot moves. So that node counts those of all nodes, and the others none.
     That holds only at the cluster port: `--redis-cluster` also has standalone clients, which ask their own node.
     """
     topology = session.api.topology if session.is_cluster_port and kind == SHARD_CHANNEL else None
-    request = CensusRequest(kind, pattern, names, is_local=session.is_cluster and topology is None)
+    request = SubscriberCountRequest(kind, pattern, names, is_local=session.is_cluster and topology is None)
     counts: dict[bytes, int] = _result(await session.commands.ask(session.caller, Role.READ, request)).replies
     if topology is None:
         return counts
@@ -231,7 +233,7 @@ async def _census(session: Session, kind: int, pattern: bytes | None, names: tup
     return {name: count for name, count in counts.items() if topology.map.by_slot[key_slot(name)] is topology.map.own}
 
 
-async def channels(kind: int, session: Session, *patterns: bytes) -> object:
+async def channels(kind: int, session: RedisSession, *patterns: bytes) -> object:
     """PUBSUB CHANNELS [pattern], and SHARDCHANNELS."""
     if len(patterns) > 1:
         name = "channels" if kind == CHANNEL else "shardchannels"
@@ -241,7 +243,7 @@ async def channels(kind: int, session: Session, *patterns: bytes) -> object:
     return [*await _census(session, kind, checked_name(patterns[0]) if patterns else b"*", ())]
 
 
-async def numsub(kind: int, session: Session, *names: bytes) -> object:
+async def numsub(kind: int, session: RedisSession, *names: bytes) -> object:
     """PUBSUB NUMSUB [channel ...], and SHARDNUMSUB."""
     pieces = [b"*%d\r\n" % (2 * len(names))]
     for start in range(0, len(names), COUNTED_NAMES_MAX):
@@ -251,10 +253,10 @@ async def numsub(kind: int, session: Session, *names: bytes) -> object:
         counts = await _census(session, kind, None, tuple([name for name in some if len(name) <= NAME_BYTES_MAX]))
         pieces.append(b"".join([b"$%d\r\n%b\r\n:%d\r\n" % (len(name), name, counts.get(name, 0)) for name in some]))
     data = b"".join(pieces)
-    return Encoded(data, data)
+    return EncodedReply(data, data)
 
 
-async def numpat(session: Session) -> object:
+async def numpat(session: RedisSession) -> object:
     """PUBSUB NUMPAT."""
     return len(await _census(session, PATTERN, b"*", ()))
 
@@ -267,7 +269,7 @@ def _message(kind: int, name: bytes, channel: bytes, text: bytes, protocol: int)
     return _encoded([word, name, channel, text] if kind == PATTERN else [word, channel, text], protocol)
 
 
-def push(api: Shared, effect: PushMessage) -> None:
+def push(api: RedisServerState, effect: PushMessage) -> None:
     """Queue a message for its subscribers, which share its bytes."""
     kind, name = effect.kind, effect.name
     by_protocol: dict[int, bytes] = {}
@@ -284,7 +286,7 @@ def push(api: Shared, effect: PushMessage) -> None:
         api.delivered_count += 1
 
 
-def drop(api: Shared, effect: DropSubscribers) -> None:
+def drop(api: RedisServerState, effect: DropSubscribers) -> None:
     """Disconnect subscribers, which is the only way to tell them of a missed message."""
     log.warning("subscribers-disconnected", count=len(effect.subscribers), reason=effect.reason)
     for subscriber in effect.subscribers:
@@ -299,7 +301,7 @@ def drop(api: Shared, effect: DropSubscribers) -> None:
             session.leave("missed-message")
 
 
-def push_events(api: Shared, mode: str, events_for: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
+def push_events(api: RedisServerState, mode: str, events_for: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
     """Send Sentinel's events at the ports of one mode. `events_for` gives (channel, message) for a client's host."""
     events_at, matches = cache(events_for), cache(_matches)
     for session in [item for item in api.sessions.values() if item.subscription_count and item.mode == mode]:

@@ -9,7 +9,7 @@ from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.invalidations import direct
-from zephyr.api.resp.session import Session
+from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.tracking import Mode, Tracking
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol import features
@@ -26,8 +26,8 @@ _FLAGS: Final = (b"bcast", b"optin", b"optout", b"noloop")
 _SWITCH_FIRST: Final = "before disabling tracking for this client, and then re-enabling it with a different mode."
 
 
-class _Options:
-    def __init__(self, session: Session, words: tuple[bytes, ...]) -> None:
+class _TrackingOptions:
+    def __init__(self, session: RedisSession, words: tuple[bytes, ...]) -> None:
         self.flags: set[bytes] = set()
         self.prefixes: list[bytes] = []
         self.redirect = 0
@@ -67,7 +67,7 @@ def _too_many_prefixes() -> CommandError:
     return TooLargeError(f"ERR a connection tracks at most {PREFIXES_MAX} prefixes")
 
 
-def _receiver_id(session: Session, text: bytes) -> int:
+def _receiver_id(session: RedisSession, text: bytes) -> int:
     receiver = session.api.sessions.get(integer(text))
     if receiver is None:
         advice = "Both connections must reach the same node, and so bypass a load balancer or a shared port"
@@ -92,7 +92,7 @@ def _new_prefixes(held: list[bytes], given: list[bytes]) -> list[bytes]:
     return given
 
 
-def _check_version(session: Session, subcommand: str) -> None:
+def _check_version(session: RedisSession, subcommand: str) -> None:
     """Clients that fall back to no caching look for the error of an older Redis."""
     node = session.commands.served_node()
     if node.view.owners and not node.calls.has(features.TRACKING):
@@ -100,10 +100,14 @@ def _check_version(session: Session, subcommand: str) -> None:
         raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try CLIENT HELP. {reason}")
 
 
-async def tracking(session: Session, switch: bytes, *words: bytes) -> object:
+async def tracking(session: RedisSession, switch: bytes, *words: bytes) -> object:
     """CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     _check_version(session, "TRACKING")
-    options, earlier, tracker = _Options(session, words), session.tracking, session.commands.served_node().tracker
+    options, earlier, tracker = (
+        _TrackingOptions(session, words),
+        session.tracking,
+        session.commands.served_node().tracker,
+    )
     if switch.lower() == b"off":
         session.stop_tracking()
         return OK
@@ -134,14 +138,14 @@ async def tracking(session: Session, switch: bytes, *words: bytes) -> object:
     return OK
 
 
-async def _follow(session: Session, state: Tracking, prefixes: list[bytes]) -> None:
+async def _follow(session: RedisSession, state: Tracking, prefixes: list[bytes]) -> None:
     succeeded(await session.commands.ask(session.caller, Role.READ, TrackRequest()))
     broadcast = session.commands.served_node().tracker.broadcast
     if prefixes and not (state.reader.is_closed or broadcast.adds(state.reader, prefixes, monotonic_s())):
         raise CommandError("ERR this node has no memory left for further prefixes (see --memory)")
 
 
-def caching(session: Session, choice: bytes) -> object:
+def caching(session: RedisSession, choice: bytes) -> object:
     """CLIENT CACHING YES | NO. Within a transaction, YES covers all its reads, and NO none."""
     _check_version(session, "CACHING")
     state, word = session.tracking, choice.lower()
@@ -158,13 +162,13 @@ def caching(session: Session, choice: bytes) -> object:
     return OK
 
 
-def getredir(session: Session) -> object:
+def getredir(session: RedisSession) -> object:
     """CLIENT GETREDIR."""
     _check_version(session, "GETREDIR")
     return -1 if session.tracking is None else session.tracking.redirect
 
 
-def trackinginfo(session: Session) -> object:
+def trackinginfo(session: RedisSession) -> object:
     """CLIENT TRACKINGINFO."""
     _check_version(session, "TRACKINGINFO")
     state = session.tracking

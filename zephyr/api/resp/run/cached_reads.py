@@ -14,15 +14,15 @@ from zephyr.api.access import Role
 from zephyr.api.resp.commands.tracking import caching
 from zephyr.api.resp.failures import error_reply, status_of
 from zephyr.api.resp.queued import Transaction
-from zephyr.api.resp.run.fan_out import Gathering
+from zephyr.api.resp.run.fan_out import FanOut
 from zephyr.api.resp.run.plan import is_plain
-from zephyr.api.resp.run.results import Share
+from zephyr.api.resp.run.results import KeyShare
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE
-from zephyr.api.resp.run.window import SHARING_BYTES_MAX, Block, sent_bytes
-from zephyr.api.resp.run.work import Partial
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import UNKNOWN, Spec
-from zephyr.api.resp.wire.encoding import Encoded
+from zephyr.api.resp.run.window import SHARING_BYTES_MAX, CommandBlock, sent_bytes
+from zephyr.api.resp.run.work import PartialReply
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import UNKNOWN, CommandSpec
+from zephyr.api.resp.wire.encoding import EncodedReply
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.model import Instant, ReadRequest
 from zephyr.redis.replies import CommandError, Error
@@ -32,16 +32,16 @@ _CACHING: Final = _CLIENT.subcommands[b"caching"]
 _MULTI: Final = TABLE[b"multi"]
 _PTTL: Final = TABLE[b"pttl"]
 _EXEC: Final = TABLE[b"exec"]
-_OK: Final = Encoded(b"+OK\r\n", b"+OK\r\n")
-_QUEUED: Final = Encoded(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n", b"+OK\r\n+QUEUED\r\n+QUEUED\r\n")
+_OK: Final = EncodedReply(b"+OK\r\n", b"+OK\r\n")
+_QUEUED: Final = EncodedReply(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n", b"+OK\r\n+QUEUED\r\n+QUEUED\r\n")
 """The replies before that to EXEC."""
 _NO_REQUEST: Final = ReadRequest(b"")
 
 
-class _ReadWithTtl(Gathering):
+class _ReadWithTtl(FanOut):
     """The transaction."""
 
-    def __init__(self, session: Session, share: Share, specs: list[Spec]) -> None:
+    def __init__(self, session: RedisSession, share: KeyShare, specs: list[CommandSpec]) -> None:
         super().__init__(session)
         self._share = share
         self._specs = specs
@@ -55,10 +55,10 @@ class _ReadWithTtl(Gathering):
             session.api.statistics.of(spec.name).replies += 1
             if type(reply := replies[place]) is Error:
                 session.api.statistics.count_error(session.sender(), spec, reply)
-        return Partial(replies, status_of(result) if isinstance(result, Exception) else 200)
+        return PartialReply(replies, status_of(result) if isinstance(result, Exception) else 200)
 
 
-def slide(session: Session, words: list[bytes], later: deque[Parsed], now: Instant) -> int:
+def slide(session: RedisSession, words: list[bytes], later: deque[Parsed], now: Instant) -> int:
     """Put a command into the window, with those that belong to it. Return their number, or 0 if it is none of these."""
     spec = BY_SPELLING.get(words[0])
     if (spec is not _CLIENT and spec is not _MULTI) or session.transaction is not None or session.is_only_subscriber:
@@ -68,7 +68,7 @@ def slide(session: Session, words: list[bytes], later: deque[Parsed], now: Insta
     return _slide_caching(session, words, now) if spec is _CLIENT else _slide_transaction(session, words, later, now)
 
 
-def _slide_caching(session: Session, words: list[bytes], now: Instant) -> int:
+def _slide_caching(session: RedisSession, words: list[bytes], now: Instant) -> int:
     if len(words) != 3 or words[1].lower() != b"caching":
         return 0
     session.last_command = _CACHING.name
@@ -76,11 +76,11 @@ def _slide_caching(session: Session, words: list[bytes], now: Instant) -> int:
         caching(session, words[2])
     except CommandError:
         return 0
-    session.window.add(Block(session.window, _CACHING, words, _NO_REQUEST, _OK), now)
+    session.window.add(CommandBlock(session.window, _CACHING, words, _NO_REQUEST, _OK), now)
     return 1
 
 
-def _slide_transaction(session: Session, multi: list[bytes], later: deque[Parsed], now: Instant) -> int:
+def _slide_transaction(session: RedisSession, multi: list[bytes], later: deque[Parsed], now: Instant) -> int:
     if len(multi) != 1 or len(later) < 3 or session.watch is not None:
         return 0
     ttl, read, last = later[0], later[1], later[2]
@@ -95,14 +95,16 @@ def _slide_transaction(session: Session, multi: list[bytes], later: deque[Parsed
         return 0
     for _ in range(3):
         later.popleft()
-    window, share = session.window, Share(session.key(read[1]), spec, [ttl, read])
+    window, share = session.window, KeyShare(session.key(read[1]), spec, [ttl, read])
     session.last_command = _EXEC.name
-    window.add(Block(window, _MULTI, multi, _NO_REQUEST, _QUEUED), now)
-    _ReadWithTtl(session, share, [_PTTL, spec]).slide_share(Block(window, _EXEC, last, ReadRequest(b"")), share, now)
+    window.add(CommandBlock(window, _MULTI, multi, _NO_REQUEST, _QUEUED), now)
+    _ReadWithTtl(session, share, [_PTTL, spec]).slide_share(
+        CommandBlock(window, _EXEC, last, ReadRequest(b"")), share, now
+    )
     return 4
 
 
-def _is_served(session: Session, spec: Spec, read: list[bytes]) -> bool:
+def _is_served(session: RedisSession, spec: CommandSpec, read: list[bytes]) -> bool:
     """Return whether the connection's port would queue the read."""
     if session.redirect is None:
         return True

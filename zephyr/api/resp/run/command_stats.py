@@ -10,9 +10,9 @@ from typing import Final
 from zephyr.api.access import Role
 from zephyr.api.resp.reasons import UNREADABLE, unknown_name
 from zephyr.api.resp.run.table import TABLE
-from zephyr.api.resp.run.window import Block, sent_bytes
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.run.window import CommandBlock, sent_bytes
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.keys import Key
@@ -24,10 +24,10 @@ from zephyr.telemetry.slow_log import WORD_BYTES_MAX, SlowRequest, shortened
 _NO_WORDS: Final[list[bytes]] = []
 
 
-class Accounts:
+class CommandStats:
     """The bookkeeping of one connection."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: RedisSession) -> None:
         self._session = session
         self._statistics = session.api.statistics
         self._counts = session.commands.counts
@@ -39,18 +39,18 @@ class Accounts:
         self._began_s = self._queued_s = 0.0
         self._transaction_bytes = 0
 
-    def _count(self, spec: Spec, status: int, took_s: float, count: int) -> None:
+    def _count(self, spec: CommandSpec, status: int, took_s: float, count: int) -> None:
         counts = self._statistics.of(spec.name)
         counts.replies += count
         counts.took_s += took_s * count
         self._counts.observe(spec.operation, status, took_s, count)
 
-    def count_error(self, spec: Spec, error: Error) -> None:
+    def count_error(self, spec: CommandSpec, error: Error) -> None:
         """Count the error of a command that is otherwise counted by `count_calls` or `count_barrier`."""
         self._statistics.count_error(self._session.sender(), spec, error)
 
     def count_calls(  # noqa: PLR0917
-        self, first: Block, count: int, status: int, request_bytes: int, reply_bytes: int, encoding_s: float
+        self, first: CommandBlock, count: int, status: int, request_bytes: int, reply_bytes: int, encoding_s: float
     ) -> None:
         """Count calls of one command that began together. Only the first can enter the slow log.
 
@@ -62,7 +62,7 @@ class Accounts:
         if self._slow_log.admits(took_s + first.queued_s, request_bytes + reply_bytes, now_s):
             self._log_call(first, status, reply_bytes, encoding_s or now_s, now_s)
 
-    def _log_call(self, call: Block, status: int, reply_bytes: int, encoding_s: float, now_s: float) -> None:
+    def _log_call(self, call: CommandBlock, status: int, reply_bytes: int, encoding_s: float, now_s: float) -> None:
         entry = self._entry(call.spec, call.words, call.request.key, now_s)
         started_s = (call.started or call.began).monotonic_s
         ended_s = encoding_s if call.ended is None else call.ended.monotonic_s
@@ -81,7 +81,7 @@ class Accounts:
         """Free its words."""
         self._words = _NO_WORDS
 
-    def count_barrier(self, spec: Spec, status: int, reply_bytes: int, count: int) -> None:
+    def count_barrier(self, spec: CommandSpec, status: int, reply_bytes: int, count: int) -> None:
         """Count that command. `count` is 0 for a part of a reply that more will follow."""
         now_s, words = monotonic_s(), self._words
         took_s = now_s - self._began_s
@@ -97,7 +97,7 @@ class Accounts:
             self._slow_log.add(entry, status)
         self.end_barrier()
 
-    def _entry(self, spec: Spec, words: list[bytes], key: Key | None, now_s: float) -> SlowRequest:
+    def _entry(self, spec: CommandSpec, words: list[bytes], key: Key | None, now_s: float) -> SlowRequest:
         """Only commands on data keep their arguments. Those of AUTH, HELLO and ECHO could be secrets."""
         entry = SlowRequest(self._session.sender(), spec.title, now_s)
         entry.key, entry.request_bytes = key, sent_bytes(words)

@@ -15,19 +15,19 @@ import asyncio
 from typing import Final
 
 from zephyr.api.resp.failures import error_reply, refusal_of
-from zephyr.api.resp.run.results import Fate, Pending
+from zephyr.api.resp.run.results import Fate, PendingReply
 from zephyr.api.resp.run.work import RECEIVERS
-from zephyr.api.resp.session import Session
-from zephyr.protocol.pubsub import UNKNOWN_POSTS, Post
+from zephyr.api.resp.session import RedisSession
+from zephyr.protocol.pubsub import UNKNOWN_PUBLICATIONS, Publication
 from zephyr.redis.replies import Error, Publishing
 
 _NOT_SENT: Final = Error("ERR the message was not sent, because a write of its transaction failed")
 
 
-class Announcement:
+class DeferredPublish:
     """Ends a transaction, one of its parts, or a command that has run alone."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: RedisSession) -> None:
         self.fates: set[Fate] = set()
         """What has become of the writes."""
         self.may_have_more = False
@@ -36,10 +36,10 @@ class Announcement:
         self._pace = session.pace
 
     async def finish(self, replies: list[object]) -> None:
-        """Put the final reply or failure in the place of each that is `Pending` or `Publishing`."""
+        """Put the final reply or failure in the place of each that is `PendingReply` or `Publishing`."""
         has_posts = False
         for place, reply in enumerate(replies):
-            if type(reply) is Pending:
+            if type(reply) is PendingReply:
                 replies[place] = await self._pace.run(reply.replying())
                 if reply.command.spec.may_write:
                     self.fates.update(reply.fates)
@@ -51,10 +51,10 @@ class Announcement:
             await self._send(replies)
 
     async def _send(self, replies: list[object]) -> None:
-        posts: list[Post] = [post for reply in replies if isinstance(reply, Publishing) for post in reply.posts]
+        posts: list[Publication] = [post for reply in replies if isinstance(reply, Publishing) for post in reply.posts]
         results: list[object] = [_NOT_SENT] * len(posts)
         if "unknown" in self.fates or len(self.fates) > 1:
-            await asyncio.shield(self._commands.announce([UNKNOWN_POSTS]))
+            await asyncio.shield(self._commands.announce([UNKNOWN_PUBLICATIONS]))
         elif posts and "failed" not in self.fates:
             outcome = await asyncio.shield(self._commands.announce(posts))
             results = outcome.replies if outcome.failure is None else [error_reply(refusal_of(outcome))] * len(posts)

@@ -10,18 +10,18 @@ from collections.abc import Container, Coroutine, Generator
 from typing import Any, Final
 
 from zephyr.api import errors
-from zephyr.api.admission.queues import Stage
+from zephyr.api.admission.queues import RequestStage
 from zephyr.api.admission.reservation import TINY_BYTES
 from zephyr.api.batch import AT_ONCE_MAX, TOO_LATE, VALUES_BYTES_MAX
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.api.resp.failures import refusal_of
-from zephyr.api.resp.run.deferred_publish import Announcement
-from zephyr.api.resp.run.results import Pending, Share, too_large
-from zephyr.api.resp.run.window import Block, Group, SlidingWindow
-from zephyr.api.resp.run.work import MassDeletion, OnKeys, Task, settled
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Kind
+from zephyr.api.resp.run.deferred_publish import DeferredPublish
+from zephyr.api.resp.run.results import KeyShare, PendingReply, too_large
+from zephyr.api.resp.run.window import BlockGroup, CommandBlock, SlidingWindow
+from zephyr.api.resp.run.work import CommandTask, MassDeletion, PerKeyCommand, settled
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandKind
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.listings import compacted
@@ -39,7 +39,7 @@ SHARE_BYTES: Final = 600
 KEY_REPLY_BYTES: Final = 96
 """The memory of a share, and of what remains of it until its command replies."""
 UNPACKED_BYTES_MAX: Final = 256 << 10
-"""Beyond this much of replies, further ones are kept as `Packed`."""
+"""Beyond this much of replies, further ones are kept as `PackedItems`."""
 SHORT_BLOCK_MAX: Final = 8
 """More reads of one key run in slices, after all keys have been read."""
 SETS_BYTES_MAX: Final = 32 << 20
@@ -47,13 +47,15 @@ SETS_BYTES_MAX: Final = 32 << 20
 _SETS: Final = ("sunion", "sinter", "sdiff")
 
 
-class Gathering(Group):
+class FanOut(BlockGroup):
     """The blocks of a transaction, of one of its parts, or of one command."""
 
-    def __init__(self, session: Session, stage: Stage = Stage.NEW, alone: OnKeys | None = None) -> None:
+    def __init__(
+        self, session: RedisSession, stage: RequestStage = RequestStage.NEW, alone: PerKeyCommand | None = None
+    ) -> None:
         """`alone` is the command, if no other will join it."""
         super().__init__()
-        self.shares: dict[Key, Share] = {}
+        self.shares: dict[Key, KeyShare] = {}
         """Those that have not run."""
         self.steps = 0
         """The number of atomic steps so far."""
@@ -67,14 +69,14 @@ class Gathering(Group):
         self.bytes_max = VALUES_BYTES_MAX + self._value_max
         self._kept_bytes_max = max(self.bytes_max, SETS_BYTES_MAX if alone and alone.spec.name in _SETS else 0)
         self._kept_bytes = 0
-        self._largest: Share | None = None
+        self._largest: KeyShare | None = None
         self._largest_bytes = 0
-        self._wave: list[Share] = []
+        self._wave: list[KeyShare] = []
         self._open = 0
         self._long: list[Work[None]] = []
         """The replies that `run` has yet to make."""
-        self._call: Block | None = None
-        self._pending: Pending | None = None
+        self._call: CommandBlock | None = None
+        self._pending: PendingReply | None = None
         self._ended: asyncio.Future[None] | None = None
 
     def keeps(self, size_bytes: int) -> bool:
@@ -84,19 +86,19 @@ class Gathering(Group):
 
     # --- a read that slides -------------------------------------------------------------------------
 
-    def slide(self, command: OnKeys, now: Instant) -> None:
+    def slide(self, command: PerKeyCommand, now: Instant) -> None:
         """Put a read into the window. A key that it repeats is read again, so that each reply has its room."""
         session, window = self._session, self._window
-        call = self._call = Block(window, command.spec, command.words, ReadRequest(b""))
-        pending = self._pending = Pending(command, self.bytes_max)
+        call = self._call = CommandBlock(window, command.spec, command.words, ReadRequest(b""))
+        pending = self._pending = PendingReply(command, self.bytes_max)
         for name, words in command.shares():
-            pending.shares.append(Share(session.key(name), command.spec, [words]))
+            pending.shares.append(KeyShare(session.key(name), command.spec, [words]))
             pending.places.append(0)
         call.group = self
         window.add(call, now)
         self._start([*pending.shares], [self._request(share) for share in pending.shares], now)
 
-    def slide_share(self, call: Block, share: Share, now: Instant) -> None:
+    def slide_share(self, call: CommandBlock, share: KeyShare, now: Instant) -> None:
         """Put a command into the window whose reply a subclass makes from one share of reads."""
         self._call, call.group = call, self
         self._window.add(call, now)
@@ -109,11 +111,11 @@ class Gathering(Group):
 
     # --- a barrier ----------------------------------------------------------------------------------
 
-    async def add(self, command: OnKeys) -> Pending:
+    async def add(self, command: PerKeyCommand) -> PendingReply:
         """Add a command to the share of each of its keys. Of a wide command, complete shares run at once."""
-        session, pending = self._session, Pending(command, self.bytes_max)
+        session, pending = self._session, PendingReply(command, self.bytes_max)
         reused = self.reused if command.count > KEYS_AT_ONCE_MAX else None
-        complete: dict[Key, Share] = {}
+        complete: dict[Key, KeyShare] = {}
         has_given_up = False
         if reused is not None and not command.spec.may_write:
             await session.commands.admission.reserve(session.caller, command.count * KEY_REPLY_BYTES)
@@ -133,11 +135,11 @@ class Gathering(Group):
                 continue
             share = shares.get(key)
             if share is None:
-                share = shares[key] = Share(key, command.spec, [])
+                share = shares[key] = KeyShare(key, command.spec, [])
             pending.shares.append(share)
             pending.places.append(len(share.commands))
             share.commands.append(words)
-            share.has_script |= command.spec.kind is Kind.SCRIPT
+            share.has_script |= command.spec.kind is CommandKind.SCRIPT
         if complete:
             await self._run([*complete.values()])
             pending.collect()
@@ -148,13 +150,13 @@ class Gathering(Group):
         shares, self.shares = [*self.shares.values()], {}
         return self._run(shares)
 
-    async def _run(self, shares: list[Share]) -> None:
+    async def _run(self, shares: list[KeyShare]) -> None:
         session = self._session
         self.steps += len(shares)
         try:
             if len(shares) > LIGHT_KEYS_MAX:
                 await session.pass_heavy_gate(self._stage)
-                self._stage = Stage.RUNNING
+                self._stage = RequestStage.RUNNING
             await self._run_waves([share for share in shares if not share.has_script])
             await self._run_waves([share for share in shares if share.has_script])
             for work in self._long:
@@ -170,11 +172,11 @@ class Gathering(Group):
         if self._largest is not None and self._largest_bytes > session.largest_bytes:
             session.largest_key, session.largest_bytes = self._largest.key, self._largest_bytes
 
-    async def _run_waves(self, shares: list[Share]) -> None:
+    async def _run_waves(self, shares: list[KeyShare]) -> None:
         session, deadline_s, done = self._session, monotonic_s() + TIMEOUT_S_MAX, 0
         while done < len(shares):
             if done:
-                await session.pass_gate(Stage.RUNNING)
+                await session.pass_gate(RequestStage.RUNNING)
             if monotonic_s() > deadline_s:
                 raise RefusedError(TOO_LATE.problem, TOO_LATE.detail)
             keys_max = wave_keys_max(session.commands.admission.responses, session.caller.room, AT_ONCE_MAX)
@@ -184,10 +186,10 @@ class Gathering(Group):
                 await self._ended
                 session.pace.begin(monotonic_s())
 
-    def _start_wave(self, shares: list[Share]) -> int:
+    def _start_wave(self, shares: list[KeyShare]) -> int:
         """Start shares until their values fill a wave. Return their number."""
         commands, room_bytes = self._session.commands, self._session.caller.gate.wave_bytes
-        wave: list[Share] = []
+        wave: list[KeyShare] = []
         requests: list[Request] = []
         count = 0
         while count < len(shares) and room_bytes > 0:
@@ -205,7 +207,7 @@ class Gathering(Group):
 
     # --- both ---------------------------------------------------------------------------------------
 
-    def _request(self, share: Share) -> Request:
+    def _request(self, share: KeyShare) -> Request:
         """Return the request of a share. One that only reads needs no owner to check its WATCH."""
         if type(self._alone) is MassDeletion:
             return WriteRequest(share.key, None)
@@ -217,15 +219,15 @@ class Gathering(Group):
             return request
         return request_for(share.key, share.commands, self._value_max, share.watched, seed)
 
-    def _start(self, wave: list[Share], requests: list[Request], now: Instant) -> None:
+    def _start(self, wave: list[KeyShare], requests: list[Request], now: Instant) -> None:
         window = self._window
         self._wave, self._open = wave, len(wave)
         for place, share in enumerate(wave):
-            block = Block(window, share.spec, share.commands[0], requests[place])
+            block = CommandBlock(window, share.spec, share.commands[0], requests[place])
             block.group, block.place, block.is_alone = self, place, len(share.commands) > 1
             window.add_part(block, now)
 
-    def take(self, block: Block) -> None:
+    def take(self, block: CommandBlock) -> None:
         """Turn an outcome into its share's replies at once, which may be much smaller than the value."""
         share = self._wave[block.place]
         try:
@@ -236,7 +238,7 @@ class Gathering(Group):
         if not self._open:
             self._end_wave()
 
-    def _convert(self, share: Share, block: Block) -> None:
+    def _convert(self, share: KeyShare, block: CommandBlock) -> None:
         outcome, request = block.outcome, block.request
         if type(outcome) is not Outcome:
             assert isinstance(outcome, Exception)
@@ -262,7 +264,7 @@ class Gathering(Group):
             ended.set_result(None)
         self._wave = []
 
-    def _converting(self, share: Share, block: Block, outcome: Outcome) -> Work[None]:
+    def _converting(self, share: KeyShare, block: CommandBlock, outcome: Outcome) -> Work[None]:
         request, now_unix_ms = block.request, self._session.commands.now().unix_ms
         if type(request) is ReadRequest and share.watched not in (None, watch_condition(outcome.record)):
             share.result = RefusedError(errors.PRECONDITION_FAILED, "the watched key has changed")
@@ -271,7 +273,7 @@ class Gathering(Group):
             self._keep(share, block, replies)
         yield
 
-    def _keep(self, share: Share, block: Block, replies: list[Reply]) -> None:
+    def _keep(self, share: KeyShare, block: CommandBlock, replies: list[Reply]) -> None:
         """Keep replies within the limit, and let them hold no more room than they need."""
         outcome, size_bytes, held_bytes = block.outcome, reply_bytes(replies), block.room_bytes()
         assert type(outcome) is Outcome
@@ -295,21 +297,21 @@ class Gathering(Group):
         self.room_bytes += held_bytes
 
 
-async def run_on_keys(session: Session, command: OnKeys) -> tuple[Pending, int]:
+async def run_on_keys(session: RedisSession, command: PerKeyCommand) -> tuple[PendingReply, int]:
     """Run one command as a barrier. Also return the number of its atomic steps."""
-    gathering = Gathering(session, Stage.NEW, command)
+    gathering = FanOut(session, RequestStage.NEW, command)
     pending = await gathering.add(command)
     await gathering.run()
     pending.collect()
     return pending, gathering.steps
 
 
-async def run_alone(session: Session, planned: object) -> object:
+async def run_alone(session: RedisSession, planned: object) -> object:
     """Return the reply to a barrier that is no EXEC. Its failure is returned or raised."""
     planned = await settled(planned)
-    if type(planned) is Task:
+    if type(planned) is CommandTask:
         return await planned.start()
-    if isinstance(planned, OnKeys):
+    if isinstance(planned, PerKeyCommand):
         if planned.may_publish:
             session.owe_messages()
         spec = planned.spec
@@ -317,5 +319,5 @@ async def run_alone(session: Session, planned: object) -> object:
         if steps > 1 and spec.may_write:
             session.api.splits[spec.name] += 1
     replies = [planned]
-    await Announcement(session).finish(replies)
+    await DeferredPublish(session).finish(replies)
     return replies.pop()

@@ -10,16 +10,16 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
-from zephyr.api.resp.pace import Pace
-from zephyr.api.resp.queued import Queued
-from zephyr.api.resp.spec import Kind
+from zephyr.api.resp.pace import ConnectionSlice
+from zephyr.api.resp.queued import QueuedCommand
+from zephyr.api.resp.spec import CommandKind
 
 PART_COMMANDS_USUAL: Final = 512
 PART_BYTES_USUAL: Final = 1 << 20
 """A part that has reached either size ends as soon as none of its keys is used again."""
 
 
-async def split(commands: list[Queued], pace: Pace) -> list[list[Queued]]:
+async def split(commands: list[QueuedCommand], pace: ConnectionSlice) -> list[list[QueuedCommand]]:
     """Return the parts of a transaction in their order. There is at least one."""
     if len(commands) <= PART_COMMANDS_USUAL and part_bytes(commands) <= PART_BYTES_USUAL:
         return [commands]
@@ -28,7 +28,7 @@ async def split(commands: list[Queued], pace: Pace) -> list[list[Queued]]:
         last_uses.update(dict.fromkeys(command.names(), place))
         if pace.is_over():
             await pace.turn()
-    parts: list[list[Queued]] = [[]]
+    parts: list[list[QueuedCommand]] = [[]]
     reach = size_bytes = 0
     for place, command in enumerate(commands):
         if place > reach and (len(parts[-1]) >= PART_COMMANDS_USUAL or size_bytes >= PART_BYTES_USUAL):
@@ -42,12 +42,12 @@ async def split(commands: list[Queued], pace: Pace) -> list[list[Queued]]:
     return parts
 
 
-def reused_names(part: list[Queued], narrow_max: int) -> Generator[None, None, tuple[set[bytes], int]]:
+def reused_names(part: list[QueuedCommand], narrow_max: int) -> Generator[None, None, tuple[set[bytes], int]]:
     """Return the keys that a part names twice, and how many shares it needs for those and for its narrow commands."""
     seen: set[bytes] = set()
     reused: set[bytes] = set()
     of_narrow: set[bytes] = set()
-    has_script = any(command.spec.kind is Kind.SCRIPT for command in part)  # It may compute the name of its key.
+    has_script = any(command.spec.kind is CommandKind.SCRIPT for command in part)  # It may compute the name of its key.
     for command in part:
         names = command.names()
         for start in range(0, len(names), narrow_max):
@@ -59,6 +59,6 @@ def reused_names(part: list[Queued], narrow_max: int) -> Generator[None, None, t
     return reused, len(reused) + len(of_narrow - reused)
 
 
-def part_bytes(part: list[Queued]) -> int:
+def part_bytes(part: list[QueuedCommand]) -> int:
     """Return the memory of a part's commands."""
     return sum([command.size_bytes for command in part])

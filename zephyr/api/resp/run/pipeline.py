@@ -17,19 +17,19 @@ from zephyr.api.admission.controller import HEAVY_TURN
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands import monitor, subscriptions
 from zephyr.api.resp.run import cached_reads, publishing, transactions
-from zephyr.api.resp.run.fan_out import Gathering, run_alone
-from zephyr.api.resp.run.plan import is_plain, plan, plan_deletion, slides
-from zephyr.api.resp.run.replies import Replies
+from zephyr.api.resp.run.fan_out import FanOut, run_alone
+from zephyr.api.resp.run.plan import can_pipeline, is_plain, plan, plan_deletion
+from zephyr.api.resp.run.replies import ReplyWriter
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
-from zephyr.api.resp.run.window import Block, SlidingWindow
-from zephyr.api.resp.run.work import OnKeys, Partial, Task, Unfinished
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
+from zephyr.api.resp.run.window import CommandBlock, SlidingWindow
+from zephyr.api.resp.run.work import CommandTask, PartialReply, PerKeyCommand, UnfinishedReply
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec
 from zephyr.api.resp.tracking import Tracking
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed, unpacked
-from zephyr.api.resp.wire.pushes import Pushes
+from zephyr.api.resp.wire.pushes import PushBuffer
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Instant, ReadRequest
 from zephyr.redis.replies import CommandError, Error, Publishing
@@ -46,15 +46,15 @@ class Pipeline:
 
     def __init__(
         self,
-        session: Session,
+        session: RedisSession,
         queue: deque[Parsed],
-        pushes: Pushes,
+        pushes: PushBuffer,
         notify: Callable[[], None],
         has_input: Callable[[], bool],
     ) -> None:
         """`notify` is called when something ends that had to wait. `has_input` tells of data beyond the queue."""
         self.window = session.window = SlidingWindow(session.commands, session.caller, notify)
-        self.replies = Replies(session, self.window, self._is_lone)
+        self.replies = ReplyWriter(session, self.window, self._is_lone)
         """They come before those of the window."""
         self.taken = 0
         """The number of commands since the connection last had nothing to do."""
@@ -62,14 +62,14 @@ class Pipeline:
         self._session = session
         self._commands = session.commands
         self._queue = queue
-        self._prepared: list[Block] = []
+        self._prepared: list[CommandBlock] = []
         """The blocks for the first commands of the queue, the first one last."""
         self._notify: Callable[[], None] | None = notify
         self._has_input: Callable[[], bool] = has_input
         self._value_max = session.commands.settings.value_max
         self._is_at_barrier = False
         self._task: asyncio.Task[Any] | None = None
-        self._unfinished: Task | None = None
+        self._unfinished: CommandTask | None = None
         """Continues the EXEC at the head of the queue, whose reply has begun."""
         self._is_in_parts = False
         """Whether that reply lacks its end, also while its next part runs."""
@@ -192,7 +192,11 @@ class Pipeline:
         """Take a command that is not prepared, or put it back. Return whether the next one may follow at once."""
         session, window, replies = self._session, self.window, self.replies
         spec = TABLE.get(words[0].lower(), UNKNOWN) if isinstance(words, list) else UNKNOWN
-        if isinstance(words, list) and not session.transaction and slides(session, spec, words, window.open_ended_max):
+        if (
+            isinstance(words, list)
+            and not session.transaction
+            and can_pipeline(session, spec, words, window.open_ended_max)
+        ):
             self._slide(spec, words, refusal)
         else:
             if window.calls and not window.order.lines:
@@ -207,7 +211,7 @@ class Pipeline:
         is_free = self._task is None and replies.task is None
         return is_free and monotonic_s() - self._began.monotonic_s <= HEAVY_TURN.slice_s
 
-    def _checked(self, command: list[bytes] | PackedKeys) -> tuple[Spec, list[bytes]]:
+    def _checked(self, command: list[bytes] | PackedKeys) -> tuple[CommandSpec, list[bytes]]:
         """Return a command that this client may send here and now. Raises `CommandError` or `RefusedError`."""
         session = self._session
         if not isinstance(command, PackedKeys):
@@ -229,7 +233,7 @@ class Pipeline:
 
     # --- the window ---------------------------------------------------------------------------------
 
-    def _call_for(self, spec: Spec, name: bytes, words: list[bytes], *, is_checked: bool) -> Block:
+    def _call_for(self, spec: CommandSpec, name: bytes, words: list[bytes], *, is_checked: bool) -> CommandBlock:
         session = self._session
         key = in_database(session.database, name) if session.database else name
         try:
@@ -237,27 +241,27 @@ class Pipeline:
                 session.redirect(session, spec, words)
             seed = session.api.next_seed() if spec.is_random else 0
             request = command_request(key, words, self._value_max, seed, session.protocol, spec.word)
-            return Block(self.window, spec, words, request)
+            return CommandBlock(self.window, spec, words, request)
         except CommandError as error:
-            return Block(self.window, spec, words, ReadRequest(key), error.with_traceback(None))
+            return CommandBlock(self.window, spec, words, ReadRequest(key), error.with_traceback(None))
 
-    def _slide(self, spec: Spec, words: list[bytes], refusal: RefusedError | None) -> None:
+    def _slide(self, spec: CommandSpec, words: list[bytes], refusal: RefusedError | None) -> None:
         session, window = self._session, self.window
         try:
             self._checked(words)
             if refusal is not None:
                 raise refusal
-            if spec.kind is Kind.SCRIPT:  # It is atomic, on its first key.
+            if spec.kind is CommandKind.SCRIPT:  # It is atomic, on its first key.
                 script = spec.call(session, words)
                 call = self._call_for(spec, script[3], script, is_checked=True)
                 call.script = script[1]
                 window.add(call, self._began)
             else:
                 planned = plan(session, spec, words)
-                assert type(planned) is OnKeys
-                Gathering(session, alone=planned).slide(planned, self._began)
+                assert type(planned) is PerKeyCommand
+                FanOut(session, alone=planned).slide(planned, self._began)
         except (CommandError, RefusedError) as error:
-            window.add(Block(window, spec, words, ReadRequest(b""), error.with_traceback(None)), self._began)
+            window.add(CommandBlock(window, spec, words, ReadRequest(b""), error.with_traceback(None)), self._began)
 
     # --- barriers -----------------------------------------------------------------------------------
 
@@ -273,7 +277,7 @@ class Pipeline:
             replies.ready += self._pushes.take_all()
         if isinstance(command, Error):  # The parser has skipped it.
             transactions.rejected(session, b"", CommandError(command.text))
-            replies.add_rejection(spec, Partial(command, 400))
+            replies.add_rejection(spec, PartialReply(command, 400))
             return
         try:
             spec, words = self._checked(command)
@@ -282,7 +286,7 @@ class Pipeline:
                 replies.ready.append(encode(queued, session.protocol))
                 replies.accounts.end_barrier()
                 return
-            if spec.kind is not Kind.LOCAL and not spec.name.endswith("subscribe"):
+            if spec.kind is not CommandKind.LOCAL and not spec.name.endswith("subscribe"):
                 self._commands.begin(session.caller, self._began)
                 if refusal is not None:
                     raise refusal
@@ -291,7 +295,7 @@ class Pipeline:
         except (CommandError, RefusedError) as error:
             name, failure = command[0].lower() if isinstance(command, list) else b"", replies.failure(error)
             reply = transactions.rejected(session, name, error) or failure.reply
-            replies.add_rejection(spec, Partial(reply, failure.status))
+            replies.add_rejection(spec, PartialReply(reply, failure.status))
             return
         try:
             planned = plan_deletion(spec, command) if isinstance(command, PackedKeys) else plan(session, spec, words)
@@ -299,23 +303,23 @@ class Pipeline:
         except Exception as fault:  # noqa: BLE001  # every command gets a reply
             replies.add(spec, replies.failure(fault))
 
-    def _start(self, spec: Spec, words: list[bytes], planned: object) -> None:
+    def _start(self, spec: CommandSpec, words: list[bytes], planned: object) -> None:
         session = self._session
-        if spec.kind is Kind.PUBLISH:
+        if spec.kind is CommandKind.PUBLISH:
             assert type(planned) is Publishing
             posts = publishing.take_posts(planned.posts[0], words[0], self._queue, self._value_max)
             if self._commands.monitors.watchers:
                 monitor.show_posts(session, spec, words[0], posts[1:])
             self._spawn(spec, publishing.publish(session, spec, posts))
-        elif isinstance(planned, OnKeys | Task | Publishing):
+        elif isinstance(planned, PerKeyCommand | CommandTask | Publishing):
             self._spawn(spec, run_alone(session, planned))
         else:
             self.replies.add(spec, planned)
 
-    def _spawn(self, spec: Spec, work: Coroutine[Any, Any, object]) -> None:
+    def _spawn(self, spec: CommandSpec, work: Coroutine[Any, Any, object]) -> None:
         self._task = self._session.spawn(work, partial(self._on_task_done, spec))
 
-    def _on_task_done(self, spec: Spec, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, spec: CommandSpec, task: asyncio.Task[Any]) -> None:
         self._task = None
         self._session.settle_messages()
         if self._session.has_quit:  # A command in a transaction has ended the connection.
@@ -327,8 +331,8 @@ class Pipeline:
             error.__traceback__ = None  # It forms a cycle with the task, and holds all words of the command.
         if self._notify is None:
             return
-        self._is_in_parts = type(reply) is Unfinished
-        if type(reply) is Unfinished:
+        self._is_in_parts = type(reply) is UnfinishedReply
+        if type(reply) is UnfinishedReply:
             self._unfinished = reply.rest
             self._queue.appendleft([b"exec"])
             self.replies.add(spec, reply.reply, 0)

@@ -1,8 +1,8 @@
 """How a command runs. Pipelines and transactions both ask here, when the command's turn has come.
 
     command                                 plan
-    on keys, or an atomic script on a key   `OnKeys`
-    of several steps, or a split script     `Task`
+    on keys, or an atomic script on a key   `PerKeyCommand`
+    of several steps, or a split script     `CommandTask`
     PUBLISH                                 `Publishing`, with `RECEIVERS` as its reply
     any other                               its reply. That of a script without a key may be `Publishing`
 
@@ -18,9 +18,9 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
 from zephyr.api.resp.run.split_scripts import SplitScript, atomic_plan
-from zephyr.api.resp.run.work import RECEIVERS, MassDeletion, OnKeys, Task
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.run.work import RECEIVERS, CommandTask, MassDeletion, PerKeyCommand
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
@@ -32,36 +32,36 @@ NOT_ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
 _HMGET: Final = "hmget"
 
 
-def plan(session: Session, spec: Spec, words: list[bytes]) -> object:
+def plan(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> object:
     """Return the plan of a command whose number of words fits. Raises `CommandError` or `RefusedError`."""
     session.commands.access.require(session.caller, spec.role)  # It may have changed since MULTI.
     match spec.kind:
-        case Kind.KEYS:
+        case CommandKind.KEYS:
             words = words if spec.handler is None else spec.call(session, words)
-            return OnKeys(spec, words, words[1]) if spec.keys[1] > 0 else _on_several(session, spec, words)
-        case Kind.SCRIPT:
+            return PerKeyCommand(spec, words, words[1]) if spec.keys[1] > 0 else _on_several(session, spec, words)
+        case CommandKind.SCRIPT:
             return _script(session, spec, spec.call(session, words))
-        case Kind.PUBLISH:
+        case CommandKind.PUBLISH:
             return Publishing([post_of(words, session.commands.settings.value_max)], RECEIVERS)
-        case Kind.TASK:
-            return Task(partial(spec.call, session, words), splits=spec.splits)
-        case Kind.LOCAL:
+        case CommandKind.TASK:
+            return CommandTask(partial(spec.call, session, words), splits=spec.splits)
+        case CommandKind.LOCAL:
             return spec.call(session, words)
 
 
-def plan_deletion(spec: Spec, keys: PackedKeys) -> MassDeletion:
+def plan_deletion(spec: CommandSpec, keys: PackedKeys) -> MassDeletion:
     """Like `plan`, for a DEL or UNLINK whose keys are packed. An invalid key stops it before the first."""
     for name in keys.extremes:
         checked_key(name)
     return MassDeletion(spec, keys.parts(), keys.count)
 
 
-def refuse(_session: Session | None = None, *_arguments: bytes) -> NoReturn:
+def refuse(_session: RedisSession | None = None, *_arguments: bytes) -> NoReturn:
     """RENAMENX, and MSETNX of several keys."""
     raise AcrossKeysError(f"ERR this command lets one key decide about another, and {NOT_ACROSS_KEYS}")
 
 
-def _on_several(session: Session, spec: Spec, words: list[bytes]) -> OnKeys:
+def _on_several(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> PerKeyCommand:
     """If one key or value is invalid, the command runs on none."""
     step = spec.keys[2]
     if (len(words) - 1) % step:
@@ -72,15 +72,15 @@ def _on_several(session: Session, spec: Spec, words: list[bytes]) -> OnKeys:
         check_value_length(session.commands.settings.value_max, max(map(len, words[2::step])))
         last_values = dict(zip(words[1::2], words[2::2], strict=True))
         words = [words[0], *[word for pair in last_values.items() for word in pair]]
-    return OnKeys(spec, words, None)
+    return PerKeyCommand(spec, words, None)
 
 
-def _script(session: Session, spec: Spec, words: list[bytes]) -> object:
+def _script(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> object:
     kind = scripts.evident_kind(session, words)
-    return Task(SplitScript(session, spec, words).classify) if kind is None else atomic_plan(session, spec, kind)
+    return CommandTask(SplitScript(session, spec, words).classify) if kind is None else atomic_plan(session, spec, kind)
 
 
-def is_plain(spec: Spec, words: list[bytes]) -> bool:
+def is_plain(spec: CommandSpec, words: list[bytes]) -> bool:
     """Return whether a command is its own plan, as most are: it is valid, has one key, and slides.
 
     One whose reply can far exceed the record does not, because only a barrier waits for room for that.
@@ -93,20 +93,20 @@ def is_plain(spec: Spec, words: list[bytes]) -> bool:
     return spec.name != _HMGET or len(set(words[2:])) == len(words) - 2
 
 
-def slides(session: Session, spec: Spec, words: list[bytes], keys_max: int) -> bool:
+def can_pipeline(session: RedisSession, spec: CommandSpec, words: list[bytes], keys_max: int) -> bool:
     """Return whether another command slides too: a script on a key that cannot publish, or a read of a few keys."""
-    if spec.kind is Kind.SCRIPT:
+    if spec.kind is CommandKind.SCRIPT:
         has_key = len(words) > 3 and words[2] != b"0"
         return (
             has_key
             and not session.api.scripts.may_publish(words, if_unknown=False)
             and _is_atomic(session, spec, words)
         )
-    is_read = spec.kind is Kind.KEYS and spec.keys[1] < 0 and "readonly" in spec.flags
+    is_read = spec.kind is CommandKind.KEYS and spec.keys[1] < 0 and "readonly" in spec.flags
     return is_read and 1 < len(words) - 1 <= keys_max
 
 
-def _is_atomic(session: Session, spec: Spec, words: list[bytes]) -> bool:
+def _is_atomic(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> bool:
     """A script that is unknown gets its error in the window. No Lua runs for a client that lacks the role."""
     text = session.api.scripts.text_of(words)
     if text is None or session.caller.token.role < spec.role:

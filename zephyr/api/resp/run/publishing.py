@@ -12,14 +12,14 @@ from typing import Final
 from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
-from zephyr.api.resp.run.work import Partial
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
-from zephyr.api.resp.wire.encoding import Encoded, encode
+from zephyr.api.resp.run.work import PartialReply
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.wire.encoding import EncodedReply, encode
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.limits import BATCH_BYTES_MAX
 from zephyr.protocol.model import PublishRequest
-from zephyr.protocol.pubsub import Post
+from zephyr.protocol.pubsub import Publication
 from zephyr.redis.publishing import post_of
 from zephyr.redis.replies import CommandError
 
@@ -27,7 +27,7 @@ AT_ONCE_MAX: Final = 256
 """Limit of the PUBLISH commands in a row that share a request."""
 
 
-def take_posts(first: Post, name: bytes, queue: deque[Parsed], value_max: int) -> list[Post]:
+def take_posts(first: Publication, name: bytes, queue: deque[Parsed], value_max: int) -> list[Publication]:
     """Return the message of a PUBLISH, and take those of the valid ones behind it."""
     posts, size_bytes = [first], len(first[2])
     while queue and len(posts) < AT_ONCE_MAX and size_bytes < BATCH_BYTES_MAX:
@@ -43,7 +43,7 @@ def take_posts(first: Post, name: bytes, queue: deque[Parsed], value_max: int) -
     return posts
 
 
-async def publish(session: Session, spec: Spec, posts: list[Post]) -> object:
+async def publish(session: RedisSession, spec: CommandSpec, posts: list[Publication]) -> object:
     """Return the replies to a row of PUBLISH commands. The pipeline counts only the first."""
     session.api.statistics.of(spec.name).replies += len(posts) - 1
     try:
@@ -55,4 +55,4 @@ async def publish(session: Session, spec: Spec, posts: list[Post]) -> object:
         error = error_reply(refused)
         session.api.statistics.count_error(session.sender(), spec, error, len(posts))
         data, status = encode(error, 2) * len(posts), status_of(refused)
-    return Partial(Encoded(data, data), status)
+    return PartialReply(EncodedReply(data, data), status)

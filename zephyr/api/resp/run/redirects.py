@@ -13,8 +13,8 @@ from typing import Final, NoReturn
 
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap
 from zephyr.api.resp.cluster.topology import CUT_OFF, HOLD_S
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import SLOTS
 from zephyr.redis.replies import CommandError
@@ -43,7 +43,7 @@ class Redirects:
     def __init__(self) -> None:
         self._moved: _Moved | None = None
 
-    def check(self, session: Session, spec: Spec, command: list[bytes] | PackedKeys) -> None:
+    def check(self, session: RedisSession, spec: CommandSpec, command: list[bytes] | PackedKeys) -> None:
         """Raise `CommandError` if the client must send a command to another node."""
         topology = session.api.topology
         slots = [key_slot(name) for name in spec.key_names(command)] if isinstance(command, list) else command.slots()
@@ -70,13 +70,13 @@ class Redirects:
                     session.has_quit |= monotonic_s() > moved.until_s
                     _send(session, moved, slot)
 
-    def _move(self, session: Session, slot_map: SlotMap, slot: int) -> NoReturn:
+    def _move(self, session: RedisSession, slot_map: SlotMap, slot: int) -> NoReturn:
         moved = self._moved = self._moved or _Moved(slot_map)
         moved.slots[slot], moved.map, moved.until_s = 1, slot_map, monotonic_s() + STICKY_S
         _send(session, moved, slot)
 
 
-def _send(session: Session, moved: _Moved, slot: int) -> NoReturn:
+def _send(session: RedisSession, moved: _Moved, slot: int) -> NoReturn:
     moved.burst = session.burst
     raise CommandError(_moved_to(moved.map.by_slot[slot], slot))
 
@@ -85,7 +85,7 @@ def _moved_to(shard: Shard, slot: int) -> str:
     return f"MOVED {slot} {shard.host}:{shard.port}"  # As in Redis, an IPv6 host has no brackets.
 
 
-def _may_move(session: Session, spec: Spec, slots: list[int]) -> bool:
+def _may_move(session: RedisSession, spec: CommandSpec, slots: list[int]) -> bool:
     if session.transaction is not None or session.watch is not None or spec.name == "watch":
         return False
     return slots.count(slots[0]) == len(slots) and monotonic_s() >= session.redirects_from_s

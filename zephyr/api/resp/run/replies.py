@@ -12,22 +12,22 @@ from typing import Any
 from zephyr.api.admission.reservation import SMALL_BYTES
 from zephyr.api.errors import UNSERVED_STATUSES
 from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
-from zephyr.api.resp.run.command_stats import Accounts
-from zephyr.api.resp.run.window import Block, SlidingWindow, sent_bytes
-from zephyr.api.resp.run.work import Partial
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
-from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into, is_long
+from zephyr.api.resp.run.command_stats import CommandStats
+from zephyr.api.resp.run.window import CommandBlock, SlidingWindow, sent_bytes
+from zephyr.api.resp.run.work import PartialReply
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.wire.encoding import ChunkedReply, encode, encode_into, is_long
 from zephyr.protocol.model import Outcome
 from zephyr.redis.replies import Error
 from zephyr.redis.requests import command_reply
 from zephyr.system.clock import monotonic_s
 
 
-class Replies:
+class ReplyWriter:
     """Add replies only while `task` is None."""
 
-    def __init__(self, session: Session, window: SlidingWindow, is_lone: Callable[[], bool]) -> None:
+    def __init__(self, session: RedisSession, window: SlidingWindow, is_lone: Callable[[], bool]) -> None:
         """`is_lone` tells whether a client may repeat what has failed."""
         self.ready: list[bytes] = []
         self.freed_bytes = 0
@@ -36,7 +36,7 @@ class Replies:
         """Encodes what one slice could not."""
         self.has_unserved = False
         """Whether a command has failed for lack of owners. The connection resets it."""
-        self.accounts = Accounts(session)
+        self.accounts = CommandStats(session)
         self._session = session
         self._window = window
         self._value_max = session.commands.settings.value_max
@@ -48,9 +48,9 @@ class Replies:
         if self.task is not None:
             self.task.cancel()
 
-    def failure(self, error: Exception) -> Partial:
+    def failure(self, error: Exception) -> PartialReply:
         """Return the reply to a command that has failed."""
-        return Partial(error_reply(error, may_repeat=self._is_lone()), status_of(error))
+        return PartialReply(error_reply(error, may_repeat=self._is_lone()), status_of(error))
 
     # --- commands of the window ---------------------------------------------------------------------
 
@@ -61,7 +61,7 @@ class Replies:
         if session.caller.room.size_bytes > SMALL_BYTES:
             encoding_s = monotonic_s()
             session.pace.begin(encoding_s)
-        first: Block | None = None
+        first: CommandBlock | None = None
         done = count = first_bytes = sent = 0
         while self.task is None and done < len(calls) and calls[done].outcome is not None:
             call, done = calls[done], done + 1
@@ -87,7 +87,7 @@ class Replies:
             self.freed_bytes += sum([_room_bytes(call) for call in calls[:done]])
             del calls[:done]
 
-    def _result(self, call: Block) -> object:
+    def _result(self, call: CommandBlock) -> object:
         """Return the reply of a command, or its failure. That of a group is yet to be made."""
         outcome = call.outcome
         if type(outcome) is not Outcome or call.group is not None:
@@ -98,7 +98,7 @@ class Replies:
             self._session.count_refusals(call.spec, outcome.refusals)
         return command_reply(call.request, call.words, outcome, (call.ended or call.began).unix_ms, self._value_max)
 
-    def _encode_call(self, call: Block, reply: object, encoding_s: float) -> Generator[None, None, None]:
+    def _encode_call(self, call: CommandBlock, reply: object, encoding_s: float) -> Generator[None, None, None]:
         """Encode any reply."""
         if call.group is not None:
             reply = yield from call.group.replying()
@@ -107,16 +107,16 @@ class Replies:
 
     # --- commands that run alone --------------------------------------------------------------------
 
-    def add(self, spec: Spec, reply: object, count: int = 1) -> None:
+    def add(self, spec: CommandSpec, reply: object, count: int = 1) -> None:
         """Add a reply or a failure. `count` is 0 for a part of a reply that more will follow."""
         self._finishes(self._encode_alone(spec, reply, count), 0.0)
 
-    def _encode_alone(self, spec: Spec, reply: object, count: int) -> Generator[None, None, None]:
+    def _encode_alone(self, spec: CommandSpec, reply: object, count: int) -> Generator[None, None, None]:
         status, size_bytes = yield from self._encode(spec, reply)
         self._session.caller.room.note(size_bytes)
         self.accounts.count_barrier(spec, status, size_bytes, count)
 
-    def add_rejection(self, spec: Spec, failure: Partial) -> None:
+    def add_rejection(self, spec: CommandSpec, failure: PartialReply) -> None:
         """Add the reply to a command that was refused before it could run, or wait for EXEC."""
         if not self._hangs_up(spec, failure.reply, failure.status):
             self.ready.append(encode(failure.reply, self._session.protocol))
@@ -126,12 +126,12 @@ class Replies:
 
     # --- both ---------------------------------------------------------------------------------------
 
-    def _encode(self, spec: Spec, reply: object) -> Generator[None, None, tuple[int, int]]:
+    def _encode(self, spec: CommandSpec, reply: object) -> Generator[None, None, tuple[int, int]]:
         """Return the status and the size of a reply. No part of it is ready before all are."""
         if isinstance(reply, Exception):
             reply = self.failure(reply)
         status = 400 if type(reply) is Error else 200
-        if type(reply) is Partial:
+        if type(reply) is PartialReply:
             reply, status = reply.reply, reply.status
             self.has_unserved |= status in UNSERVED_STATUSES
         if type(reply) is Error:
@@ -140,12 +140,12 @@ class Replies:
                 return status, 0
         pieces: list[bytes] = []
         yield from encode_into(pieces, reply, self._session.protocol)
-        if type(reply) is Pieces:
+        if type(reply) is ChunkedReply:
             reply.pieces.clear()  # Each is freed as soon as it is written.
         self.ready += pieces
         return status, sum([len(piece) for piece in pieces])
 
-    def _hangs_up(self, spec: Spec, reply: object, status: int) -> bool:
+    def _hangs_up(self, spec: CommandSpec, reply: object, status: int) -> bool:
         """End the connection after the earlier replies, if this one `is_withheld`. No later command runs then."""
         if type(reply) is not Error or not is_withheld(spec.name, reply, status):
             return False
@@ -173,7 +173,7 @@ class Replies:
         self._window.notify()
 
 
-def _room_bytes(call: Block) -> int:
+def _room_bytes(call: CommandBlock) -> int:
     return call.room_bytes() if call.group is None else call.group.room_bytes
 
 

@@ -8,8 +8,8 @@ from typing import Any, Final, Literal, TypeAlias
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.failures import UNKNOWN_STATUS, status_of
-from zephyr.api.resp.run.work import MassDeletion, OnKeys
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.run.work import MassDeletion, PerKeyCommand
+from zephyr.api.resp.spec import CommandSpec
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition, Failure
 from zephyr.redis.replies import TOO_LARGE, CommandError, Error, Reply, reply_bytes
@@ -19,10 +19,10 @@ Fate: TypeAlias = Literal["ran", "failed", "unknown"]
 _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 
 
-class Share:
+class KeyShare:
     """The commands on one key, and what has become of them."""
 
-    def __init__(self, key: Key, spec: Spec, commands: list[list[bytes]]) -> None:
+    def __init__(self, key: Key, spec: CommandSpec, commands: list[list[bytes]]) -> None:
         self.key = key
         self.spec = spec
         """That of its first command."""
@@ -38,12 +38,12 @@ class Share:
         """Whether the block has run, but its replies have found no room."""
 
 
-class Pending:
+class PendingReply:
     """A command whose reply is spread over shares."""
 
-    def __init__(self, command: OnKeys, bytes_max: int) -> None:
+    def __init__(self, command: PerKeyCommand, bytes_max: int) -> None:
         self.command = command
-        self.shares: list[Share] = []
+        self.shares: list[KeyShare] = []
         self.places: list[int] = []
         """The position of the command in each of the shares."""
         self.replies: list[Any] = []
@@ -53,7 +53,7 @@ class Pending:
         self.failure: Exception | None = None
         """The gravest of the others."""
         self.fates: tuple[Fate, ...] = ()
-        self._late: list[tuple[int, Share, int]] | None = None
+        self._late: list[tuple[int, KeyShare, int]] | None = None
         """The shares that had not run at their turn, each with its positions in `replies` and in the share."""
         self.is_discarded = self.lacks_reply = False
         self._bytes_max = bytes_max
@@ -70,7 +70,7 @@ class Pending:
         if type(self.command) is MassDeletion:
             self.replies = [sum(self.replies)]
 
-    def _reply_of(self, share: Share, place: int) -> Reply:
+    def _reply_of(self, share: KeyShare, place: int) -> Reply:
         """Note what has become of a share. After a failure, no reply counts."""
         result = share.result
         assert result is not None

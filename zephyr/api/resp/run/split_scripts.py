@@ -20,15 +20,15 @@ from typing import Final, cast
 
 from zephyr.api import errors
 from zephyr.api.access import Role
-from zephyr.api.admission.queues import Stage
+from zephyr.api.admission.queues import RequestStage
 from zephyr.api.admission.reservation import TINY_BYTES
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import NAME_OVERHEAD_BYTES, list_keys
 from zephyr.api.resp.commands import databases, scripts
 from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX, run_on_keys
-from zephyr.api.resp.run.work import MassDeletion, OnKeys, Task
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.run.work import CommandTask, MassDeletion, PerKeyCommand
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.protocol.model import Failure
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Command
@@ -55,7 +55,7 @@ from zephyr.redis.replies import (
     CommandError,
     Error,
     LimitError,
-    Packed,
+    PackedItems,
     Reply,
     as_resp2,
     error_of,
@@ -67,13 +67,13 @@ _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 _DELETIONS: Final = (b"del", b"unlink")
 
 
-def atomic_plan(session: Session, spec: Spec, script: kinds.Atomic) -> object:
+def atomic_plan(session: RedisSession, spec: CommandSpec, script: kinds.Atomic) -> object:
     """Return the plan of an atomic script. One without a key runs at once."""
     if script.name is not None:
-        return OnKeys(spec, script.words, script.name, may_publish=may_publish(script.words[1], script.words))
+        return PerKeyCommand(spec, script.words, script.name, may_publish=may_publish(script.words[1], script.words))
     reply = scripts.run_here(session, spec, script.words)
     return (
-        Task(partial(scripts.run_with_room, session, spec, script.words, reply))
+        CommandTask(partial(scripts.run_with_room, session, spec, script.words, reply))
         if type(reply) is scripts.NoRoom
         else reply
     )
@@ -82,7 +82,7 @@ def atomic_plan(session: Session, spec: Spec, script: kinds.Atomic) -> object:
 class SplitScript:
     """One valid EVAL or EVAL_RO that is not evidently atomic."""
 
-    def __init__(self, session: Session, spec: Spec, words: list[bytes]) -> None:
+    def __init__(self, session: RedisSession, spec: CommandSpec, words: list[bytes]) -> None:
         self._session = session
         self._spec = spec
         self._words = words
@@ -105,7 +105,7 @@ class SplitScript:
 
     async def classify(self) -> object:
         """Return the script's plan, or its error. Raises `CommandError` or `RefusedError`."""
-        return await self._in_place(self._classify, Stage.NEW)
+        return await self._in_place(self._classify, RequestStage.NEW)
 
     async def _classify(self) -> object:
         if self._session.pace.is_over():
@@ -122,9 +122,9 @@ class SplitScript:
         if type(kind) is kinds.Atomic:
             return atomic_plan(self._session, self._spec, kind)
         self._removals = kind.removals
-        return Task(partial(self._in_place, self._run, Stage.RUNNING), splits=kind.removals != [])
+        return CommandTask(partial(self._in_place, self._run, RequestStage.RUNNING), splits=kind.removals != [])
 
-    async def _in_place(self, work: Callable[[], Awaitable[object]], stage: Stage) -> object:
+    async def _in_place(self, work: Callable[[], Awaitable[object]], stage: RequestStage) -> object:
         """Do work with one of the node's few interpreters for it. An error says what the script has done."""
         try:
             async with asyncio.timeout(self._deadline_s - monotonic_s()):
@@ -187,7 +187,7 @@ class SplitScript:
         interpreter.renew()
         if isinstance(reply, Array):
             reply = as_resp2(reply)
-        if isinstance(reply, Packed):
+        if isinstance(reply, PackedItems):
             pieces = reply.taking()
         elif isinstance(reply, list) and len(reply) > PIECE_ITEMS:
             pieces = iter([reply[start : start + PIECE_ITEMS] for start in range(0, len(reply), PIECE_ITEMS)])
@@ -210,7 +210,7 @@ class SplitScript:
     async def _pass_gate(self) -> None:
         if monotonic_s() > self._deadline_s:
             raise LimitError(f"ERR the script took more than {self._limits.duration_max_s:g} s")
-        await self._session.pass_heavy_gate(Stage.RUNNING)
+        await self._session.pass_heavy_gate(RequestStage.RUNNING)
 
     def _draft(self) -> Draft:
         return scripts.local_draft(self._session)
@@ -271,7 +271,7 @@ class SplitScript:
 
     async def _run_command(self, command: Command, call: list[bytes]) -> Reply:
         pending, _ = await run_on_keys(
-            self._session, OnKeys(_spec_of(command), call, None if command.last_key < 0 else call[1])
+            self._session, PerKeyCommand(_spec_of(command), call, None if command.last_key < 0 else call[1])
         )
         reply = await self._session.pace.run(pending.replying())
         if isinstance(reply, CommandError) or (pending.is_discarded and isinstance(reply, Error)):
@@ -292,7 +292,7 @@ class SplitScript:
             selection = await databases.select_keys(session, arguments[0], is_script=True)
         except CommandError as error:
             return error_of(error)
-        listing = _Listing(self._limits.listing_bytes_max, self._hold_listing)
+        listing = _KeysListing(self._limits.listing_bytes_max, self._hold_listing)
         await list_keys(session.commands, session.caller, selection, listing.add)
         self._listed = set(listing.names)
         return listing.names
@@ -320,7 +320,7 @@ class SplitScript:
         return int(pending.replies[0])
 
 
-class _Listing:
+class _KeysListing:
     """The reply to KEYS."""
 
     def __init__(self, bytes_max: int, hold: Callable[[int], Awaitable[None]]) -> None:
@@ -337,9 +337,11 @@ class _Listing:
         await self._hold(self._size_bytes)
 
 
-def _spec_of(command: Command) -> Spec:
+def _spec_of(command: Command) -> CommandSpec:
     keys, role = (command.first_key, command.last_key, command.key_step), Role.READ if command.is_read else Role.WRITE
-    return Spec(command.name, command.arity, Kind.KEYS, None, role, command.flags, keys, combine=command.combine)
+    return CommandSpec(
+        command.name, command.arity, CommandKind.KEYS, None, role, command.flags, keys, combine=command.combine
+    )
 
 
 def _not_allowed(call: list[bytes]) -> Error:

@@ -24,8 +24,8 @@ from zephyr.api.resp.commands import (
     tracking,
 )
 from zephyr.api.resp.run import plan, transactions
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.api.resp.wire.parser import WORDS_MAX
 from zephyr.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer, wrong_arity
@@ -46,7 +46,7 @@ _TIPS: Final = {
 """They tell cluster clients which commands need every node."""
 
 
-def find(words: list[bytes]) -> Spec:
+def find(words: list[bytes]) -> CommandSpec:
     """Return the command or subcommand of a request, after a check of its arity. Raises `CommandError`."""
     spec = TABLE.get(words[0].lower())
     if spec is None:
@@ -65,7 +65,7 @@ def find(words: list[bytes]) -> Spec:
         spec = spec.subcommands[words[1].lower()]
     if not spec.accepts(len(words)):
         raise ArityError(wrong_arity(spec.name))
-    if spec.keys[1] < 0 and spec.kind is Kind.KEYS and spec.combine is None and len(words) > spec.one_key[1]:
+    if spec.keys[1] < 0 and spec.kind is CommandKind.KEYS and spec.combine is None and len(words) > spec.one_key[1]:
         plan.refuse()
     return spec
 
@@ -73,27 +73,27 @@ def find(words: list[bytes]) -> Spec:
 # --- COMMAND ------------------------------------------------------------------------------------------
 
 
-def _command_info(_session: Session, *names: bytes) -> object:
+def _command_info(_session: RedisSession, *names: bytes) -> object:
     if len(names) > len(_BY_FULL_NAME):
         raise CommandError("ERR too many command names")
     specs = [_BY_FULL_NAME.get(name.lower()) for name in names] or list(TABLE.values())
     return [spec and _described(spec) for spec in specs]
 
 
-def _categories(spec: Spec) -> tuple[str, ...]:
+def _categories(spec: CommandSpec) -> tuple[str, ...]:
     return tuple(name for flag, name in (("readonly", "@read"), ("write", "@write")) if flag in spec.flags)
 
 
-def _described(spec: Spec) -> object:
+def _described(spec: CommandSpec) -> object:
     categories = _categories(spec)
     subcommands = [*map(_described, spec.subcommands.values())]
     tips = _TIPS.get(spec.name, ())
     return [spec.name.encode(), spec.arity, spec.flags, *spec.keys, categories, tips, _key_specs(spec), subcommands]
 
 
-def _key_specs(spec: Spec) -> tuple[object, ...]:
+def _key_specs(spec: CommandSpec) -> tuple[object, ...]:
     first, last, step = spec.keys
-    if spec.kind is Kind.SCRIPT:
+    if spec.kind is CommandKind.SCRIPT:
         first, keys = 2, {b"type": b"keynum", b"spec": {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}}
     else:
         keys = {b"type": b"range", b"spec": {b"lastkey": max(-1, last - first), b"keystep": step, b"limit": 0}}
@@ -102,7 +102,7 @@ def _key_specs(spec: Spec) -> tuple[object, ...]:
     return ({b"flags": flags, b"begin_search": start, b"find_keys": keys},) if first else ()
 
 
-def _command_getkeys(_session: Session, *words: bytes) -> object:
+def _command_getkeys(_session: RedisSession, *words: bytes) -> object:
     spec = TABLE.get(words[0].lower())
     if spec is not None and spec.subcommands:
         spec = spec.subcommands.get(words[1].lower())
@@ -112,14 +112,14 @@ def _command_getkeys(_session: Session, *words: bytes) -> object:
         raise CommandError("ERR The command has no key arguments")
     if not spec.accepts(len(words)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    if spec.kind is Kind.SCRIPT:
+    if spec.kind is CommandKind.SCRIPT:
         count = integer(words[2])
         return [*words[3 : 3 + count]] if 0 < count <= len(words) - 3 else []
     first, last, step = spec.keys
     return [*words[first : last + 1 or None : step]]
 
 
-def _command_list(_session: Session, *words: bytes) -> object:
+def _command_list(_session: RedisSession, *words: bytes) -> object:
     """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]."""
     if not words:
         return [*_BY_FULL_NAME]
@@ -143,15 +143,15 @@ def _role(flags: Sequence[str]) -> Role:
     return next((role for flag, role in roles.items() if flag in flags), Role.MONITOR)
 
 
-def _on_keys(command: Command) -> Spec:
+def _on_keys(command: Command) -> CommandSpec:
     fewest = abs(command.arity)
     most = WORDS_MAX if command.arity < 0 < command.last_key else fewest
     operation = OPERATIONS.index(command.counts_as)
     keys = command.first_key, command.last_key, command.key_step
-    return Spec(
+    return CommandSpec(
         command.name,
         command.arity,
-        Kind.KEYS,
+        CommandKind.KEYS,
         None,
         _role(command.flags),
         command.flags,
@@ -164,38 +164,44 @@ def _on_keys(command: Command) -> Spec:
     )
 
 
-def _row(name: str, arity: int, handler: Callable[..., Any] | None, flags: str = "", **fields: Any) -> Spec:
-    kind = Kind.TASK if iscoroutinefunction(handler) else Kind.LOCAL
-    return Spec(name, arity, kind, handler, fields.pop("role", _role(flags.split())), tuple(flags.split()), **fields)
+def _row(name: str, arity: int, handler: Callable[..., Any] | None, flags: str = "", **fields: Any) -> CommandSpec:
+    kind = CommandKind.TASK if iscoroutinefunction(handler) else CommandKind.LOCAL
+    return CommandSpec(
+        name, arity, kind, handler, fields.pop("role", _role(flags.split())), tuple(flags.split()), **fields
+    )
 
 
-def _describing(name: str, arity: int, handler: Callable[..., Any]) -> Spec:
-    return Spec(name, arity, Kind.KEYS, handler, Role.READ, ("readonly",), (2, 2, 1), GET)
+def _describing(name: str, arity: int, handler: Callable[..., Any]) -> CommandSpec:
+    return CommandSpec(name, arity, CommandKind.KEYS, handler, Role.READ, ("readonly",), (2, 2, 1), GET)
 
 
-def _script(name: str, handler: Callable[..., Any], *flags: str) -> Spec:
+def _script(name: str, handler: Callable[..., Any], *flags: str) -> CommandSpec:
     """Even a script that only reads needs the role `write`, because Lua is no sandbox (docs/security.md)."""
-    return Spec(name, -3, Kind.SCRIPT, handler, Role.WRITE, (*flags, "movablekeys"), operation=GET if flags else PUT)
+    return CommandSpec(
+        name, -3, CommandKind.SCRIPT, handler, Role.WRITE, (*flags, "movablekeys"), operation=GET if flags else PUT
+    )
 
 
-def _group(name: str, *rows: Spec, handler: Callable[..., Any] | None = None) -> Spec:
+def _group(name: str, *rows: CommandSpec, handler: Callable[..., Any] | None = None) -> CommandSpec:
     subcommands = {row.name.partition("|")[2].encode(): row for row in rows}
     lines = [f"{name.upper()} has these subcommands:", *(word.decode().upper() for word in subcommands)]
     subcommands[b"help"] = _row(f"{name}|help", 2, lambda _session: lines)
     return _row(name, -1 if handler else -2, handler, subcommands=subcommands)
 
 
-def _subscribing(prefix: str, kind: int, keys: tuple[int, int, int] = (0, 0, 0)) -> tuple[Spec, Spec]:
+def _subscribing(prefix: str, kind: int, keys: tuple[int, int, int] = (0, 0, 0)) -> tuple[CommandSpec, CommandSpec]:
     """Sentinel's events need only `monitor`, so the handler checks for `read`."""
     add, remove = partial(subscriptions.subscribe, kind), partial(subscriptions.unsubscribe, kind)
     return (
-        Spec(f"{prefix}subscribe", -2, Kind.TASK, add, Role.MONITOR, ("pubsub",), keys, is_queued=False),
-        Spec(f"{prefix}unsubscribe", -1, Kind.LOCAL, remove, Role.MONITOR, ("pubsub",), keys, is_queued=False),
+        CommandSpec(f"{prefix}subscribe", -2, CommandKind.TASK, add, Role.MONITOR, ("pubsub",), keys, is_queued=False),
+        CommandSpec(
+            f"{prefix}unsubscribe", -1, CommandKind.LOCAL, remove, Role.MONITOR, ("pubsub",), keys, is_queued=False
+        ),
     )
 
 
-def _asking(name: str, arity: int, handler: Callable[..., Any]) -> Spec:
-    return Spec(f"pubsub|{name}", arity, Kind.TASK, handler, Role.READ, ("pubsub",))
+def _asking(name: str, arity: int, handler: Callable[..., Any]) -> CommandSpec:
+    return CommandSpec(f"pubsub|{name}", arity, CommandKind.TASK, handler, Role.READ, ("pubsub",))
 
 
 _ROWS: Final = (
@@ -309,8 +315,8 @@ _ROWS: Final = (
     *_subscribing("", CHANNEL),
     *_subscribing("p", PATTERN),
     *_subscribing("s", SHARD_CHANNEL, (1, -1, 1)),
-    Spec("publish", 3, Kind.PUBLISH, None, Role.WRITE, ("pubsub", "fast")),
-    Spec("spublish", 3, Kind.PUBLISH, None, Role.WRITE, ("pubsub", "fast"), (1, 1, 1)),
+    CommandSpec("publish", 3, CommandKind.PUBLISH, None, Role.WRITE, ("pubsub", "fast")),
+    CommandSpec("spublish", 3, CommandKind.PUBLISH, None, Role.WRITE, ("pubsub", "fast"), (1, 1, 1)),
     _group(
         "pubsub",
         _asking("channels", -2, partial(subscriptions.channels, CHANNEL)),
@@ -320,10 +326,10 @@ _ROWS: Final = (
         _asking("shardnumsub", -2, partial(subscriptions.numsub, SHARD_CHANNEL)),
     ),
 )
-TABLE: Final[dict[bytes, Spec]] = {spec.name.encode(): spec for spec in _ROWS}
+TABLE: Final[dict[bytes, CommandSpec]] = {spec.name.encode(): spec for spec in _ROWS}
 """By lower-case name."""
-BY_SPELLING: Final[dict[bytes, Spec]] = TABLE | {name.upper(): spec for name, spec in TABLE.items()}
+BY_SPELLING: Final[dict[bytes, CommandSpec]] = TABLE | {name.upper(): spec for name, spec in TABLE.items()}
 """By the names as clients usually send them."""
-_BY_FULL_NAME: Final[dict[bytes, Spec]] = {
+_BY_FULL_NAME: Final[dict[bytes, CommandSpec]] = {
     row.name.encode(): row for top in _ROWS for row in (top, *top.subcommands.values())
 }

@@ -1,6 +1,6 @@
 """MULTI, EXEC and WATCH.
 
-EXEC gathers the queued commands of each key into one atomic block. Only a command that `Spec.splits` ends the blocks
+EXEC gathers the queued commands of each key into one atomic block. Only a command that `CommandSpec.splits` ends the blocks
 before it. WATCH is a condition on the version of one key, so it can guard only that key's block. A long transaction
 runs and replies in `zephyr.api.resp.run.parts`, unless it both writes and publishes.
 """
@@ -13,21 +13,21 @@ from functools import partial
 from typing import Final
 
 from zephyr.api import errors
-from zephyr.api.admission.queues import Stage
+from zephyr.api.admission.queues import RequestStage
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.tracking import caching
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
-from zephyr.api.resp.queued import Queued, Transaction, Watch, aborted
-from zephyr.api.resp.run.deferred_publish import Announcement
-from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX, SHARE_BYTES, Gathering
+from zephyr.api.resp.queued import QueuedCommand, Transaction, WatchedKey, aborted
+from zephyr.api.resp.run.deferred_publish import DeferredPublish
+from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX, SHARE_BYTES, FanOut
 from zephyr.api.resp.run.parts import PART_BYTES_USUAL, part_bytes, reused_names, split
 from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan, refuse
-from zephyr.api.resp.run.results import Pending, Share, fate_of, too_large
-from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Partial, Task, Unfinished, settled
-from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
+from zephyr.api.resp.run.results import KeyShare, PendingReply, fate_of, too_large
+from zephyr.api.resp.run.work import RECEIVERS, CommandTask, PartialReply, PerKeyCommand, UnfinishedReply, settled
+from zephyr.api.resp.session import RedisSession
+from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec
 from zephyr.api.resp.tracking import encode_invalidations
-from zephyr.api.resp.wire.encoding import NULL_ARRAY, Pieces, encode_into
+from zephyr.api.resp.wire.encoding import NULL_ARRAY, ChunkedReply, encode_into
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, words_bytes
 from zephyr.protocol import features
 from zephyr.protocol.keys import key_name
@@ -46,15 +46,15 @@ _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
 _NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}")
 
 
-def enqueue(session: Session, transaction: Transaction, spec: Spec, words: list[bytes]) -> str:
+def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, words: list[bytes]) -> str:
     """Queue a command for EXEC. Raises `CommandError`."""
     if spec.handler is refuse:
         refuse(session)
-    transaction.add(Queued(spec, words, words_bytes(words)))
+    transaction.add(QueuedCommand(spec, words, words_bytes(words)))
     transaction.may_write |= spec.may_write
-    transaction.may_publish |= spec.kind is Kind.PUBLISH
+    transaction.may_publish |= spec.kind is CommandKind.PUBLISH
     transaction.is_cached |= spec.handler is caching and words[2].lower() == b"yes"
-    if spec.kind is Kind.SCRIPT:  # One that is unknown may be loaded before it runs.
+    if spec.kind is CommandKind.SCRIPT:  # One that is unknown may be loaded before it runs.
         transaction.may_publish |= session.api.scripts.may_publish(words, if_unknown=True)
     if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
         error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
@@ -63,7 +63,7 @@ def enqueue(session: Session, transaction: Transaction, spec: Spec, words: list[
     return "QUEUED"
 
 
-def rejected(session: Session, name: bytes, error: Exception) -> Error | None:
+def rejected(session: RedisSession, name: bytes, error: Exception) -> Error | None:
     """Note that a command was rejected before it ran. Return the reply if it is not the error itself."""
     if session.tracking is not None and session.transaction is None:
         session.tracking.is_chosen = False
@@ -73,11 +73,11 @@ def rejected(session: Session, name: bytes, error: Exception) -> Error | None:
     if session.transaction is not None:
         session.transaction.abort()
     elif name == b"watch" and isinstance(error, RefusedError):  # An EXEC may follow in the same pipeline.
-        session.watch = Watch(b"", None)
+        session.watch = WatchedKey(b"", None)
     return None
 
 
-def multi(session: Session) -> object:
+def multi(session: RedisSession) -> object:
     """MULTI."""
     if session.transaction is not None:
         raise CommandError("ERR MULTI calls can not be nested")
@@ -85,7 +85,7 @@ def multi(session: Session) -> object:
     return OK
 
 
-def discard(session: Session) -> object:
+def discard(session: RedisSession) -> object:
     """DISCARD."""
     if session.transaction is None:
         raise CommandError("ERR DISCARD without MULTI")
@@ -93,27 +93,27 @@ def discard(session: Session) -> object:
     return OK
 
 
-async def watch(session: Session, name: bytes, *other_names: bytes) -> object:
+async def watch(session: RedisSession, name: bytes, *other_names: bytes) -> object:
     """WATCH key [key ...]. Further keys are refused by EXEC, whose error no client can overlook."""
     if session.transaction is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     key = session.key(name)
     if session.watch is None:
-        session.watch = Watch(key, None)
+        session.watch = WatchedKey(key, None)
         outcome = succeeded(await session.commands.outcome(session.caller, ReadRequest(key)))
-        session.watch = Watch(key, watch_condition(outcome.record))
+        session.watch = WatchedKey(key, watch_condition(outcome.record))
     if session.watch.key != key or {*other_names} - {name}:
         session.watch = session.watch._replace(has_other_keys=True)
     return OK
 
 
-def unwatch(session: Session) -> object:
+def unwatch(session: RedisSession) -> object:
     """UNWATCH."""
     session.watch = None
     return OK
 
 
-async def exec_(session: Session) -> object:
+async def exec_(session: RedisSession) -> object:
     """EXEC."""
     transaction, watched = session.transaction, session.watch
     if transaction is None:
@@ -132,7 +132,7 @@ async def exec_(session: Session) -> object:
         session.api.splits["exec"] += 1
         head = _before_parts(session) + b"*%d\r\n" % len(transaction.commands)
         return await _run_part(session, deque(parts), head, 200)
-    run = _Run(session, transaction.commands, Stage.NEW)
+    run = _ExecRun(session, transaction.commands, RequestStage.NEW)
     if transaction.size_bytes > SHORT_BYTES_MAX:
         await run.reserve(is_watched=watched is not None)
     if announces:
@@ -143,18 +143,20 @@ async def exec_(session: Session) -> object:
         return NULL_ARRAY
     replies = await run.replies()
     session.api.splits["exec"] += run.gathering.steps > 1
-    return Partial(replies, run.status)
+    return PartialReply(replies, run.status)
 
 
-def _before_parts(session: Session) -> bytes:
+def _before_parts(session: RedisSession) -> bytes:
     """No invalidation can be written until a reply in parts has ended, so its client drops all copies first."""
     return encode_invalidations(None, session.protocol) if session.senders and session.protocol == 3 else b""
 
 
-async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, status: int) -> Unfinished | Partial:
+async def _run_part(
+    session: RedisSession, parts: deque[list[QueuedCommand]], head: bytes, status: int
+) -> UnfinishedReply | PartialReply:
     """Run the next part. Only the first has a `head`, which announces the replies of all."""
     part = parts.popleft()
-    run = _Run(session, part, Stage.NEW if head else Stage.RUNNING)
+    run = _ExecRun(session, part, RequestStage.NEW if head else RequestStage.RUNNING)
     try:
         await run.reserve(is_watched=False)
         await run.add_all()
@@ -167,20 +169,20 @@ async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, s
         await session.pace.run(encode_into(pieces, reply, session.protocol))
     status = max(status, run.status)
     if parts:
-        return Unfinished(Pieces(pieces), Task(partial(_run_part, session, parts, b"", status)))
-    return Partial(Pieces(pieces), status)
+        return UnfinishedReply(ChunkedReply(pieces), CommandTask(partial(_run_part, session, parts, b"", status)))
+    return PartialReply(ChunkedReply(pieces), status)
 
 
-def _shapes_blocks(spec: Spec) -> bool:
-    return spec.kind not in (Kind.LOCAL, Kind.TASK) or spec.name in ("select", "script|load")
+def _shapes_blocks(spec: CommandSpec) -> bool:
+    return spec.kind not in (CommandKind.LOCAL, CommandKind.TASK) or spec.name in ("select", "script|load")
 
 
-class _Run:
+class _ExecRun:
     """One EXEC, or one part of it."""
 
-    def __init__(self, session: Session, commands: list[Queued], stage: Stage) -> None:
-        self.gathering = Gathering(session, stage)
-        self._announcement = Announcement(session)
+    def __init__(self, session: RedisSession, commands: list[QueuedCommand], stage: RequestStage) -> None:
+        self.gathering = FanOut(session, stage)
+        self._announcement = DeferredPublish(session)
         self.status = 200
         self._session = session
         self._commands = commands
@@ -193,7 +195,7 @@ class _Run:
         reused, share_count = await session.pace.run(reused_names(commands, KEYS_AT_ONCE_MAX))
         if not is_watched:
             self.gathering.reused = reused
-        elif any(command.spec.kind is Kind.KEYS and len({*command.names()}) > 1 for command in commands):
+        elif any(command.spec.kind is CommandKind.KEYS and len({*command.names()}) > 1 for command in commands):
             raise CommandError(_NOT_WATCHABLE)
         size_bytes = share_count * SHARE_BYTES + len(commands) * COMMAND_BYTES
         # A usual part never waits for others in the middle of its transaction.
@@ -202,7 +204,7 @@ class _Run:
             if any(command.spec.may_write for command in commands):
                 session.commands.begin_write(session.caller, session.caller.arrival_s, session.commands.now())
 
-    async def add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
+    async def add_all(self, is_due: Callable[[CommandSpec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run the others."""
         session = self._session
         for place, (spec, words, _) in enumerate(self._commands):
@@ -211,21 +213,21 @@ class _Run:
             session.api.statistics.of(spec.name).replies += 1
             try:
                 reply = plan(session, spec, words)
-                if type(reply) is Task:
+                if type(reply) is CommandTask:
                     reply = await self._run_task(spec, reply)
-                if type(reply) is OnKeys:
+                if type(reply) is PerKeyCommand:
                     reply = await (self._run_apart(reply) if self._stays_apart(reply) else self.gathering.add(reply))
             except (CommandError, RefusedError) as error:
                 reply = self.failed(error)
                 if spec.may_write and isinstance(error, RefusedError):
                     self._announcement.fates.add(fate_of(error))
-            self._replies[place] = reply if type(reply) is Pending else await self._kept(reply)
+            self._replies[place] = reply if type(reply) is PendingReply else await self._kept(reply)
             if session.pace.is_over():
                 await session.pace.turn()
 
-    async def _run_task(self, spec: Spec, task: Task) -> object:
+    async def _run_task(self, spec: CommandSpec, task: CommandTask) -> object:
         planned = await settled(task)
-        if type(planned) is not Task:
+        if type(planned) is not CommandTask:
             return planned
         if self._is_watched:
             self._is_unwatchable = True
@@ -237,13 +239,13 @@ class _Run:
             self._announcement.fates.add("ran")
         return reply
 
-    def _stays_apart(self, command: OnKeys) -> bool:
+    def _stays_apart(self, command: PerKeyCommand) -> bool:
         """Return whether some owners could not run a command within an update."""
         if command.words[0] not in OBJECTS:
             return False
         return self._session.commands.served_node().calls.cluster_version() < features.OBJECTS_IN_UPDATES
 
-    async def _run_apart(self, command: OnKeys) -> Pending | None:
+    async def _run_apart(self, command: PerKeyCommand) -> PendingReply | None:
         if self._is_watched:
             self._is_unwatchable = True
             return None
@@ -265,16 +267,16 @@ class _Run:
         await self._session.pace.run(encode_into(pieces, reply, self._session.protocol))
         if not gathering.keeps(sum([len(piece) for piece in pieces])):
             return too_large(gathering.bytes_max)
-        return reply if type(reply) is Error else Pieces(pieces)
+        return reply if type(reply) is Error else ChunkedReply(pieces)
 
-    async def passes(self, watched: Watch) -> bool:
+    async def passes(self, watched: WatchedKey) -> bool:
         """Run a transaction on the watched key. Return False if that has changed."""
         if watched.condition is None:
             return False
         if watched.has_other_keys or any(command.spec.splits for command in self._commands):
             raise CommandError(_NOT_WATCHABLE)
         session, shares = self._session, self.gathering.shares
-        share = Share(watched.key, UNKNOWN, [[b"exists", key_name(watched.key)]])  # No block is empty.
+        share = KeyShare(watched.key, UNKNOWN, [[b"exists", key_name(watched.key)]])  # No block is empty.
         shares[share.key], share.watched, database = share, watched.condition, session.database
         self._is_watched = True
         await self.add_all(_shapes_blocks)

@@ -1,6 +1,6 @@
 """The sliding window of a connection. It runs all of its *blocks*: commands on one key that take effect together.
 
-A single command is a block of one. A `Group` makes the blocks of anything wider.
+A single command is a block of one. A `BlockGroup` makes the blocks of anything wider.
 
     a block    waits for earlier blocks on its key only
     a script   also waits for all earlier commands, so that an unlock cannot pass the write that it guards, except for
@@ -19,11 +19,11 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from zephyr.api.admission.controller import Caller
-from zephyr.api.commands import Commands
+from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyed_queue import KeyedQueue
-from zephyr.api.resp.spec import Spec
-from zephyr.api.resp.wire.encoding import Encoded
+from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.wire.encoding import EncodedReply
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.redis.blocks import has_brief_replies
 from zephyr.redis.replies import Error, Reply, reply_bytes
@@ -43,14 +43,14 @@ REPLIES_BYTES_MAX: Final = 32 << 20
 """Limit of the replies that are on their way, if all values turn out to have the largest size."""
 
 
-class Group:
+class BlockGroup:
     """Blocks whose outcomes make one reply."""
 
     def __init__(self) -> None:
         self.room_bytes = 0
         """The part of `Caller.room` that their replies hold."""
 
-    def take(self, block: Block) -> None:
+    def take(self, block: CommandBlock) -> None:
         """Take a block that has ended."""
         raise NotImplementedError
 
@@ -59,16 +59,16 @@ class Group:
         raise NotImplementedError
 
 
-class Block:
-    """A command of the pipeline, or a part of a `Group`. A command that has a group only holds its place."""
+class CommandBlock:
+    """A command of the pipeline, or a part of a `BlockGroup`. A command that has a group only holds its place."""
 
     def __init__(
         self,
         window: SlidingWindow,
-        spec: Spec,
+        spec: CommandSpec,
         words: list[bytes],
         request: Request,
-        outcome: Outcome | Exception | Encoded | None = None,
+        outcome: Outcome | Exception | EncodedReply | None = None,
     ) -> None:
         self.window = window
         self.spec = spec
@@ -89,10 +89,10 @@ class Block:
         """None unless it is a read that had to wait."""
         self.input_at = window.input_at
         self.arrival_s = window.arrival_s
-        self.group: Group | None = None
+        self.group: BlockGroup | None = None
         self.place = 0
         """Its number within its group."""
-        self.sharing: list[Block] | None = None
+        self.sharing: list[CommandBlock] | None = None
         """The later blocks that its request serves too."""
         self.is_alone = False
         """Whether it has shared a request that met a limit."""
@@ -130,10 +130,10 @@ class Block:
 class SlidingWindow:
     """The blocks of one connection that have not ended, and its commands that have no encoded reply."""
 
-    def __init__(self, commands: Commands, caller: Caller, notify: Callable[[], object]) -> None:
-        self.calls: list[Block] = []
+    def __init__(self, commands: CommandLayer, caller: Caller, notify: Callable[[], object]) -> None:
+        self.calls: list[CommandBlock] = []
         """The commands of the pipeline, in its order. A barrier is not among them, and has the window to itself."""
-        self.order: KeyedQueue[Block] = KeyedQueue()
+        self.order: KeyedQueue[CommandBlock] = KeyedQueue()
         self.notify = notify
         """Called when a block ends that had to wait. It must lead to the replies, and to `advance`."""
         self.open_ended_max = max(1, min(SHARING_MAX, REPLIES_BYTES_MAX // commands.settings.value_max))
@@ -151,9 +151,9 @@ class SlidingWindow:
         self._has_dropped = False
         self._open_ended = 0
         self._uncleared = 0
-        self._first_read: Block | None = None
+        self._first_read: CommandBlock | None = None
         """The read in flight that `is_first`."""
-        self._postponed: list[Block] = []
+        self._postponed: list[CommandBlock] = []
 
     def close(self) -> None:
         """Drop the commands of the pipeline. A barrier may go on."""
@@ -185,7 +185,7 @@ class SlidingWindow:
 
     # --- starting -----------------------------------------------------------------------------------
 
-    def add(self, call: Block, now: Instant) -> None:
+    def add(self, call: CommandBlock, now: Instant) -> None:
         """Append a command, and start it unless it has to wait. `advance` starts it then."""
         call.began, call.queued_s, call.ticket = now, self.queued_s, self.ticket
         self.calls.append(call)
@@ -203,7 +203,7 @@ class SlidingWindow:
             if call.outcome is None:
                 order.hold(key)
 
-    def add_part(self, block: Block, now: Instant) -> None:
+    def add_part(self, block: CommandBlock, now: Instant) -> None:
         """Add a block of the last command, or of a barrier. Those of the first command need no room."""
         block.began, block.ticket, key = now, self.ticket, block.request.key
         if key in self.order.lines or (len(self.calls) > 1 and not self._may_start()):
@@ -229,7 +229,7 @@ class SlidingWindow:
             else:
                 block.has_key = True
 
-    def _is_due_next(self, block: Block) -> bool:
+    def _is_due_next(self, block: CommandBlock) -> bool:
         calls = self.calls
         return not calls or block is calls[0] or (block.group is not None and block.group is calls[0].group)
 
@@ -239,7 +239,7 @@ class SlidingWindow:
                 self._postponed.remove(block)
                 self._start(block)
 
-    def _postpone(self, block: Block) -> None:
+    def _postpone(self, block: CommandBlock) -> None:
         """The block keeps its key meanwhile."""
         if block.sharing is not None:
             self.order.lines[block.request.key][:0] = block.sharing
@@ -260,7 +260,7 @@ class SlidingWindow:
                     if call.has_key:
                         self.order.ready.append(call)
 
-    def _take_ready(self) -> Block | None:
+    def _take_ready(self) -> CommandBlock | None:
         """Without room, only the first command starts. Nothing else could make room, since its reply goes first."""
         ready = self.order.ready
         if self._may_start():
@@ -271,7 +271,7 @@ class SlidingWindow:
                 return block
         return None
 
-    def _start(self, block: Block) -> None:
+    def _start(self, block: CommandBlock) -> None:
         request = block.request
         line, is_read = self.order.lines[request.key], type(request) is ReadRequest
         count = 0
@@ -296,7 +296,7 @@ class SlidingWindow:
         if outcome is not None:
             self._end(block, outcome)
 
-    def _submit(self, block: Block, request: Request, now: Instant) -> Outcome | Exception | None:
+    def _submit(self, block: CommandBlock, request: Request, now: Instant) -> Outcome | Exception | None:
         is_first = False
         if block.ticket is not None:
             request.ticket = block.ticket
@@ -321,7 +321,7 @@ class SlidingWindow:
 
     # --- ending -------------------------------------------------------------------------------------
 
-    def on_outcome(self, block: Block, outcome: Outcome) -> None:
+    def on_outcome(self, block: CommandBlock, outcome: Outcome) -> None:
         """End a block whose request was in flight."""
         if block.is_open_ended():
             self._open_ended -= 1
@@ -335,7 +335,7 @@ class SlidingWindow:
         if self._postponed and not self.calls:
             self._resume_postponed()
 
-    def _end(self, block: Block, outcome: Outcome | Exception) -> None:
+    def _end(self, block: CommandBlock, outcome: Outcome | Exception) -> None:
         if self._has_dropped:
             return
         block.outcome = outcome
@@ -352,7 +352,7 @@ class SlidingWindow:
         if self.calls:
             self.notify()
 
-    def _share(self, first: Block, others: list[Block], outcome: Outcome | Exception) -> None:
+    def _share(self, first: CommandBlock, others: list[CommandBlock], outcome: Outcome | Exception) -> None:
         replies: object = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
         if type(first.request) is ReadRequest and isinstance(outcome, Outcome) and is_head(outcome.record):
             self._share_replies(first, others, replies if type(replies) is list else [])
@@ -374,7 +374,7 @@ class SlidingWindow:
             block.outcome = Outcome(replies=replies[index + 1 : index + 2]) if type(replies) is list else outcome
             block.started, block.ended = first.started, first.ended
 
-    def _share_replies(self, first: Block, others: list[Block], replies: list[Reply]) -> None:
+    def _share_replies(self, first: CommandBlock, others: list[CommandBlock], replies: list[Reply]) -> None:
         """Hand out the replies that an owner of a large collection has made. The blocks that have none read again."""
         assert isinstance(first.outcome, Outcome)
         record, answered = first.outcome.record, [first, *others][: len(replies)]

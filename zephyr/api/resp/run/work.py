@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.spec import CommandSpec
 
 RECEIVERS: Final = object()
 """Stands for the reply to a PUBLISH until that is known."""
 
 
-class OnKeys:
+class PerKeyCommand:
     """A command that runs on each of its keys by itself (`zephyr.redis`)."""
 
-    def __init__(self, spec: Spec, words: list[bytes], name: bytes | None, *, may_publish: bool = False) -> None:
+    def __init__(self, spec: CommandSpec, words: list[bytes], name: bytes | None, *, may_publish: bool = False) -> None:
         self.spec = spec
         self.words = words
         self.name = name
-        """Its key. None if it may have several, which `Spec.keys` describes."""
+        """Its key. None if it may have several, which `CommandSpec.keys` describes."""
         self.may_publish = may_publish
         self.count = 1 if name is not None else (len(words) - 1) // spec.keys[2]
 
@@ -32,14 +32,14 @@ class OnKeys:
             yield words[at], [words[0], *words[at : at + step]]
 
 
-class MassDeletion(OnKeys):
+class MassDeletion(PerKeyCommand):
     """A DEL of very many keys. Spring and Flask-Caching clear a cache with KEYS and one DEL.
 
     Its keys are deleted by plain writes, as in an HTTP batch, which cost a quarter of the updates of a shorter DEL. In
     return, two clients that delete a key at the same moment may both count it.
     """
 
-    def __init__(self, spec: Spec, parts: Iterable[list[bytes]], count: int) -> None:
+    def __init__(self, spec: CommandSpec, parts: Iterable[list[bytes]], count: int) -> None:
         super().__init__(spec, [b"del"], None)
         self._parts, self.count = parts, count
 
@@ -50,31 +50,31 @@ class MassDeletion(OnKeys):
                 yield name, self.words
 
 
-class Task:
+class CommandTask:
     """A command of several steps. Its result is a reply, or a further plan."""
 
     def __init__(self, start: Callable[[], Coroutine[Any, Any, object]], *, splits: bool = False) -> None:
         self.start = start
         self.splits = splits
-        """See `Spec.splits`."""
+        """See `CommandSpec.splits`."""
 
 
 async def settled(planned: object) -> object:
     """Take the steps of a plan that touch no key, and return what is left."""
-    while type(planned) is Task and not planned.splits:
+    while type(planned) is CommandTask and not planned.splits:
         planned = await planned.start()
     return planned
 
 
-class Partial(NamedTuple):
+class PartialReply(NamedTuple):
     """A reply with failures inside, and the status under which metrics count it."""
 
     reply: Any
     status: int
 
 
-class Unfinished(NamedTuple):
+class UnfinishedReply(NamedTuple):
     """A piece of the reply to EXEC, and the task that continues it."""
 
     reply: Any
-    rest: Task
+    rest: CommandTask

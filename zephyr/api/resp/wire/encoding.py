@@ -6,11 +6,11 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from zephyr.redis.replies import Array, Error, Listing, Packed, Typed, double_text
+from zephyr.redis.replies import Array, Error, Listing, PackedItems, Typed, double_text
 
 
 @dataclass(frozen=True, slots=True)
-class Encoded:
+class EncodedReply:
     """A reply that is ready in both protocol versions."""
 
     resp2: bytes
@@ -18,7 +18,7 @@ class Encoded:
 
 
 @dataclass(frozen=True, slots=True)
-class Pieces:
+class ChunkedReply:
     """An encoded reply that is too long to be copied, and has its room among the responses."""
 
     pieces: list[bytes]
@@ -30,13 +30,13 @@ COPIED_BYTES_MAX: Final = 4 << 10
 """A longer string in a long reply is a piece of its own, and so is not copied."""
 _BYTES_PER_ITEM: Final = 256
 """A string counts as one more item for so many bytes."""
-NULL_ARRAY: Final = Encoded(b"*-1\r\n", b"_\r\n")
+NULL_ARRAY: Final = EncodedReply(b"*-1\r\n", b"_\r\n")
 
 
-def verbatim(text: str) -> Encoded:
+def verbatim(text: str) -> EncodedReply:
     """Return text that redis-cli prints without quotes."""
     data = text.encode()
-    return Encoded(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
+    return EncodedReply(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
 
 
 def encode(reply: object, protocol: int) -> bytes:
@@ -51,9 +51,9 @@ def encode(reply: object, protocol: int) -> bytes:
         return b":%d\r\n" % reply
     if type(reply) is Error:
         return b"-%b\r\n" % reply.text.encode()
-    if type(reply) is Encoded:
+    if type(reply) is EncodedReply:
         return reply.resp2 if protocol == 2 else reply.resp3
-    if type(reply) is Pieces or type(reply) is Listing:
+    if type(reply) is ChunkedReply or type(reply) is Listing:
         return b"".join(reply.pieces)
     if type(reply) is float:
         return encode(double_text(reply), 2) if protocol == 2 else b",%b\r\n" % double_text(reply)
@@ -109,14 +109,18 @@ def _count(reply: object) -> int:
         return len(reply.items)
     if type(reply) is dict:
         return 2 * len(reply)
-    return PIECE_ITEMS_MAX + 1 if type(reply) is Pieces or type(reply) is Listing or type(reply) is Packed else 0
+    return (
+        PIECE_ITEMS_MAX + 1
+        if type(reply) is ChunkedReply or type(reply) is Listing or type(reply) is PackedItems
+        else 0
+    )
 
 
 def encode_into(pieces: list[bytes], reply: object, protocol: int) -> Generator[None, None, None]:
     """Append a reply of any length to a list, with a pause after each piece."""
-    if type(reply) is Pieces or type(reply) is Listing:
+    if type(reply) is ChunkedReply or type(reply) is Listing:
         pieces += reply.pieces
-    elif type(reply) is Packed:
+    elif type(reply) is PackedItems:
         pieces.append(_head(reply.like, reply.count, protocol))
         for piece in reply.taking():
             pieces.append(_encode_items(reply.like, piece, protocol))

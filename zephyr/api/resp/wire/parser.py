@@ -59,11 +59,11 @@ _ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
-class ProtocolError(Exception):
+class RespProtocolError(Exception):
     """The data is not RESP."""
 
 
-class Parser:
+class RespParser:
     """Turns the bytes of one connection into `commands`."""
 
     __slots__ = (
@@ -112,7 +112,7 @@ class Parser:
                     at = self._whole_array(data, at) or self._array(data, at)
                 else:
                     at = self._inline(data, at)
-        except ProtocolError as error:
+        except RespProtocolError as error:
             self.failure = _protocol_error(str(error))
         return b""
 
@@ -233,7 +233,7 @@ class Parser:
 
     def _add_word(self, word: bytes, ending: bytes) -> None:
         if ending != b"\r\n":
-            raise ProtocolError("a bulk string is longer than its length")
+            raise RespProtocolError("a bulk string is longer than its length")
         self._words_left -= 1
         if self._refusal is None:
             self._keep_word(word)
@@ -255,19 +255,19 @@ class Parser:
 
     def _inline(self, data: bytes, at: int) -> int:
         if data[at] == _TLS_HANDSHAKE:
-            raise ProtocolError("this port does not use TLS")
+            raise RespProtocolError("this port does not use TLS")
         end = data.find(b"\n", at, at + LINE_BYTES_MAX)
         if end < 0:
             return self._keep_line(data, at, LINE_BYTES_MAX, "too big inline request")
         if _HTTP.match(data, at, end + 1):  # A web page can make a browser send commands in a request's body.
-            raise ProtocolError("this port speaks the Redis protocol, not HTTP")
+            raise RespProtocolError("this port speaks the Redis protocol, not HTTP")
         if line := data[at:end].strip():
             self.commands.append(_inline_words(line))
         return end + 1
 
     def _keep_line(self, data: bytes, at: int, bytes_max: int, too_long: str) -> int:
         if len(data) - at >= bytes_max:
-            raise ProtocolError(too_long)
+            raise RespProtocolError(too_long)
         self._line = data[at:]
         self.size_bytes += len(self._line)
         return len(data)
@@ -296,16 +296,16 @@ def unpacked(keys: PackedKeys, bytes_max: int) -> list[bytes]:
 def _count(header: bytes) -> int:
     found = _LENGTH.fullmatch(header)
     if found is None or int(found[1]) > WORDS_MAX:
-        raise ProtocolError("invalid multibulk length")
+        raise RespProtocolError("invalid multibulk length")
     return int(found[1])
 
 
 def _size(header: bytes) -> int:
     if not header.startswith(b"$"):
-        raise ProtocolError(f"expected '$', got '{one_line(header[:1])}'")
+        raise RespProtocolError(f"expected '$', got '{one_line(header[:1])}'")
     found = _LENGTH.fullmatch(header)
     if found is None or not 0 <= int(found[1]) <= BULK_BYTES_MAX:
-        raise ProtocolError("invalid bulk length")
+        raise RespProtocolError("invalid bulk length")
     return int(found[1])
 
 
@@ -315,7 +315,7 @@ def _inline_words(line: bytes) -> list[bytes]:
     while at < len(line):
         found = _INLINE_WORD.match(line, at)
         if found is None:
-            raise ProtocolError("unbalanced quotes in request")
+            raise RespProtocolError("unbalanced quotes in request")
         plain, double, single = found.groups(b"")
         words.append(plain + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
         at = found.end()

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from zephyr.resources.ledger import Account
+from zephyr.resources.ledger import MemoryAccount
 from zephyr.resources.policy import must_drop_pushes
 from zephyr.system.clock import monotonic_s
 
@@ -16,17 +16,17 @@ BEHIND_S: Final = 1.0
 """A subscriber whose queue has not been empty for this long is behind."""
 
 
-class Backlogs:
+class PushBuffers:
     """The queues of all subscribers, or monitors. One alone never exceeds the ceiling, and all together not for long.
 
     So a burst ends only those that fall behind, unless the total of the ledger is used up too.
     """
 
-    def __init__(self, account: Account) -> None:
+    def __init__(self, account: MemoryAccount) -> None:
         self.account = account
         self.size_bytes = 0
         """The sum of the queues. The account counts a message once, however many subscribers share it."""
-        self.since_s: dict[Pushes, float] = {}
+        self.since_s: dict[PushBuffer, float] = {}
         """The queues that are not empty."""
         self._receivers: dict[int, int] = {}
         """The identity of a message -> the number of queues that hold it."""
@@ -60,10 +60,10 @@ class Backlogs:
         self.review()
 
 
-class Pushes:
+class PushBuffer:
     """The encoded messages for one connection."""
 
-    def __init__(self, backlogs: Backlogs, on_overflow: Callable[[], None]) -> None:
+    def __init__(self, backlogs: PushBuffers, on_overflow: Callable[[], None]) -> None:
         self.size_bytes = 0
         self.waiting: deque[bytes] = deque()
         self._taken: list[bytes] = []
@@ -71,7 +71,7 @@ class Pushes:
         self._backlogs = backlogs
         self._on_overflow: Callable[[], None] | None = on_overflow
 
-    def draw_on(self, backlogs: Backlogs) -> None:
+    def draw_on(self, backlogs: PushBuffers) -> None:
         """Count against this limit from now on."""
         if backlogs is not self._backlogs:
             messages = [*self._taken, *self.waiting]

@@ -36,10 +36,10 @@ from zephyr.store.record import VERSION_BYTES
 from zephyr.store.store import Store
 
 BUCKETS: Final = 4096
-"""With a million keys, a bucket of `Holders._elsewhere` takes 2 KB."""
+"""With a million keys, a bucket of `CopyHolders._elsewhere` takes 2 KB."""
 
 
-class Stage(Enum):
+class RetentionStage(Enum):
     """See the table above."""
 
     ROOMY = 1
@@ -47,11 +47,11 @@ class Stage(Enum):
     KNOWN = 3
 
 
-class Holders:
+class CopyHolders:
     """What one node knows of the copies at other owners."""
 
     def __init__(self, node_id: NodeId, store: Store, ring: AnyRing) -> None:
-        self.stage = Stage.ROOMY
+        self.stage = RetentionStage.ROOMY
         self.census_number = 0
         """Rises whenever a census must begin."""
         self.version = NO_RING
@@ -97,12 +97,12 @@ class Holders:
 
     def rest(self) -> None:
         """Leave eviction to the policy again once the surplus copies have gone. Call this while nothing is fetched."""
-        if self.stage is Stage.KNOWN and not self._has_surplus():
+        if self.stage is RetentionStage.KNOWN and not self._has_surplus():
             self._forget()
 
     def count_for_reads(self) -> bool:
         """Begin a census, unless surplus copies are known or healing keeps its own count. Return whether one began."""
-        if self.stage is not Stage.ROOMY and (not self._is_for_reads or self._has_surplus()):
+        if self.stage is not RetentionStage.ROOMY and (not self._is_for_reads or self._has_surplus()):
             return False
         self._begin_census()
         self._surplus.write_bytes_left = self._store.memory.headroom_bytes
@@ -114,7 +114,7 @@ class Holders:
 
     def _forget(self) -> None:
         memory = self._store.memory
-        self.stage, self._surplus, memory.surplus = Stage.ROOMY, memory.new_surplus(), None
+        self.stage, self._surplus, memory.surplus = RetentionStage.ROOMY, memory.new_surplus(), None
         self._has_former_order = False
 
     def _has_surplus(self) -> bool:
@@ -122,27 +122,27 @@ class Holders:
         return surplus is not None and surplus.front() is not None
 
     def _begin_census(self) -> None:
-        self.stage, self._surplus = Stage.COUNTING, self._store.memory.new_surplus()
+        self.stage, self._surplus = RetentionStage.COUNTING, self._store.memory.new_surplus()
         self.census_number += 1
         self._has_former_order = False
 
     def end_census(self) -> None:
         """Let the store evict the surplus copies that were found."""
         self._surplus.fix_cold()
-        self.stage, self._store.memory.surplus = Stage.KNOWN, self._surplus
+        self.stage, self._store.memory.surplus = RetentionStage.KNOWN, self._surplus
 
     def admits(self, parts: list[SlotPart]) -> bool:
         """Return whether a page of copies may be stored now. Otherwise, it must be fetched again after the census."""
         entries = [part.entries for part in parts if part.entries]
         if entries and self._is_for_reads:
             self._forget()
-        if self.stage is Stage.ROOMY and entries and not self._store.memory.has_ample_room(entries):
+        if self.stage is RetentionStage.ROOMY and entries and not self._store.memory.has_ample_room(entries):
             self._begin_census()
-        return self.stage is not Stage.COUNTING
+        return self.stage is not RetentionStage.COUNTING
 
     def see(self, source: NodeId, version: RingVersion, parts: list[SlotPart]) -> None:
         """Note the entries that a member holds. `version` is that of its ring."""
-        if self.stage is Stage.ROOMY or version < self.version:
+        if self.stage is RetentionStage.ROOMY or version < self.version:
             return
         for part in parts:
             slot, versions = part.slot, {key: found[:VERSION_BYTES] for key, found in part.entries.items()}

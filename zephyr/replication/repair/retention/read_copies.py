@@ -14,7 +14,7 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant
-from zephyr.replication.repair.retention.holders import Holders, Stage
+from zephyr.replication.repair.retention.holders import CopyHolders, RetentionStage
 from zephyr.store.record import HybridLogicalClock, record_is_tombstone, record_version
 from zephyr.store.store import Store
 
@@ -29,7 +29,7 @@ CENSUS_PAUSE_MIN_S: Final = 0.5
 class ReadCopies:
     """Decides which of these copies one node stores."""
 
-    def __init__(self, store: Store, clock: HybridLogicalClock, holders: Holders) -> None:
+    def __init__(self, store: Store, clock: HybridLogicalClock, holders: CopyHolders) -> None:
         self._store = store
         self._clock = clock
         self._holders = holders
@@ -40,7 +40,7 @@ class ReadCopies:
     @property
     def awaits_census(self) -> bool:
         """Whether a refused copy may find room soon."""
-        return self._holders.stage is Stage.COUNTING
+        return self._holders.stage is RetentionStage.COUNTING
 
     def admit(self, slot: int, key: Key, record: bytes, now: Instant) -> bool:
         """Make room for a record that is not outdated, or else leave a ghost of it. Return whether to store it.

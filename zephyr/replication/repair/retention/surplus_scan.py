@@ -18,39 +18,39 @@ from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
-from zephyr.replication.repair.retention.holders import Holders, Stage
+from zephyr.replication.repair.retention.holders import CopyHolders, RetentionStage
 from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 SCAN_SLOTS: Final = 2048
 """Slots that one slice assigns to the members to ask."""
 
 
-class _Listing(Transfer):
+class _VersionListing(Transfer):
     """The versions that one member still has to list. It stores nothing."""
 
-    def __init__(self, transfers: TransferContext, holders: Holders, node_id: NodeId) -> None:
+    def __init__(self, transfers: TransferContext, holders: CopyHolders, node_id: NodeId) -> None:
         super().__init__(transfers, lambda _slot: False, is_needed=False, holders=holders)
         self.source = node_id
         self.caller = PacedCaller(transfers.calls, pacing.CENSUS)
 
 
-class Census:
+class SurplusScan:
     """The calls of a census, one at a time to each member."""
 
-    def __init__(self, transfers: TransferContext, holders: Holders) -> None:
+    def __init__(self, transfers: TransferContext, holders: CopyHolders) -> None:
         self._transfers = transfers
         self._holders = holders
         self._number = 0
         self._cursor = 0
         """The next slot to assign."""
-        self._listings: dict[NodeId, _Listing] = {}
+        self._listings: dict[NodeId, _VersionListing] = {}
         self._is_merged = False
         """Whether the eviction order has taken in all pages of copies, so that it can give up any surplus one."""
 
     @property
     def is_running(self) -> bool:
         """Whether copies must wait."""
-        return self._holders.stage is Stage.COUNTING
+        return self._holders.stage is RetentionStage.COUNTING
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work, while the census is running."""
@@ -81,10 +81,10 @@ class Census:
         for slot in self._transfers.store.occupied_slots(first, self._cursor):
             for node_id in self._holders.owners_ahead(slot):
                 if node_id not in self._listings:
-                    self._listings[node_id] = _Listing(self._transfers, self._holders, node_id)
+                    self._listings[node_id] = _VersionListing(self._transfers, self._holders, node_id)
                 self._listings[node_id].slots[slot] = None
 
-    def _take_page(self, listing: _Listing, event: PeerAnswered, now: Instant) -> None:
+    def _take_page(self, listing: _VersionListing, event: PeerAnswered, now: Instant) -> None:
         """Note a page of versions. It counts only if the member knows the current owners."""
         if self._listings.get(listing.source) is not listing or self._number != self._holders.census_number:
             return

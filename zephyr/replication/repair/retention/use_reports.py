@@ -27,7 +27,7 @@ from zephyr.protocol.operations import Done, MissingKeys, Refusal, ReportUses, R
 from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
-from zephyr.replication.repair.pairs import Page
+from zephyr.replication.repair.pairs import PairPage
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid, record_version
@@ -39,7 +39,7 @@ SORTED_MAX: Final = 2000
 """Limit of reads that one slice assigns to their owners, in about 1 ms. A full slice does not wait."""
 
 
-class _Outbox:
+class _PendingReport:
     """What waits to be sent to one owner."""
 
     def __init__(self, calls: Calls, keys_max: int) -> None:
@@ -56,7 +56,7 @@ class UseReports:
         self._rebalancing = rebalancing
         self._transfers = rebalancing.transfers
         self._store = rebalancing.transfers.store
-        self._outboxes: dict[NodeId, _Outbox] = {}
+        self._outboxes: dict[NodeId, _PendingReport] = {}
         self._due_s = -inf
 
     def deadline(self) -> float:
@@ -77,7 +77,7 @@ class UseReports:
             for node_id in self._rebalancing.others(slot):
                 if node_id not in self._outboxes:
                     keys_max = UNREPORTED_MAX * self._rebalancing.ring.replicas // members
-                    self._outboxes[node_id] = _Outbox(self._transfers.calls, keys_max)
+                    self._outboxes[node_id] = _PendingReport(self._transfers.calls, keys_max)
                 self._outboxes[node_id].used.append(key)
         del reads[:SORTED_MAX]
         self._due_s = now.monotonic_s + PAUSE_PER_MEMBER_S * max(members, 3)
@@ -89,7 +89,7 @@ class UseReports:
                 effects += self._send(node_id, outbox, now)
         return effects
 
-    def _send(self, node_id: NodeId, outbox: _Outbox, now: Instant) -> list[Effect]:
+    def _send(self, node_id: NodeId, outbox: _PendingReport, now: Instant) -> list[Effect]:
         """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
         if not (outbox.used or outbox.missing) or not self._transfers.calls.has(features.USE_TIMES):
             self._outboxes.pop(node_id).caller.cancel()
@@ -100,7 +100,7 @@ class UseReports:
         return [outbox.caller.call(node_id, request, take, now, self._rebalancing.value_max)]
 
     def _take(
-        self, node_id: NodeId, outbox: _Outbox, copied: list[Key] | None, event: PeerAnswered, now: Instant
+        self, node_id: NodeId, outbox: _PendingReport, copied: list[Key] | None, event: PeerAnswered, now: Instant
     ) -> list[Effect]:
         """Handle the answer to a report, or to the copies of some keys."""
         if copied is None:
@@ -115,7 +115,7 @@ class UseReports:
         return self._send(node_id, outbox, now)
 
     def _next_copies(self, keys: deque[Key], now: Instant) -> RestoreCopies:
-        page, unix_ms = Page(), self._transfers.clock.now_unix_ms(now.unix_ms)
+        page, unix_ms = PairPage(), self._transfers.clock.now_unix_ms(now.unix_ms)
         for _ in range(min(len(keys), PULL_PAGE_KEYS_MAX)):
             slot = key_slot(keys[0])
             record = self._store.peek(slot, keys[0], unix_ms) if self._rebalancing.owns(slot) else None
