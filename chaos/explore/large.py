@@ -34,4 +34,4 @@ def latest_revision(store: Store, key: bytes) -> Revision | None:
     if holding is None or holding.latest is None:
         return None
     body = holding.latest.body
-    return Revision(holding.latest.state, tuple(sorted(body.items(0, body.count).items())))
+    return Revision(holding.latest.revision, tuple(sorted(body.items(0, body.count).items())))

@@ -88,7 +88,7 @@ class LossCluster:
         return len({node.view.version for node in nodes}) == 1 and all(
             node.record is not None
             and (node.record.step, node.record.absence) == ("settled", None)
-            and set(node.record.ids) == running.difference(node.record.orders.drained)
+            and set(node.record.ids) == running.difference(node.record.admin_commands.drained)
             and not (node.rebalancing.is_copying or node.readiness())
             for node in nodes
         )

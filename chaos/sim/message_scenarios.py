@@ -149,8 +149,10 @@ class MessagesRun(RandomFaults):
             self._run_script(simulated, self._new_message(simulated), go_on)
         else:
             messages = [self._new_message(simulated) for _ in range(rng.choice((1, 1, 3)))]
-            posts: list[Publication] = [(CHANNEL, sent.channel, sent.name.encode()) for sent in messages]
-            simulation.submit_then(simulated, PublishRequest(posts), lambda outcome: self._complete(messages, outcome))
+            publications: list[Publication] = [(CHANNEL, sent.channel, sent.name.encode()) for sent in messages]
+            simulation.submit_then(
+                simulated, PublishRequest(publications), lambda outcome: self._complete(messages, outcome)
+            )
             go_on()
 
     def _new_message(self, simulated: SimulatedNode) -> Sent:
@@ -188,7 +190,7 @@ class MessagesRun(RandomFaults):
                 pass
             elif isinstance(reply, Publishing):
                 sent.is_owed = True
-                simulation.submit_then(simulated, PublishRequest(reply.posts, is_owed=True), on_published)
+                simulation.submit_then(simulated, PublishRequest(reply.publications, is_owed=True), on_published)
             elif outcome.failure is Failure.UNKNOWN:
                 simulation.submit_then(simulated, PublishRequest([UNKNOWN_PUBLICATIONS], is_owed=True), on_published)
             else:

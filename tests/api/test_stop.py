@@ -23,7 +23,7 @@ async def test_the_answer_comes_when_the_record_has_the_full_stop(query, hold):
 
     def dispatch(event):
         assert event == StopRequested(hold)
-        node.cluster.record = RING.with_absence(
+        node.reconciler.record = RING.with_absence(
             "n1", "full stop", Absence((MemberGeneration("n1", 1),), 60, hold=event.hold)
         )
 

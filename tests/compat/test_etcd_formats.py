@@ -42,8 +42,8 @@ def changed(text, **fields):
 
 
 def test_a_record_of_version_1_is_read_and_written_as_the_release_did():
-    orders = AdminCommands(("n3",), (FlushMark(b"a/", bytes(range(16)), 1_700_000_060_000),))
-    record = FIRST.next("n1", "n2 joined", put=[Place("n2", 2.0, "", 0)]).amend("n1", "orders", orders)
+    admin_commands = AdminCommands(("n3",), (FlushMark(b"a/", bytes(range(16)), 1_700_000_060_000),))
+    record = FIRST.next("n1", "n2 joined", put=[Place("n2", 2.0, "", 0)]).amend("n1", "orders", admin_commands)
     assert decode_record(RECORD_1) == record
     assert record.version.hex() == "fe74301a97ff00000003db3e337fff45"
 
@@ -52,7 +52,7 @@ def test_a_record_of_version_2_fences_the_release_out_and_places_keys_as_before(
     record = decode_record(RECORD_2)
     assert record == FIRST.upgrade("n1", 2)
     assert record.version.hex() == "fe74301a97ffc20000000206b7d1288a"
-    assert record.shape == FIRST.shape
+    assert record.config == FIRST.config
     assert json.loads(record.next("n1", "reshaped", shape=ReplicationConfig(2, 64)).text)["hash_version"] == 2
     assert record.version > FIRST.next("n1", "much later", above=1 << 31).version
 
@@ -61,7 +61,7 @@ def test_a_record_of_version_3_keeps_the_id_and_the_fence_and_outranks_both_earl
     record, earlier = decode_record(RECORD_3), decode_record(RECORD_2)
     assert record == earlier.upgrade("n1", 3) == FIRST.upgrade("n1", 3, above=2)
     assert record.version.hex() == "fe74301a97ffc300000003243dfec991"
-    assert record.shape == FIRST.shape
+    assert record.config == FIRST.config
     for older in (FIRST, earlier):
         assert record.version > older.next("n1", "much later", above=1 << 31).version
 
@@ -70,7 +70,7 @@ def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3
     record, earlier = decode_record(RECORD_4), decode_record(RECORD_3)
     assert record == earlier.upgrade("n1", 4) == FIRST.upgrade("n1", 4, above=3)
     assert record.version.hex() == "fe74301a97ffc40000000423a721ef35"
-    assert record.shape == FIRST.shape
+    assert record.config == FIRST.config
     assert record.version > earlier.next("n1", "much later", above=1 << 31).version
 
 
@@ -78,13 +78,13 @@ def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3
 def test_a_later_record_keeps_the_id_and_the_fence_and_outranks_the_version_before(version, texts):
     record, earlier = map(decode_record, texts)
     assert record == earlier.upgrade("n1", version)
-    assert record.shape == FIRST.shape
+    assert record.config == FIRST.config
     assert record.version > earlier.next("n1", "much later", above=1 << 31).version
 
 
 @pytest.mark.parametrize(("version", "place"), [(5, b'"since":1}'), (6, b'"since":1,"founder":1000}')])
 def test_the_first_record_names_its_processes_from_version_6_on(version, place):
-    record = first_record(1, [Place("n1", 1.0, "", 0, 1000)], FIRST.shape, "n1", "begin", cluster_version=version)
+    record = first_record(1, [Place("n1", 1.0, "", 0, 1000)], FIRST.config, "n1", "begin", cluster_version=version)
     assert place in record.text
     assert decode_record(record.text) == record
 
@@ -95,7 +95,7 @@ def test_a_flush_mark_names_its_database_unless_that_is_0():
         for number, database in enumerate([ALL_DATABASES, 0, 15], 1)
     )
     assert FIRST.upgrade("n1", 2).amend("n1", "orders", AdminCommands((), marks)).text == RECORD_2_FLUSHED
-    assert decode_record(RECORD_2_FLUSHED).orders.flushes == marks
+    assert decode_record(RECORD_2_FLUSHED).admin_commands.flushes == marks
 
 
 def test_unknown_fields_at_every_level_survive_every_kind_of_rewrite():
@@ -106,7 +106,7 @@ def test_unknown_fields_at_every_level_survive_every_kind_of_rewrite():
     for number, part in enumerate(parts(fields)):
         part["later"] = {"value": [10**30 + number]}
     record = decode_record(json.dumps(fields).encode()).next("n1", "n0 joined", put=[Place("n0", 1.0, "", 0)])
-    record = record.amend("n1", "undrained", record.orders._replace(drained=())).upgrade("n1", 2).advance("n1")
+    record = record.amend("n1", "undrained", record.admin_commands._replace(drained=())).upgrade("n1", 2).advance("n1")
     after = json.loads(record.text)
     assert [part["later"] for part in parts(after)] == [part["later"] for part in parts(fields)]
     assert "drained" not in after

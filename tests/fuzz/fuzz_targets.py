@@ -307,7 +307,7 @@ def ring_record(data: bytes) -> bool:
     assert all(record.owner_place(voter) for voter in record.voters)
     str(record).encode()
     if record.number < 1 << 31:
-        rewritten = record.amend("n1", "", record.orders)
+        rewritten = record.amend("n1", "", record.admin_commands)
         assert decode_record(rewritten.text) == rewritten
     return True
 
@@ -328,7 +328,7 @@ def registration(data: bytes) -> bool:
         return False
     member = found.member
     assert (
-        decode_registration("n1", encode_registration(member, found.shape, found.cluster_id, found.cluster_version))
+        decode_registration("n1", encode_registration(member, found.config, found.cluster_id, found.cluster_version))
         == found
     )
     encode_message(messages.Alive(member, 0))

@@ -129,7 +129,7 @@ def test_a_memory_of_another_life_stops_nobody_and_a_later_one_is_outdone(epoch,
     one = One("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", epoch), 0)), OTHER_PLACE)
     assert not stops(one.event(StreamFailed(question.stream_id, "refused")))
-    assert (one.swim.member.epoch, one.swim.duplicates.silent_lives) == (own_epoch, (epoch,))
+    assert (one.swim.member.epoch, one.swim.id_conflicts.silent_generations) == (own_epoch, (epoch,))
 
 
 def reported_by_duplicate(one: One, epoch: int) -> list[OpenStream | None]:

@@ -33,11 +33,11 @@ FILE = Departure("n1", STOPPED.cluster_id, STOPPED.absence.stop, STOPPED.text, N
 
 
 def found(departure=FILE, *records):
-    comeback = WarmRestart(Settings(id="n1"))
-    comeback.on_found(departure, NOW)
+    warm_restart = WarmRestart(Settings(id="n1"))
+    warm_restart.on_found(departure, NOW)
     for record in records:
-        comeback.observe(record)
-    return comeback
+        warm_restart.observe(record)
+    return warm_restart
 
 
 def test_the_text_of_an_absence_and_the_identity_of_its_stop_are_fixed():
@@ -55,7 +55,7 @@ def test_the_largest_full_stop_fits_into_a_record():
 
 def test_only_a_change_of_the_ring_ends_an_absence():
     assert STOPPED.next("n1", "etcd had lost it").absence == STOPPED.absence
-    assert STOPPED.amend("n1", "drain", STOPPED.orders._replace(drained=("n9",))).absence == STOPPED.absence
+    assert STOPPED.amend("n1", "drain", STOPPED.admin_commands._replace(drained=("n9",))).absence == STOPPED.absence
     assert decode_record(STOPPED.next("n1", "removed", lost=["n3"]).text).absence is None
 
 
@@ -85,36 +85,36 @@ def test_an_absence_that_does_not_fit_its_record_is_damage(fields):
     ],
 )
 def test_a_file_in_doubt_is_refused_and_brings_no_record(changes, reason):
-    comeback = found(replace(FILE, **changes), STOPPED)
-    assert comeback.outlook.kind == "refused"
-    assert reason in comeback.outlook.reason
-    assert comeback.full_stop is None
+    warm_restart = found(replace(FILE, **changes), STOPPED)
+    assert warm_restart.validity.kind == "refused"
+    assert reason in warm_restart.validity.reason
+    assert warm_restart.full_stop is None
 
 
 def test_a_file_votes_only_in_the_full_stop_that_it_comes_from():
-    assert found().outlook.kind == "unknown"
-    assert found(FILE, STOPPED, STOPPED.with_absence("n1", "back", None)).outlook.last == STOPPED
-    assert found(FILE, stopped(ring(), epoch=8)).outlook.kind == "single"
-    assert found(FILE, ring(), STOPPED).outlook.kind == "single"
+    assert found().validity.kind == "unknown"
+    assert found(FILE, STOPPED, STOPPED.with_absence("n1", "back", None)).validity.last == STOPPED
+    assert found(FILE, stopped(ring(), epoch=8)).validity.kind == "single"
+    assert found(FILE, ring(), STOPPED).validity.kind == "single"
 
 
 def test_a_file_is_void_when_its_node_has_lost_its_place():
     removed = STOPPED.next("n2", "removed", lost=["n1"])
     again = removed.advance("n2").advance("n2").next("n2", "joined", put=[Place("n1", 1.0, "", 0)])
-    assert found(FILE, STOPPED, STOPPED.next("n2", "removed", lost=["n3"])).outlook.kind == "full"
-    assert found(FILE, STOPPED, removed).outlook.kind == found(FILE, STOPPED, again).outlook.kind == "refused"
+    assert found(FILE, STOPPED, STOPPED.next("n2", "removed", lost=["n3"])).validity.kind == "full"
+    assert found(FILE, STOPPED, removed).validity.kind == found(FILE, STOPPED, again).validity.kind == "refused"
 
 
 @pytest.mark.parametrize(("named", "saver", "is_current"), [(7, 7, True), (7, 9, True), (9, 7, False)])
 def test_a_file_is_current_unless_the_record_names_a_later_process(named, saver, is_current):
-    outlook = found(replace(FILE, epoch=saver), stopped(stopped(ring()), named)).outlook
-    assert (outlook.kind, outlook.last is not None) == ("full" if is_current else "single", is_current)
+    validity = found(replace(FILE, epoch=saver), stopped(stopped(ring()), named)).validity
+    assert (validity.kind, validity.last is not None) == ("full" if is_current else "single", is_current)
 
 
 def test_the_file_of_an_unrecorded_stop_is_current_while_the_record_is_the_same():
     file = replace(FILE, stop="", record=ring().text, epoch=7)
-    assert found(file, ring()).outlook.kind == found(file, STOPPED).outlook.kind == "full"
-    assert found(file, STOPPED.with_absence("n1", "back", None)).outlook.last is None
+    assert found(file, ring()).validity.kind == found(file, STOPPED).validity.kind == "full"
+    assert found(file, STOPPED.with_absence("n1", "back", None)).validity.last is None
 
 
 def test_a_full_stop_settles_the_ring_that_has_the_data():

@@ -13,16 +13,16 @@ from zephyr.ring.record import AdminCommands, RingRecord
 
 def test_an_order_to_drain_changes_the_record_and_not_the_ring():
     side = Side(*IDS, own="n3")
-    side.proposer.orders.drain("n4", is_drained=True)
+    side.proposer.admin_commands.drain("n4", is_drained=True)
     record = side.poll(1)
-    assert (record.orders.drained, record.ids, record.step) == (("n4",), IDS, "settled")
+    assert (record.admin_commands.drained, record.ids, record.step) == (("n4",), IDS, "settled")
     assert record.why == "an operator drains n4"
 
 
 def test_a_node_out_of_the_ring_may_propose_an_order():
     side = Side("n9", own="n9", record=ring(*IDS))
-    side.proposer.orders.drain("n4", is_drained=True)
-    assert side.poll(1).orders.drained == ("n4",)
+    side.proposer.admin_commands.drain("n4", is_drained=True)
+    assert side.poll(1).admin_commands.drained == ("n4",)
 
 
 def test_an_order_is_taken_during_every_step_of_a_change():
@@ -30,56 +30,60 @@ def test_an_order_is_taken_during_every_step_of_a_change():
         side = changing(record)
         side.gossip.copies()
         side.gossip.show(ring(*IDS), 0, "n2")
-        side.proposer.orders.drain("n3", is_drained=True)
+        side.proposer.admin_commands.drain("n3", is_drained=True)
         following = side.poll(1)
-        assert (following.step, following.former, following.orders.drained) == (record.step, record.former, ("n3",))
+        assert (following.step, following.former, following.admin_commands.drained) == (
+            record.step,
+            record.former,
+            ("n3",),
+        )
 
 
 def test_an_order_is_proposed_again_until_the_record_shows_it():
     side = Side(*IDS)
-    side.proposer.orders.drain("n4", is_drained=True)
+    side.proposer.admin_commands.drain("n4", is_drained=True)
     first = side.poll(1)
     assert side.poll(1 + RETRY_S / 2) is None
     assert side.poll(1 + RETRY_S) == first
     side.record = side.etcd.record = first
     assert side.poll(5) is None
-    assert not side.proposer.orders
+    assert not side.proposer.admin_commands
 
 
 def test_an_order_waits_until_etcd_holds_the_newest_record():
-    orders = PendingAdminCommands(SETTINGS, Etcd(ring("n1")), Gossip(), Gossip().progress)
-    orders.drain("n2", is_drained=True)
-    assert orders.next_record(ring("n1", "n2"), at(0)) is None
-    assert orders
+    admin_commands = PendingAdminCommands(SETTINGS, Etcd(ring("n1")), Gossip(), Gossip().progress)
+    admin_commands.drain("n2", is_drained=True)
+    assert admin_commands.next_record(ring("n1", "n2"), at(0)) is None
+    assert admin_commands
 
 
 def test_an_order_can_be_ended():
     drained = ring(*IDS).amend("n1", "", AdminCommands(drained=("n2", "n4")))
     side = Side(*IDS, record=drained)
-    side.proposer.orders.drain("n4", is_drained=False)
+    side.proposer.admin_commands.drain("n4", is_drained=False)
     record = side.poll(1)
-    assert (record.orders.drained, record.why) == (("n2",), "n4 may own data again")
+    assert (record.admin_commands.drained, record.why) == (("n2",), "n4 may own data again")
 
 
 def drained_without_etcd():
-    orders = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress)
-    orders.drain("n4", is_drained=True)
-    record = orders.next_record(ring(*IDS), at(0))
-    assert orders.next_record(record, at(0)) is None
-    assert not orders
-    return orders, record
+    admin_commands = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress)
+    admin_commands.drain("n4", is_drained=True)
+    record = admin_commands.next_record(ring(*IDS), at(0))
+    assert admin_commands.next_record(record, at(0)) is None
+    assert not admin_commands
+    return admin_commands, record
 
 
 def test_a_drain_that_loses_to_a_concurrent_record_is_proposed_again():
-    orders, _ = drained_without_etcd()
+    admin_commands, _ = drained_without_etcd()
     concurrent = ring(*IDS).next("n2", "n3 removed", remove=["n3"])
-    following = orders.next_record(concurrent, at(0))
-    assert (following.ids, following.orders.drained) == (concurrent.ids, ("n4",))
+    following = admin_commands.next_record(concurrent, at(0))
+    assert (following.ids, following.admin_commands.drained) == (concurrent.ids, ("n4",))
 
 
 def test_a_drain_that_another_member_has_undone_is_not_proposed_again():
-    orders, record = drained_without_etcd()
-    assert orders.next_record(record.amend("n2", "", AdminCommands()), at(0)) is None
+    admin_commands, record = drained_without_etcd()
+    assert admin_commands.next_record(record.amend("n2", "", AdminCommands()), at(0)) is None
 
 
 # --- flushes --------------------------------------------------------------------------------------------------
@@ -90,14 +94,14 @@ class Flushing:
 
     def __init__(self) -> None:
         self.gossip, before = Gossip(*IDS[1:]), ring(*IDS)
-        self.orders = PendingAdminCommands(SETTINGS, Etcd(before), self.gossip, self.gossip.progress)
-        self.orders.flush(1, FlushRequest(b"a/", b"v" * 16, timeout_s=20), at(0))
+        self.admin_commands = PendingAdminCommands(SETTINGS, Etcd(before), self.gossip, self.gossip.progress)
+        self.admin_commands.flush(1, FlushRequest(b"a/", b"v" * 16, timeout_s=20), at(0))
         self.before = before
-        self.record = self.orders.next_record(before, at(0))
+        self.record = self.admin_commands.next_record(before, at(0))
 
     def end(self, second: float, record: RingRecord | None = None) -> Outcome | None:
         """Return how the flush has ended by then."""
-        outcomes = [effect.outcome for effect in self.orders.poll(record or self.record, at(second))]
+        outcomes = [effect.outcome for effect in self.admin_commands.poll(record or self.record, at(second))]
         return outcomes[0] if outcomes else None
 
     def is_known_to(self, *ids: str) -> None:
@@ -108,10 +112,10 @@ class Flushing:
 
 def test_a_flush_is_a_mark_in_the_record():
     flushing = Flushing()
-    [mark] = flushing.record.orders.flushes
+    [mark] = flushing.record.admin_commands.flushes
     assert (mark.prefix, mark.version) == (b"a/", b"v" * 16)
     assert mark.ends_unix_ms == at(0).unix_ms + SETTINGS.tombstone_grace * 1000
-    assert flushing.orders.next_record(flushing.record, at(0)) is None
+    assert flushing.admin_commands.next_record(flushing.record, at(0)) is None
 
 
 def test_a_flush_ends_when_every_living_member_uses_the_record():
@@ -121,7 +125,7 @@ def test_a_flush_ends_when_every_living_member_uses_the_record():
         assert flushing.end(1) is None, late
         flushing.is_known_to(late)
         assert flushing.end(2).failure is None
-        assert not flushing.orders
+        assert not flushing.admin_commands
 
 
 def test_a_silent_member_is_waited_for_while_it_may_act_as_an_owner():
@@ -156,27 +160,29 @@ def test_a_flush_that_another_change_overtook_is_proposed_again():
     flushing = Flushing()
     assert flushing.end(1) is None
     overtaken = flushing.before.next("n2", "n4 removed", remove=["n4"])
-    flushing.orders._etcd.record = overtaken
-    assert flushing.orders.next_record(overtaken, at(2)).orders == flushing.record.orders
+    flushing.admin_commands._etcd.record = overtaken
+    assert flushing.admin_commands.next_record(overtaken, at(2)).admin_commands == flushing.record.admin_commands
 
 
 def test_there_is_room_for_so_many_flushes_and_then_for_one_that_contains_others():
     gossip, record = Gossip(), ring("n1")
-    orders = PendingAdminCommands(SETTINGS, Etcd(record), gossip, gossip.progress)
+    admin_commands = PendingAdminCommands(SETTINGS, Etcd(record), gossip, gossip.progress)
     for number in range(FLUSHES_MAX):
-        assert orders.has_room_for(b"a/%d/" % number, record.orders, at(0))
-        orders.flush(number, FlushRequest(b"a/%d/" % number, b"%016d" % number, timeout_s=20), at(0))
-        record = orders._etcd.record = orders.next_record(record, at(0))
+        assert admin_commands.has_room_for(b"a/%d/" % number, record.admin_commands, at(0))
+        admin_commands.flush(number, FlushRequest(b"a/%d/" % number, b"%016d" % number, timeout_s=20), at(0))
+        record = admin_commands._etcd.record = admin_commands.next_record(record, at(0))
         gossip.progress.publish(record.version, is_copying=False)
-        orders.poll(record, at(0))
-    assert not orders.has_room_for(b"b", record.orders, at(0))
-    assert orders.has_room_for(b"a/", record.orders, at(0))
-    assert orders.has_room_for(b"b", record.orders, at(SETTINGS.tombstone_grace + 1)), "all others have ended"
+        admin_commands.poll(record, at(0))
+    assert not admin_commands.has_room_for(b"b", record.admin_commands, at(0))
+    assert admin_commands.has_room_for(b"a/", record.admin_commands, at(0))
+    assert admin_commands.has_room_for(b"b", record.admin_commands, at(SETTINGS.tombstone_grace + 1)), (
+        "all others have ended"
+    )
 
 
 def test_the_flush_of_a_database_stays_out_of_a_record_of_version_1():
     """Release 0.1 skips the field `database`, and would remove all its keys."""
-    orders = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress)
-    orders.flush(1, FlushRequest(b"", b"v" * 16, timeout_s=20, database=3), at(0))
-    assert orders.next_record(ring(*IDS), at(0)) is None
-    assert orders.next_record(ring(*IDS).upgrade("n1", 2), at(1)).orders.flushes[0].database == 3
+    admin_commands = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress)
+    admin_commands.flush(1, FlushRequest(b"", b"v" * 16, timeout_s=20, database=3), at(0))
+    assert admin_commands.next_record(ring(*IDS), at(0)) is None
+    assert admin_commands.next_record(ring(*IDS).upgrade("n1", 2), at(1)).admin_commands.flushes[0].database == 3

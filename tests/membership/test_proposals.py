@@ -284,7 +284,7 @@ def test_a_member_that_was_last_heard_to_copy_is_asked_once_when_the_ring_has_se
 
 def test_a_step_waits_for_a_member_that_has_restarted_since_it_reported_the_end_of_its_copying():
     side = changing(COPY)
-    side.gossip.change("n5", life_since_s=0.5)
+    side.gossip.change("n5", generation_since_s=0.5)
     assert side.poll(1) is None
     side.gossip.show(COPY, 1, "n5")
     assert side.poll(1.1) == SWITCH
@@ -338,7 +338,7 @@ def test_newcomers_wait_for_a_node_that_gossip_has_just_met_but_not_for_one_that
         side = Side(*IDS)
         side.appears("n5")
         side.gossip.says("n6", "alive")
-        side.gossip.change("n6", life_since_s=met_s)
+        side.gossip.change("n6", generation_since_s=met_s)
         side.gossip.answer(100, *IDS[1:])
         seconds = (1, 1 + JOIN_PAUSE_S, 1 + JOIN_WAIT_MAX_S)
         assert next(second for second in seconds if side.poll(second, n5="add")) == added_s
@@ -459,7 +459,7 @@ def test_the_ring_gets_other_replicas_when_all_members_want_them():
     for node_id in IDS:
         assert side.poll(1) is None
         side.etcd.registrations[node_id] = Registration(member(node_id), 1, 1, (2, SHAPE.virtual_nodes))
-    assert side.poll(1).shape == ReplicationConfig(2, SHAPE.virtual_nodes)
+    assert side.poll(1).config == ReplicationConfig(2, SHAPE.virtual_nodes)
 
 
 # --- whole rings ------------------------------------------------------------------------------------------

@@ -282,15 +282,15 @@ def test_drained_members_stay_drained_through_every_change_of_the_ring():
     drained = first("n1", "n2").amend("n9", "an operator drains n2", AdminCommands(drained=("n2",)))
     assert (drained.number, drained.step, drained.places) == (2, "settled", first("n1", "n2").places)
     copy = drained.next("n1", "n2 removed", remove=["n2"])
-    switch = copy.amend("n1", "another order", copy.orders).advance("n1")
+    switch = copy.amend("n1", "another order", copy.admin_commands).advance("n1")
     for record in (drained, copy, switch, switch.advance("n1")):
-        assert record.orders.drained == ("n2",)
+        assert record.admin_commands.drained == ("n2",)
         assert decode_record(record.text) == record
 
 
 def test_a_record_without_orders_has_the_text_that_older_programs_wrote():
     assert b"drained" not in first("n1").text
-    assert decode_record(first("n1").text).orders == AdminCommands()
+    assert decode_record(first("n1").text).admin_commands == AdminCommands()
 
 
 @pytest.mark.parametrize("drained", [None, "n1", [1], ["a/b"], ["n2", "n1"], ["n1", "n1"], ["x"] * 1000])
@@ -314,28 +314,28 @@ def mark(prefix: bytes, version: int, ends_unix_ms: int = 1000) -> FlushMark:
 
 @given(st.binary(max_size=1024), st.binary(min_size=16, max_size=16), st.integers(0, 1 << 40))
 def test_a_flush_mark_survives_its_text(prefix, version, ends_unix_ms):
-    orders = AdminCommands().with_flush(FlushMark(prefix, version, ends_unix_ms), 0)
-    record = first("n1").amend("n1", "an operator removed keys", orders)
-    assert decode_record(record.text).orders == orders
+    admin_commands = AdminCommands().with_flush(FlushMark(prefix, version, ends_unix_ms), 0)
+    record = first("n1").amend("n1", "an operator removed keys", admin_commands)
+    assert decode_record(record.text).admin_commands == admin_commands
 
 
 def test_a_flush_replaces_marks_of_the_same_keys_and_marks_that_have_ended():
-    orders = (
+    admin_commands = (
         AdminCommands().with_flush(mark(b"a/b", 1), 0).with_flush(mark(b"c", 2, 50), 0).with_flush(mark(b"a/c", 3), 0)
     )
-    assert len(orders.flushes) == 3
-    orders = orders.with_flush(mark(b"a/", 4), 50)
-    assert [item.prefix for item in orders.flushes] == [b"a/"]
-    orders = orders.with_flush(mark(b"a/b", 5), 50)
-    assert [item.prefix for item in orders.flushes] == [b"a/", b"a/b"], "the longer one is newer"
+    assert len(admin_commands.flushes) == 3
+    admin_commands = admin_commands.with_flush(mark(b"a/", 4), 50)
+    assert [item.prefix for item in admin_commands.flushes] == [b"a/"]
+    admin_commands = admin_commands.with_flush(mark(b"a/b", 5), 50)
+    assert [item.prefix for item in admin_commands.flushes] == [b"a/", b"a/b"], "the longer one is newer"
 
 
 def test_a_flush_is_done_when_a_mark_of_at_least_its_keys_and_version_is_there():
-    orders = AdminCommands().with_flush(mark(b"a/", 4), 0)
-    assert orders.has_flushed(mark(b"a/", 4))
-    assert orders.has_flushed(mark(b"a/b", 3))
-    assert not orders.has_flushed(mark(b"a/b", 5))
-    assert not orders.has_flushed(mark(b"a", 3))
+    admin_commands = AdminCommands().with_flush(mark(b"a/", 4), 0)
+    assert admin_commands.has_flushed(mark(b"a/", 4))
+    assert admin_commands.has_flushed(mark(b"a/b", 3))
+    assert not admin_commands.has_flushed(mark(b"a/b", 5))
+    assert not admin_commands.has_flushed(mark(b"a", 3))
 
 
 USABLE = {"prefix": "a%2F", "version": "0" * 32, "ends": 5}
@@ -351,4 +351,6 @@ USABLE = {"prefix": "a%2F", "version": "0" * 32, "ends": 5}
 def test_a_record_with_unusable_flush_marks_is_refused(flushes):
     with pytest.raises(ValueError, match=r"flush|ends"):
         decode_record(changed(first("n1"), flushes=flushes))
-    assert decode_record(changed(first("n1"), flushes=[USABLE])).orders.flushes == (FlushMark(b"a/", bytes(16), 5),)
+    assert decode_record(changed(first("n1"), flushes=[USABLE])).admin_commands.flushes == (
+        FlushMark(b"a/", bytes(16), 5),
+    )

@@ -43,7 +43,7 @@ class Gossip:
 
     def says(self, node_id: NodeId, state: str, *, heard_s: float = 0.0) -> None:
         self.members[node_id] = MemberStatus(member(node_id), 0, 0.0)
-        self.change(node_id, state=state, heard_s=heard_s, life_since_s=-inf)
+        self.change(node_id, state=state, heard_s=heard_s, generation_since_s=-inf)
 
     def change(self, node_id: NodeId, **fields: object) -> None:
         for name, value in fields.items():
@@ -83,8 +83,8 @@ class Etcd:
 
     def __init__(self, record: RingRecord | None, *ids: NodeId) -> None:
         self.record, self.reachable, self.verified_sent_s = record, True, 0.0
-        shape = (SHAPE.replicas, SHAPE.virtual_nodes)
-        self.registrations = {node_id: Registration(member(node_id), 1, 1, shape) for node_id in ids}
+        config = (SHAPE.replicas, SHAPE.virtual_nodes)
+        self.registrations = {node_id: Registration(member(node_id), 1, 1, config) for node_id in ids}
 
     @property
     def ring_version(self) -> RingVersion:

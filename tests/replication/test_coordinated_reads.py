@@ -166,7 +166,7 @@ def test_hedged_reads_have_a_budget():
 
 def test_an_owner_that_is_unfit_for_updates_is_read_last():
     coordinator = build("n1", "n2", "n3")
-    coordinator.updates.fitness.unfit.add("n2")
+    coordinator.updates.outliers.unfit.add("n2")
     assert [call.node_id for call in sends(coordinator.begin(ReadRequest(b"key"), at(1)).effects)] == ["n3"]
 
 

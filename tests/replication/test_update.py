@@ -222,7 +222,7 @@ def test_updates_of_one_turn_share_a_call_from_version_2_on(version, operations)
 def test_a_node_of_the_previous_release_does_not_stand_in_because_it_would_forward_back(old, chosen):
     coordinator = build("n1", "n2", "n3", "n4")
     route(coordinator, old=old)
-    coordinator.updates.fitness.unfit.add("n2")
+    coordinator.updates.outliers.unfit.add("n2")
     request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners == ("n2", "n3", "n4")), "delete")
     assert [call.node_id for call in sends(coordinator.begin(request, at(1)).effects)] == [chosen]
 

@@ -51,4 +51,4 @@ def test_clients_never_take_the_memory_of_replication_and_all_returns_to_zero(st
     for holder in "abcd":
         ledger.bodies.release(holder)
         ledger.responses.release(holder)
-    assert (ledger.in_use(), ledger.bodies.leader, ledger.responses.leader) == ({}, None, None)
+    assert (ledger.in_use(), ledger.bodies.overcommitted, ledger.responses.overcommitted) == ({}, None, None)

@@ -29,7 +29,7 @@ async def info(served, role="admin"):
     return json.loads(await http(served, "GET", "/info", role))
 
 
-async def troubles(served, role="admin"):
+async def error_stats(served, role="admin"):
     return {(row["command"], row["reason"]): row["count"] for row in (await info(served, role))["troubles"]}
 
 
@@ -109,7 +109,7 @@ async def test_http_names_the_type_that_it_cannot_use(served, redis, command, wo
 async def test_data_that_is_no_command_is_counted(served, redis):
     redis.writer.write(b"*1\r\nx\r\n")
     await redis.ended()
-    assert await troubles(served) == {("(connection)", "malformed-request"): 1}
+    assert await error_stats(served) == {("(connection)", "malformed-request"): 1}
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ async def test_a_subscription_to_keyspace_events_succeeds_and_is_named(command, 
     async with serving() as served:
         redis = await served.connect()
         assert await redis([command, name]) == [command.lower().encode(), name.encode(), 1]
-        assert await troubles(served) == ({(command, "no-keyspace-events"): 1} if is_named else {})
+        assert await error_stats(served) == ({(command, "no-keyspace-events"): 1} if is_named else {})
         assert name.encode() not in json.dumps((await info(served))["troubles"]).encode()
 
 
@@ -140,7 +140,7 @@ async def test_what_a_protocol_expects_is_no_trouble(served, redis):
     await http(served, "PUT", "/kv/a", data=b"3", headers={"If-None-Match": "*"})
     await http(served, "GET", "/kv/a", headers={"If-None-Match": "*"})
     await http(served, "POST", "/batch", json=[{"op": "get", "key": "absent"}])
-    assert await troubles(served) == {}
+    assert await error_stats(served) == {}
     assert await section(redis, "errorstats") == {"errorstat_ERR": "count=2", "errorstat_NOSCRIPT": "count=1"}
 
 
@@ -150,7 +150,7 @@ async def test_errors_of_http_are_counted_by_route_and_problem(served):
     await http(served, "PUT", "/kv/a?ttl=soon", data=b"1")
     await http(served, "GET", "/cache/a")
     await http(served, "POST", "/batch", json=[{"op": "get", "key": "away"}, {"op": "get", "key": "away"}, {"op": 1}])
-    assert await troubles(served) == {
+    assert await error_stats(served) == {
         ("GET /kv", "unavailable"): 1, ("PUT /kv", "bad-parameter"): 1, ("GET (other)", "unknown-page"): 1,
         ("POST /batch", "unavailable"): 2, ("POST /batch", "bad-operation"): 1,
     }  # fmt: skip
@@ -173,8 +173,8 @@ async def test_no_role_sees_a_secret_and_monitor_sees_no_text_of_clients():
         assert {
             ("GET", "unauthorized"), ("AUTH", "wrong-token"), ("CONFIG RESETSTAT", "forbidden"),
             ("GET /kv", "unauthorized"), ("JSON.GET", "unknown-command"), ("(unknown)", "unknown-command"),
-        } <= (await troubles(served, "monitor")).keys()  # fmt: skip
-        assert ("ALICE", "unknown-command") in await troubles(served, "read")
+        } <= (await error_stats(served, "monitor")).keys()  # fmt: skip
+        assert ("ALICE", "unknown-command") in await error_stats(served, "read")
 
 
 async def test_the_debug_page_gets_the_notices_that_health_gives_the_same_role():
@@ -339,6 +339,6 @@ async def test_slowlog_has_the_latest_entries_with_shortened_arguments():
 async def test_a_refusal_that_a_script_ignores_is_among_the_troubles(served, redis, keys, text, is_queued):
     words = ["EVAL", text, len(keys), *keys]
     assert (await redis("MULTI", words, "EXEC"))[-1] == [1] if is_queued else await redis(words) == 1
-    [row] = served.api.commands.counts.troubles.rows()
+    [row] = served.api.commands.counts.error_stats.rows()
     assert (row.command, row.reason, row.count) == ("EVAL", "across-keys", 1)
     assert "errorstat_" not in (await redis("INFO errorstats")).decode()

@@ -339,9 +339,9 @@ OWING = pytest.mark.parametrize(
 
 
 def has_parted(served):
-    parting = served.node.hub.parting
-    parting.poll(monotonic_s())
-    return parting.finish(-inf, monotonic_s() + NEVER_S, monotonic_s())
+    shutdown = served.node.hub.shutdown
+    shutdown.poll(monotonic_s())
+    return shutdown.finish(-inf, monotonic_s() + NEVER_S, monotonic_s())
 
 
 @OWING
@@ -357,7 +357,7 @@ async def test_a_node_that_stops_waits_for_a_write_that_publishes(served, redis,
     assert not has_parted(served)
     served.release()
     assert await listener.read() == [b"message", b"news", b"1"]
-    await until(lambda: not served.node.hub.parting.debts)
+    await until(lambda: not served.node.hub.shutdown.debts)
     assert has_parted(served)
 
 

@@ -153,8 +153,8 @@ class CausesRun(RandomFaults):
 
         def done(outcome):
             if outcome.failure is None and outcome.record is None:
-                cause = CAUSES[removal_cause(outcome.ending)]
-                self._judge(key, began_s, self.simulation.now_s, cause, removal_unix_ms(outcome.ending))
+                cause = CAUSES[removal_cause(outcome.removal)]
+                self._judge(key, began_s, self.simulation.now_s, cause, removal_unix_ms(outcome.removal))
 
         self._ask(node_id, ReadRequest(key), done)
 

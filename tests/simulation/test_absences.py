@@ -96,7 +96,7 @@ class Saving(Cluster):
         return [row.member.id for row in self.node(observer).view.members if row.is_restarting]
 
     def outlooks(self):
-        return {self.node(item).comeback.outlook.kind for item in self.simulation.nodes}
+        return {self.node(item).warm_restart.validity.kind for item in self.simulation.nodes}
 
     def settles(self, ids, within_s=15.0):
         def is_settled():
@@ -131,7 +131,7 @@ def test_a_node_keeps_its_place_and_nobody_calls_it_dead(etcd):
     cluster.write_all(b"new")
     cluster.start("n3")
     cluster.settles(THREE, 5)
-    assert cluster.node("n3").comeback.outlook.kind == "single"
+    assert cluster.node("n3").warm_restart.validity.kind == "single"
     assert cluster.kept_places()
     assert values(cluster, "n3") == {b"new"}
     assert not cluster.log("member-suspected") + cluster.log("member-dead")
@@ -306,7 +306,7 @@ def test_without_etcd_at_the_signal_a_node_saves_and_the_ring_stands():
     assert cluster.headers["n3"].stop == ""
     cluster.start("n3")
     cluster.settles(THREE)
-    assert cluster.node("n3").comeback.outlook.stop == UNRECORDED
+    assert cluster.node("n3").warm_restart.validity.stop == UNRECORDED
     assert cluster.kept_places()
 
 
@@ -395,7 +395,7 @@ def test_a_file_does_not_take_over_another_cluster():
     cluster.settles(["n4"])
     cluster.start("n1")
     cluster.settles(["n1", "n4"])
-    assert "from cluster id" in cluster.node("n1").comeback.outlook.reason
+    assert "from cluster id" in cluster.node("n1").warm_restart.validity.reason
 
 
 @pytest.mark.thorough
@@ -408,7 +408,7 @@ def test_a_node_that_never_returns_holds_the_others_up_for_the_grace_time():
     cluster.settles(["n1", "n2"], 6)
     cluster.start("n3")
     cluster.settles(THREE)
-    assert cluster.node("n3").comeback.outlook.kind == "single"
+    assert cluster.node("n3").warm_restart.validity.kind == "single"
 
 
 @thorough
@@ -420,7 +420,7 @@ def test_a_crash_during_the_starts_does_not_end_a_full_stop():
     cluster.wait(12)
     cluster.start("n1", "n3")
     cluster.settles(THREE)
-    assert cluster.node("n3").comeback.outlook.kind == "full"
+    assert cluster.node("n3").warm_restart.validity.kind == "full"
     assert cluster.kept_places()
 
 
@@ -442,7 +442,7 @@ def test_a_full_stop_includes_a_member_that_has_gone_before(goes):
     assert cluster.stop("n1", "n2") == RESTART
     start_in_order(cluster, THREE)
     cluster.settles(THREE)
-    assert [cluster.node(item).comeback.outlook.kind == "full" for item in THREE] == [True, True, False]
+    assert [cluster.node(item).warm_restart.validity.kind == "full" for item in THREE] == [True, True, False]
     assert cluster.kept_places()
 
 

@@ -149,7 +149,7 @@ def test_beside_release_0_3_an_owner_runs_a_copy_even_if_all_are_unfit():
     for node_id in scene.simulation.nodes:
         scene.node(node_id).calls.cluster_version = lambda: 3
         scene.node(node_id).coordinator.routes.writer_of = lambda _version: ""
-    scene.updates(scene.first).fitness.unfit.update(scene.owners(target))
+    scene.updates(scene.first).outliers.unfit.update(scene.owners(target))
     assert scene.run(scene.first, restore) == ["OK"]
 
 

@@ -110,7 +110,7 @@ def test_each_database_is_flushed_alone_and_never_meets_the_limit_on_prefixes(se
     assert filled(cluster) == [*ALL]
     assert ended(cluster, begin_flush(cluster, ALL_DATABASES)).failure is None
     assert filled(cluster) == []
-    assert len(cluster.node("n5").record.orders.flushes) == 1
+    assert len(cluster.node("n5").record.admin_commands.flushes) == 1
 
 
 async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(cluster):

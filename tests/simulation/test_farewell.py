@@ -188,7 +188,7 @@ def return_at_once(cluster):
 def test_a_witness_that_restarts_takes_no_knowledge_with_it(stage, is_confirmed):
     cluster = cut_off_from_n2()
     cluster.drops = lambda caller, effect: caller == "n1" or (caller, effect.node_id) == ("n2", "n1")
-    while cluster.nodes["n3"].node.hub.parting.stage is not stage:
+    while cluster.nodes["n3"].node.hub.shutdown.stage is not stage:
         cluster.wait(0.0001)
     cluster.pause("n1", 0.7)  # So n3 stays until n2 no longer waits for n1.
     result = cluster.submit("n2", PublishRequest([(CHANNEL, b"news", b"unseen")]))

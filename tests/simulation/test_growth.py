@@ -71,7 +71,7 @@ def watched(simulation: SlowNodes, node_id: str) -> list[tuple]:
 def test_a_node_that_joins_makes_few_views_and_push_pulls_however_many_members_it_meets():
     simulation = settled(24)
     simulation.start("new")
-    seen, cluster = watched(simulation, "new"), simulation.nodes["new"].node.cluster
+    seen, cluster = watched(simulation, "new"), simulation.nodes["new"].node.reconciler
     cluster.reconcile = Mock(wraps=cluster.reconcile)
     simulation.run_until(6.2)
     effects = [effect for _, effects in seen for effect in effects]
@@ -87,7 +87,7 @@ def test_no_slice_of_a_ring_runs_while_the_lease_is_being_renewed():
     node.etcd.session.keep_alive.in_flight = True
     simulation.start("new")
     simulation.run_until(8)
-    assert ("new" in node.cluster.record.ids, "new" in node.record.ids) == (True, False)
+    assert ("new" in node.reconciler.record.ids, "new" in node.record.ids) == (True, False)
     node.etcd.session.keep_alive.in_flight = False
     simulation.run_until(10)
     assert "new" in node.record.ids

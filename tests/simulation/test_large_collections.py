@@ -79,7 +79,7 @@ def test_a_read_fetches_a_long_change_only_to_repair_with_it(scene):
         assert (len(read.best) < 1000) == is_brief
         scene.drop(Operation.WRITE, to=[scene.third])
         scene.run(scene.first, hset(more))
-    assert scene.fetcher(scene.third).steps_taken == 0
+    assert scene.fetcher(scene.third).deltas_applied == 0
 
 
 @pytest.mark.slow
@@ -112,7 +112,7 @@ def test_a_replica_that_has_missed_changes_gets_them_from_the_log(scene):
     scene.change(1)
     scene.wait(0.2)
     scene.assert_replicated()
-    assert (scene.fetcher(scene.third).steps_taken, scene.fetcher(scene.third).snapshots_taken) == (1, 0)
+    assert (scene.fetcher(scene.third).deltas_applied, scene.fetcher(scene.third).snapshots_taken) == (1, 0)
 
 
 @pytest.mark.slow

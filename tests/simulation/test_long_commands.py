@@ -37,7 +37,7 @@ def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behi
     assert sorted(scene.end_of(result) for result in behind) == [[number + 1] for number in range(len(behind))]
     scene.fields |= MORE | {b"n": b"%d" % len(behind)}
     scene.assert_replicated()
-    assert not any(scene.updates(node_id).fitness.unfit for node_id in scene.simulation.nodes)
+    assert not any(scene.updates(node_id).outliers.unfit for node_id in scene.simulation.nodes)
 
 
 @pytest.mark.thorough
@@ -101,7 +101,7 @@ def test_a_key_that_expires_between_two_slices_does_not_return(scene):
 @pytest.mark.thorough
 def test_a_round_of_another_node_between_two_slices_is_not_lost(scene):
     long = scene.begin_long(scene.first, hset(MORE))
-    scene.updates(scene.second).fitness.unfit.add(scene.first)
+    scene.updates(scene.second).outliers.unfit.add(scene.first)
     scene.change(1, by=scene.second)
     assert scene.share(scene.first).tasks
     assert scene.end_of(long) == [len(MORE)]
@@ -115,11 +115,11 @@ def test_a_long_command_returns_to_the_first_owner_when_that_runs_updates_again(
     monkeypatch.setattr(dispatch, "EXTRA_S", 1.0)
     scene = Slow(monkeypatch, slice_s=0.02)
     coordinator = getattr(scene, role)
-    scene.updates(coordinator).fitness.unfit.add(scene.first)
-    monkeypatch.setattr(scene.updates(coordinator).fitness, "doubt", lambda *_: None)
+    scene.updates(coordinator).outliers.unfit.add(scene.first)
+    monkeypatch.setattr(scene.updates(coordinator).outliers, "doubt", lambda *_: None)
     long = scene.begin(coordinator, block(hset(MORE)))
     scene.until(lambda: scene.share(scene.second).slice_count >= 3 * SHORT_TURNS_MAX + 3)
-    scene.updates(coordinator).fitness.unfit.clear()
+    scene.updates(coordinator).outliers.unfit.clear()
     scene.keep_sending([scene.first], block([b"hincrby", KEY, b"n", b"1"]), 0.1)
     assert scene.end_of(long) == [len(MORE)]
 
@@ -154,7 +154,7 @@ def test_only_a_few_long_commands_hold_memory_and_all_end(scene, monkeypatch):
     results = [scene.begin(scene.outsider, block(hset(FIELDS, key))) for key in keys]
     scene.until(lambda: len(scene.share(scene.first).tasks) == len(keys))
     tasks = scene.share(scene.first).tasks
-    assert [task.decision._paused is not None for task in tasks].count(True) == 2
+    assert [task.evaluation._paused is not None for task in tasks].count(True) == 2
     assert [scene.end_of(result) for result in results] == [[len(FIELDS)]] * len(keys)
 
 
@@ -212,7 +212,7 @@ def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkey
     monkeypatch.setattr(outliers, "LATE_LOADED_ROUND_TRIPS", 0)
     monkeypatch.setattr(outliers, "LATE_MAX", 1)
     scene.begin_long(scene.first, hset(MORE))
-    scene.updates(scene.outsider).fitness.doubt(scene.first, scene.simulation.instant())
+    scene.updates(scene.outsider).outliers.doubt(scene.first, scene.simulation.instant())
     scene.begin(scene.outsider, ReadRequest(KEY))  # It ends the turn.
     scene.wait(0.5)
     assert scene.share(scene.first).tasks

@@ -89,7 +89,7 @@ def named(scene):
     asked = [(scene.outsider, None), (scene.first, None), (scene.third, "all")]
     outcomes = [scene.ask(node_id, ReadRequest(KEY, quorum), SOON_S) for node_id, quorum in asked]
     assert {(outcome.failure, outcome.record) for outcome in outcomes} == {(None, None)}
-    found = {(CAUSES[removal_cause(outcome.ending)], removal_unix_ms(outcome.ending)) for outcome in outcomes}
+    found = {(CAUSES[removal_cause(outcome.removal)], removal_unix_ms(outcome.removal)) for outcome in outcomes}
     assert found == {explained(scene)[:2]}
     return found.pop()
 
@@ -100,7 +100,7 @@ def test_reads_and_the_explanation_name_the_cause_the_time_and_the_node(scene, c
     ENDS[cause](scene)
     after_ms = scene.simulation.instant().unix_ms
     found, unix_ms = named(scene)
-    assert found == cause == CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY, "1"), SOON_S).ending)]
+    assert found == cause == CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY, "1"), SOON_S).removal)]
     assert before_ms <= unix_ms <= after_ms
     assert explained(scene).node_id == {"evicted": scene.second, "deleted": scene.outsider}.get(cause, "")
 
@@ -152,7 +152,7 @@ def test_after_a_death_the_explanation_keeps_a_cause_that_a_read_through_the_new
     scene.simulation.crash(scene.third)
     scene.wait(15.0)
     (heir,) = {*scene.node(scene.first).ring.owners(SLOT)} - {scene.first, scene.second}
-    assert CAUSES[removal_cause(scene.ask(heir, ReadRequest(KEY), SOON_S).ending)] == "unknown"
+    assert CAUSES[removal_cause(scene.ask(heir, ReadRequest(KEY), SOON_S).removal)] == "unknown"
     assert explained(scene).cause == cause
 
 
@@ -182,7 +182,7 @@ def cause_after_a_forgotten_write(scene, cause):
             scene.node(owner).store.discard(0, b"%d" % number, bytes(15) + b"\2")
         assert scene.node(owner).store.ghost(SLOT, KEY) is None
     scene.ask(scene.third, ReadRequest(KEY, "all"), SOON_S)
-    return CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY), SOON_S).ending)]
+    return CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY), SOON_S).removal)]
 
 
 @pytest.mark.thorough
@@ -215,7 +215,7 @@ def test_each_named_cause_is_true_through_kills_restarts_and_rebalancing(seed):
 
 
 MUTANTS = {
-    "each tombstone is a deletion": (updater, "retold", lambda _ending: updater.DELETION),
+    "each tombstone is a deletion": (updater, "retold", lambda _removal: updater.DELETION),
     "a flush is blamed for forgotten writes": (ForgottenGhosts, "is_all_before", lambda *_: True),
 }
 

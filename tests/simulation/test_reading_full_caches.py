@@ -32,7 +32,7 @@ def crawl(cluster, keys):
 
 
 def censuses(cluster):
-    return cluster.total(lambda node: node.rebalancing.holders.census_number)
+    return cluster.total(lambda node: node.rebalancing.holders.scan_number)
 
 
 @thorough

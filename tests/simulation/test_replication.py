@@ -66,8 +66,8 @@ def test_a_sloppy_write_succeeds_with_one_owner_and_a_strict_one_is_refused(clus
     outcome = cluster.ask("n1", WriteRequest(key, b"sloppy", is_sloppy=True))
     assert outcome.failure is None
     assert outcome.hinted
-    stand_ins = [node_id for node_id in IDS if node_id not in (*owners, "n1")]
-    assert any(cluster.node(node_id).hints.targets_of(key) for node_id in stand_ins), "another live node has it"
+    fallbacks = [node_id for node_id in IDS if node_id not in (*owners, "n1")]
+    assert any(cluster.node(node_id).hints.targets_of(key) for node_id in fallbacks), "another live node has it"
     cluster.simulation.etcd_up = True
     for node_id in gone:
         cluster.simulation.start(node_id)
@@ -304,7 +304,7 @@ def test_an_explanation_shows_the_state_of_each_replica(cluster):
 def let_two_nodes_make_updates(cluster: Cluster) -> None:
     """Make two nodes take themselves for the first live owner of every key, as it can happen while a ring changes."""
     for node_id in ("n1", "n2"):
-        cluster.node(node_id).coordinator.updates.fitness.unfit.update({*IDS} - {node_id})
+        cluster.node(node_id).coordinator.updates.outliers.unfit.update({*IDS} - {node_id})
 
 
 @pytest.mark.thorough

@@ -237,7 +237,7 @@ def test_another_number_of_virtual_nodes_loses_no_key(cluster):
         simulation.start(node_id)
         cluster.wait(4)
     cluster.wait(4)
-    assert cluster.node("n1").record.shape.virtual_nodes == simulation.settings.virtual_nodes
+    assert cluster.node("n1").record.config.virtual_nodes == simulation.settings.virtual_nodes
     assert cluster.read_all("n1") == []
 
 

@@ -81,7 +81,7 @@ def test_a_put_outlasts_many_rounds():
 def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
     scene = Scene()
     for node_id in IDS:
-        scene.updates(node_id).fitness.unfit.update({*IDS} - {node_id})
+        scene.updates(node_id).outliers.unfit.update({*IDS} - {node_id})
     client, now_s = UpdateClient(scene.simulation), scene.simulation.now_s
     for number in range(300):
         client.start(now_s + number * 0.008, now_s + number * 0.008 + 0.001)
@@ -97,7 +97,7 @@ def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_o
     simulation, slow, restarted, rival = scene.simulation, scene.first, scene.second, scene.third
     scene.ask(slow, increment(quorum="all"))
     simulation.cuts[slow, rival] = simulation.cuts[rival, slow] = True
-    scene.updates(rival).fitness.unfit.update((slow, restarted))
+    scene.updates(rival).outliers.unfit.update((slow, restarted))
     rounds, other_bytes = scene.updates(slow).rounds, 1 << 40
     rounds.waits.reserve(other_bytes)  # The round waits for room after its first phase.
     late = scene.begin(slow, increment())
@@ -163,7 +163,7 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
         assert scene.unfit() == [scene.first]
         scene.wait(2 * PROBE_S)
         assert scene.unfit() == []
-        assert scene.updates(scene.outsider).fitness._recoveries[scene.first].passes == passes
+        assert scene.updates(scene.outsider).outliers._recoveries[scene.first].passes == passes
     assert scene.value() == 3
     assert scene.updates(scene.second).rounds.update_count == 4  # Its first read was slow, which caused a probe.
 

@@ -26,7 +26,7 @@ class Scene(Cluster):
         return self.node(node_id).coordinator.updates
 
     def unfit(self):
-        return [*self.updates(self.outsider).fitness.unfit]
+        return [*self.updates(self.outsider).outliers.unfit]
 
     def together(self, node_id, *requests, wait_s=0.1):
         results = [self.begin(node_id, request) for request in requests]

@@ -43,11 +43,11 @@ class Scene:
         self.store.expire(START_MS + at_ms, 100)
 
     def told(self, at_ms):
-        mark = self.store.current(SLOT, KEY, START_MS + at_ms, with_ending=True)[1]
+        mark = self.store.current(SLOT, KEY, START_MS + at_ms, with_removal=True)[1]
         assert mark[:VERSION_BYTES] == self.store.current(SLOT, KEY, START_MS + at_ms)[1]
-        ending = mark[VERSION_BYTES:]
-        assert ending == self.store.read(SLOT, KEY, START_MS + at_ms)[1]
-        return CAUSES[removal_cause(ending)], removal_unix_ms(ending) - START_MS if ending else None
+        removal = mark[VERSION_BYTES:]
+        assert removal == self.store.read(SLOT, KEY, START_MS + at_ms)[1]
+        return CAUSES[removal_cause(removal)], removal_unix_ms(removal) - START_MS if removal else None
 
 
 ENDS = {

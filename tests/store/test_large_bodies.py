@@ -126,10 +126,10 @@ def test_steps_join_and_a_malformed_one_is_refused():
     assert not record_is_valid(pack_record(b"1" * 16, first[-42:], extensions=head_extensions(ValueType.HASH)))
 
 
-def in_slices(step, body):
+def in_slices(delta, body):
     """Return the body after a step, and the work of each slice."""
     meter, ends = Meter(), [0]
-    sliced = Sliced(applying(step, body, meter))
+    sliced = Sliced(applying(delta, body, meter))
     while not sliced.advance():
         ends.append(meter.work)
     return sliced.result(), [end - start for start, end in pairwise([*ends, meter.work])]
@@ -178,12 +178,12 @@ class Writer:
     """Makes the heads of one collection."""
 
     def __init__(self):
-        self.clock, self.state, self.body = HybridLogicalClock("n1"), NO_REVISION, empty_body(is_ranked=False)
+        self.clock, self.revision, self.body = HybridLogicalClock("n1"), NO_REVISION, empty_body(is_ranked=False)
 
     def head(self, changes):
-        base, self.state, self.body = self.state, self.clock.stamp_update(NOW_MS), self.body.changed(changes)
-        step = pack_delta(base, self.state, changes, self.body)
-        return pack_record(self.state, step, extensions=head_extensions(ValueType.HASH))
+        base, self.revision, self.body = self.revision, self.clock.stamp_update(NOW_MS), self.body.changed(changes)
+        delta = pack_delta(base, self.revision, changes, self.body)
+        return pack_record(self.revision, delta, extensions=head_extensions(ValueType.HASH))
 
 
 def make_store(size_bytes):
@@ -205,9 +205,9 @@ def test_the_log_and_past_states_stay_within_their_share_and_end():
         assert 0 < store.bodies.kept_bytes == store.bytes_used - store.values.bytes_used <= store.bytes_max / 32
     holding = store.bodies.holdings[KEY]
     assert holding.body.count == 500
-    assert len(holding.states(100)) < len(holding.log) < 50
+    assert len(holding.revisions(100)) < len(holding.log) < 50
     store.expire(NOW_MS + LOG_MS + 1, 100)
-    assert (store.bodies.kept_bytes, holding.states(2), holding.log) == (0, [writer.state], {})
+    assert (store.bodies.kept_bytes, holding.revisions(2), holding.log) == (0, [writer.revision], {})
     store.check_invariants()
 
 
@@ -237,16 +237,16 @@ def alive_bytes(trees):
 @pytest.mark.parametrize("seed", range(6))
 def test_earlier_states_are_charged_for_the_leaves_that_they_keep_alive(seed):
     """Some members are far above the average, and one in a while above the whole share of past states."""
-    store, writer, rng, states = make_store(4 << 20), Writer(), random.Random(seed), []
+    store, writer, rng, revisions = make_store(4 << 20), Writer(), random.Random(seed), []
     store.apply(SLOT, KEY, writer.head({b"%d" % number: b"" for number in range(1000)}), NOW_MS)
     for turn in range(150):
         value = rng.choice([None, b"small", bytes(20_000), bytes(20_000), bytes(100_000)])
         store.apply(SLOT, KEY, writer.head({b"%d" % rng.randrange(5): value}), NOW_MS + turn)
         store.scheduler.end_turn(Instant(0, NOW_MS))
-        states.append(writer.state)
+        revisions.append(writer.revision)
         if seed % 2 and rng.random() < 0.05:
-            store.bodies.pin(writer.state)
-        trees = [found.entries for state in states if (found := store.bodies.find(KEY, state))]
+            store.bodies.pin(writer.revision)
+        trees = [found.entries for revision in revisions if (found := store.bodies.find(KEY, revision))]
         log_bytes = sum(map(len, store.bodies.holdings[KEY].log.values()))
         kept_bytes = alive_bytes(trees) - alive_bytes(trees[-1:]) + log_bytes
         assert kept_bytes <= store.bodies.kept_bytes <= kept_bytes + 5000 * len(trees) + 250_000
@@ -272,9 +272,9 @@ def test_a_snapshot_that_takes_the_steps_between_its_pages_ends_as_the_latest_st
                 start = rng.choice([0, rng.randrange(changed.count), changed.count - 1])
                 stop = min(changed.count, start + rng.choice([1, 30]))
                 pairs.append(pack_cut(start, stop, changed.span(start, stop)))
-            step = delta_of(NO_REVISION, b"1" * 16, pairs, body)
-            body = at_once(applying(step, body, Meter()))
-            snapshot.move(b"", at_once(applying(step, snapshot.body(), Meter(), is_prefix=True)))
+            delta = delta_of(NO_REVISION, b"1" * 16, pairs, body)
+            body = at_once(applying(delta, body, Meter()))
+            snapshot.move(b"", at_once(applying(delta, snapshot.body(), Meter(), is_prefix=True)))
             source = rng.choice([body, empty_body(is_ranked=is_ranked).changed(body.items(0, body.count))])
             page, following = source.page(snapshot.start)
             assert snapshot.takes(page, following)
@@ -286,8 +286,8 @@ def test_pinned_states_give_way_to_values_when_they_are_idle_but_a_lent_one_not_
     store, writer = make_store(1 << 20), Writer()
     for keep in store.bodies.pin, store.bodies.lend:
         store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(1000) for number in range(200)}), NOW_MS)
-        keep(writer.state)
-    pinned, lent = store.bodies.holdings[KEY].states(2)[::-1]
+        keep(writer.revision)
+    pinned, lent = store.bodies.holdings[KEY].revisions(2)[::-1]
     store.apply(SLOT, KEY, pack_record(writer.clock.stamp(NOW_MS), b"", tombstone=True), NOW_MS)
     store.expire(NOW_MS, 1)
     assert store.bodies.kept_bytes > 400_000
@@ -297,7 +297,7 @@ def test_pinned_states_give_way_to_values_when_they_are_idle_but_a_lent_one_not_
         for key in map(b"%d".__mod__, names):
             store.apply(key_slot(key), key, pack_record(writer.clock.stamp(now_ms), bytes(10_000)), now_ms)
         store.check_invariants()
-        return [store.bodies.find(KEY, state) is not None for state in (pinned, lent)]
+        return [store.bodies.find(KEY, revision) is not None for revision in (pinned, lent)]
 
     assert fill(range(70), NOW_MS) == [False, True]
     assert store.evictions == 0

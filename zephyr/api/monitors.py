@@ -36,13 +36,13 @@ class Monitors:
     def __init__(self) -> None:
         self.watchers: dict[Caller, MonitorClient] = {}
 
-    def show(self, source: Caller, database: int, words: list[bytes], count: int) -> None:
+    def show(self, source: Caller, database: int, argv: list[bytes], count: int) -> None:
         """Send a request of `count` words that begins with these. They must hold no secret.
 
         A monitor does not see its own commands: the line of a RESET would arrive when it expects none.
         """
         seconds, microseconds = divmod(time.time_ns() // 1000, 1_000_000)
-        line = f"+{seconds}.{microseconds:06d} [{database} {source.address}] {_quoted(words, count)}\r\n".encode()
+        line = f"+{seconds}.{microseconds:06d} [{database} {source.address}] {_quoted(argv, count)}\r\n".encode()
         for caller, watcher in [*self.watchers.items()]:
             if caller.token.role < Role.ADMIN:
                 del self.watchers[caller]
@@ -51,10 +51,10 @@ class Monitors:
                 watcher.send(line)
 
 
-def _quoted(words: list[bytes], count: int) -> str:
+def _quoted(argv: list[bytes], count: int) -> str:
     """Write words as Redis does: in printable ASCII, which is safe in a simple string and in a terminal."""
     texts: list[str] = []
-    for word in words[:WORDS_MAX]:
+    for word in argv[:WORDS_MAX]:
         text = word[:WORD_BYTES_MAX].decode("latin-1").translate(_ESCAPES)
         texts.append(text if len(word) <= WORD_BYTES_MAX else f"{text}... ({len(word) - WORD_BYTES_MAX} more bytes)")
     if count > len(texts):

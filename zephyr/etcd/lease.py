@@ -148,7 +148,7 @@ class EtcdMembership:
     @property
     def is_calling(self) -> bool:
         """Whether any call is under way."""
-        return any(duty.in_flight for duty in self._duties())
+        return any(retried.in_flight for retried in self._duties())
 
     @property
     def ring_version(self) -> RingVersion:
@@ -169,7 +169,7 @@ class EtcdMembership:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has something to do."""
-        due_s = min((duty.due_s for duty in self._duties() if not duty.in_flight), default=inf)
+        due_s = min((retried.due_s for retried in self._duties() if not retried.in_flight), default=inf)
         return min(due_s, self._leave_deadline_s)
 
     def _duties(self) -> tuple[RetriedCall, ...]:
@@ -191,16 +191,16 @@ class EtcdMembership:
         self.mirror.snapshot.want(now.monotonic_s)
         return self.poll(now)
 
-    def announce(self, member: Member, now: Instant, silent_lives: tuple[int, ...] = ()) -> list[Effect]:
+    def announce(self, member: Member, now: Instant, silent_generations: tuple[int, ...] = ()) -> list[Effect]:
         """Register this node with its new state, address, weight, zone or epoch.
 
-        `silent_lives` has the epochs of other lives of its id that did not answer when gossip asked them.
+        `silent_generations` has the epochs of other lives of its id that did not answer when gossip asked them.
         """
         if (
             member is self.session.member or member == self.session.member
-        ) and silent_lives == self.session.silent_lives:
+        ) and silent_generations == self.session.silent_generations:
             return []
-        self.session.member, self.session.silent_lives = member, silent_lives
+        self.session.member, self.session.silent_generations = member, silent_generations
         self.change_count += 1
         return self._plan(now)
 
@@ -303,13 +303,13 @@ class EtcdMembership:
         if event.tag == "probe":
             self._probe.succeed()
             return [*notes, *self._plan(now)]
-        duty = self._propose if event.tag == "ring" else self.session.register
-        if duty is self._propose:
-            duty.succeed()
+        retried = self._propose if event.tag == "ring" else self.session.register
+        if retried is self._propose:
+            retried.succeed()
             self.request_check(now)  # The watch reports the record. The check notices a watch that reports nothing.
             return [*notes, *self._plan(now)]
         if not event.succeeded:
-            duty.fail(now.monotonic_s, self._rng)
+            retried.fail(now.monotonic_s, self._rng)
             self.mirror.is_synced = False  # Another value is there. A snapshot shows it.
             return [*notes, *self._plan(now)]
         self.change_count += 1
@@ -323,17 +323,17 @@ class EtcdMembership:
 
     def on_failed(self, event: EtcdCallFailed, now: Instant) -> list[Effect]:
         """Report a failed call, and plan the next try."""
-        duty = self._duty_of(event.effect)
-        if duty is None or not duty.in_flight:
+        retried = self._retried_call_of(event.effect)
+        if retried is None or not retried.in_flight:
             return []
         if isinstance(event.effect, KeepLeaseAlive) and event.effect.lease_id != self.session.lease_id:
-            duty.in_flight = False  # A call for a former lease says nothing about the current one.
+            retried.in_flight = False  # A call for a former lease says nothing about the current one.
             return self._plan(now)
-        duty.fail(now.monotonic_s, self._rng)
-        if duty is self._propose:
-            duty.cancel()  # A member proposes the change again if it is still needed.
-        if event.definite and duty in (self.session.register, self._propose, self._probe, self.session.grant):
-            return [*self._refused(duty, event.reason, now), *self._plan(now)]
+        retried.fail(now.monotonic_s, self._rng)
+        if retried is self._propose:
+            retried.cancel()  # A member proposes the change again if it is still needed.
+        if event.definite and retried in (self.session.register, self._propose, self._probe, self.session.grant):
+            return [*self._refused(retried, event.reason, now), *self._plan(now)]
         notes: list[Effect] = []
         if self.reachable:
             self._reason_since_s = now.monotonic_s
@@ -346,12 +346,12 @@ class EtcdMembership:
         self._reason = event.reason
         return [*notes, *self._plan(now)]
 
-    def _refused(self, duty: RetriedCall, reason: str, now: Instant) -> list[Effect]:
+    def _refused(self, retried: RetriedCall, reason: str, now: Instant) -> list[Effect]:
         """Handle an answer in which etcd refuses to write.
 
         The lease may have ended, or etcd may have no space left.
         """
-        if duty is self.session.register:
+        if retried is self.session.register:
             self.session.on_registration_refused(now)
         self._probe.due_s = now.monotonic_s + PROBE_AFTER_S
         if self.refusal == reason:
@@ -388,15 +388,15 @@ class EtcdMembership:
         """Decide which calls are needed now, then start those that are due."""
         at_s = now.monotonic_s
         if self.left:
-            for duty in self._duties():
-                if duty is not self._propose:  # The last members that leave still take themselves out of the ring.
-                    duty.cancel()
+            for retried in self._duties():
+                if retried is not self._propose:  # The last members that leave still take themselves out of the ring.
+                    retried.cancel()
             self._leave_deadline_s = inf
             return self.poll(now)
         if not self.mirror.is_synced:
             self.mirror.snapshot.want(at_s)
-            for duty in (self.mirror.check, self.session.register, self._propose):
-                duty.cancel()
+            for retried in (self.mirror.check, self.session.register, self._propose):
+                retried.cancel()
         if self._leaving:
             self.session.register.cancel()
             if not self.session.lease_id:
@@ -407,7 +407,7 @@ class EtcdMembership:
             self.session.plan(at_s)
         return self.poll(now)
 
-    def _duty_of(self, effect: EtcdEffect) -> RetriedCall | None:
+    def _retried_call_of(self, effect: EtcdEffect) -> RetriedCall | None:
         match effect:
             case ReadSnapshot():
                 return self.mirror.snapshot

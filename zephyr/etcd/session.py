@@ -39,7 +39,7 @@ class EtcdSession:
     def __init__(self, settings: Settings, member: Member, mirror: EtcdMirror) -> None:
         self.member = member
         """This node as it should be registered."""
-        self.silent_lives: tuple[int, ...] = ()
+        self.silent_generations: tuple[int, ...] = ()
         """Epochs of other processes with this node's id that did not answer when gossip asked them."""
         self.cluster = "", 1
         """Id and version of this node's cluster."""
@@ -92,7 +92,7 @@ class EtcdSession:
             own is not None
             and own.member.gossip != self.member.gossip
             and own.member.epoch != self.member.epoch
-            and own.member.epoch not in self.silent_lives
+            and own.member.epoch not in self.silent_generations
         )
 
     def poll(self, now: Instant) -> list[Effect]:

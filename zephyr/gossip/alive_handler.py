@@ -22,12 +22,12 @@ from zephyr.protocol.model import Address, Instant, Member
 class AliveHandler:
     """Orders such statements by boot epoch and incarnation, and applies the new ones."""
 
-    def __init__(self, context: GossipContext, verdicts: SuspicionHandler, duplicates: IdConflicts) -> None:
+    def __init__(self, context: GossipContext, suspicion_handler: SuspicionHandler, id_conflicts: IdConflicts) -> None:
         self._own = context.own
         self._table = context.table
         self._outbox = context.outbox
-        self._verdicts = verdicts
-        self._duplicates = duplicates
+        self._suspicion_handler = suspicion_handler
+        self._id_conflicts = id_conflicts
 
     def on_alive(self, message: Alive, now: Instant, packet: Packet | None = None, source: Address = "") -> None:
         """Handle the statement that a member is alive.
@@ -63,7 +63,9 @@ class AliveHandler:
                 self._answer_stale(record, member.epoch, packet, source, now)
             return
         if member.epoch > record.member.epoch and member.gossip != record.member.gossip and record.live_index >= 0:
-            self._duplicates.ask_known_life(record, member.gossip, partial(self._accept_alive, record, message), now)
+            self._id_conflicts.ask_known_generation(
+                record, member.gossip, partial(self._accept_alive, record, message), now
+            )
             return
         self._accept_alive(record, message, now)
 
@@ -76,19 +78,22 @@ class AliveHandler:
     def _accept_alive(self, record: MemberEntry, message: Alive, now: Instant) -> None:
         """Accept a member's statement about itself that is newer than the known one."""
         member = message.member
-        is_new_life = member.epoch > record.member.epoch
+        is_new_generation = member.epoch > record.member.epoch
         before, known = record.state, record.member
         record.member, record.incarnation, record.alive_message = member, message.incarnation, None
         record.learn_extensions(known)
         record.learn_extensions(record.greeting)
-        if is_new_life:
-            record.phi_estimate, record.life_since_s = None, now.monotonic_s
+        if is_new_generation:
+            record.phi_estimate, record.generation_since_s = None, now.monotonic_s
         record.clear_exit()
-        self._verdicts.set_state(record, "alive", now)
+        self._suspicion_handler.set_state(record, "alive", now)
         self._outbox.spread(member.id, record.alive(), now)
-        if before in ("dead", "left") or is_new_life:
+        if before in ("dead", "left") or is_new_generation:
             self._outbox.note(
-                now, "member-alive", member.id, "restarted" if is_new_life else f"was called {before}, and refuted"
+                now,
+                "member-alive",
+                member.id,
+                "restarted" if is_new_generation else f"was called {before}, and refuted",
             )
         elif before == "suspect":
             self._outbox.note(now, "member-refuted", member.id, f"incarnation {message.incarnation}")
@@ -100,7 +105,7 @@ class AliveHandler:
         stay dead after it missed an accusation, or restarted with its clock set back.
         """
         if epoch < record.member.epoch and record.state != "left":
-            self._duplicates.report(packet, source or record.member.gossip, now)
+            self._id_conflicts.report(packet, source or record.member.gossip, now)
             self._outbox.answer(packet, source, [record.alive()])
         elif record.state != "alive":
             self._outbox.answer(packet, source, [record.accusation(self._own.member.id)], with_broadcasts=True)
@@ -112,7 +117,7 @@ class AliveHandler:
         """
         other, mine = message.member, self._own.member
         if other.gossip != mine.gossip:
-            self._duplicates.on_other_life(other, now)
+            self._id_conflicts.on_other_generation(other, now)
         elif other.epoch > mine.epoch:  # No other process can answer at this socket.
             self._own.outlive(other.epoch, now)
         elif other.epoch == mine.epoch and self._hides_own(message):
@@ -138,16 +143,16 @@ class AliveHandler:
             return
         # A later life came and left before this node heard of it.
         if message.epoch > record.member.epoch and record.live_index >= 0:
-            self._duplicates.ask_known_life(record, "", partial(self._end_life, record, message), now)
+            self._id_conflicts.ask_known_generation(record, "", partial(self._end_generation, record, message), now)
         elif message.epoch > record.member.epoch or record.state != "left":
-            self._end_life(record, message, now)
+            self._end_generation(record, message, now)
 
-    def _end_life(self, record: MemberEntry, message: Left, now: Instant) -> None:
+    def _end_generation(self, record: MemberEntry, message: Left, now: Instant) -> None:
         """Accept the goodbye of the known life or of a later one."""
         if message.epoch > record.member.epoch:
             record.member, record.incarnation = replace(record.member, epoch=message.epoch), message.incarnation
-            record.phi_estimate, record.alive_message, record.life_since_s = None, None, now.monotonic_s
-        self._verdicts.set_state(record, "left", now)
+            record.phi_estimate, record.alive_message, record.generation_since_s = None, None, now.monotonic_s
+        self._suspicion_handler.set_state(record, "left", now)
         self._outbox.spread(message.id, encode_message(message), now)
-        self._verdicts.schedule_forget(record, now)
+        self._suspicion_handler.schedule_forget(record, now)
         self._outbox.note(now, "member-left", message.id, "said goodbye")

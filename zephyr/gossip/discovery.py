@@ -48,9 +48,9 @@ INTRODUCE_RETRY_S = 2.0
 class Discovery:
     """The attempts to reach other members, and the members that another source named last."""
 
-    def __init__(self, context: GossipContext, duplicates: IdConflicts, rng: random.Random) -> None:
+    def __init__(self, context: GossipContext, id_conflicts: IdConflicts, rng: random.Random) -> None:
         self._own = context.own
-        self._duplicates = duplicates
+        self._id_conflicts = id_conflicts
         self._pace = context.pace
         self._settings = context.settings
         self._table = context.table
@@ -161,7 +161,7 @@ class Discovery:
         self._introducing = True
         for member in strangers[:JOIN_ADDRESSES_MAX]:
             if member.id == self._own.member.id:
-                self._duplicates.on_other_life(member, now)
+                self._id_conflicts.on_other_generation(member, now)
             else:
                 self._outbox.sync_with(member.gossip)
         self._timers.at(now.monotonic_s + INTRODUCE_RETRY_S, self._introduce)
@@ -177,7 +177,7 @@ class Discovery:
     def is_stranger(self, member: Member) -> bool:
         """Return whether gossip does not know this life of a member."""
         if member.id == self._own.member.id:
-            known = (self._own.member.epoch, *self._duplicates.silent_lives)
+            known = (self._own.member.epoch, *self._id_conflicts.silent_generations)
             return member.gossip != self._own.member.gossip and member.epoch not in known
         record = self._table.members.get(member.id)
         # The known earlier life may die. No node would contact the later life then.

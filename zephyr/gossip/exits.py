@@ -46,9 +46,9 @@ EXIT_PING_REMEMBERED_S = 5.0
 class ExitDetector:
     """The evidence that this node collects, and the testimony of other witnesses. Each `MemberEntry` keeps its own."""
 
-    def __init__(self, context: GossipContext, pings: PingHandler, verdicts: SuspicionHandler) -> None:
+    def __init__(self, context: GossipContext, pings: PingHandler, suspicion_handler: SuspicionHandler) -> None:
         self._pings = pings
-        self._verdicts = verdicts
+        self._suspicion_handler = suspicion_handler
         self._own = context.own
         self._health = context.health
         self._settings = context.settings
@@ -62,7 +62,7 @@ class ExitDetector:
         """Ping the member by UDP at once, because a lost connection alone is no evidence."""
         record = self._table.members.get(event.node_id)
         if record is not None and not event.is_goodbye:
-            is_settled = now.monotonic_s >= record.life_since_s + LIFE_SETTLED_S
+            is_settled = now.monotonic_s >= record.generation_since_s + LIFE_SETTLED_S
             record.ended_epoch = record.member.epoch if is_settled else -1
             self._check(record, now)
 
@@ -126,13 +126,13 @@ class ExitDetector:
             for other in self._table.some(GOSSIP_FANOUT, member.id):
                 self._outbox.send(other.member.gossip, [encoded])
             self._pass_on(message, now)
-            self._verdicts.accuse(record, now)
+            self._suspicion_handler.accuse(record, now)
         suspicion = record.suspicion
         if suspicion is None or suspicion.exit_deadline_s is not None:
             return
         if len(record.exit_observers) > 1 or not self._has_other_witness(record):
             suspicion.exit_deadline_s = now.monotonic_s + self._settings.exit_suspicion * (1 + self._health.score)
-            self._timers.at(suspicion.deadline_s, self._verdicts.suspicion_due, record)
+            self._timers.at(suspicion.deadline_s, self._suspicion_handler.suspicion_due, record)
 
     def _has_other_witness(self, record: MemberEntry) -> bool:
         """Return whether another live member could have seen the exit.

@@ -39,7 +39,7 @@ class IdConflicts:
     """The questions to other lives of an id, and the lives of this node's id that did not answer."""
 
     def __init__(self, context: GossipContext) -> None:
-        self.silent_lives: tuple[int, ...] = ()
+        self.silent_generations: tuple[int, ...] = ()
         """Boot epochs of other lives of this node's id that did not answer when this node asked them."""
         self.asked: Member | None = None
         """Another life of this node's id that this node is asking for an answer."""
@@ -57,7 +57,7 @@ class IdConflicts:
         """
         if not packet.sender == member.id == self._own.member.id:
             return True
-        return member.epoch < self._own.member.epoch and member.epoch not in self.silent_lives
+        return member.epoch < self._own.member.epoch and member.epoch not in self.silent_generations
 
     def report(self, packet: Packet, source: Address, now: Instant) -> None:
         """Report the later life of an id to an earlier one.
@@ -69,7 +69,7 @@ class IdConflicts:
             self._reported_s = now.monotonic_s
             self._outbox.sync_with(source, DUPLICATE_REPORT_S)
 
-    def ask_known_life(
+    def ask_known_generation(
         self, record: MemberEntry, newcomer: Address, replace_it: Callable[[Instant], None], now: Instant
     ) -> None:
         """Ask the known life of an id for an answer, because a later life of the id appeared elsewhere.
@@ -77,7 +77,7 @@ class IdConflicts:
         If the known life answers, the later life at the address `newcomer` learns of it. If not, `replace_it` is
         called.
         """
-        if now.monotonic_s < record.known_life_asked_s + DUPLICATE_TIMEOUT_S:
+        if now.monotonic_s < record.known_generation_asked_s + DUPLICATE_TIMEOUT_S:
             return
         known = record.member
 
@@ -90,9 +90,9 @@ class IdConflicts:
 
         ping = [encode_message(Ping(self._outbox.next_sequence(), known.id))]
         if self._outbox.open_stream(known.gossip, ping, DUPLICATE_TIMEOUT_S, answered):
-            record.known_life_asked_s = now.monotonic_s
+            record.known_generation_asked_s = now.monotonic_s
 
-    def on_other_life(self, other: Member, now: Instant) -> None:
+    def on_other_generation(self, other: Member, now: Instant) -> None:
         """Ask another life of this node's id for an answer, unless this node is already asking one."""
         if self.asked is None and not self._own.is_leaving and other.epoch != self._own.member.epoch:
             self._ask(other, 0, now)
@@ -113,7 +113,10 @@ class IdConflicts:
             mine = self._own.member
             epoch = packet.epoch if packet is not None and packet.sender == mine.id else mine.epoch
             if epoch == mine.epoch:
-                self.asked, self.silent_lives = None, (*self.silent_lives, other.epoch)[-SILENT_GENERATIONS_MAX:]
+                self.asked, self.silent_generations = (
+                    None,
+                    (*self.silent_generations, other.epoch)[-SILENT_GENERATIONS_MAX:],
+                )
                 self._table.change_count += 1
                 if other.epoch > mine.epoch:
                     self._own.outlive(other.epoch, at)

@@ -30,7 +30,7 @@ PING_ALL_STREAMS_MAX = 32
 class PingHandler:
     """Sends and answers pings."""
 
-    def __init__(self, context: GossipContext, duplicates: IdConflicts) -> None:
+    def __init__(self, context: GossipContext, id_conflicts: IdConflicts) -> None:
         self.payload = b""
         self._pinged_all: dict[int, tuple[NodeId, float]] = {}
         """Open pings of `ping_all`: sequence -> (member, monotonic seconds of the ping)."""
@@ -39,7 +39,7 @@ class PingHandler:
         self._health = context.health
         self._table = context.table
         self._outbox = context.outbox
-        self._duplicates = duplicates
+        self._id_conflicts = id_conflicts
 
     def ping(self, target: MemberEntry) -> int:
         """Ping a member, and return the sequence of the ping."""
@@ -64,7 +64,7 @@ class PingHandler:
             answer = [encode_message(Ack(message.sequence, b"", 0))]
             if record is not None and record.member.epoch > packet.epoch:
                 answer.append(record.alive())
-                self._duplicates.report(packet, source, now)
+                self._id_conflicts.report(packet, source, now)
             self._outbox.answer(packet, source, answer)
             return
         answer = [self.ack(message.sequence)]
@@ -134,6 +134,6 @@ class PingHandler:
         """Record the payload of a member's ack. `epoch` is that of the answering life."""
         if epoch == record.member.epoch and sent_s > record.payload_s:
             reporters, node_id = self._table.reporters, record.member.id
-            has_changed = message.payload != record.payload or record.payload_s < record.life_since_s
+            has_changed = message.payload != record.payload or record.payload_s < record.generation_since_s
             reporters[node_id] = has_changed or reporters.get(node_id, False)
             record.payload, record.payload_s = message.payload, sent_s

@@ -61,7 +61,7 @@ class Prober:
     """This node's own probes. A failed one becomes a suspicion."""
 
     def __init__(
-        self, context: GossipContext, pings: PingHandler, verdicts: SuspicionHandler, rng: random.Random
+        self, context: GossipContext, pings: PingHandler, suspicion_handler: SuspicionHandler, rng: random.Random
     ) -> None:
         self._rng = rng
         self._probe: MemberProbe | None = None
@@ -72,7 +72,7 @@ class Prober:
         self._timers = context.timers
         self._outbox = context.outbox
         self._pings = pings
-        self._verdicts = verdicts
+        self._suspicion_handler = suspicion_handler
 
     def start(self, now: Instant) -> None:
         """Begin at a random moment of the first interval."""
@@ -137,11 +137,11 @@ class Prober:
         if target.member.epoch != probe.epoch:
             return
         self._health.change(len(probe.helpers) - len(probe.nackers) if probe.helpers else 1)
-        self._verdicts.accuse(target, now)
+        self._suspicion_handler.accuse(target, now)
         sent_unix_ms = now.unix_ms - round((now.monotonic_s - probe.sent_s) * 1000)
         helpers, nackers = tuple(probe.helpers), tuple(probe.nackers)
         failed = FailedProbe(sent_unix_ms, probe.direct_timeout_s, helpers, nackers, probe.is_tcp_tried)
-        self._verdicts.certificates.probe_failed(target.member.id, failed)
+        self._suspicion_handler.certificates.probe_failed(target.member.id, failed)
 
     def _on_probe_answered(self, probe: MemberProbe, message: Ack, packet: Packet, now: Instant) -> None:
         target = probe.target

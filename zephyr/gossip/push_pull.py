@@ -30,18 +30,18 @@ class PushPull:
     def __init__(
         self,
         context: GossipContext,
-        verdicts: SuspicionHandler,
-        lives: AliveHandler,
-        duplicates: IdConflicts,
+        suspicion_handler: SuspicionHandler,
+        alive_handler: AliveHandler,
+        id_conflicts: IdConflicts,
         neighbors: ForeignClusters,
     ) -> None:
         self._cache: tuple[tuple[int, bool], bytes] = ((-1, False), b"")
         self._own = context.own
         self._table = context.table
         self._outbox = context.outbox
-        self._verdicts = verdicts
-        self._lives = lives
-        self._duplicates = duplicates
+        self._suspicion_handler = suspicion_handler
+        self._alive_handler = alive_handler
+        self._id_conflicts = id_conflicts
         self._neighbors = neighbors
 
     def encoded(self, *, by_join: bool) -> bytes:
@@ -71,12 +71,14 @@ class PushPull:
                 self._neighbors.on_joined(packet.cluster_ids[0], now)
                 self._table.change_count += 1
             for member, incarnation, state in message.entries:
-                if not self._duplicates.accepts(member, packet):
+                if not self._id_conflicts.accepts(member, packet):
                     continue
                 if state == "left":
-                    self._lives.on_left(Left(member.id, member.epoch, incarnation), now)
+                    self._alive_handler.on_left(Left(member.id, member.epoch, incarnation), now)
                     continue
                 if state != "dead" or member.id == self._own.member.id:
-                    self._lives.on_alive(Alive(member, incarnation), now)
+                    self._alive_handler.on_alive(Alive(member, incarnation), now)
                 if state != "alive":
-                    self._verdicts.on_suspect(Suspect(member.id, member.epoch, incarnation, packet.sender), now)
+                    self._suspicion_handler.on_suspect(
+                        Suspect(member.id, member.epoch, incarnation, packet.sender), now
+                    )

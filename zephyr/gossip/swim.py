@@ -111,7 +111,7 @@ class Variant(NamedTuple):
     own: type[LocalMember]
     pings: type[PingHandler]
     relays: type[IndirectProbes]
-    verdicts: type[SuspicionHandler]
+    suspicion_handler: type[SuspicionHandler]
 
 
 LIFEGUARD = Variant(LocalHealth, LocalMember, PingHandler, IndirectProbes, SuspicionHandler)
@@ -133,17 +133,19 @@ class Swim:
         self._health = variant.health(pace)
         self._own = own = variant.own(member, self._health, table, outbox)
         context = GossipContext(settings, pace, own, self._health, table, timers, outbox)
-        self.duplicates = IdConflicts(context)
+        self.id_conflicts = IdConflicts(context)
         self._versions = VersionFilter(context)
         self._neighbors = ForeignClusters(outbox)
-        self._pings = variant.pings(context, self.duplicates)
+        self._pings = variant.pings(context, self.id_conflicts)
         self._relays = variant.relays(context, self._pings)
-        self._verdicts = variant.verdicts(context, self._pings)
-        self._prober = Prober(context, self._pings, self._verdicts, rng)
-        self._exits = ExitDetector(context, self._pings, self._verdicts)
-        self._lives = AliveHandler(context, self._verdicts, self.duplicates)
-        self._push_pull = PushPull(context, self._verdicts, self._lives, self.duplicates, self._neighbors)
-        self._discovery = Discovery(context, self.duplicates, rng)
+        self._suspicion_handler = variant.suspicion_handler(context, self._pings)
+        self._prober = Prober(context, self._pings, self._suspicion_handler, rng)
+        self._exits = ExitDetector(context, self._pings, self._suspicion_handler)
+        self._alive_handler = AliveHandler(context, self._suspicion_handler, self.id_conflicts)
+        self._push_pull = PushPull(
+            context, self._suspicion_handler, self._alive_handler, self.id_conflicts, self._neighbors
+        )
+        self._discovery = Discovery(context, self.id_conflicts, rng)
         self._handlers, self._on_message = self._table_of_events(), self._table_of_messages()
 
     # --- commands -----------------------------------------------------------------------------------
@@ -326,17 +328,17 @@ class Swim:
     @property
     def certificates(self) -> DeathCertificates:
         """The evidence for each death."""
-        return self._verdicts.certificates
+        return self._suspicion_handler.certificates
 
     @property
     def detections(self) -> int:
         """Number of deaths that this node learned of."""
-        return self._verdicts.detections
+        return self._suspicion_handler.detections
 
     @property
     def detections_s(self) -> float:
         """Sum of the silences before these deaths."""
-        return self._verdicts.detections_s
+        return self._suspicion_handler.detections_s
 
     @property
     def joined_ids(self) -> dict[ClusterId, float]:
@@ -356,7 +358,7 @@ class Swim:
     @property
     def is_id_contested(self) -> bool:
         """Whether this node is asking another life of its id for an answer, because that life may run elsewhere."""
-        return self.duplicates.asked is not None
+        return self.id_conflicts.asked is not None
 
     def check_invariants(self) -> None:
         """Assert the invariants that hold between any two events, for tests and the simulator."""
@@ -364,7 +366,9 @@ class Swim:
         assert self._own.member.id not in self.table.members
         assert 0 <= self._health.score <= HEALTH_MAX
         assert len(self._relays) <= RELAYS_MAX
-        assert all(self.table.members[node_id].state == "suspect" for node_id in self._verdicts.certificates.open)
+        assert all(
+            self.table.members[node_id].state == "suspect" for node_id in self._suspicion_handler.certificates.open
+        )
 
     # --- routing events to the parts ----------------------------------------------------------------
 
@@ -388,11 +392,13 @@ class Swim:
             Ack: self._on_ack,
             PingRequest: self._relays.on_request,
             Nack: self._prober.on_nack,
-            Alive: lambda message, packet, source, now: self._lives.on_alive(message, now, packet, source),
-            Suspect: lambda message, packet, source, now: self._verdicts.on_suspect(message, now, packet, source),
+            Alive: lambda message, packet, source, now: self._alive_handler.on_alive(message, now, packet, source),
+            Suspect: lambda message, packet, source, now: self._suspicion_handler.on_suspect(
+                message, now, packet, source
+            ),
             Exit: lambda message, packet, _source, now: self._on_exit(message, packet, now),
-            Dead: lambda message, packet, source, now: self._verdicts.on_dead(message, now, packet, source),
-            Left: lambda message, _packet, _source, now: self._lives.on_left(message, now),
+            Dead: lambda message, packet, source, now: self._suspicion_handler.on_dead(message, now, packet, source),
+            Left: lambda message, _packet, _source, now: self._alive_handler.on_left(message, now),
             Sync: lambda _message, _packet, _source, _now: None,  # Arrives only over streams.
         }
 
@@ -421,8 +427,8 @@ class Swim:
                 for told in packet.messages:
                     if type(told) in (Suspect, Dead, Left):  # TCP carries accusations where UDP is blocked.
                         self._on_message[type(told)](told, packet, "", now)
-                    elif type(told) is Alive and self.duplicates.accepts(told.member, packet):
-                        self._lives.on_alive(told, now)
+                    elif type(told) is Alive and self.id_conflicts.accepts(told.member, packet):
+                        self._alive_handler.on_alive(told, now)
                 self._outbox.effects.append(ReplyStream(event.stream_id, (self._pings.ack(message.sequence),)))
                 return
 
@@ -446,16 +452,16 @@ class Swim:
             if record.exit_sequence:
                 record.clear_exit()
         elif record is not None and packet.epoch > record.member.epoch:
-            self._sync_with_later_life(record, now)
+            self._sync_with_later_generation(record, now)
 
-    def _sync_with_later_life(self, record: MemberEntry, now: Instant) -> None:
+    def _sync_with_later_generation(self, record: MemberEntry, now: Instant) -> None:
         """Make a push-pull with a later life of a known member.
 
         This node learns its data, and the new life learns of the other members. It may have started without knowing
         any.
         """
-        if now.monotonic_s >= record.later_life_asked_s + INTRODUCE_RETRY_S and not self._own.is_leaving:
-            record.later_life_asked_s = now.monotonic_s
+        if now.monotonic_s >= record.later_generation_asked_s + INTRODUCE_RETRY_S and not self._own.is_leaving:
+            record.later_generation_asked_s = now.monotonic_s
             self._outbox.sync_with(record.member.gossip)
 
     def _on_peer_connected(self, event: PeerConnected, _now: Instant) -> None:

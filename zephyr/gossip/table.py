@@ -38,8 +38,17 @@ class MemberStatus:
     """The part of a record that other packages may read. Times are monotonic seconds, and -inf means never."""
 
     __slots__ = (
-        "exit_observers", "heard_s", "incarnation", "is_udp_blocked", "life_since_s", "member", "payload", "payload_s",
-        "phi_estimate", "since_s", "state",
+        "exit_observers",
+        "generation_since_s",
+        "heard_s",
+        "incarnation",
+        "is_udp_blocked",
+        "member",
+        "payload",
+        "payload_s",
+        "phi_estimate",
+        "since_s",
+        "state",
     )  # fmt: skip
 
     def __init__(self, member: Member, incarnation: int, now_s: float) -> None:
@@ -48,7 +57,7 @@ class MemberStatus:
         self.state: GossipState = "alive"
         self.since_s = now_s
         """When the member entered its state."""
-        self.life_since_s = now_s
+        self.generation_since_s = now_s
         """When this node learned of the member's current process."""
         self.heard_s = -inf
         """When the last packet from that process itself arrived."""
@@ -89,7 +98,7 @@ class MemberEntry(MemberStatus):
 
     __slots__ = (
         "alive_message", "ended_epoch", "exit_sequence", "exit_testimony_s", "forget_armed", "greeting", "is_in_round",
-        "is_refused", "is_silent", "known_life_asked_s", "later_life_asked_s", "live_index", "refusals_ignored_until_s",
+        "is_refused", "is_silent", "known_generation_asked_s", "later_generation_asked_s", "live_index", "refusals_ignored_until_s",
         "suspicion",
     )  # fmt: skip
 
@@ -105,9 +114,9 @@ class MemberEntry(MemberStatus):
         """Whether a timer is set that may forget the member."""
         self.alive_message: bytes | None = None
         """The member's encoded `Alive`, or None after a change."""
-        self.later_life_asked_s = -inf
+        self.later_generation_asked_s = -inf
         """Monotonic seconds at which this node last asked a later life of the member for its data."""
-        self.known_life_asked_s = -inf
+        self.known_generation_asked_s = -inf
         """Monotonic seconds at which this node last asked the known life for an answer, because a later life appeared
         at another address."""
         self.greeting = member

@@ -85,9 +85,9 @@ class PendingAdminCommands:
             now.monotonic_s + request.timeout_s,
         )
 
-    def has_room_for(self, prefix: bytes, orders: AdminCommands, now: Instant) -> bool:
+    def has_room_for(self, prefix: bytes, admin_commands: AdminCommands, now: Instant) -> bool:
         """Return whether the record has room for one more flush mark. It always has for a whole database."""
-        following = orders.with_flush(FlushMark(prefix, b"\xff", 0), now.unix_ms)
+        following = admin_commands.with_flush(FlushMark(prefix, b"\xff", 0), now.unix_ms)
         return following.fits and (
             not prefix or sum(bool(item.mark.prefix) for item in self._flushes.values()) < FLUSHES_MAX
         )
@@ -96,7 +96,7 @@ class PendingAdminCommands:
 
     def next_record(self, record: RingRecord, now: Instant) -> RingRecord | None:
         """Return the record that shows these orders too. None: it shows them already, or cannot do so yet."""
-        drained = frozenset(record.orders.drained)
+        drained = frozenset(record.admin_commands.drained)
         self._compare_drains(drained, record.number)
         if not self:
             return None
@@ -105,17 +105,17 @@ class PendingAdminCommands:
         added = sorted(item for item, is_drained in self._drains.items() if is_drained)
         ended = sorted(item for item, is_drained in self._drains.items() if not is_drained)
         following = tuple(sorted(drained.union(added).difference(ended)))[:DRAINED_MAX]
-        orders = record.orders._replace(drained=following)
-        flushed = [item.mark for item in self._flushes.values() if not orders.has_flushed(item.mark)]
+        admin_commands = record.admin_commands._replace(drained=following)
+        flushed = [item.mark for item in self._flushes.values() if not admin_commands.has_flushed(item.mark)]
         for mark in flushed:
-            with_mark = orders.with_flush(mark, now.unix_ms)
-            orders = with_mark if with_mark.fits and record.can_hold(mark) else orders
-        if orders == record.orders:
+            with_mark = admin_commands.with_flush(mark, now.unix_ms)
+            admin_commands = with_mark if with_mark.fits and record.can_hold(mark) else admin_commands
+        if admin_commands == record.admin_commands:
             return None
         parts = [f"an operator drains {', '.join(added)}"] if added else []
         parts += [f"{', '.join(ended)} may own data again"] if ended else []
         parts += ["an operator removed keys"] if flushed else []
-        return record.amend(self._settings.id, "; ".join(parts), orders)
+        return record.amend(self._settings.id, "; ".join(parts), admin_commands)
 
     def _compare_drains(self, drained: frozenset[NodeId], number: int) -> None:
         """Find the drains that the record with this number does not show.
@@ -140,7 +140,7 @@ class PendingAdminCommands:
         effects: list[Effect] = []
         is_taken = False
         for request_id, flush in list(self._flushes.items()):
-            has_mark = record.orders.has_flushed(flush.mark)
+            has_mark = record.admin_commands.has_flushed(flush.mark)
             flush.taken_s = min(flush.taken_s, now.monotonic_s) if has_mark else inf
             former = record.former.places if record.former is not None else ()
             flush.owners = flush.owners.union(place.id for place in (*former, *record.places))

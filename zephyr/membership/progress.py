@@ -76,7 +76,7 @@ def _ring_of(status: MemberStatus) -> RingVersion:
 
 
 def _has_copied(status: MemberStatus) -> bool:
-    is_current = status.payload_s >= status.life_since_s
+    is_current = status.payload_s >= status.generation_since_s
     return is_current and _ring_of(status) != NO_RING and status.payload[RING_VERSION_BYTES] != 1
 
 

@@ -138,7 +138,7 @@ class RingProposer:
         """Time since which no member of the ring is registered or heard."""
         self._ordered: dict[NodeId, None] = {}
         """Members that an operator wants to remove."""
-        self.orders = PendingAdminCommands(settings, etcd, swim, progress)
+        self.admin_commands = PendingAdminCommands(settings, etcd, swim, progress)
         """Other orders of operators. Call `hurry` after a new one."""
 
     def deadline(self) -> float:
@@ -194,7 +194,7 @@ class RingProposer:
         self._progress.unwatch("founding")
         self._start_from(record, now)
         self._forget_copying(record, now)
-        amended = upgraded or self.orders.next_record(record, now)
+        amended = upgraded or self.admin_commands.next_record(record, now)
         if amended is not None and self._is_my_turn((), now):  # No other member has this order.
             return amended, []
         if record.place(self._settings.id) is None:
@@ -216,18 +216,18 @@ class RingProposer:
         changed = self._changed(record, present) if is_open else []
         joined, questions = self._joined(record, proposals, present, connected, now) if is_open else ([], [])
         effects += questions
-        shape = agreed_config(record, self._etcd, present) if is_open else record.shape
+        config = agreed_config(record, self._etcd, present) if is_open else record.config
         is_lost = hears_half and self._etcd is not None and self._etcd.ring_version < record.version
-        if not (removed or lost or joined or changed or shape != record.shape or is_lost):
+        if not (removed or lost or joined or changed or config != record.config or is_lost):
             if self._silent_s == inf and not self._newcomers_s and not is_over:
                 self._wanted_s = inf
             return None, effects
         if not self._is_my_turn(record.ids, now):
             return None, effects
-        why = _reasons(record, [*removed, *lost], joined, [place.id for place in changed], shape)
+        why = _reasons(record, [*removed, *lost], joined, [place.id for place in changed], config)
         above = self._number_in_etcd
         put = [*changed, *map(_new_place, joined)]
-        following = record.next(self._settings.id, why, put=put, remove=removed, lost=lost, shape=shape, above=above)
+        following = record.next(self._settings.id, why, put=put, remove=removed, lost=lost, config=config, above=above)
         return following, effects
 
     def _start_from(self, record: RingRecord, now: Instant) -> None:
@@ -310,13 +310,13 @@ class RingProposer:
         places, own = _first_places(present), self._settings.id
         if record is not None:
             return record.next(
-                own, "every member had left; the present nodes make a new ring", put=places, shape=self._own_shape
+                own, "every member had left; the present nodes make a new ring", put=places, config=self._own_config
             )
         why = "no node knew a ring; the present nodes make the first one"
         registered = [] if self._etcd is None else [item.member for item in self._etcd.registrations.values()]
         founders = [replace(place, founder=present[place.id].epoch) for place in places]
         return first_record(
-            now.unix_ms, founders, self._own_shape, own, why,
+            now.unix_ms, founders, self._own_config, own, why,
             cluster_version=min(member.version_max for member in (*present.values(), *registered)),
             cluster_id=self._rng.randbytes(CLUSTER_ID_BYTES).hex(),
         )  # fmt: skip
@@ -332,7 +332,7 @@ class RingProposer:
         """Replace a ring that has no members left. This node is not in that ring."""
         registrations = self._etcd.registrations if self._etcd is not None else {}
         is_deserted = not any(item in registrations or self._is_heard(item) for item in record.ids)
-        is_waiting = record.full_stop is not None and self._settings.id in record.orders.drained
+        is_waiting = record.full_stop is not None and self._settings.id in record.admin_commands.drained
         if not is_deserted or is_waiting or self._settings.id not in present:
             self._deserted_s = inf
             return None
@@ -343,7 +343,7 @@ class RingProposer:
         places = _first_places(present)
         why = "no member of the ring is left; the present nodes take over"
         gone = (*record.ids, *_leaving(record))
-        return record.next(self._settings.id, why, put=places, lost=gone, shape=self._own_shape)
+        return record.next(self._settings.id, why, put=places, lost=gone, config=self._own_config)
 
     def _is_step_over(self, record: RingRecord, now: Instant) -> bool:
         """Return whether all members have completed a step of the change. If not, keep asking them."""
@@ -455,7 +455,7 @@ class RingProposer:
     def _is_any_arriving(self, record: RingRecord, since_s: float) -> bool:
         """Return whether a further node is about to join: only etcd knows it, or gossip has met it since that time."""
         statuses = self._swim.statuses()
-        arriving = [item for item, status in statuses.items() if status.is_live and status.life_since_s > since_s]
+        arriving = [item for item, status in statuses.items() if status.is_live and status.generation_since_s > since_s]
         arriving += [] if self._etcd is None else [item for item in self._etcd.registrations if item not in statuses]
         return any(record.place(item) is None and item not in self._newcomers_s for item in arriving)
 
@@ -471,7 +471,7 @@ class RingProposer:
     # --- settings that all nodes share ------------------------------------------------------------------
 
     @property
-    def _own_shape(self) -> ReplicationConfig:
+    def _own_config(self) -> ReplicationConfig:
         return ReplicationConfig(self._settings.replicas, self._settings.virtual_nodes)
 
     # --- heard members, and their turns -----------------------------------------------------------------
@@ -522,7 +522,7 @@ class RingProposer:
 
     @property
     def _is_own_affair(self) -> bool:
-        return bool(self._ordered or self.orders or self._swim.member.state == "leaving")
+        return bool(self._ordered or self.admin_commands or self._swim.member.state == "leaving")
 
     def _is_my_turn(self, ids: Iterable[NodeId], now: Instant) -> bool:
         """Return whether it is this member's turn to propose the wanted change."""
@@ -573,8 +573,8 @@ def _has_sole_copies(record: RingRecord) -> bool:
     """
     if record.former is None:
         return False
-    places, shape, lost = record.former
-    return sum(place.id in lost for place in places) >= min(shape.replicas, len(places))
+    places, config, lost = record.former
+    return sum(place.id in lost for place in places) >= min(config.replicas, len(places))
 
 
 def _reasons(
@@ -587,5 +587,5 @@ def _reasons(
     parts += [f"{', '.join(ended)} ended before its data was copied"] if ended else []
     parts += [f"{', '.join(member.id for member in joined)} joined"] if joined else []
     parts += [f"weight or zone of {', '.join(changed)} changed"] if changed else []
-    parts += [f"{after.replicas} replicas, {after.virtual_nodes} virtual nodes"] if record.shape != after else []
+    parts += [f"{after.replicas} replicas, {after.virtual_nodes} virtual nodes"] if record.config != after else []
     return "; ".join(parts) or "etcd had lost this record"

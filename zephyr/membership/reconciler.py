@@ -119,15 +119,15 @@ class Reconciler:
                 return []
         if record.cluster_version > self.swim.member.version_max:
             return [Stop(1, str(NewerRecordError(record.created_unix_ms, f"cluster version {record.cluster_version}")))]
-        if record.shape.hash_version != HASH_VERSION:
+        if record.config.hash_version != HASH_VERSION:
             reason = (
-                f"cluster {self.settings.cluster} places keys by version {record.shape.hash_version}, this program by "
+                f"cluster {self.settings.cluster} places keys by version {record.config.hash_version}, this program by "
                 f"{HASH_VERSION}: run the same release on all nodes"
             )
             return [_note(now, "settings-differ", self.settings.id, "ring", reason), Stop(1, reason)]
         self.record, self._due_s = record, -inf
         notes: list[Effect] = [_note(now, "ring-record", "", "ring", str(record))]
-        if (known is None or known.shape != record.shape) and (detail := difference(record, self.settings)):
+        if (known is None or known.config != record.config) and (detail := difference(record, self.settings)):
             notes.append(_note(now, "settings-differ", self.settings.id, "ring", detail))
         return notes
 
@@ -211,9 +211,9 @@ class Reconciler:
 
         The order has no effect while no other member of the ring serves.
         """
-        if self.record is None or not self.record.orders.drained:
+        if self.record is None or not self.record.admin_commands.drained:
             return frozenset()
-        drained = frozenset(self.record.orders.drained)
+        drained = frozenset(self.record.admin_commands.drained)
         others = [listed[item] for item in self.record.ids if item not in drained]
         staying = [item for item in others if item.state != "leaving"]
         is_served = any(self._gossip_state(item.id, item) in ("alive", "suspect") for item in staying)
@@ -383,7 +383,7 @@ class Reconciler:
         """
         if self.record is None:
             return False
-        replicas = min(self.record.shape.replicas, len(self.record.places))
+        replicas = min(self.record.config.replicas, len(self.record.places))
         need = max(
             self.settings.quorum(item, replicas) for item in (self.settings.read_quorum, self.settings.write_quorum)
         )
@@ -448,7 +448,7 @@ class Reconciler:
         """Return the reason why this node cannot propose to drain a member, or to end that; empty if it can."""
         if self.record is None or not self.record.places:
             return self.no_ring_detail()
-        drained = self.record.orders.drained
+        drained = self.record.admin_commands.drained
         if is_drained and not any(item != node_id and item not in drained for item in self.record.ids):
             return f"{node_id} is the only member that owns data: add another node first"
         if is_drained and len(drained) >= DRAINED_MAX:
@@ -461,8 +461,8 @@ class Reconciler:
             return Outcome(Failure.UNAVAILABLE, self.no_ring_detail())
         if objection := self.objection():
             return Outcome(Failure.UNAVAILABLE, objection)
-        if not self.proposer.orders.has_room_for(prefix, self.record.orders, now):
-            first_end_ms = min((mark.ends_unix_ms for mark in self.record.orders.flushes), default=now.unix_ms)
+        if not self.proposer.admin_commands.has_room_for(prefix, self.record.admin_commands, now):
+            first_end_ms = min((mark.ends_unix_ms for mark in self.record.admin_commands.flushes), default=now.unix_ms)
             detail = (
                 f"{FLUSHES_MAX} prefixes were flushed lately: flush a shorter one that covers several, delete the keys"
                 f" that /scan lists, or wait {max(1, (first_end_ms - now.unix_ms) // 1000)} s"

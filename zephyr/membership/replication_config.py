@@ -19,7 +19,7 @@ from zephyr.ring.record import ReplicationConfig, RingRecord
 
 def with_shape(member: Member, settings: Settings) -> Member:
     """Return this node's member as gossip announces it."""
-    return member if settings.etcd else member.extended(shape=f"{settings.replicas}/{settings.virtual_nodes}")
+    return member if settings.etcd else member.extended(config=f"{settings.replicas}/{settings.virtual_nodes}")
 
 
 def agreed_config(
@@ -34,14 +34,14 @@ def agreed_config(
     elif record.cluster_version >= features.GROWING_MESSAGES:
         wanted = {_announced(present[item]) if item in present else None for item in record.ids}
     else:
-        return record.shape
-    shape = wanted.pop()
-    return record.shape if wanted or shape is None else shape
+        return record.config
+    config = wanted.pop()
+    return record.config if wanted or config is None else config
 
 
 def difference(record: RingRecord, own: Settings) -> str:
     """Return a sentence if the ring overrides this node's settings."""
-    ring = record.shape
+    ring = record.config
     if not record.places or (own.replicas, own.virtual_nodes) == (ring.replicas, ring.virtual_nodes):
         return ""
     advice = "it changes when every member has the new values"

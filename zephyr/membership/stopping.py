@@ -68,50 +68,50 @@ def no_place(record: RingRecord | None, node_id: NodeId) -> str:
     return needs_version(features.ABSENCES, "keeping a place") if record.cluster_version < features.ABSENCES else ""
 
 
-def has_heir(cluster: Reconciler, view: ClusterView) -> bool:
+def has_heir(reconciler: Reconciler, view: ClusterView) -> bool:
     """Return whether a member stays that can take this node's data. One that is being drained would get it back."""
-    if cluster.record is None or (cluster.absences.away and cluster.record.full_stop is not None):
+    if reconciler.record is None or (reconciler.absences.away and reconciler.record.full_stop is not None):
         return False
-    return any(row.gossip == "alive" and row.member.state == "serving" for row in running_members(cluster, view))
+    return any(row.gossip == "alive" and row.member.state == "serving" for row in running_members(reconciler, view))
 
 
-def plan_stop(cluster: Reconciler, view: ClusterView, ring: Ring, since_s: float) -> StopPlan:
+def plan_stop(reconciler: Reconciler, view: ClusterView, ring: Ring, since_s: float) -> StopPlan:
     """Decide for this node, whose signal came at the monotonic second `since_s`. `ring` is that of the view."""
-    record, settings, away = cluster.record, cluster.settings, cluster.absences.away
+    record, settings, away = reconciler.record, reconciler.settings, reconciler.absences.away
     if record is None or not record.places:
         return StopPlan(obstacle="it knows no ring")
-    patience = PATIENCE_SHARE if has_heir(cluster, view) else LAST_CHANCE_SHARE
+    patience = PATIENCE_SHARE if has_heir(reconciler, view) else LAST_CHANCE_SHARE
     if record.version != view.version:
         return StopPlan(obstacle="the ring is changing", patience=1.0)
     if obstacle := no_place(record, settings.id):
         return StopPlan(obstacle=obstacle)
-    if obstacle := _why_stop_stands(cluster):
+    if obstacle := _why_stop_stands(reconciler):
         return StopPlan(obstacle=obstacle)
     rows = _members(record, view)
     going = [row for row in rows if row.member.state != "serving" and _is_running(row)]
     staying = [row for row in rows if row not in going and not row.is_restarting]
-    living = [row for row in staying if not cluster.proposer.orders.has_exited(row.member.id)]
+    living = [row for row in staying if not reconciler.proposer.admin_commands.has_exited(row.member.id)]
     if not living:
-        stop = full_stop(cluster, view, going, "every member got its signal")
+        stop = full_stop(reconciler, view, going, "every member got its signal")
         if obstacle := _data_at_stake(record, going):
             return StopPlan(stop, obstacle, LAST_CHANCE_SHARE, needs_etcd=False)
-        return StopPlan(stop, _unsettled(cluster, view, going), PATIENCE_SHARE, needs_etcd=False)
+        return StopPlan(stop, _unsettled(reconciler, view, going), PATIENCE_SHARE, needs_etcd=False)
     if record.full_stop is not None and away:
-        return StopPlan(full_stop(cluster, view, going, f"{_ids(going)} stopped again"))
+        return StopPlan(full_stop(reconciler, view, going, f"{_ids(going)} stopped again"))
     if all(row.gossip == "dead" for row in living) and 2 * len(living) < len(rows):
-        stop = full_stop(cluster, view, going, f"{_ids(living)} silent, and the others got their signal")
+        stop = full_stop(reconciler, view, going, f"{_ids(living)} silent, and the others got their signal")
         return StopPlan(stop, _unwell(living), LAST_CHANCE_SHARE, needs_etcd=False)
-    return _plan_absence(cluster, view, ring, going, staying, since_s=since_s, patience=patience)
+    return _plan_absence(reconciler, view, ring, going, staying, since_s=since_s, patience=patience)
 
 
 def _plan_absence(
-    cluster: Reconciler, view: ClusterView, ring: Ring, going: list[MemberView], staying: list[MemberView], *,
+    reconciler: Reconciler, view: ClusterView, ring: Ring, going: list[MemberView], staying: list[MemberView], *,
     since_s: float, patience: float,
 ) -> StopPlan:  # fmt: skip
     """Decide for a node while other members stay."""
-    record, settings, away = cluster.record, cluster.settings, cluster.absences.away
+    record, settings, away = reconciler.record, reconciler.settings, reconciler.absences.away
     assert record is not None
-    if cluster.swim.member.state == "leaving":
+    if reconciler.swim.member.state == "leaving":
         return StopPlan(obstacle="it hands its data off", patience=patience)
     if record.full_stop is not None:
         return StopPlan(obstacle="the last full stop is not over", patience=patience)
@@ -119,82 +119,84 @@ def _plan_absence(
         return StopPlan(obstacle="the ring is changing", patience=patience)
     if obstacle := _unwell([*staying, *[row for row in going if row.member.state == "leaving"]]):
         return StopPlan(obstacle=obstacle, patience=patience)
-    if all(cluster.progress.report(row.member.id).asked_s < since_s for row in staying):
+    if all(reconciler.progress.report(row.member.id).asked_s < since_s for row in staying):
         return StopPlan(obstacle="no member that stays has answered", patience=patience)  # This may yet be a full stop.
-    machine, ids = machine_of(cluster.swim.member), away.union(row.member.id for row in going)
+    machine, ids = machine_of(reconciler.swim.member), away.union(row.member.id for row in going)
     others = [row.member.id for row in going if machine_of(row.member) != machine]
     others += sorted(away) if record.absence is not None and record.absence.machine != machine else []
     if others:
         return StopPlan(obstacle=f"{others[0]} stops too, on another machine")
     if not _keeps_quorums(ring, ids, settings):
         return StopPlan(obstacle="some keys would lack a quorum")
-    if obstacle := cluster.objection() or _copying(cluster, view, staying, since_s):
+    if obstacle := reconciler.objection() or _copying(reconciler, view, staying, since_s):
         return StopPlan(obstacle=obstacle, patience=patience)
-    absence = Absence(_lives(cluster, view, sorted(ids), going), settings.restart_grace, machine)
+    absence = Absence(_lives(reconciler, view, sorted(ids), going), settings.restart_grace, machine)
     return StopPlan(record.with_absence(settings.id, f"restart of {', '.join(absence.ids)}", absence))
 
 
 def full_stop(
-    cluster: Reconciler, view: ClusterView, going: list[MemberView], why: str, *, hold: bool | None = None
+    reconciler: Reconciler, view: ClusterView, going: list[MemberView], why: str, *, hold: bool | None = None
 ) -> RingRecord:
     """Return the record in which these members stop, and all keep their places. Without `hold`, held ones stay so."""
-    record, settings = cluster.record, cluster.settings
+    record, settings = reconciler.record, reconciler.settings
     assert record is not None
     hold = record.absence is not None and record.absence.hold if hold is None else hold
-    absence = Absence(_lives(cluster, view, record.holder_ids, going), settings.restart_grace, hold=hold)
+    absence = Absence(_lives(reconciler, view, record.holder_ids, going), settings.restart_grace, hold=hold)
     return record.with_absence(settings.id, f"full stop: {why}", absence)
 
 
-def running_members(cluster: Reconciler, view: ClusterView) -> list[MemberView]:
+def running_members(reconciler: Reconciler, view: ClusterView) -> list[MemberView]:
     """Return the members that run, and have data or are getting some."""
-    return [] if cluster.record is None else [row for row in _members(cluster.record, view) if _is_running(row)]
+    return [] if reconciler.record is None else [row for row in _members(reconciler.record, view) if _is_running(row)]
 
 
-def are_all_stopping(cluster: Reconciler, view: ClusterView) -> bool:
+def are_all_stopping(reconciler: Reconciler, view: ClusterView) -> bool:
     """Return whether the record has a full stop that leaves no member running."""
-    stop = None if cluster.record is None else cluster.record.full_stop
-    listed = [] if stop is None else [row for row in running_members(cluster, view) if row.member.id in stop.ids]
+    stop = None if reconciler.record is None else reconciler.record.full_stop
+    listed = [] if stop is None else [row for row in running_members(reconciler, view) if row.member.id in stop.ids]
     return stop is not None and all(stop.stops(row.member) for row in listed)
 
 
-def stop_objection(cluster: Reconciler, view: ClusterView, *, force: bool = False) -> str:
+def stop_objection(reconciler: Reconciler, view: ClusterView, *, force: bool = False) -> str:
     """Return why this node cannot propose an operator's full stop. Empty if it can. `force` accepts a loss of data."""
-    record = cluster.record
+    record = reconciler.record
     if record is None or not record.places:
-        return cluster.no_ring_detail()
+        return reconciler.no_ring_detail()
     if record.cluster_version < features.ABSENCES:
         return needs_version(features.ABSENCES, "a full stop")
-    has_exited = cluster.proposer.orders.has_exited
+    has_exited = reconciler.proposer.admin_commands.has_exited
     rows = [row for row in _members(record, view) if not row.is_restarting and not has_exited(row.member.id)]
-    if not rows or are_all_stopping(cluster, view):
+    if not rows or are_all_stopping(reconciler, view):
         return "all members have stopped already"
-    if obstacle := _why_stop_stands(cluster):
+    if obstacle := _why_stop_stands(reconciler):
         return f"the last full stop is not over: {obstacle}. A signal stops a node and keeps its data"
     is_plain = record.step == "settled" and record.full_stop is None
     if not is_plain and any(row.member.version_max < features.STOPS_AT_ANY_STEP for row in rows):
         what = "the ring is changing" if record.full_stop is None else "the last full stop is not over"
         return f"{what}: try again when zephyr health --cluster passes"
-    if obstacle := cluster.objection() or _unwell([row for row in rows if row.member.state != "leaving"]):
+    if obstacle := reconciler.objection() or _unwell([row for row in rows if row.member.state != "leaving"]):
         return obstacle
     if force:
         return ""
     if unsaved := [row for row in rows if row.member.id in record.holder_ids and not machine_of(row.member)]:
         return f"without --state-dir, the data of {_ids(unsaved)} would be lost"
-    return _data_at_stake(record, rows) or ("" if record.step != "settled" else _unsettled(cluster, view, rows))
+    return _data_at_stake(record, rows) or ("" if record.step != "settled" else _unsettled(reconciler, view, rows))
 
 
-def _why_stop_stands(cluster: Reconciler) -> str:
+def _why_stop_stands(reconciler: Reconciler) -> str:
     """Return why the record of the last full stop must stay as it is. A node that stops then saves with that one.
 
     Release 0.3 uses its file only in the very same stop. And without etcd, the members that are away may have gone on
     without these, whose further records would overtake that ring.
     """
-    record, away = cluster.record, cluster.absences.away
+    record, away = reconciler.record, reconciler.absences.away
     if record is None or record.full_stop is None or not away:
         return ""
     if record.cluster_version < features.STOPS_AT_ANY_STEP:
         return "members are away, and may run release 0.3"
-    return "at most half of the members are back" if cluster.etcd is None and 2 * len(away) >= len(record.ids) else ""
+    return (
+        "at most half of the members are back" if reconciler.etcd is None and 2 * len(away) >= len(record.ids) else ""
+    )
 
 
 def _members(record: RingRecord, view: ClusterView) -> list[MemberView]:
@@ -212,16 +214,16 @@ def _ids(rows: Iterable[MemberView]) -> str:
 
 
 def _lives(
-    cluster: Reconciler, view: ClusterView, node_ids: Collection[NodeId], going: list[MemberView]
+    reconciler: Reconciler, view: ClusterView, node_ids: Collection[NodeId], going: list[MemberView]
 ) -> tuple[MemberGeneration, ...]:
     """Return the processes that an absence names: those that stop, and for other members none that may be running.
 
     A member that is listed already stays as it is, because a process that knew no ring has left its file untouched.
     """
-    earlier = None if cluster.record is None else cluster.record.absence
+    earlier = None if reconciler.record is None else reconciler.record.absence
     epochs = {row.member.id: row.member.epoch for row in view.members}
     for node_id, epoch in epochs.items():
-        epochs[node_id] = epoch if cluster.proposer.orders.has_exited(node_id) else max(0, epoch - 1)
+        epochs[node_id] = epoch if reconciler.proposer.admin_commands.has_exited(node_id) else max(0, epoch - 1)
     epochs.update({life.id: life.epoch for life in (() if earlier is None else earlier.lives)})
     epochs.update({row.member.id: row.member.epoch for row in going})
     return tuple(MemberGeneration(node_id, epochs.get(node_id, 0)) for node_id in node_ids)
@@ -229,22 +231,22 @@ def _lives(
 
 def _data_at_stake(record: RingRecord, going: list[MemberView]) -> str:
     """Return why a full stop would lose keys that a little more time may save."""
-    places, shape, lost = record.holders
-    if len(places) > 1 and len(lost) > min(shape.replicas, len(places) + len(lost)) - majority(record):
+    places, config, lost = record.holders
+    if len(places) > 1 and len(lost) > min(config.replicas, len(places) + len(lost)) - majority(record):
         return f"some keys have too few copies since the loss of {', '.join(lost)}: try again when they are copied"
     unsaved = [row for row in going if row.member.state == "leaving" and not machine_of(row.member)]
     is_taken = any(row.member.state == "stopping" for row in going)
     return f"{_ids(unsaved)} cannot save, and may yet hand off" if unsaved and is_taken else ""
 
 
-def _unsettled(cluster: Reconciler, view: ClusterView, going: list[MemberView]) -> str:
+def _unsettled(reconciler: Reconciler, view: ClusterView, going: list[MemberView]) -> str:
     """Return why more members would have all their data a little later."""
-    record = cluster.record
-    if record is None or cluster.absences.away:
+    record = reconciler.record
+    if record is None or reconciler.absences.away:
         return ""
     if record.step != "settled":
-        return "" if cluster.objection() and record.step == "switch" else "the ring is changing"
-    return _copying(cluster, view, going, None)
+        return "" if reconciler.objection() and record.step == "switch" else "the ring is changing"
+    return _copying(reconciler, view, going, None)
 
 
 def _unwell(rows: Iterable[MemberView]) -> str:
@@ -257,12 +259,12 @@ def _unwell(rows: Iterable[MemberView]) -> str:
     return ""
 
 
-def _copying(cluster: Reconciler, view: ClusterView, rows: Iterable[MemberView], since_s: float | None) -> str:
+def _copying(reconciler: Reconciler, view: ClusterView, rows: Iterable[MemberView], since_s: float | None) -> str:
     """Name a member that copies data. With `since_s`, a member must have denied it since then, for this ring."""
-    progress = cluster.progress
+    progress = reconciler.progress
     for row in rows:
         node_id = row.member.id
-        is_own = node_id == cluster.settings.id
+        is_own = node_id == reconciler.settings.id
         report = progress.own if is_own else progress.report(node_id)
         if report.is_copying:
             return f"{node_id} is copying data"

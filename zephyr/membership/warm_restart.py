@@ -45,7 +45,7 @@ class WarmRestart:
     """Keeps the `StateFileValidity` of this life."""
 
     def __init__(self, settings: Settings) -> None:
-        self.outlook = StateFileValidity("none")
+        self.validity = StateFileValidity("none")
         self._settings = settings
         self._departure: Departure | None = None
         self._saved: RingRecord | None = None
@@ -54,22 +54,22 @@ class WarmRestart:
     def full_stop(self) -> RingRecord | None:
         """The file's record, if it is that of a full stop and this node knows no other yet."""
         saved = self._saved
-        return saved if self.outlook.kind == "unknown" and saved is not None and saved.full_stop is not None else None
+        return saved if self.validity.kind == "unknown" and saved is not None and saved.full_stop is not None else None
 
     @property
     def cluster_ids(self) -> tuple[str, ...]:
         """The id of the file's cluster, while this node knows no other record yet."""
-        return (self._saved.cluster_id,) if self.outlook.kind == "unknown" and self._saved is not None else ()
+        return (self._saved.cluster_id,) if self.validity.kind == "unknown" and self._saved is not None else ()
 
     @property
     def expects_others(self) -> bool:
         """Whether the file shows other members that went on when this node stopped. They may have saved since."""
         saved = self._saved
-        return self.outlook.kind == "unknown" and saved is not None and saved.full_stop is None and len(saved.ids) > 1
+        return self.validity.kind == "unknown" and saved is not None and saved.full_stop is None and len(saved.ids) > 1
 
     def on_found(self, departure: Departure, now: Instant) -> None:
         """Take note of the file that this node starts with."""
-        self._departure, self.outlook = departure, StateFileValidity("unknown")
+        self._departure, self.validity = departure, StateFileValidity("unknown")
         age_ms = now.unix_ms - departure.saved_unix_ms
         if departure.node_id != self._settings.id:
             self._refuse(f"node {departure.node_id[:64]!a} saved it")
@@ -97,27 +97,27 @@ class WarmRestart:
 
     def observe(self, record: RingRecord) -> None:
         """Follow a record that this node has adopted."""
-        departure, saved, outlook = self._departure, self._saved, self.outlook
-        if departure is None or saved is None or (outlook.kind != "unknown" and outlook.last is None):
+        departure, saved, validity = self._departure, self._saved, self.validity
+        if departure is None or saved is None or (validity.kind != "unknown" and validity.last is None):
             return
         is_kept = _is_kept(self._settings.id, saved, record)
         if record.cluster_id != departure.cluster_id:
             self._refuse(f"it is from cluster id {departure.cluster_id[:16]!a}, and this is {record.cluster_id!a}")
         elif record.cluster_version < features.COMPRESSION <= saved.cluster_version:
             self._refuse(f"it is from cluster version {saved.cluster_version}, and this is {record.cluster_version}")
-        elif outlook.kind == "full" and not is_kept:
+        elif validity.kind == "full" and not is_kept:
             self._refuse("the cluster has gone on without this node")
-        elif not is_kept or (outlook.kind == "unknown" and not _is_of_last_life(departure, saved, record)):
-            self.outlook = StateFileValidity("single")
-        elif outlook.kind == "unknown" and may_vote(departure, saved):
-            self.outlook = StateFileValidity(
+        elif not is_kept or (validity.kind == "unknown" and not _is_of_last_life(departure, saved, record)):
+            self.validity = StateFileValidity("single")
+        elif validity.kind == "unknown" and may_vote(departure, saved):
+            self.validity = StateFileValidity(
                 "full", stop=UNRECORDED if record.absence is None else record.absence.stop, last=record
             )
-        elif outlook.kind == "unknown":
-            self.outlook = StateFileValidity("single", last=record)
+        elif validity.kind == "unknown":
+            self.validity = StateFileValidity("single", last=record)
 
     def _refuse(self, reason: str) -> None:
-        self.outlook = StateFileValidity("refused", reason)
+        self.validity = StateFileValidity("refused", reason)
 
 
 def may_vote(departure: Departure, saved: RingRecord) -> bool:
@@ -127,8 +127,8 @@ def may_vote(departure: Departure, saved: RingRecord) -> bool:
 
 def majority(record: RingRecord) -> int:
     """Return the majority of a slot's owners."""
-    places, shape, lost = record.holders
-    return min(shape.replicas, len(places) + len(lost)) // 2 + 1
+    places, config, lost = record.holders
+    return min(config.replicas, len(places) + len(lost)) // 2 + 1
 
 
 def _is_of_last_life(departure: Departure, saved: RingRecord, record: RingRecord) -> bool:
@@ -140,7 +140,7 @@ def _is_of_last_life(departure: Departure, saved: RingRecord, record: RingRecord
         return not departure.stop and departure.epoch > 0 and record.version == saved.version
     # Release 0.3 wrote no epoch, but the record of its stop names the process.
     epoch = departure.epoch or (saved.absence.epoch_of(departure.node_id) if saved.absence and departure.stop else None)
-    return epoch is not None and named <= epoch and record.shape == saved.holders.shape
+    return epoch is not None and named <= epoch and record.config == saved.holders.config
 
 
 def _is_kept(node_id: NodeId, last: RingRecord, record: RingRecord) -> bool:

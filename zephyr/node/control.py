@@ -85,16 +85,16 @@ class ControlPlane:
         member = with_machine(member, settings)
         self.etcd = EtcdMembership(settings, member, rng, now) if settings.etcd else None
         self.swim = Swim(settings, with_shape(member, settings), rng)
-        self.cluster = Reconciler(settings, self.etcd, self.swim, rng)
+        self.reconciler = Reconciler(settings, self.etcd, self.swim, rng)
         self.trust = ClusterTrust(settings, self.etcd, self.swim, now)
         self._cluster_version = 1
         """That of the identity. Each update reads it several times, and gossip is not compiled."""
         self._trust(None, now)
         self.calls = Calls(lambda: self._cluster_version)
         self.exchange = RingRecordExchange(self.calls, self.on_answered)
-        self.ownership = OwnershipLease(settings, self.etcd, self.swim, self.cluster.progress, now)
+        self.ownership = OwnershipLease(settings, self.etcd, self.swim, self.reconciler.progress, now)
         self.links = Links(settings.id)
-        self.comeback = WarmRestart(settings)
+        self.warm_restart = WarmRestart(settings)
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
         """The change counts of gossip, etcd and the links at the last reconciliation."""
@@ -155,8 +155,8 @@ class ControlPlane:
             self.swim.deadline(),
             self._paused_until_s if self._has_new_reports else inf,
             self._view_due_s(),
-            self.cluster.proposer.orders.deadline(),
-            self.cluster.progress.deadline(),
+            self.reconciler.proposer.admin_commands.deadline(),
+            self.reconciler.progress.deadline(),
             self.ownership.deadline(),
         )
 
@@ -165,10 +165,10 @@ class ControlPlane:
             return -inf
         if self._changes() != self._changes_seen:
             return self._paused_until_s
-        return max(self._paused_until_s, min(self.cluster.deadline(), self.trust.deadline()))
+        return max(self._paused_until_s, min(self.reconciler.deadline(), self.trust.deadline()))
 
     def _urgent(self) -> tuple[object, ...]:
-        return self.swim.departure_count, self.cluster.record, self.swim.member, self.swim.is_leaving
+        return self.swim.departure_count, self.reconciler.record, self.swim.member, self.swim.is_leaving
 
     def _changes(self) -> tuple[int, int, int]:
         return self.swim.change_count, 0 if self.etcd is None else self.etcd.change_count, self.links.change_count
@@ -184,7 +184,7 @@ class ControlPlane:
         """Follow the acks that have arrived. One that only repeats a member's report leaves `poll` no work."""
         for node_id, has_changed in self.swim.take_reporters().items():
             self.ownership.on_report(node_id)
-            is_ahead = self.cluster.progress.report(node_id).ring_version > version_of(self.cluster.record)
+            is_ahead = self.reconciler.progress.report(node_id).ring_version > version_of(self.reconciler.record)
             if is_ahead:
                 self.exchange.ask(node_id)
             self._has_new_reports = self._has_new_reports or has_changed or is_ahead
@@ -202,27 +202,27 @@ class ControlPlane:
         return effects
 
     def _on_state_found(self, event: StateFound, now: Instant) -> list[Effect]:
-        self.comeback.on_found(event.departure, now)
-        self.cluster.proposer.saved = self.comeback.full_stop
-        self.cluster.proposer.expects_others = self.comeback.expects_others
-        if self.comeback.expects_others:
-            self.cluster.expect_others(event.departure.saved_unix_ms, now)
+        self.warm_restart.on_found(event.departure, now)
+        self.reconciler.proposer.saved = self.warm_restart.full_stop
+        self.reconciler.proposer.expects_others = self.warm_restart.expects_others
+        if self.warm_restart.expects_others:
+            self.reconciler.expect_others(event.departure.saved_unix_ms, now)
         return []
 
     def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:
-        if not self.cluster.eviction_objection(event.node_id):
-            self.cluster.order_removal(event.node_id)
+        if not self.reconciler.eviction_objection(event.node_id):
+            self.reconciler.order_removal(event.node_id)
         return []
 
     def _on_drain_requested(self, event: DrainRequested, _now: Instant) -> list[Effect]:
-        if not self.cluster.drain_objection(event.node_id, is_drained=event.is_drained):
-            self.cluster.proposer.orders.drain(event.node_id, is_drained=event.is_drained)
-            self.cluster.proposer.hurry()
+        if not self.reconciler.drain_objection(event.node_id, is_drained=event.is_drained):
+            self.reconciler.proposer.admin_commands.drain(event.node_id, is_drained=event.is_drained)
+            self.reconciler.proposer.hurry()
         return []
 
     def _on_upgrade_requested(self, _event: UpgradeRequested, now: Instant) -> list[Effect]:
-        self.cluster.upgrade.order(now)
-        self.cluster.proposer.hurry()
+        self.reconciler.upgrade.order(now)
+        self.reconciler.proposer.hurry()
         return []
 
     def _on_foreign_refused(self, event: ForeignRefused, now: Instant) -> list[Effect]:
@@ -246,7 +246,7 @@ class ControlPlane:
 
     def serve_ring(self, request: RingText, version: RingVersion, _now: Instant) -> RingText | Refusal:
         """Serve a peer that asks for this node's record, or sends its own."""
-        answer, told = self.exchange.serve(request, version, self.cluster.record)
+        answer, told = self.exchange.serve(request, version, self.reconciler.record)
         if told is not None:
             self._received_records.append(told)
         return answer
@@ -262,7 +262,7 @@ class ControlPlane:
         self._received_records.clear()
         effects += self.exchange.poll(self.links.connected, now)
         if self.etcd is not None:
-            effects += self.etcd.announce(self.swim.member, now, self.swim.duplicates.silent_lives)
+            effects += self.etcd.announce(self.swim.member, now, self.swim.id_conflicts.silent_generations)
             effects += self.etcd.poll(now)
         return effects
 
@@ -271,17 +271,17 @@ class ControlPlane:
         if now.monotonic_s < self._view_due_s() or self._reason_to_exit() is not None:
             return None, []
         changes = self._changes()
-        effects = self._trust(self.cluster.record, now)
+        effects = self._trust(self.reconciler.record, now)
         if self.etcd is not None and changes[1] != self._changes_seen[1]:
             effects += self.swim.introduce([item.member for item in self.etcd.registrations.values()], now)
         self._changes_seen, self._urgent_seen = changes, self._urgent()
         is_asking = self.exchange.is_asking or self.trust.awaits_stranger(now)
-        view, proposed, notes = self.cluster.reconcile(self.links.connected, now, is_asking=is_asking)
+        view, proposed, notes = self.reconciler.reconcile(self.links.connected, now, is_asking=is_asking)
         pause_s = VIEW_PAUSE_PER_MEMBER_S * len(view.members) * self.swim.slowness
         self._paused_until_s = now.monotonic_s + min(pause_s, VIEW_PAUSE_MAX_S)
         effects += notes
         effects += self._propose(proposed, now)
-        if version_of(self.cluster.record) != view.version:
+        if version_of(self.reconciler.record) != view.version:
             return None, effects  # Without etcd, this node's own proposal is valid at once, and the next call uses it.
         return view, effects + self.links.follow(view)
 
@@ -291,7 +291,7 @@ class ControlPlane:
         An unreadable record in etcd stops no node that has a ring, because one bad write must not empty the cache. It
         freezes the ring instead, until a peer turns out to use it.
         """
-        record, newer = self.cluster.record, self.exchange.newer
+        record, newer = self.reconciler.record, self.exchange.newer
         if record is None and self.etcd is not None:
             newer = newer or self.etcd.mirror.newer
         if newer is not None and (record is None or newer.created_unix_ms <= record.created_unix_ms):
@@ -303,19 +303,19 @@ class ControlPlane:
             return []
         if not self.trust.admits(record):
             return self.trust.refuse(record, now)
-        self.cluster.proposer.hurry()  # Even a record that loses may call for a proposal.
+        self.reconciler.proposer.hurry()  # Even a record that loses may call for a proposal.
         return self._learn(record, now)
 
     def _learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Use a newer record, and find out soon whether etcd has it."""
-        previous = self.cluster.record
-        record = None if record is None else self.comeback.newest(record)
-        effects = self.cluster.learn(record, now)
-        if record is None or self.cluster.record is previous:
+        previous = self.reconciler.record
+        record = None if record is None else self.warm_restart.newest(record)
+        effects = self.reconciler.learn(record, now)
+        if record is None or self.reconciler.record is previous:
             return effects
         self.trust.adopted(record, previous, now)
         effects += self._trust(record, now)
-        self.comeback.observe(record)
+        self.warm_restart.observe(record)
         self._on_record(record, now)
         if self.etcd is not None:
             if self.etcd.record is not record:
@@ -331,7 +331,7 @@ class ControlPlane:
 
     def amend(self, record: RingRecord, now: Instant) -> list[Effect]:
         """Propose the record that follows the known one, unless etcd has yet to get that."""
-        is_current = self.etcd is None or self.etcd.ring_version == version_of(self.cluster.record)
+        is_current = self.etcd is None or self.etcd.ring_version == version_of(self.reconciler.record)
         return self._propose(record, now) if is_current else []
 
     def impose(self, record: RingRecord, now: Instant) -> list[Effect]:

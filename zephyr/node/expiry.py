@@ -46,7 +46,7 @@ class ActiveExpiry:
         """
         self._store.allow_compressed(is_allowed=record.cluster_version >= features.COMPRESSION)
         now_ms, known = self._steady_unix_ms(now), self._mark_ends_ms
-        self._mark_ends_ms = {mark: known.get(mark, now_ms + self._grace_ms) for mark in record.orders.flushes}
+        self._mark_ends_ms = {mark: known.get(mark, now_ms + self._grace_ms) for mark in record.admin_commands.flushes}
         marks = tuple(mark._replace(ends_unix_ms=ms) for mark, ms in self._mark_ends_ms.items() if ms > now_ms)
         for mark in marks:
             self._clock.observe(mark.version, now.unix_ms)

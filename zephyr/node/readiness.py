@@ -47,7 +47,7 @@ class Readiness:
     def __init__(
         self,
         settings: Settings,
-        cluster: Reconciler,
+        reconciler: Reconciler,
         ownership: OwnershipLease,
         *,
         rebalancing: Rebalancing,
@@ -57,7 +57,7 @@ class Readiness:
         now: Instant,
     ) -> None:
         self._settings = settings
-        self._cluster = cluster
+        self._reconciler = reconciler
         self._ownership = ownership
         self._rebalancing = rebalancing
         self._restore = restore
@@ -86,16 +86,16 @@ class Readiness:
         if self._waits_for_others(view, now):
             awaited = partial(self._copying, view)
             pause_max_s = LOOK_AROUND_MAX_S * patience_for(len(view.owners))
-            self._cluster.progress.watch("readiness", None, LOOK_AROUND_FIRST_S, pause_max_s, now, awaited=awaited)
+            self._reconciler.progress.watch("readiness", None, LOOK_AROUND_FIRST_S, pause_max_s, now, awaited=awaited)
         else:
-            self._cluster.progress.unwatch("readiness")
+            self._reconciler.progress.unwatch("readiness")
 
     def _waits_for_others(self, view: ClusterView, now: Instant) -> bool:
         if not view.owners or _awaits_place(self._settings.id, view) or self._awaits_starts():
             self._progress_s = now.monotonic_s
             return False
         copying = self._copying(view)
-        reported = [self._cluster.progress.report(node_id).copied for node_id in copying]
+        reported = [self._reconciler.progress.report(node_id).copied for node_id in copying]
         copied = self._rebalancing.transfers.progress + self._coordinator.body_fetcher.pages_taken
         progress = (copied, self._rebalancing.unsent, *reported)
         if progress != self._progress:
@@ -111,10 +111,10 @@ class Readiness:
     def missing(self, view: ClusterView) -> str:
         """Return the first unmet condition. Empty if the node is ready."""
         if not view.owners:
-            return f"no ring is known yet: {self._cluster.why_no_ring()}"
+            return f"no ring is known yet: {self._reconciler.why_no_ring()}"
         if self._awaits_starts():
             return ""
-        if self._cluster.is_isolated:
+        if self._reconciler.is_isolated:
             return f"none of the other members can be heard: {_ADVICE}"
         if self._coordinator.skew.is_off:
             return f"this node's clock is {abs(self._coordinator.skew.ms)} ms from its peers'"
@@ -123,29 +123,29 @@ class Readiness:
             return f"too few owners can be reached: about {100 * served // SLOTS_SAMPLED} % of the keys can be served"
         if not self._has_settled:
             return self._why_unsettled(view)
-        return "removing the state file" if self._saved.holds_back(self._cluster.record) else ""
+        return "removing the state file" if self._saved.holds_back(self._reconciler.record) else ""
 
     def _why_unsettled(self, view: ClusterView) -> str:
         if _awaits_place(self._settings.id, view):
-            return _why_no_place(self._cluster.swim.member.peer, view)
+            return _why_no_place(self._reconciler.swim.member.peer, view)
         if self._restore.is_checking:
             return f"checking the state file: {self._restore.pages_left} pages are left"
         if not self._rebalancing.is_done:
             return f"copying data: {self._rebalancing.pending} slots must still be fetched from other nodes"
         if self._rebalancing.awaits_bodies:
             return f"copying data: {len(self._rebalancing.missing_bodies())} large collections must still be fetched"
-        if self._awaits_return(view) and self._cluster.absences.away:
-            return f"waiting for the restart of {', '.join(sorted(self._cluster.absences.away))}"
+        if self._awaits_return(view) and self._reconciler.absences.away:
+            return f"waiting for the restart of {', '.join(sorted(self._reconciler.absences.away))}"
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"
 
     def _awaits_starts(self) -> bool:
         """Return whether members are still away after a full stop."""
-        record = self._cluster.record
-        return record is not None and record.full_stop is not None and bool(self._cluster.absences.away)
+        record = self._reconciler.record
+        return record is not None and record.full_stop is not None and bool(self._reconciler.absences.away)
 
     def _awaits_return(self, view: ClusterView) -> bool:
         """Return whether the record has an absence, and etcd is able to end it."""
-        record = self._cluster.record
+        record = self._reconciler.record
         return record is not None and record.absence is not None and not view.etcd.reason
 
     def _slots_served(self) -> int:
@@ -165,7 +165,7 @@ class Readiness:
 
     def _copying(self, view: ClusterView) -> list[NodeId]:
         """Return the live members of the ring that have not yet reported that they hold all their data."""
-        return self._cluster.progress.lagging(view.owners, view.version, must_have_copied=True)
+        return self._reconciler.progress.lagging(view.owners, view.version, must_have_copied=True)
 
 
 def _awaits_place(node_id: NodeId, view: ClusterView) -> bool:

@@ -127,7 +127,7 @@ class BackgroundRepair:
     def reconnected(self, node_id: NodeId, now: Instant) -> None:
         """Follow the return of a lost connection. Both sides may have missed writes, or the member has restarted."""
         self.anti_entropy.hurry([node_id], now)
-        if not self.rebalancing.census.is_running:  # Otherwise, a flapping connection would never let it end.
+        if not self.rebalancing.surplus_scan.is_running:  # Otherwise, a flapping connection would never let it end.
             self.rebalancing.holders.doubt()
 
     def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant, *, has_time: bool) -> list[Effect]:
@@ -143,7 +143,7 @@ class BackgroundRepair:
         self.restore.follow(living)
         if self._checks_file:
             effects = self.restore.poll(living, now)
-        elif self.rebalancing.is_copying or self.rebalancing.census.is_running:
+        elif self.rebalancing.is_copying or self.rebalancing.surplus_scan.is_running:
             effects = self.rebalancing.poll(living, now) if has_time or not self.rebalancing.is_scanning else []
             if self.rebalancing.is_done and not was_done:
                 text = f"{self.rebalancing.transfers.records_taken} records fetched since the start"

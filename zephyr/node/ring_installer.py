@@ -73,8 +73,8 @@ class RingInstaller:
         elif self._next is not None and self._next.view.version == view.version:
             self._next = _Next(record, view, self._next.builders)
         else:
-            former = [] if record.former is None else [_builder(record.former.places, record.former.shape)]
-            self._next = _Next(record, view, [_builder(record.places, record.shape), *former])
+            former = [] if record.former is None else [_builder(record.former.places, record.former.config)]
+            self._next = _Next(record, view, [_builder(record.places, record.config), *former])
             for builder in self._next.builders:
                 builder.reuse(self._built)
 
@@ -106,6 +106,6 @@ class RingInstaller:
         return installed
 
 
-def _builder(places: Sequence[Place], shape: ReplicationConfig) -> RingBuilder:
+def _builder(places: Sequence[Place], config: ReplicationConfig) -> RingBuilder:
     members = [RingMember(place.id, place.weight, place.zone) for place in places]
-    return RingBuilder(members, shape.replicas, shape.virtual_nodes)
+    return RingBuilder(members, config.replicas, config.virtual_nodes)

@@ -68,7 +68,7 @@ class SavedState:
         """
         rebalancing, store, own_id = self._rebalancing, self._rebalancing.transfers.store, self._settings.id
         last, leftover, self._is_saving = decode_record(departure.record), self._restore.halt(), True
-        is_current = self._control.comeback.outlook.last is not None
+        is_current = self._control.warm_restart.validity.last is not None
         since_ms = rebalancing.changed_unix_ms + CLOCK_DRIFT_MAX_MS
         versions, acknowledged = self._restore.pages.keys.versions, self._restore.pages.keys.acknowledged or set()
 
@@ -130,7 +130,7 @@ class SavedState:
     @property
     def is_only_copy(self) -> bool:
         """Whether no other owner has what the unchecked pages have. The node must not act as an owner meanwhile."""
-        last = self._control.comeback.outlook.last
+        last = self._control.warm_restart.validity.last
         return self._restore.pages_left > 0 and last is not None and majority(last) == 1
 
     def holds_back(self, record: RingRecord | None) -> bool:
@@ -149,7 +149,7 @@ class SavedState:
     def poll(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Follow the table. `record` is that of the ring in use."""
         departure = None if self._reader is None else self._reader.departure
-        if self.state == "used" or departure is None or self._control.comeback.outlook.kind == "none":
+        if self.state == "used" or departure is None or self._control.warm_restart.validity.kind == "none":
             return []
         if self._ends_s == inf:
             age_s = max(0, now.unix_ms - departure.saved_unix_ms) / 1000
@@ -167,7 +167,7 @@ class SavedState:
 
     def _ask_for_ring(self, record: RingRecord | None, now: Instant) -> None:
         """End the doubt when most members use this ring. One of them would have known of a later one."""
-        progress, subject = self._control.cluster.progress, len(self._control.links.living)
+        progress, subject = self._control.reconciler.progress, len(self._control.links.living)
         if (
             record is not None
             and record.full_stop is not None
@@ -186,9 +186,9 @@ class SavedState:
 
     def _refusal(self, departure: Departure, record: RingRecord | None, now: Instant) -> str:
         """Return why the file must not be used any further."""
-        outlook, transfers = self._control.comeback.outlook, self._rebalancing.transfers
-        if outlook.kind == "refused":
-            return outlook.reason
+        validity, transfers = self._control.warm_restart.validity, self._rebalancing.transfers
+        if validity.kind == "refused":
+            return validity.reason
         if now.monotonic_s >= self._ends_s:
             return "it has become older than --tombstone-grace"
         if self.state != "loaded" or not self._has_place(record):
@@ -209,7 +209,7 @@ class SavedState:
             case "refused":
                 return bool(refusal)
             case "has a place":
-                return self._has_place(record) and self._control.comeback.outlook.kind != "unknown"
+                return self._has_place(record) and self._control.warm_restart.validity.kind != "unknown"
             case "values wait":
                 return not restore.is_checking and restore.is_waiting
             case "owner back or gone":
@@ -242,15 +242,15 @@ class SavedState:
             self._rebalancing.audit.log.add(unpack_reports(departure.loss_reports), now)
 
     def _begin_check(self) -> None:
-        outlook, reader, restore = self._control.comeback.outlook, self._reader, self._restore
+        validity, reader, restore = self._control.warm_restart.validity, self._reader, self._restore
         assert reader is not None
-        if outlook.last is not None:
+        if validity.last is not None:
             # Release 0.3 listed no slots. Its files vote only if nothing was acknowledged since their full stop, and
             # all that can be fetched after one has witnesses.
-            is_unlisted = bool(outlook.stop) and reader.departure is not None and not reader.departure.epoch
+            is_unlisted = bool(validity.stop) and reader.departure is not None and not reader.departure.epoch
             self._rebalancing.resumed.update(range(SLOTS) if is_unlisted else reader.whole_slots)
         reader.whole_slots = set()
-        self.is_ring_in_doubt = self._control.etcd is None and bool(outlook.stop)
-        restore.begin(outlook.stop, majority(outlook.last) if outlook.stop and outlook.last is not None else 0)
+        self.is_ring_in_doubt = self._control.etcd is None and bool(validity.stop)
+        restore.begin(validity.stop, majority(validity.last) if validity.stop and validity.last is not None else 0)
         if self.is_ring_in_doubt and self.is_only_copy:  # Other values wait anyway, as their owners count as absent.
             restore.put_off(inf)

@@ -163,7 +163,7 @@ class Shutdown:
 
     def poll(self, now: Instant) -> list[Effect]:
         """Look at the cluster if that is due, and follow the table."""
-        known, record, own = self._record, self._control.cluster.record, self._settings.id
+        known, record, own = self._record, self._control.reconciler.record, self._settings.id
         if record is not None and record is not known:
             had_place, self._record = known is not None and known.place(own) is not None, record
             self._is_dropped |= had_place and record.place(own) is None and self._is_stopping_now(record.full_stop)
@@ -180,15 +180,19 @@ class Shutdown:
         return stop is not None and any(item.is_live and stop.stops(item.member) for item in others)
 
     def _look(self, now: Instant) -> StopPlan | None:
-        cluster, view, order = self._control.cluster, self._rings.view, self._order
+        reconciler, view, order = self._control.reconciler, self._rings.view, self._order
         if self._times is not None:
-            plan = plan_stop(cluster, view, self._rings.ring, self._times.signal_s) if self._can_save() else StopPlan()
+            plan = (
+                plan_stop(reconciler, view, self._rings.ring, self._times.signal_s) if self._can_save() else StopPlan()
+            )
             self._proposing_s = self._proposing_s if plan.record is not None else inf
             return plan
-        if order is None or now.monotonic_s >= self._order_until_s or are_all_stopping(cluster, view):
+        if order is None or now.monotonic_s >= self._order_until_s or are_all_stopping(reconciler, view):
             self._order, self._due_s = None, inf
-        elif not stop_objection(cluster, view, force=order.force):
-            return StopPlan(full_stop(cluster, view, running_members(cluster, view), "by an operator", hold=order.hold))
+        elif not stop_objection(reconciler, view, force=order.force):
+            return StopPlan(
+                full_stop(reconciler, view, running_members(reconciler, view), "by an operator", hold=order.hold)
+            )
         return None
 
     def _follow_table(self, now: Instant) -> list[Effect]:
@@ -198,9 +202,11 @@ class Shutdown:
             self.state, self._plan = row.following, None
         self._plan = None
         if self.state == "deciding":
-            self._control.cluster.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now, awaited=self._awaited)
+            self._control.reconciler.progress.watch(
+                "stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now, awaited=self._awaited
+            )
         else:
-            self._control.cluster.progress.unwatch("stop")
+            self._control.reconciler.progress.unwatch("stop")
         if self.state not in _LOOKING:
             is_waiting = self.state == "finishing" or (self.state == "holding" and not self._is_held())
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S if is_waiting else inf
@@ -209,7 +215,7 @@ class Shutdown:
 
     def _awaited(self) -> list[NodeId]:
         """Return the members to ask. One that stops too need only say once that it holds its data."""
-        progress, signal_s = self._control.cluster.progress, inf if self._times is None else self._times.signal_s
+        progress, signal_s = self._control.reconciler.progress, inf if self._times is None else self._times.signal_s
         return [
             node_id
             for node_id, status in self._control.swim.statuses().items()
@@ -233,7 +239,7 @@ class Shutdown:
                 # A script needs this node as an owner to end well. In a full stop, no owner is left for it anyway.
                 return now.monotonic_s >= self._state_ends_s and (self.is_finishing_writes or self._has_parted(now))
             case "ring in use":
-                return self._rings.record is control.cluster.record
+                return self._rings.record is control.reconciler.record
             case "not held":
                 return not self._is_held() and self._has_parted(now)
             case "lease ended":
@@ -252,20 +258,20 @@ class Shutdown:
 
     def _way_out(self, plan: StopPlan, times: _Times, now: Instant) -> Event | None:
         """Return how a node that has got its signal can stop. None while it waits."""
-        cluster, is_over = self._control.cluster, times.is_past(1.0, now)
+        reconciler, is_over = self._control.reconciler, times.is_past(1.0, now)
         saving_s = 0.0 if plan.record is None else self._store.bytes_used / SAVED_BYTES_PER_S
         is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now, saving_s)
         if plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now)):
             return None if is_patient else "may keep place"
-        is_holder = self._can_save() and not no_place(cluster.record, self._settings.id)
-        is_stranded = is_holder and (not has_heir(cluster, self._rings.view) or bool(cluster.objection()))
+        is_holder = self._can_save() and not no_place(reconciler.record, self._settings.id)
+        is_stranded = is_holder and (not has_heir(reconciler, self._rings.view) or bool(reconciler.objection()))
         if self.state == "deciding":
             return None if is_patient else "nobody to hand off to" if is_stranded else "must hand off"
         if not is_holder:
             return "handed off" if is_over or not self._is_being_copied() else None
         if is_stranded and not is_patient and (times.is_past(LAST_CHANCE_SHARE, now) or not self._is_being_copied()):
             return "nobody to hand off to"
-        has_place = cluster.record is not None and cluster.record.place(self._settings.id) is not None
+        has_place = reconciler.record is not None and reconciler.record.place(self._settings.id) is not None
         return None if not is_over else "nobody to hand off to" if has_place else "handed off"
 
     def _can_save(self) -> bool:
@@ -273,30 +279,30 @@ class Shutdown:
 
     def _lasting_obstacle(self) -> str:
         """Return why a node with a state folder hands off from its signal on. One with a file may yet get a ring."""
-        record, own = self._control.cluster.record, self._settings.id
-        if record is None and self._control.comeback.outlook.kind == "unknown":
+        record, own = self._control.reconciler.record, self._settings.id
+        if record is None and self._control.warm_restart.validity.kind == "unknown":
             return ""
-        is_drained = record is not None and own in record.orders.drained
+        is_drained = record is not None and own in record.admin_commands.drained
         return no_place(record, own) or ("an operator drains it" if is_drained else "")
 
     def _is_etcd_failing(self, now: Instant) -> bool:
         """Return whether etcd cannot be reached, or has not accepted this node's record in time."""
         wait_s = inf if self._times is None else max(2 * PROPOSE_AGAIN_S, self._times.span_s(ETCD_SHARE))
-        return bool(self._control.cluster.objection()) or now.monotonic_s >= self._proposing_s + wait_s
+        return bool(self._control.reconciler.objection()) or now.monotonic_s >= self._proposing_s + wait_s
 
     def _own_absence(self) -> Absence | None:
-        record = self._control.cluster.record
+        record = self._control.reconciler.record
         absence = None if record is None else record.absence
         return absence if absence is not None and absence.stops(self._control.swim.member) else None
 
     def _is_held(self) -> bool:
-        record = self._control.cluster.record
+        record = self._control.reconciler.record
         absence = record.absence if self._is_dropped and record is not None else self._own_absence()
         return absence is not None and absence.hold and self._times is None
 
     def _is_being_copied(self) -> bool:
         """Return whether other members are copying this node's data, or will do so soon."""
-        record, etcd, own = self._control.cluster.record, self._control.etcd, self._settings.id
+        record, etcd, own = self._control.reconciler.record, self._control.etcd, self._settings.id
         if record is None or record.full_stop is not None:
             return False
         rows = self._rings.view.members
@@ -322,7 +328,7 @@ class Shutdown:
                 self._is_recorded, self._state_ends_s = True, now.monotonic_s + FINISH_S
             case "retire":
                 control.ownership.retire()
-                control.cluster.proposer.hurry()  # The ring of a full stop has waited for this.
+                control.reconciler.proposer.hurry()  # The ring of a full stop has waited for this.
                 lead = "the ring record does not show this stop"
                 return [] if self._is_recorded else self._explain("saving-unrecorded", lead, now)
             case "save":
@@ -343,9 +349,9 @@ class Shutdown:
         """Note why a node with a state folder has no record that keeps its place."""
         if not self._can_save():
             return []
-        plan, cluster = self._plan, self._control.cluster
+        plan, reconciler = self._plan, self._control.reconciler
         obstacle = self._lasting_obstacle() if plan is None else plan.obstacle if plan.record is None else ""
-        obstacle = obstacle or cluster.objection() or "etcd did not accept the record"
+        obstacle = obstacle or reconciler.objection() or "etcd did not accept the record"
         return [note(now, kind, self._settings.id, f"{lead}: {obstacle}")]
 
     def _propose(self, now: Instant) -> list[Effect]:

@@ -99,8 +99,8 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
         updates=coordinator.updates.rounds.update_count,
         update_rounds=coordinator.updates.rounds.round_count,
         update_retries=coordinator.updates.rounds.retry_count,
-        unfit_owners=len(coordinator.updates.fitness.unfit),
-        catch_ups={"log": fetcher.steps_taken, "snapshot": fetcher.snapshots_taken, "lost": fetcher.lost},
+        unfit_owners=len(coordinator.updates.outliers.unfit),
+        catch_ups={"log": fetcher.deltas_applied, "snapshot": fetcher.snapshots_taken, "lost": fetcher.lost},
         read_repairs=coordinator.context.repaired_count,
         unconfirmed=coordinator.replica.unconfirmed_count,
         other_ring=coordinator.replica.other_ring_count,
@@ -218,16 +218,16 @@ class DataLossStatus(NamedTuple):
     """Whether all members are alive and have audited their slots, so that no report means no loss."""
 
 
-def of_data_loss(repair: BackgroundRepair, cluster: Reconciler, view: ClusterView, now: Instant) -> DataLossStatus:
+def of_data_loss(repair: BackgroundRepair, reconciler: Reconciler, view: ClusterView, now: Instant) -> DataLossStatus:
     """Return the reports of lost data."""
-    record, reports = cluster.record, repair.audit.log.current(now.unix_ms)
+    record, reports = reconciler.record, repair.audit.log.current(now.unix_ms)
     if record is None or record.version != view.version or record.cluster_version < features.LOSS_REPORTS:
         return DataLossStatus(reports)
     owners = [row for row in view.members if row.in_ring]
     is_settled = (
         record.step == "settled" and bool(owners) and all(row.gossip == "alive" and row.routable for row in owners)
     )
-    are_others_done = all(cluster.progress.has_copied(item) for item in record.ids if item != cluster.settings.id)
+    are_others_done = all(reconciler.progress.has_copied(item) for item in record.ids if item != reconciler.settings.id)
     return DataLossStatus(reports, is_settled and are_others_done and repair.audit.is_idle and not repair.is_copying)
 
 

@@ -52,12 +52,12 @@ class Deliveries:
         self._exhausted_s = -inf
         """When a turn last ran out of work."""
 
-    def deliver(self, post: Publication, now_s: float) -> int | Delivery:
+    def deliver(self, publication: Publication, now_s: float) -> int | Delivery:
         """Send a message to its subscribers. Return their number, or the delivery if a later turn finishes it."""
         if not self._subscribers.count:
             return 0
         delivery = Delivery()
-        steps = self._steps(delivery, post, now_s)
+        steps = self._steps(delivery, publication, now_s)
         if not self._waiting and self._run(steps, now_s):
             return delivery.count
         self._waiting.append((delivery, steps))
@@ -90,24 +90,24 @@ class Deliveries:
                 return False
         return True
 
-    def _steps(self, delivery: Delivery, post: Publication, arrived_s: float) -> Iterator[int]:
+    def _steps(self, delivery: Delivery, publication: Publication, arrived_s: float) -> Iterator[int]:
         """Yield the work of each step before it. Subscriptions may begin and end at each yield."""
-        kind, channel, _ = post
+        kind, channel, _ = publication
         subscribers = self._subscribers
         if kind == LOST:
             subscribers.missed(arrived_s, "a write that publishes has an unknown outcome")
             return
-        yield from self._push(delivery, post, CHANNEL if kind == CHANNEL else SHARD_CHANNEL, channel)
+        yield from self._push(delivery, publication, CHANNEL if kind == CHANNEL else SHARD_CHANNEL, channel)
         if kind == CHANNEL:
             yield subscribers.patterns.lookup_count * TEST_WORK
             for glob in subscribers.patterns.candidates(channel):
                 is_held = glob.pattern in subscribers.patterns.globs
                 yield glob.work(len(channel)) if is_held else TEST_WORK
                 if is_held and glob.matches(channel):
-                    yield from self._push(delivery, post, PATTERN, glob.pattern)
+                    yield from self._push(delivery, publication, PATTERN, glob.pattern)
 
-    def _push(self, delivery: Delivery, post: Publication, kind: int, name: bytes) -> Iterator[int]:
-        _, channel, text = post
+    def _push(self, delivery: Delivery, publication: Publication, kind: int, name: bytes) -> Iterator[int]:
+        _, channel, text = publication
         table = self._subscribers.by_name[kind]
         everyone = [*table[name]] if name in table else []
         encoding_work = PUSH_WORK + COPIES_PER_PUSH * (len(name) + len(channel) + len(text))

@@ -78,18 +78,20 @@ class PubSubHub:
             now_s=now.monotonic_s,
         )
         self._watch = MessageLossDetector(self._peers, self.subscribers, deliveries, self._inbox, stream)
-        self._census = SubscriberCounter(self._peers, self.subscribers, scheduler, settings.request_timeout)
-        self.parting = PubSubShutdown(self._peers, self.subscribers, self._outbox, self._inbox)
+        self._counter = SubscriberCounter(self._peers, self.subscribers, scheduler, settings.request_timeout)
+        self.shutdown = PubSubShutdown(self._peers, self.subscribers, self._outbox, self._inbox)
 
     def offer(self, services: Services) -> None:
         """Serve the peers."""
-        services.add(PassPublications, self._serve_posts)
+        services.add(PassPublications, self._serve_publications)
         services.add(Farewell, self._serve_farewell)
         services.add(AskStreams, self._serve_streams)
-        services.add(CountSubscribers, lambda request, _version, now: self._census.serve(request, now.monotonic_s))
+        services.add(CountSubscribers, lambda request, _version, now: self._counter.serve(request, now.monotonic_s))
 
-    def _serve_posts(self, request: PassPublications, _version: RingVersion, now: Instant) -> Receivers | Later[int]:
-        if self.parting.is_silent:  # It would count as a witness, and take its knowledge with it.
+    def _serve_publications(
+        self, request: PassPublications, _version: RingVersion, now: Instant
+    ) -> Receivers | Later[int]:
+        if self.shutdown.is_silent:  # It would count as a witness, and take its knowledge with it.
             return Receivers((), is_quiet=False)
         return self._inbox.receive(request, now.monotonic_s)
 
@@ -124,8 +126,8 @@ class PubSubHub:
         self._peers.due_s = inf
         self._outbox.poll(now_s)
         self._watch.poll(now_s)
-        self._census.poll(now_s)
-        self.parting.poll(now_s)
+        self._counter.poll(now_s)
+        self.shutdown.poll(now_s)
 
     # --- clients --------------------------------------------------------------------------------------
 
@@ -137,31 +139,31 @@ class PubSubHub:
 
     def owe(self) -> str:
         """Note a write that may be followed by messages, until `settle`. Return the error if it must not begin."""
-        if self.parting.stage is not ShutdownStage.OPEN:
+        if self.shutdown.stage is not ShutdownStage.OPEN:
             return STOPPING
-        self.parting.has_publishers = True
-        self.parting.debts += 1
+        self.shutdown.has_publishers = True
+        self.shutdown.debts += 1
         return ""
 
     def settle(self) -> None:
         """Note that such a write has ended, and has published what it had to."""
-        self.parting.debts -= 1
+        self.shutdown.debts -= 1
 
     def publish(self, request: PublishRequest, now: Instant) -> Outcome | int:
         """Return the outcome, whose `replies` count the receivers of each message, or the id of the request."""
-        peers, outbox, posts, now_s = self._peers, self._outbox, request.posts, now.monotonic_s
+        peers, outbox, publications, now_s = self._peers, self._outbox, request.publications, now.monotonic_s
         if objection := self.version_objection if peers.has_ring else NO_RING:
             return Outcome(Failure.UNAVAILABLE, objection)
-        self.parting.has_publishers = True
-        if self.parting.is_silent or (self.parting.stage is ShutdownStage.SETTLING and not request.is_owed):
+        self.shutdown.has_publishers = True
+        if self.shutdown.is_silent or (self.shutdown.stage is ShutdownStage.SETTLING and not request.is_owed):
             return Outcome(Failure.UNAVAILABLE, STOPPING)
         if now_s < outbox.quiet_until_s and not self._inbox.is_wanted(now_s):
-            return Outcome(replies=[0] * len(posts))
+            return Outcome(replies=[0] * len(publications))
         if not request.is_owed and not peers.is_majority(peers.epochs):
             return Outcome(Failure.UNAVAILABLE, NO_MAJORITY)
-        if not request.is_owed and not outbox.has_room(posts):
+        if not request.is_owed and not outbox.has_room(publications):
             return Outcome(Failure.OVERLOADED, "too many messages wait for other nodes")
-        return outbox.add(posts, now_s)
+        return outbox.add(publications, now_s)
 
     def subscribe(self, request: SubscribeRequest, now: Instant) -> Outcome | int:
         """Add subscriptions, and return the outcome. They get every message from now on, or `DropSubscribers`.
@@ -171,7 +173,7 @@ class PubSubHub:
         subscribers, now_s = self.subscribers, now.monotonic_s
         if not self._peers.has_ring:
             return Outcome(Failure.UNAVAILABLE, NO_RING)
-        if self.parting.is_silent:
+        if self.shutdown.is_silent:
             return Outcome(Failure.UNAVAILABLE, STOPPING)
         if objection := subscribers.objection(request.subscriber, request.kind, request.names):
             return Outcome(Failure.TOO_LARGE, objection)
@@ -184,4 +186,4 @@ class PubSubHub:
 
     def count(self, request: SubscriberCountRequest, now: Instant) -> Outcome | int:
         """See `SubscriberCounter.begin`."""
-        return self._census.begin(request, now.monotonic_s)
+        return self._counter.begin(request, now.monotonic_s)

@@ -50,8 +50,8 @@ class Inbox:
         if request.first > head + 1:
             self._subscribers.missed(now_s - request.previous_age_ms / 1000, f"messages of {request.node_id} are lost")
         counts: list[int] = []
-        for post in request.posts:
-            result = self._deliveries.deliver(post, now_s) if request.first + len(counts) > head else 0
+        for publication in request.publications:
+            result = self._deliveries.deliver(publication, now_s) if request.first + len(counts) > head else 0
             if isinstance(result, Delivery):
                 ticket = self._peers.calls.next_id()
                 result.on_done = partial(self._on_delivered, request, counts, ticket)

@@ -62,7 +62,7 @@ class MessageLossDetector:
         self._deliveries = deliveries
         self._inbox = inbox
         self._own_stream = own_stream
-        self._witnesses: dict[NodeId, _PolledPeer] = {}
+        self._polled: dict[NodeId, _PolledPeer] = {}
         self._awaited: dict[str, list[_Awaited]] = {}
         """Stream -> the first report that is open, and the latest if that goes further. It may never be repeated."""
         self._parted: dict[NodeId, str] = {}
@@ -78,8 +78,8 @@ class MessageLossDetector:
 
     def follow(self, gone: dict[NodeId, int], now_s: float) -> None:
         """Watch the current peers. A `poll` must follow."""
-        known = {node_id: item for node_id, item in self._witnesses.items() if node_id not in gone}
-        self._witnesses = {node_id: known.get(node_id) or _PolledPeer(node_id) for node_id in self._peers.epochs}
+        known = {node_id: item for node_id, item in self._polled.items() if node_id not in gone}
+        self._polled = {node_id: known.get(node_id) or _PolledPeer(node_id) for node_id in self._peers.epochs}
         for node_id, epoch in gone.items():
             if self._peers.calls.has(features.PUBSUB) and not self._has_parted(node_id, epoch):
                 self._subscribers.missed(now_s, f"{node_id} has stopped, or is out of reach")
@@ -110,11 +110,11 @@ class MessageLossDetector:
         return all(now_s >= until_s or self._is_heard(node_id, now_s) for node_id, until_s in self._sleepers.items())
 
     def _is_heard(self, node_id: NodeId, now_s: float) -> bool:
-        witness = self._witnesses.get(node_id)
-        return node_id == self._peers.own_id or (witness is not None and now_s < witness.heard_until_s)
+        polled = self._polled.get(node_id)
+        return node_id == self._peers.own_id or (polled is not None and now_s < polled.heard_until_s)
 
     def _majority_until_s(self) -> float:
-        return self._peers.majority_until_s({node_id: item.heard_until_s for node_id, item in self._witnesses.items()})
+        return self._peers.majority_until_s({node_id: item.heard_until_s for node_id, item in self._polled.items()})
 
     def wait(self, deadline_s: float, now_s: float) -> int:
         """Return the id of a request that ends when this node is covered."""
@@ -134,10 +134,10 @@ class MessageLossDetector:
         self._note_sleepers(self._inbox.promised(now_s), now_s)
         self._peers.wake_by(self._runs_until_s)
         self._check(now_s)
-        for witness in self._witnesses.values():
-            if now_s >= witness.ask_s:
-                self._ask(witness, now_s)
-            self._peers.wake_by(min(witness.ask_s, witness.silent_s))
+        for polled in self._polled.values():
+            if now_s >= polled.ask_s:
+                self._ask(polled, now_s)
+            self._peers.wake_by(min(polled.ask_s, polled.silent_s))
         self._end_requests(now_s)
 
     def _rest(self) -> None:
@@ -145,9 +145,9 @@ class MessageLossDetector:
             self._runs_until_s = self._vouched_until_s = -inf
             self._awaited.clear()
             self._sleepers.clear()
-            for node_id, witness in self._witnesses.items():
-                self._witnesses[node_id] = _PolledPeer(node_id)  # Answers on their way no longer count.
-                self._witnesses[node_id].is_silent = witness.is_silent
+            for node_id, polled in self._polled.items():
+                self._polled[node_id] = _PolledPeer(node_id)  # Answers on their way no longer count.
+                self._polled[node_id].is_silent = polled.is_silent
 
     def _check(self, now_s: float) -> None:
         self._note_majority(now_s)
@@ -155,11 +155,11 @@ class MessageLossDetector:
             self._subscribers.missed(now_s, NO_MAJORITY)
         else:
             self._peers.wake_by(self._vouched_until_s)
-        for witness in self._witnesses.values():
-            if now_s >= witness.silent_s:
-                witness.silent_s, witness.is_silent = inf, True
-                if not self._has_parted(witness.node_id, self._peers.epochs[witness.node_id]):
-                    self._subscribers.missed(now_s, f"{witness.node_id} does not answer")
+        for polled in self._polled.values():
+            if now_s >= polled.silent_s:
+                polled.silent_s, polled.is_silent = inf, True
+                if not self._has_parted(polled.node_id, self._peers.epochs[polled.node_id]):
+                    self._subscribers.missed(now_s, f"{polled.node_id} does not answer")
         for stream, reports in [*self._awaited.items()]:
             while reports and not self._is_open(stream, reports[0], now_s):
                 del reports[0]
@@ -181,21 +181,21 @@ class MessageLossDetector:
         self._peers.wake_by(awaited.due_s)
         return True
 
-    def _ask(self, witness: _PolledPeer, now_s: float) -> None:
-        witness.ask_s = now_s + ASK_EVERY_S
-        if not witness.is_silent:
-            witness.silent_s = min(witness.silent_s, now_s + SILENCE_S)
-        self._peers.call(witness.node_id, AskStreams(), now_s + SILENCE_S, partial(self._on_answered, witness, now_s))
+    def _ask(self, polled: _PolledPeer, now_s: float) -> None:
+        polled.ask_s = now_s + ASK_EVERY_S
+        if not polled.is_silent:
+            polled.silent_s = min(polled.silent_s, now_s + SILENCE_S)
+        self._peers.call(polled.node_id, AskStreams(), now_s + SILENCE_S, partial(self._on_answered, polled, now_s))
 
-    def _on_answered(self, witness: _PolledPeer, asked_s: float, event: PeerAnswered, now: Instant) -> None:
+    def _on_answered(self, polled: _PolledPeer, asked_s: float, event: PeerAnswered, now: Instant) -> None:
         reply, now_s = reply_of(event, Streams), now.monotonic_s
-        if not isinstance(reply, Streams) or self._witnesses.get(witness.node_id) is not witness:
+        if not isinstance(reply, Streams) or self._polled.get(polled.node_id) is not polled:
             return
-        if now_s >= min(witness.heard_until_s, self._vouched_until_s):
+        if now_s >= min(polled.heard_until_s, self._vouched_until_s):
             self._check(now_s)  # The answer must not hide a lapse that the timer has yet to find.
-        if asked_s + SILENCE_S > max(now_s, witness.heard_until_s):
-            witness.heard_until_s = witness.silent_s = asked_s + SILENCE_S
-            witness.is_silent = False
+        if asked_s + SILENCE_S > max(now_s, polled.heard_until_s):
+            polled.heard_until_s = polled.silent_s = asked_s + SILENCE_S
+            polled.is_silent = False
             self._note_majority(now_s)
         self._expect(reply.heads, now_s)
         self._note_sleepers(list(reply.promised), now_s)

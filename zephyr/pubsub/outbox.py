@@ -23,20 +23,20 @@ from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, SPARE_S, Peers, age
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.resources.ledger import MemoryAccount
 
-POST_BYTES: Final = 256
+PUBLICATION_BYTES: Final = 256
 """Memory of a kept message beyond its channel and text."""
 RETRY_S: Final = 0.1
 """Pause after a call that has failed."""
 
 
-def post_bytes(post: Publication) -> int:
+def publication_bytes(publication: Publication) -> int:
     """Return the memory of a kept message."""
-    return len(post[1]) + len(post[2]) + POST_BYTES
+    return len(publication[1]) + len(publication[2]) + PUBLICATION_BYTES
 
 
 class _Kept:
-    def __init__(self, post: Publication, published_s: float, previous_s: float) -> None:
-        self.post = post
+    def __init__(self, publication: Publication, published_s: float, previous_s: float) -> None:
+        self.publication = publication
         self.published_s = published_s
         self.previous_s = previous_s
         """When the message before it was published."""
@@ -95,9 +95,11 @@ class PublishOutbox:
         self._requests: deque[_PendingPublish] = deque()
         self._requests_bytes = 0
 
-    def has_room(self, posts: Sequence[Publication]) -> bool:
+    def has_room(self, publications: Sequence[Publication]) -> bool:
         """Return whether these messages would displace none whose request is still open."""
-        return not self._requests or self._requests_bytes + sum(map(post_bytes, posts)) <= self._bytes_max()
+        return (
+            not self._requests or self._requests_bytes + sum(map(publication_bytes, publications)) <= self._bytes_max()
+        )
 
     def _bytes_max(self) -> int:
         """Other buffers can take the memory of late peers' messages, but not that of open requests."""
@@ -124,16 +126,18 @@ class PublishOutbox:
         self._readers = {node_id: known.get(node_id) or _PeerCursor(node_id) for node_id in self._peers.epochs}
         self._count_promises()
 
-    def add(self, posts: Sequence[Publication], now_s: float) -> int:
+    def add(self, publications: Sequence[Publication], now_s: float) -> int:
         """Publish messages. Return the id of the request."""
-        size_bytes = sum(map(post_bytes, posts))
-        for post in posts:
+        size_bytes = sum(map(publication_bytes, publications))
+        for publication in publications:
             self.head += 1
-            self._kept[self.head] = _Kept(post, now_s, self.head_s)
+            self._kept[self.head] = _Kept(publication, now_s, self.head_s)
             self.head_s = now_s
         self._account.add(size_bytes)
         deadline_s = now_s + self._timeout_s + transfer_s(size_bytes)
-        request = _PendingPublish(self._peers.calls.next_id(), self.head, [0] * len(posts), size_bytes, deadline_s)
+        request = _PendingPublish(
+            self._peers.calls.next_id(), self.head, [0] * len(publications), size_bytes, deadline_s
+        )
         self._requests.append(request)
         self._requests_bytes += size_bytes
         self._deliver_here(now_s)
@@ -157,7 +161,7 @@ class PublishOutbox:
         first = self._delivered + 1
         counts: list[int] = []
         while self._delivered < self.head and not self._is_delivering:
-            result = self._deliveries.deliver(self._kept[self._delivered + 1].post, now_s)
+            result = self._deliveries.deliver(self._kept[self._delivered + 1].publication, now_s)
             if isinstance(result, Delivery):
                 result.on_done, self._is_delivering = partial(self._on_delivered, self._delivered + 1), True
             else:
@@ -190,7 +194,7 @@ class PublishOutbox:
             if number > everywhere and self._account.used_bytes <= bytes_max and not self._is_old(number, now_s):
                 return
             forgotten = self._kept.pop(number)
-            self._account.add(-post_bytes(forgotten.post))
+            self._account.add(-publication_bytes(forgotten.publication))
             if number > self._delivered:
                 self._delivered = number
                 self._subscribers.missed(
@@ -201,19 +205,19 @@ class PublishOutbox:
         first = max(reader.acknowledged + 1, self._oldest())
         if reader.repeat_s < inf or first > self.head:
             return
-        posts: list[Publication] = []
+        publications: list[Publication] = []
         size_bytes = 0
         for number in range(first, min(self.head + 1, first + BATCH_CALLS_MAX)):
-            post = self._kept[number].post
-            if posts and size_bytes + post_bytes(post) > BATCH_BYTES_MAX:
+            publication = self._kept[number].publication
+            if publications and size_bytes + publication_bytes(publication) > BATCH_BYTES_MAX:
                 break
-            posts.append(post)
-            size_bytes += post_bytes(post)
+            publications.append(publication)
+            size_bytes += publication_bytes(publication)
         peers, more_s = self._peers, transfer_s(size_bytes)
         request = PassPublications(
-            peers.own_id, self.stream, first, age_ms(self._kept[first].previous_s, now_s), tuple(posts)
+            peers.own_id, self.stream, first, age_ms(self._kept[first].previous_s, now_s), tuple(publications)
         )
-        on_answered = partial(self._on_answered, reader, first, first + len(posts) - 1, sent_s=now_s)
+        on_answered = partial(self._on_answered, reader, first, first + len(publications) - 1, sent_s=now_s)
         peers.call(reader.node_id, request, now_s + KEPT_S + more_s, on_answered)
         reader.repeat_s = now_s + PATIENCE_S + more_s
         peers.wake_by(reader.repeat_s)

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias, TypeVar
 from zephyr.redis.types.collection import CollectionType
 from zephyr.redis.types.combining import Combine
 
-Words: TypeAlias = Sequence[bytes]
+Argv: TypeAlias = Sequence[bytes]
 """A command as the client sent it: the name, then the arguments."""
 _Run = TypeVar("_Run", bound=Callable[..., object])
 
@@ -71,13 +71,13 @@ class Command:
         self.combine = combine
         """Makes one reply of those for each key. Without it, the command cannot be split and takes only one key."""
 
-    def accepts(self, words: Words) -> bool:
+    def accepts(self, argv: Argv) -> bool:
         """Return whether the number of words fits the arity."""
-        return len(words) == self.arity or len(words) >= -self.arity > 0
+        return len(argv) == self.arity or len(argv) >= -self.arity > 0
 
-    def has_several_keys(self, words: Words) -> bool:
+    def has_several_keys(self, argv: Argv) -> bool:
         """Return whether the command must be split."""
-        return self.last_key < 0 and len(words) > 1 + self.key_step
+        return self.last_key < 0 and len(argv) > 1 + self.key_step
 
 
 class CommandGroup:

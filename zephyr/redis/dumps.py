@@ -16,7 +16,7 @@ from zlib import crc32
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
-from zephyr.redis.declaration import GROW, READ, CommandGroup, Words
+from zephyr.redis.declaration import GROW, READ, Argv, CommandGroup
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import OK, CommandError, Reply, UnsupportedError
 from zephyr.redis.types.collection import Collection, CollectionType
@@ -45,10 +45,10 @@ _UNPACKED_FACTOR_MAX: Final = 8
 class Reference:
     """One state of a large collection."""
 
-    def __init__(self, kind: CollectionType, key: Key, step: bytes) -> None:
+    def __init__(self, kind: CollectionType, key: Key, delta: bytes) -> None:
         self.kind = kind
         self.key = key
-        self.step = step
+        self.delta = delta
 
 
 def reference_to(key: Key, head: bytes) -> bytes:
@@ -59,12 +59,12 @@ def reference_to(key: Key, head: bytes) -> bytes:
     return _sealed(_REFERENCE_TAG + kind.tag + standstill(head) + bytes([key_database(key)]) + key_name(key))
 
 
-def reference_in(block: Sequence[Words]) -> Reference | None:
+def reference_in(block: Sequence[Argv]) -> Reference | None:
     """Return the reference that a block begins with."""
     return _reference(block[0][3]) if block and block[0][0] == b"restore" and len(block[0]) > 3 else None
 
 
-def lends(block: Sequence[Words]) -> bool:
+def lends(block: Sequence[Argv]) -> bool:
     """Return whether a block begins with LEND."""
     return len(block) > 0 and block[0][0] == LEND
 
@@ -109,9 +109,9 @@ def dump(key: Draft) -> Work[bytes | None]:
 
 
 @DUMPS.command("restore", -4, GROW, version=2, is_brief=True)
-def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Work[Reply]:
+def restore(key: Draft, ttl: bytes, payload: bytes, *argv: bytes) -> Work[Reply]:
     """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ count]. The last two have no effect."""
-    options = _options(words)
+    options = _options(argv)
     if key.exists and b"replace" not in options:
         raise CommandError(BUSY)
     if (ttl_ms := integer(ttl)) < 0:
@@ -119,7 +119,7 @@ def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Work[Reply
     key.spend(len(payload))
     tag, value = payload[:2], payload[2:-4]
     if key.borrowed is not None and key.growth is not None and (reference := _reference(payload)):
-        key.replace_collection(LargeMembers(reference.kind, key.borrowed, reference.step, key.growth, key.meter))
+        key.replace_collection(LargeMembers(reference.kind, key.borrowed, reference.delta, key.growth, key.meter))
         key.borrowed = None
     elif (tag != _STRING_TAG and tag not in _KINDS_BY_TAG) or _sealed(tag + value) != payload:
         raise CommandError(_DAMAGED)
@@ -137,8 +137,8 @@ def _sealed(body: bytes) -> bytes:
     return body + crc32(body).to_bytes(4, "big")
 
 
-def _options(words: tuple[bytes, ...]) -> set[bytes]:
-    options, rest = set(), iter(words)
+def _options(argv: tuple[bytes, ...]) -> set[bytes]:
+    options, rest = set(), iter(argv)
     for option in map(bytes.lower, rest):
         if option in (b"idletime", b"freq"):
             integer(next(rest, b""), SYNTAX_ERROR)

@@ -33,8 +33,8 @@ EXAT, PXAT = Scale(1000, is_relative=False), Scale(1, is_relative=False)
 SCALES: Final = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
 
 
-def _expire(command: str, scale: Scale, key: Draft, time: bytes, words: tuple[bytes, ...]) -> int:
-    options = _options(words)
+def _expire(command: str, scale: Scale, key: Draft, time: bytes, argv: tuple[bytes, ...]) -> int:
+    options = _options(argv)
     new, old = scale.read(time, key.now_unix_ms, command, INTEGER_MIN), key.expires_unix_ms
     holds = {b"nx": not old, b"xx": old > 0, b"gt": 0 < old < new, b"lt": not old or new < old}
     existed = key.exists
@@ -44,11 +44,11 @@ def _expire(command: str, scale: Scale, key: Draft, time: bytes, words: tuple[by
     return int(existed)
 
 
-def _options(words: tuple[bytes, ...]) -> set[bytes]:
-    for word in words:
+def _options(argv: tuple[bytes, ...]) -> set[bytes]:
+    for word in argv:
         if word.lower() not in (b"nx", b"xx", b"gt", b"lt"):
             raise CommandError(f"ERR Unsupported option {one_line(word[:QUOTED_BYTES_MAX])}")
-    options = {word.lower() for word in words}
+    options = {word.lower() for word in argv}
     if b"nx" in options and len(options) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if options >= {b"gt", b"lt"}:
@@ -65,27 +65,27 @@ def _ttl(scale: Scale, key: Draft) -> int:
 
 
 @EXPIRY.command("expire", -3, FAST_WRITE, version=2, is_brief=True, counts_as="patch")
-def expire(key: Draft, time: bytes, *words: bytes) -> int:
+def expire(key: Draft, time: bytes, *argv: bytes) -> int:
     """EXPIRE key seconds [NX | XX | GT | LT]."""
-    return _expire("expire", EX, key, time, words)
+    return _expire("expire", EX, key, time, argv)
 
 
 @EXPIRY.command("pexpire", -3, FAST_WRITE, version=2, is_brief=True, counts_as="patch")
-def pexpire(key: Draft, time: bytes, *words: bytes) -> int:
+def pexpire(key: Draft, time: bytes, *argv: bytes) -> int:
     """PEXPIRE key milliseconds [NX | XX | GT | LT]."""
-    return _expire("pexpire", PX, key, time, words)
+    return _expire("pexpire", PX, key, time, argv)
 
 
 @EXPIRY.command("expireat", -3, FAST_WRITE, version=2, is_brief=True, counts_as="patch")
-def expireat(key: Draft, time: bytes, *words: bytes) -> int:
+def expireat(key: Draft, time: bytes, *argv: bytes) -> int:
     """EXPIREAT key unix-seconds [NX | XX | GT | LT]."""
-    return _expire("expireat", EXAT, key, time, words)
+    return _expire("expireat", EXAT, key, time, argv)
 
 
 @EXPIRY.command("pexpireat", -3, FAST_WRITE, version=2, is_brief=True, counts_as="patch")
-def pexpireat(key: Draft, time: bytes, *words: bytes) -> int:
+def pexpireat(key: Draft, time: bytes, *argv: bytes) -> int:
     """PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]."""
-    return _expire("pexpireat", PXAT, key, time, words)
+    return _expire("pexpireat", PXAT, key, time, argv)
 
 
 @EXPIRY.command("ttl", 2, FAST_READ, version=2, is_brief=True)

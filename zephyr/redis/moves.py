@@ -75,7 +75,7 @@ class Content:
         self.string = string
         """A string without an expiry. A `put` writes it at any cluster version."""
 
-    def is_same_state(self, other: Content) -> bool:
+    def is_same_revision(self, other: Content) -> bool:
         """Return whether the key was not written in between. An equal value may be what another RENAME has moved."""
         return self.size_bytes > 0 and (self.payload, self.expires_unix_ms) == (other.payload, other.expires_unix_ms)
 
@@ -183,8 +183,8 @@ class KeyMove:
         if content.string is not None:
             request = UpdateRequest(self._new, "put", conditions, content.string)
         else:
-            words = [b"restore", key_name(self._new), b"%d" % content.expires_unix_ms, content.payload, b"absttl"]
-            request = update_for(self._new, [[*words, b"replace"]], self._settings.value_max, conditions)
+            argv = [b"restore", key_name(self._new), b"%d" % content.expires_unix_ms, content.payload, b"absttl"]
+            request = update_for(self._new, [[*argv, b"replace"]], self._settings.value_max, conditions)
             if content.size_bytes:
                 request.timeout_s = self._settings.request_timeout + copy_s(content.size_bytes)
         outcome = yield request
@@ -247,7 +247,7 @@ class KeyMove:
             self._take_lent(self._taken)
         else:
             self._take_dumped(self._taken)
-        if self._content is not None and not self._content.is_same_state(copied):
+        if self._content is not None and not self._content.is_same_revision(copied):
             yield from self._write(self._content, may_replace=True)
 
     def _take_dumped(self, outcome: Outcome) -> None:
@@ -263,7 +263,7 @@ class KeyMove:
         outcome = yield ReadRequest(self._old)
         if _succeeded(outcome).record is not None:
             return False
-        if removal_cause(outcome.ending) not in (DELETED, FLUSHED, EXPIRED):
+        if removal_cause(outcome.removal) not in (DELETED, FLUSHED, EXPIRED):
             raise CommandError("the old key has gone meanwhile, and may have been evicted with later updates")
         if self._written.version and not self._written.existed:
             outcome = yield UpdateRequest(self._new, "delete", (Condition(True, (self._written.version,)),))

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.redis.arguments import integer
-from zephyr.redis.declaration import Words
+from zephyr.redis.declaration import Argv
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Reply
 from zephyr.store.record import ValueType
@@ -20,26 +20,26 @@ ENCODING: Final = b"object|encoding"
 REFCOUNT: Final = b"object|refcount"
 
 
-def _usage(key: Draft, words: Words) -> Reply:
+def _usage(key: Draft, argv: Argv) -> Reply:
     """The last word is what the node counts for the key without its record."""
-    return integer(words[-1]) + key.stored_bytes()
+    return integer(argv[-1]) + key.stored_bytes()
 
 
-def _encoding(key: Draft, _words: Words) -> Reply:
+def _encoding(key: Draft, _words: Argv) -> Reply:
     """Redis's names for the nearest forms."""
     if key.is_large():
         return b"skiplist" if key.value_type == ValueType.ZSET else b"hashtable"
     return b"raw" if key.value_type == ValueType.STRING else b"listpack"
 
 
-def _refcount(_key: Draft, _words: Words) -> Reply:
+def _refcount(_key: Draft, _words: Argv) -> Reply:
     """Keys share no values."""
     return 1
 
 
-OBJECTS: Final[dict[bytes, Callable[[Draft, Words], Reply]]] = {USAGE: _usage, ENCODING: _encoding, REFCOUNT: _refcount}
+OBJECTS: Final[dict[bytes, Callable[[Draft, Argv], Reply]]] = {USAGE: _usage, ENCODING: _encoding, REFCOUNT: _refcount}
 
 
-def describe(key: Draft, words: Words) -> Reply:
+def describe(key: Draft, argv: Argv) -> Reply:
     """Run one of `OBJECTS`. Raises `CommandError`."""
-    return OBJECTS[words[0]](key, words) if key.exists else None
+    return OBJECTS[argv[0]](key, argv) if key.exists else None

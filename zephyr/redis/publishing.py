@@ -10,7 +10,7 @@ from typing import Final
 
 from zephyr.protocol import features
 from zephyr.protocol.pubsub import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, Publication
-from zephyr.redis.declaration import Words
+from zephyr.redis.declaration import Argv
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import UNSUPPORTED, CommandError, Error, Reply, TooLargeError, error_of
 
@@ -27,14 +27,14 @@ def checked_name(name: bytes) -> bytes:
     return name
 
 
-def post_of(words: Words, value_max: int) -> Publication:
+def publication_of(argv: Argv, value_max: int) -> Publication:
     """Return the message of `PUBLISH channel message`, or of SPUBLISH. Raises `CommandError`."""
-    if len(words[2]) > value_max:
+    if len(argv[2]) > value_max:
         raise TooLargeError(f"ERR a message has at most {value_max} bytes (see --value-max)")
-    return KINDS[words[0].lower()], checked_name(words[1]), words[2]
+    return KINDS[argv[0].lower()], checked_name(argv[1]), argv[2]
 
 
-def may_publish(text: bytes, words: Words) -> bool:
+def may_publish(text: bytes, argv: Argv) -> bool:
     """Return whether a script names PUBLISH, in its text or as an argument. No other may call it.
 
     After an unknown outcome, this tells whether subscribers may have missed a message.
@@ -42,18 +42,18 @@ def may_publish(text: bytes, words: Words) -> bool:
     lowered = text.lower()
     if b"publish" in lowered and _WORD.search(lowered):
         return True
-    return any(len(word) < 9 and word.lower() in KINDS for word in words[3:])
+    return any(len(word) < 9 and word.lower() in KINDS for word in argv[3:])
 
 
-def collect(key: Draft, script: Words, call: Words, posts: list[Publication]) -> Reply:
+def collect(key: Draft, script: Argv, call: Argv, publications: list[Publication]) -> Reply:
     """Keep the message of a `redis.call`, and return its reply. The message has no receivers yet."""
     if len(call) != 3:
         return Error("ERR Wrong number of args calling Redis command from script")
-    if not posts and not may_publish(script[1], script):
+    if not publications and not may_publish(script[1], script):
         return Error("ERR a script that calls PUBLISH must have that word in its text, or as an argument", UNSUPPORTED)
     try:
         key.require(features.PUBSUB, "PUBLISH")
-        posts.append(post_of(call, key.value_max))
+        publications.append(publication_of(call, key.value_max))
     except CommandError as error:
         return error_of(error)
     return 0

@@ -23,11 +23,11 @@ class OwnerCopy:
         """An ending may follow the `mark`."""
         self.version = version
         self.mark: Version = mark
-        self.ending = b""
+        self.removal = b""
         self.counts = counts
         """Whether the owner counts towards the quorum."""
         if len(mark) > VERSION_BYTES:
-            self.mark, self.ending = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
+            self.mark, self.removal = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
 
 
 def agreed_removal(copies: dict[NodeId, OwnerCopy], newest: Version, need: int) -> bytes:
@@ -37,8 +37,8 @@ def agreed_removal(copies: dict[NodeId, OwnerCopy], newest: Version, need: int) 
     """
     last = b""
     for copy in copies.values():
-        if len(copy.ending) > 0 and copy.counts:
+        if len(copy.removal) > 0 and copy.counts:
             version = copy.version or copy.mark
             if version == newest or version[:WRITE_BYTES] == newest[:WRITE_BYTES]:
-                last, need = max(last, copy.ending), need - 1
+                last, need = max(last, copy.removal), need - 1
     return last if need <= 0 else b""

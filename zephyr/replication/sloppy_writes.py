@@ -30,19 +30,19 @@ class SloppyWrite(PlainWrite):
         self._chosen: dict[NodeId, NodeId] = {}
         """Stand-in that has not answered -> its owner."""
 
-    def stand_in_count(self, placement: ReplicaPlacement) -> int:
+    def fallback_count(self, placement: ReplicaPlacement) -> int:
         """Count the live nodes that are no owners."""
-        return len(self.context.routes.stand_ins(placement.owners, 0))
+        return len(self.context.routes.fallbacks(placement.owners, 0))
 
     def take_failure(self, owner: NodeId, status: int, reason: str) -> None:
         """Choose a stand-in for an owner that has missed the write."""
         PlainWrite.take_failure(self, owner, status, reason)
         if self.states[owner] is OwnerState.MISSED:
-            self._choose_stand_in(owner)
+            self._choose_fallback(owner)
 
-    def _choose_stand_in(self, owner: NodeId) -> None:
+    def _choose_fallback(self, owner: NodeId) -> None:
         if self._candidates is None:
-            self._candidates = self.context.routes.stand_ins(self.placement.writers, self.slot)
+            self._candidates = self.context.routes.fallbacks(self.placement.writers, self.slot)
         self.states[owner] = OwnerState.STAND_IN_ASKED if self._candidates else OwnerState.MISSED
         if self._candidates:
             self._chosen[self._candidates.pop(0)] = owner
@@ -50,9 +50,9 @@ class SloppyWrite(PlainWrite):
     def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
         """Call the stand-ins that were chosen since the last step."""
         if step in _BY_QUORUMS:
-            for stand_in, owner in self._chosen.items():
-                if stand_in not in self.waiting:
-                    self.ask_alone(stand_in, KeepHint(owner, self.request.key, self.record), now)
+            for fallback, owner in self._chosen.items():
+                if fallback not in self.waiting:
+                    self.ask_alone(fallback, KeepHint(owner, self.request.key, self.record), now)
         PlainWrite.take_step(self, step, facts, now)
 
     def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
@@ -64,13 +64,13 @@ class SloppyWrite(PlainWrite):
             self.reason = reply.describe(node_id)
             if FAILURES.get(reply.status) is Failure.UNKNOWN:
                 self.stray_copies |= {owner}
-            self._choose_stand_in(owner)
+            self._choose_fallback(owner)
         else:
             self.states[owner] = OwnerState.STAND_IN_STORED
 
     def end_attempt(self) -> None:
         """Count the owner of a silent stand-in as one that may get the record."""
-        self.stray_copies |= {owner for stand_in, owner in self._chosen.items() if stand_in in self.waiting}
+        self.stray_copies |= {owner for fallback, owner in self._chosen.items() if fallback in self.waiting}
         PlainWrite.end_attempt(self)
 
     def reset(self, states: States) -> None:

@@ -88,7 +88,7 @@ class ClientAccount(MemoryAccount):
         self.transfers: dict[object, int] = {}
         """The part of `held` that only waits for the network, and so comes back without any further memory."""
         self.modest_transfer_bytes = self.large_transfer_bytes = 0
-        self.leader: object = None
+        self.overcommitted: object = None
         """The one holder that is exempt from the ceiling (`zephyr.resources.request_policy`)."""
         self.waiting = 0
         """The number of requests in its queue (`zephyr.api.admission.memory_queue`)."""
@@ -98,12 +98,12 @@ class ClientAccount(MemoryAccount):
 
     def shared_bytes(self) -> int:
         """Return the bytes that count towards the ceiling."""
-        return self.used_bytes - self.held.get(self.leader, 0)
+        return self.used_bytes - self.held.get(self.overcommitted, 0)
 
     def growing_bytes(self) -> int:
         """Return those of them that are in no transfer. Their requests may need more before they end."""
         transfer_bytes = self.modest_transfer_bytes + self.large_transfer_bytes
-        return self.shared_bytes() - transfer_bytes + self.transfers.get(self.leader, 0)
+        return self.shared_bytes() - transfer_bytes + self.transfers.get(self.overcommitted, 0)
 
     def is_modest(self, size_bytes: int) -> bool:
         """Return whether a holder of this size is modest."""
@@ -126,8 +126,8 @@ class ClientAccount(MemoryAccount):
             self.charge(holder, -min(size_bytes, self.held[holder]))
             if holder in self.transfers:
                 self._set_transfer(holder, self.transfers[holder] - size_bytes)
-            if holder == self.leader and (self.used_bytes <= self.bytes_max // 2 or not self.held[holder]):
-                self.leader = None
+            if holder == self.overcommitted and (self.used_bytes <= self.bytes_max // 2 or not self.held[holder]):
+                self.overcommitted = None
             if not self.held[holder]:
                 del self.held[holder]
             self.on_freed()

@@ -80,8 +80,8 @@ def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn
     free_bytes = total.unreserved_bytes() + total.reserve_bytes * tier.reserve // 4
     if size_bytes > free_bytes:
         return False
-    if holder == account.leader:
-        return tier is not _LARGE or _leader_may_take(account, holder, size_bytes)
+    if holder == account.overcommitted:
+        return tier is not _LARGE or _overcommitted_may_take(account, holder, size_bytes)
     own_bytes = account.shared_bytes()
     if tier is _MODEST and size_bytes * AMPLE_FACTOR <= free_bytes:
         own_bytes = account.growing_bytes() + account.modest_transfer_bytes - account.small_bytes
@@ -90,9 +90,9 @@ def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn
     may_grow = is_last or account.growing_bytes() + size_bytes <= _growing_bytes_max(account) * tier.share // 4
     if may_grow and _may_borrow(account, tier, size_bytes, has_turn=has_turn):
         return True
-    if has_turn and _may_become_leader(account, holder, size_bytes):
-        account.leader = holder
-    return holder == account.leader
+    if has_turn and _may_overcommit(account, holder, size_bytes):
+        account.overcommitted = holder
+    return holder == account.overcommitted
 
 
 def _growing_bytes_max(account: ClientAccount) -> int:
@@ -115,18 +115,18 @@ def _may_pass(account: ClientAccount, size_bytes: int) -> bool:
     return 2 * modest_bytes <= account.bytes_max or 2 * size_bytes * len(account.transfers) <= modest_bytes
 
 
-def _may_become_leader(account: ClientAccount, holder: object, size_bytes: int) -> bool:
+def _may_overcommit(account: ClientAccount, holder: object, size_bytes: int) -> bool:
     """What the last leader still holds becomes a loan."""
-    if account.leader is None:
-        return _leader_may_take(account, holder, size_bytes)
-    return not _has_growing_leader(account) and _may_borrow(account, _LARGE, size_bytes, has_turn=True)
+    if account.overcommitted is None:
+        return _overcommitted_may_take(account, holder, size_bytes)
+    return not _is_overcommit_growing(account) and _may_borrow(account, _LARGE, size_bytes, has_turn=True)
 
 
-def _has_growing_leader(account: ClientAccount) -> bool:
-    return account.held.get(account.leader, 0) > account.transfers.get(account.leader, 0)
+def _is_overcommit_growing(account: ClientAccount) -> bool:
+    return account.held.get(account.overcommitted, 0) > account.transfers.get(account.overcommitted, 0)
 
 
-def _leader_may_take(account: ClientAccount, holder: object, size_bytes: int) -> bool:
+def _overcommitted_may_take(account: ClientAccount, holder: object, size_bytes: int) -> bool:
     """It waits for large transfers to return their loans, before it takes the margin or the store's memory."""
     has_lent = account.large_transfer_bytes - account.transfers.get(holder, 0) > account.bytes_max
     return not has_lent or size_bytes <= lendable_bytes(account.total)
@@ -134,7 +134,7 @@ def _leader_may_take(account: ClientAccount, holder: object, size_bytes: int) ->
 
 def wave_keys_max(account: ClientAccount, holder: object, usual_keys: int) -> int:
     """Return how many operations of a batch may start together."""
-    return WAVE_KEYS_IN_SHORTAGE if account.waiting and holder != account.leader else usual_keys
+    return WAVE_KEYS_IN_SHORTAGE if account.waiting and holder != account.overcommitted else usual_keys
 
 
 def saturation(account: ClientAccount) -> float:
@@ -193,13 +193,13 @@ def grant(ledger: MemoryLedger, claims: list[MemoryClaim], waiting_holders: set[
             continue
         is_first = False
         if is_next and claim.size_bytes <= coming_bytes:
-            may_pass = holder != account.leader and _has_growing_leader(account)
+            may_pass = holder != account.overcommitted and _is_overcommit_growing(account)
     return granted
 
 
 def holders_beyond_ceiling(account: ClientAccount) -> list[object]:
     """Return the holders that a long command waits for, rather than overdraw the total beside them."""
-    return [*account.held] if account.shared_bytes() > account.bytes_max else [account.leader]
+    return [*account.held] if account.shared_bytes() > account.bytes_max else [account.overcommitted]
 
 
 def is_short(ledger: MemoryLedger, account: ClientAccount, claims: list[MemoryClaim]) -> bool:
@@ -227,7 +227,7 @@ def deadlock_victim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> object:
     left_bytes = request_bytes_max(ledger) - sum(stuck.values())
     half_served = [claim for claim in claims if stuck[claim.holder]]
     for claim in half_served:
-        leader = claim.account.leader
-        if claim.size_bytes <= left_bytes and (leader is claim.holder or leader not in stuck):
+        overcommitted = claim.account.overcommitted
+        if claim.size_bytes <= left_bytes and (overcommitted is claim.holder or overcommitted not in stuck):
             return None
     return min([claim.holder for claim in half_served], key=ledger.held_bytes, default=None)

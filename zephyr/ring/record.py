@@ -119,7 +119,7 @@ class PreviousRing(NamedTuple):
     """The ring before a change."""
 
     places: tuple[Place, ...]
-    shape: ReplicationConfig
+    config: ReplicationConfig
     lost: tuple[NodeId, ...]
     """Its members that ended during the change. No node waits for them, or copies from them."""
 
@@ -165,7 +165,7 @@ class RingRecord:
     number: int
     places: tuple[Place, ...]
     """Sorted by id. Empty if every member has left. The next nodes then create a new ring."""
-    shape: ReplicationConfig
+    config: ReplicationConfig
     step: Step
     former: PreviousRing | None
     """The previous ring, until the step is *settled*."""
@@ -175,7 +175,7 @@ class RingRecord:
     """The change in one sentence for people."""
     text: bytes
     """The JSON in etcd."""
-    orders: AdminCommands = NO_ADMIN_COMMANDS
+    admin_commands: AdminCommands = NO_ADMIN_COMMANDS
     cluster_version: int = 1
     cluster_id: str = ""
     """At cluster version 1, the id that the cluster will have once it is upgraded."""
@@ -210,9 +210,9 @@ class RingRecord:
     def holders(self) -> PreviousRing:
         """The ring that reads use, without the members that it has lost. They are in `lost`."""
         if self.step != "copy" or self.former is None:
-            return PreviousRing(self.places, self.shape, ())
-        places, shape, lost = self.former
-        return PreviousRing(tuple(place for place in places if place.id not in lost), shape, lost)
+            return PreviousRing(self.places, self.config, ())
+        places, config, lost = self.former
+        return PreviousRing(tuple(place for place in places if place.id not in lost), config, lost)
 
     @cached_property
     def holder_ids(self) -> tuple[NodeId, ...]:
@@ -258,7 +258,7 @@ class RingRecord:
         put: Iterable[Place] = (),
         remove: Iterable[NodeId] = (),
         lost: Iterable[NodeId] = (),
-        shape: ReplicationConfig | None = None,
+        config: ReplicationConfig | None = None,
         above: int = 0,
     ) -> RingRecord:
         """Return the next record after members join, leave or change.
@@ -270,7 +270,7 @@ class RingRecord:
         members that leave, but whose data can still be copied. `lost` contains members that have ended, even if they
         left with this change. `above` is the number of another record in etcd, which the new number must exceed.
         """
-        number, shape, lost = max(self.number, above) + 1, shape or self.shape, tuple(lost)
+        number, config, lost = max(self.number, above) + 1, config or self.config, tuple(lost)
         places = {place.id: place for place in self.places}
         for node_id in (*remove, *lost):
             places.pop(node_id, None)
@@ -278,17 +278,19 @@ class RingRecord:
         kept = {place.id: place.since for place in self.holders.places if place.id not in lost}
         for place in put:
             places[place.id] = replace(place, since=place.since or kept.get(place.id, number))
-        before = self.former or PreviousRing(self.places, self.shape, ())
+        before = self.former or PreviousRing(self.places, self.config, ())
         before = before._replace(lost=tuple(sorted({*before.lost, *lost})))
-        following = dataclasses.replace(self, number=number, places=tuple(places.values()), shape=shape, by=by, why=why)
-        is_same = _owners(places.values(), shape) == _owners(self.places, self.shape)
+        following = dataclasses.replace(
+            self, number=number, places=tuple(places.values()), config=config, by=by, why=why
+        )
+        is_same = _owners(places.values(), config) == _owners(self.places, self.config)
         if is_same and (self.former is None or before == self.former):
             return _written(following)
         # No data must be copied if no member is left to copy from or to, or if the new ring equals the previous one.
         is_deserted = not places or all(place.id in before.lost for place in before.places)
         is_left = not any(place.id in places for place in self.places)
         assert self.step != "switch" or is_deserted or is_left
-        is_done = is_deserted or _owners(places.values(), shape) == _owners(before.places, before.shape)
+        is_done = is_deserted or _owners(places.values(), config) == _owners(before.places, before.config)
         step: Step = "settled" if is_done else "copy"
         return _written(dataclasses.replace(following, step=step, former=None if is_done else before, absence=None))
 
@@ -303,16 +305,18 @@ class RingRecord:
         """Return whether the cluster version has such flush marks. Release 0.1 would apply any to database 0."""
         return self.cluster_version >= features.DATABASES or not mark.database
 
-    def amend(self, by: NodeId, why: str, orders: AdminCommands) -> RingRecord:
+    def amend(self, by: NodeId, why: str, admin_commands: AdminCommands) -> RingRecord:
         """Return the record of the same ring and step with other orders."""
-        return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, orders=orders))
+        return _written(
+            dataclasses.replace(self, number=self.number + 1, by=by, why=why, admin_commands=admin_commands)
+        )
 
     def with_absence(self, by: NodeId, why: str, absence: Absence | None) -> RingRecord:
         """Return the record with another absence, or without one. A full stop settles the ring of the `holders`."""
         assert self.step == "settled" or (absence is not None and absence.is_full_stop)
         assert self.cluster_version >= features.ABSENCES
-        places, shape, _ = self.holders
-        settled = dataclasses.replace(self, places=places, shape=shape, step="settled", former=None)
+        places, config, _ = self.holders
+        settled = dataclasses.replace(self, places=places, config=config, step="settled", former=None)
         return _written(dataclasses.replace(settled, number=self.number + 1, by=by, why=why, absence=absence))
 
     def upgrade(self, by: NodeId, cluster_version: int, *, above: int = 0) -> RingRecord:
@@ -323,7 +327,7 @@ class RingRecord:
 
 
 def first_record(
-    created_unix_ms: int, places: Iterable[Place], shape: ReplicationConfig, by: NodeId, why: str, *,
+    created_unix_ms: int, places: Iterable[Place], config: ReplicationConfig, by: NodeId, why: str, *,
     cluster_version: int = 1, cluster_id: str = "",
 ) -> RingRecord:  # fmt: skip
     """Return the first record of a cluster. Cluster version 1 cannot store `cluster_id`."""
@@ -337,7 +341,7 @@ def first_record(
             created_unix_ms,
             number,
             new,
-            shape,
+            config,
             "settled",
             None,
             by,
@@ -369,13 +373,13 @@ def decode_record(text: bytes) -> RingRecord:
         raise ValueError("drained members that are not sorted")
     _check_absence(found)
     before = found.before
-    former = None if before is None else PreviousRing(before.members, before.shape(), before.lost)
-    orders = AdminCommands(found.drained, tuple([mark.read() for mark in found.flushes]))
-    if not orders.fits:
+    former = None if before is None else PreviousRing(before.members, before.config(), before.lost)
+    admin_commands = AdminCommands(found.drained, tuple([mark.read() for mark in found.flushes]))
+    if not admin_commands.fits:
         raise ValueError("too many flush marks")
-    shape = replace(found.shape(), hash_version=found.hash_version - _fence(found.cluster_version))
+    config = replace(found.config(), hash_version=found.hash_version - _fence(found.cluster_version))
     return RingRecord(
-        found.created, found.number, found.members, shape, found.step, former, found.by, found.why, text, orders,
+        found.created, found.number, found.members, config, found.step, former, found.by, found.why, text, admin_commands,
         found.cluster_version, found.cluster_id or _derived_id(found.created), found.away,
     )  # fmt: skip
 
@@ -400,9 +404,9 @@ def _check_absence(found: _RecordJson) -> None:
         raise ValueError("an absence that does not fit the members")
 
 
-def _owners(places: Iterable[Place], shape: ReplicationConfig) -> tuple[Any, ...]:
+def _owners(places: Iterable[Place], config: ReplicationConfig) -> tuple[Any, ...]:
     """Return all values that determine the owners of each slot."""
-    return shape, sorted((place.id, place.weight, place.zone) for place in places)
+    return config, sorted((place.id, place.weight, place.zone) for place in places)
 
 
 def _derived_id(created_unix_ms: int) -> str:
@@ -418,15 +422,15 @@ def _fence(cluster_version: int) -> int:
 def _written(draft: RingRecord) -> RingRecord:
     """Return a record with its text. The draft has the text of the record that it follows, or none."""
     members = tuple(sorted(draft.places, key=lambda place: place.id))
-    why, former, orders = draft.why[:RING_WHY_CHARACTERS_MAX], draft.former, draft.orders
+    why, former, admin_commands = draft.why[:RING_WHY_CHARACTERS_MAX], draft.former, draft.admin_commands
     before = None
     if former is not None:
-        before = _PreviousRingJson(**asdict(former.shape), members=former.places, lost=former.lost)
-    shape = replace(draft.shape, hash_version=draft.shape.hash_version + _fence(draft.cluster_version))
+        before = _PreviousRingJson(**asdict(former.config), members=former.places, lost=former.lost)
+    config = replace(draft.config, hash_version=draft.config.hash_version + _fence(draft.cluster_version))
     fields = _RecordJson(
-        **asdict(shape), members=members, created=draft.created_unix_ms, number=draft.number, step=draft.step,
-        by=draft.by, why=why, before=before, drained=orders.drained,
-        flushes=tuple([_FlushJson.of(mark) for mark in orders.flushes]),
+        **asdict(config), members=members, created=draft.created_unix_ms, number=draft.number, step=draft.step,
+        by=draft.by, why=why, before=before, drained=admin_commands.drained,
+        flushes=tuple([_FlushJson.of(mark) for mark in admin_commands.flushes]),
         cluster_version=draft.cluster_version,
         cluster_id=draft.cluster_id if draft.cluster_version >= features.CLUSTER_ID else "",
         away=draft.absence,
@@ -454,7 +458,7 @@ class _RingJson(Struct, frozen=True, kw_only=True):
         if ids != sorted(set(ids)):
             raise ValueError("its members are not sorted by id")
 
-    def shape(self) -> ReplicationConfig:
+    def config(self) -> ReplicationConfig:
         return ReplicationConfig(self.replicas, self.virtual_nodes, self.hash_version)
 
 

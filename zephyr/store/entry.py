@@ -77,8 +77,8 @@ class UnpackedEntry(Plain):
 
     def with_body(self, body: Body) -> UnpackedEntry:
         """Return the entry of a head with its body, and without the change that has led to it."""
-        step = standstill(self.value)
-        return UnpackedEntry(step, self.content_type, self.expires_unix_ms, self.value_type, self.extensions, body)
+        delta = standstill(self.value)
+        return UnpackedEntry(delta, self.content_type, self.expires_unix_ms, self.value_type, self.extensions, body)
 
     def with_expiry(self, expires_unix_ms: int) -> UnpackedEntry:
         """Return the entry with another expiry."""

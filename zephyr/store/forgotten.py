@@ -51,9 +51,9 @@ class ForgottenGhosts:
         of_slot = self._newest_of_full.get(slot, self._newest)
         return max(self._newest.not_signed_by(signature), of_slot.not_signed_by(signature))
 
-    def is_all_before(self, slot: int, ending: bytes) -> bool:
+    def is_all_before(self, slot: int, removal: bytes) -> bool:
         """Return whether no write after an ending has been forgotten."""
-        return not self.count or self._newest_of(slot) < ending[:TIME_BYTES]
+        return not self.count or self._newest_of(slot) < removal[:TIME_BYTES]
 
     def may_hide(self, slot: int, record: bytes) -> bool:
         """Return whether a record is a value whose deletion may be forgotten by now."""

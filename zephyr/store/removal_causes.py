@@ -42,35 +42,35 @@ class RemovalCauses:
         for slot in slots:
             self._since[slot] = since
 
-    def mark_with_ending(self, slot: int, key: Key) -> bytes:
+    def mark_with_removal(self, slot: int, key: Key) -> bytes:
         """Return the mark of a key without an entry, followed by its ending if that counts."""
-        ghost, flushes = self._ghosts.version_with_ending(slot, key), self._flushes
+        ghost, flushes = self._ghosts.version_with_removal(slot, key), self._flushes
         if len(flushes.marks) > 0 and (flushed := flushes.version(key)) > (ghost or VERSION_ZERO):
-            ending = flush_removal(flushed)
-            return flushed + ending if self._is_last(slot, ending) else flushed
+            removal = flush_removal(flushed)
+            return flushed + removal if self._is_last(slot, removal) else flushed
         if len(ghost) == 0:
             return VERSION_ZERO
         return ghost if self._is_watched(slot, ghost[VERSION_BYTES:]) else ghost[:VERSION_BYTES]
 
-    def ending_of_absent(self, slot: int, key: Key) -> bytes:
+    def removal_of_absent(self, slot: int, key: Key) -> bytes:
         """Return that ending alone, or empty bytes."""
         if len(self._flushes.marks) > 0:
-            return self.mark_with_ending(slot, key)[VERSION_BYTES:]
-        ending = self._ghosts.ending(slot, key)
-        return ending if len(ending) > 0 and self._is_watched(slot, ending) else b""
+            return self.mark_with_removal(slot, key)[VERSION_BYTES:]
+        removal = self._ghosts.removal(slot, key)
+        return removal if len(removal) > 0 and self._is_watched(slot, removal) else b""
 
-    def ending_of_expired(self, slot: int, record: bytes) -> bytes:
+    def removal_of_expired(self, slot: int, record: bytes) -> bytes:
         """Return the same for a value that has expired, and is not a ghost yet."""
-        ending = expiry_removal(record)
-        return ending if self._is_watched(slot, ending) else b""
+        removal = expiry_removal(record)
+        return removal if self._is_watched(slot, removal) else b""
 
-    def ending_of_deleted(self, slot: int, tombstone: bytes) -> bytes:
+    def removal_of_deleted(self, slot: int, tombstone: bytes) -> bytes:
         """Return the same for a tombstone."""
-        ending = tombstone_removal(tombstone)
-        return ending if self._is_last(slot, ending) else b""
+        removal = tombstone_removal(tombstone)
+        return removal if self._is_last(slot, removal) else b""
 
-    def _is_watched(self, slot: int, ending: bytes) -> bool:
-        return ending > self._since[slot] and (len(self._flushes.ended) == 0 or ending > self._flushes.ended)
+    def _is_watched(self, slot: int, removal: bytes) -> bool:
+        return removal > self._since[slot] and (len(self._flushes.ended) == 0 or removal > self._flushes.ended)
 
-    def _is_last(self, slot: int, ending: bytes) -> bool:
-        return self._is_watched(slot, ending) and self._ghosts.forgotten.is_all_before(slot, ending)
+    def _is_last(self, slot: int, removal: bytes) -> bool:
+        return self._is_watched(slot, removal) and self._ghosts.forgotten.is_all_before(slot, removal)

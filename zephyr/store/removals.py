@@ -48,27 +48,27 @@ _EVICTION: Final = bytes([EVICTED])
 _FLUSH: Final = bytes([FLUSHED])
 
 
-def removal_cause(ending: bytes) -> int:
+def removal_cause(removal: bytes) -> int:
     """Return the cause in an ending. Bytes from a peer may be anything, and then it is `UNKNOWN`."""
-    if len(ending) != REMOVAL_BYTES:
+    if len(removal) != REMOVAL_BYTES:
         return UNKNOWN
-    cause = ending[TIME_BYTES] & _CAUSE_BITS
+    cause = removal[TIME_BYTES] & _CAUSE_BITS
     return cause if cause <= FLUSHED else UNKNOWN
 
 
-def removal_unix_ms(ending: bytes) -> int:
+def removal_unix_ms(removal: bytes) -> int:
     """Return the time of an ending."""
-    return int.from_bytes(ending[:TIME_BYTES], "big")
+    return int.from_bytes(removal[:TIME_BYTES], "big")
 
 
-def is_retold(ending: bytes) -> bool:
+def is_retold(removal: bytes) -> bool:
     """Return whether an ending with a cause says nothing of the node that has it, or of the version beside it."""
-    return ending[TIME_BYTES] & RETOLD != 0
+    return removal[TIME_BYTES] & RETOLD != 0
 
 
-def retold(ending: bytes) -> bytes:
+def retold(removal: bytes) -> bytes:
     """Return the value of a tombstone that makes a miss with this ending final."""
-    return ending[:TIME_BYTES] + bytes([ending[TIME_BYTES] | RETOLD]) if removal_cause(ending) else b""
+    return removal[:TIME_BYTES] + bytes([removal[TIME_BYTES] | RETOLD]) if removal_cause(removal) else b""
 
 
 def expiry_removal(record: bytes) -> bytes:

@@ -235,7 +235,7 @@ class StateReader:
         self._kind = self._count = self._checksum = self._seed = 0
         self.departure: Departure | None = None
         self._entries = self._size_bytes = self._damaged = self._left_out = 0
-        self._ending = "the file is cut short"
+        self._removal = "the file is cut short"
         self._other_losses: dict[str, None] = {}
         """Those that cannot be counted in entries."""
 
@@ -258,7 +258,7 @@ class StateReader:
     def finish(self) -> Loaded:
         """End the file."""
         self.is_over, self._buffer = True, bytearray()
-        problems = [self._ending] if self._ending else []
+        problems = [self._removal] if self._removal else []
         if self._damaged:
             problems.append(f"{self._damaged} entries are in damaged pages")
         if self._left_out:
@@ -267,7 +267,7 @@ class StateReader:
         return Loaded(self.departure, self._entries, self._size_bytes, "; ".join(problems))
 
     def _end(self, problem: str) -> None:
-        self.is_over, self._ending = True, problem
+        self.is_over, self._removal = True, problem
 
     def _take_start(self, start: bytes) -> None:
         if not start.startswith(MAGIC):
@@ -338,7 +338,7 @@ class StateReader:
         state, is_ranked, start, is_last = _SNAPSHOT_HEAD.unpack_from(block)
         if not start:
             snapshot, size_bytes = Snapshot(state, is_ranked=is_ranked), 0
-        if snapshot is None or (snapshot.state, snapshot.start) != (state, start):
+        if snapshot is None or (snapshot.revision, snapshot.start) != (state, start):
             return
         if not snapshot.takes(block[_SNAPSHOT_HEAD.size :], 0):
             return

@@ -449,7 +449,7 @@ def _requests(counts: RequestCounts) -> Iterator[tuple[str, Value]]:
         },
     )
     yield "zephyr_request_duration_seconds", {name: (buckets, sum_s) for name, buckets, sum_s in counts.durations()}
-    yield "zephyr_request_errors", dict.fromkeys(FAILED_REASONS, 0) | counts.troubles.by_reason()
+    yield "zephyr_request_errors", dict.fromkeys(FAILED_REASONS, 0) | counts.error_stats.by_reason()
     yield "zephyr_hits", counts.hits
     yield "zephyr_misses", counts.misses
     yield "zephyr_misses_by_cause", counts.by_cause()

@@ -166,9 +166,9 @@ class ListedEntries(EntriesByKey):
             return
         entry.step = None
         self._account.add(-ENDING_BYTES)
-        if (ending := self._by_step.get(step)) is not None:
-            ending.unkey(entry)
-            if not ending.by_key:
+        if (removal := self._by_step.get(step)) is not None:
+            removal.unkey(entry)
+            if not removal.by_key:
                 del self._by_step[step]
                 self._account.add(-STEP_BYTES)
         if len(self._steps) > 2 * len(self._by_step):

@@ -58,15 +58,15 @@ def part_of(key: Draft, block: Block, start: int, bytes_max: int, *, windows_pic
     """Make the replies to the first commands. The first of all continues at `start`."""
     replies: list[Reply] = []
     size_bytes = 0
-    for words in block:
-        command = COMMANDS.get(words[0].lower())
+    for argv in block:
+        command = COMMANDS.get(argv[0].lower())
         if command is None or not command.is_read:
             replies.append(Error("ERR the key's owner does not know this read"))
             continue
         has_windows = command.is_listing or start > 0 or windows_picks
         key.window_start, key.window_following = start if has_windows else -1, 0
         key.renew()
-        result = yield from running(key, [words], bytes_max)
+        result = yield from running(key, [argv], bytes_max)
         reply: Reply = result if isinstance(result, Error) else result[0]
         if key.window_following and command.is_random and replies:
             break  # Only the first command of a part can repeat its random numbers.

@@ -21,8 +21,8 @@ _POPS: Final = (b"spop", b"zpopmin", b"zpopmax")
 def decoded_bytes(block: Block, packed_bytes: int) -> int:
     """Return the memory of commands that have come from a peer in so many bytes."""
     count = 0
-    for words in block:
-        count += len(words) + 1
+    for argv in block:
+        count += len(argv) + 1
     return packed_bytes + count * WORD_BYTES
 
 
@@ -33,9 +33,9 @@ def peak_bytes(block: Block, body_bytes: int, member_count: int) -> int:
         popped = min(int(first[2]), member_count)
         return min(changing_bytes(popped, body_bytes * popped // member_count), OBJECTS_BYTES_MAX)
     count = size_bytes = 0
-    for words in block:
-        words_bytes = sum(map(len, words))
-        count += words_bytes // DUMPED_MEMBER_BYTES if words[0].lower() == b"restore" else len(words)
+    for argv in block:
+        words_bytes = sum(map(len, argv))
+        count += words_bytes // DUMPED_MEMBER_BYTES if argv[0].lower() == b"restore" else len(argv)
         size_bytes += words_bytes
     listed_bytes = 0 if has_brief_replies(block) else LISTED_FACTOR * body_bytes
     return max(min(changing_bytes(count, size_bytes) + listed_bytes, OBJECTS_BYTES_MAX), changing_bytes(0, size_bytes))

@@ -52,7 +52,7 @@ class BaseValue:
         """The origin of the new record (`zephyr.store.record`). Empty before cluster version 3."""
         self.is_ghost = is_ghost
         """Whether only a ghost was found. Updates then act on a miss, which a tombstone must make final."""
-        self.ending = b""
+        self.removal = b""
         """Why the key has no value, if that is known. A tombstone that deletes nothing passes it on."""
         self.body: Body | None = None
         """That of the record, if it is a head."""
@@ -250,9 +250,9 @@ class Evaluation:
         return pack_record(version, b"", entry.expires_unix_ms, origin=base.origin)
 
     def _pack(self, entry: UnpackedEntry | None, version: Version, base: BaseValue) -> bytes:
-        if entry is not None or not self._updater.has_endings():
+        if entry is not None or not self._updater.has_removal_causes():
             return pack_entry(entry, version, base.origin)
-        return pack_entry(None, version, base.origin, DELETION if self._has_deleted else retold(base.ending))
+        return pack_entry(None, version, base.origin, DELETION if self._has_deleted else retold(base.removal))
 
 
 class Updater:
@@ -283,7 +283,7 @@ class Updater:
         """Return why this node cannot run an update, or an empty string. Another node may be able to."""
         return objection(request.commands, self._cluster_version(), runs_scripts=self._scripts is not None)
 
-    def has_endings(self) -> bool:
+    def has_removal_causes(self) -> bool:
         """Return whether tombstones may tell their cause."""
         return self._cluster_version() >= features.ENDINGS
 
@@ -299,16 +299,16 @@ class Updater:
         self, base: BaseValue, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int
     ) -> Evaluation:
         """Run the first slice of a round's updates. The new record gets this version."""
-        decision = Evaluation(self, base, requests, version, now_unix_ms)
-        decision.advance()
-        return decision
+        evaluation = Evaluation(self, base, requests, version, now_unix_ms)
+        evaluation.advance()
+        return evaluation
 
     def draft(self, entry: UnpackedEntry | None, request: UpdateRequest, version: Version, now_unix_ms: int) -> Draft:
         """Return the working copy for an update in the round with this version."""
         cluster_version = self._cluster_version()
         draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
         draft.growth = self._growth if cluster_version >= features.LARGE_COLLECTIONS else None
-        draft.state, draft.borrowed = version, request.borrowed
+        draft.revision, draft.borrowed = version, request.borrowed
         return draft
 
     def block_run(self, draft: Draft, request: UpdateRequest) -> BlockRun:
@@ -331,7 +331,7 @@ def unstored_version(version: Version, position: int) -> Version:
 
 
 def _script_hashes(request: UpdateRequest) -> list[int]:
-    return [hash(words[1]) for words in request.commands if len(words) > 1 and has_script([words])]
+    return [hash(argv[1]) for argv in request.commands if len(argv) > 1 and has_script([argv])]
 
 
 def _are_met(conditions: Sequence[Condition], etag: Version | None) -> bool:

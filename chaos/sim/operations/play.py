@@ -171,7 +171,9 @@ class Play:
         down, running = world.down(), list(world.running())
         alive = [node_id for node_id in world.ids if node_id not in down]
         serving = [node_id for node_id in alive if node_id not in world.signalled]
-        owning = [item for item in record.ids if item not in record.orders.drained] if record and running else []
+        owning = (
+            [item for item in record.ids if item not in record.admin_commands.drained] if record and running else []
+        )
         steps = []
         for action, node_ids in (("term", serving), ("kill", alive), ("start", down), ("drain", owning)):
             kinds = {self._describe(item) if is_symmetric else item: item for item in reversed(node_ids)}
@@ -315,7 +317,7 @@ class Play:
             return False
         away = set() if record.absence is None else set(record.absence.ids) - set(running)
         is_awaited = record.absence is None or bool(away)
-        return is_awaited and set(record.ids) == (set(running) | away) - set(record.orders.drained)
+        return is_awaited and set(record.ids) == (set(running) | away) - set(record.admin_commands.drained)
 
     def _can_confirm(self) -> bool:
         """Return whether the nodes that run can confirm their ring: by etcd, or by a majority."""
@@ -359,7 +361,7 @@ class Play:
             words["member"] = record.place(node_id) is not None
             words["owner"] = record.owner_place(node_id) is not None
             words["former"] = record.former is not None and any(it.id == node_id for it in record.former.places)
-            words["drained"] = node_id in record.orders.drained
+            words["drained"] = node_id in record.admin_commands.drained
             words["absent"] = record.absence is not None and node_id in record.absence.ids
         if node is not None:
             words |= {"runs": True, "no-ring": node.record is None, "copies": node.rebalancing.is_copying}

@@ -181,7 +181,7 @@ class World(Simulation):
             action()
 
     def _withhold_reports(self, node: Node) -> None:
-        progress: Any = node.cluster.progress
+        progress: Any = node.reconciler.progress
         publish = progress.publish
 
         def publish_late(version: RingVersion, **report: Any) -> None:

@@ -19,9 +19,9 @@ HIDDEN_COMMAND = "(unknown)"
 _QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
 
 
-def experience(troubles: ErrorStats, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
+def experience(error_stats: ErrorStats, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
     """Return the fields."""
-    rows = [_trouble(row, now_s) for row in troubles.rows()]
+    rows = [_trouble(row, now_s) for row in error_stats.rows()]
     return {
         "errors": sum(row["count"] for row in rows),
         "errors_recent": sum(row["recent"] for row in rows),

@@ -181,7 +181,7 @@ def _ring(node: Node) -> dict[str, Any]:
         "step": record.step if record is not None else "",
         "by": record.by if record is not None else "",
         "why": record.why if record is not None else "",
-        "drained": list(record.orders.drained) if record is not None else [],
+        "drained": list(record.admin_commands.drained) if record is not None else [],
     }
 
 

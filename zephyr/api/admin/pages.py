@@ -224,7 +224,7 @@ class AdminEndpoints:
         """Refuse a wrong path or method. Unlike the errors of pages, that may be an application's trouble."""
         response = self.answers.refusal(refused)
         address = _caller(request).address
-        count_problems(self.metrics.requests.troubles, address, f"{request.method} {OTHER_PATH}", response)
+        count_problems(self.metrics.requests.error_stats, address, f"{request.method} {OTHER_PATH}", response)
         return _written(response)
 
     def _authorize(self, request: web.Request, route: str) -> None:
@@ -326,7 +326,7 @@ class AdminEndpoints:
         page["notices"] += [*of_load(self.history.steps, page["items"]), *of_events(node.timeline, now.unix_ms)]
         page["notices"] += node.tracker.notices(now)
         page["incident"] = latest_incident(node.timeline)
-        page |= experience(self.metrics.requests.troubles, self.slow_log, monotonic_s())
+        page |= experience(self.metrics.requests.error_stats, self.slow_log, monotonic_s())
         recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}
         return {**page, "redis_port": self.redis_port, **recent, **self.security_status()}
 
@@ -468,7 +468,7 @@ class AdminEndpoints:
     async def _drain(self, request: web.Request) -> web.Response:
         """Propose to drain a member, or to end that, unless the ring's record already says so."""
         is_drained, node_id, node = request.method == "POST", _named(request), self.served_node()
-        drained = node.record.orders.drained if node.record is not None else ()
+        drained = node.record.admin_commands.drained if node.record is not None else ()
         if node_id not in drained and (not is_drained or all(row.member.id != node_id for row in node.view.members)):
             what = "no such member is known here" if is_drained else f"{node_id} is not drained"
             raise RefusedError(errors.UNKNOWN_MEMBER, what)

@@ -142,8 +142,8 @@ class MemoryQueues:
 
     def _is_working(self) -> bool:
         """Return whether the node works on the request of a leader, which then has deadlines of its own."""
-        leaders = [queue.account.leader for queue in self._both]
-        return any(isinstance(leader, Reservation) and leader.operations > 0 for leader in leaders)
+        leaders = [queue.account.overcommitted for queue in self._both]
+        return any(isinstance(overcommitted, Reservation) and overcommitted.operations > 0 for overcommitted in leaders)
 
     def _end_deadlock(self) -> None:
         ledger, claims = self._ledger, [claim for claim in self._claims() if _is_stuck(claim.holder)]

@@ -26,11 +26,11 @@ def command_of(request: HttpRequest) -> str:
     return f"{request.method} {OTHER_PATH}".lstrip()
 
 
-def count_problems(troubles: ErrorStats, address: str, command: str, response: HttpResponse) -> None:
+def count_problems(error_stats: ErrorStats, address: str, command: str, response: HttpResponse) -> None:
     """Count the error of a response, or those of the operations of a batch."""
     sender, now_s = Sender("http", address), monotonic_s()
     for problem, detail in response.problems or []:
-        troubles.count(sender, command, problem.name, detail, now_s)
+        error_stats.count(sender, command, problem.name, detail, now_s)
 
 
 def slow_request(address: str, exchange: HttpExchange, response: HttpResponse) -> SlowRequest:

@@ -24,13 +24,13 @@ class QueuedCommand(NamedTuple):
     """A command that waits for EXEC."""
 
     spec: CommandSpec
-    words: list[bytes]
+    argv: list[bytes]
     size_bytes: int
 
     def names(self) -> list[bytes]:
         """Return the keys that it may use, in whichever database."""
         first, last, step = (3, 3, 1) if self.spec.kind is CommandKind.SCRIPT else self.spec.keys
-        return self.words[first : last + 1 or None : step] if first else []
+        return self.argv[first : last + 1 or None : step] if first else []
 
 
 class Transaction:

@@ -103,14 +103,14 @@ class ScriptCache:
             self.texts.move_to_end(sha.lower())
         return text
 
-    def text_of(self, words: list[bytes]) -> bytes | None:
+    def text_of(self, argv: list[bytes]) -> bytes | None:
         """Return the script of an EVAL or EVALSHA, if it is known."""
-        return self.texts.get(words[1].lower()) if b"sha" in words[0].lower() else words[1]
+        return self.texts.get(argv[1].lower()) if b"sha" in argv[0].lower() else argv[1]
 
-    def may_publish(self, words: list[bytes], *, if_unknown: bool) -> bool:
+    def may_publish(self, argv: list[bytes], *, if_unknown: bool) -> bool:
         """Return whether the script of an EVAL or EVALSHA may publish."""
-        text = self.text_of(words)
-        return if_unknown if text is None else may_publish(text, words)
+        text = self.text_of(argv)
+        return if_unknown if text is None else may_publish(text, argv)
 
     def clear(self) -> None:
         """Forget all scripts."""

@@ -43,7 +43,7 @@ class CommandCounts:
 class Statistics:
     """The counts of all Redis connections of a node."""
 
-    def __init__(self, troubles: ErrorStats) -> None:
+    def __init__(self, error_stats: ErrorStats) -> None:
         self.commands: dict[str, CommandCounts] = {}
         self.errors: dict[str, int] = {}
         """Error replies by their code."""
@@ -51,7 +51,7 @@ class Statistics:
         """Fields of INFO that are counted elsewhere -> their value at the last reset."""
         self.wrong_arities: Counter[str] = Counter()
         """By command, since the start."""
-        self._troubles = troubles
+        self._error_stats = error_stats
 
     def of(self, name: str) -> CommandCounts:
         """Return the counts of a command of the table, or of `unknown`."""
@@ -70,28 +70,28 @@ class Statistics:
         else:
             self.of(spec.name).failed += count
         if self._count_code(error, count) not in ROUTINE_CODES:
-            self._troubles.count(sender, spec.title, reason, error.text, monotonic_s(), count=count)
+            self._error_stats.count(sender, spec.title, reason, error.text, monotonic_s(), count=count)
 
     def count_nameless(self, sender: Sender, command: str, error: Error) -> None:
         """Count the error for data that was not read as a command."""
         self._count_code(error, 1)
-        self._troubles.count(sender, command, reason_of(error, is_script=False), error.text, monotonic_s())
+        self._error_stats.count(sender, command, reason_of(error, is_script=False), error.text, monotonic_s())
 
     def count_unknown(self, sender: Sender, command: str, advice: str, *, is_public: bool) -> None:
         """Count an unknown command. Its error is not kept, because it quotes the arguments."""
         self.errors["ERR"] = self.errors.get("ERR", 0) + 1
         if command not in ROUTINE_PROBES:
-            self._troubles.count(sender, command, UNKNOWN_COMMAND, advice, monotonic_s(), is_public=is_public)
+            self._error_stats.count(sender, command, UNKNOWN_COMMAND, advice, monotonic_s(), is_public=is_public)
 
     def count_in_vain(self, sender: Sender, command: str, reason: str, advice: str) -> None:
         """Count a command that succeeds, but cannot have the effect that its client waits for."""
-        self._troubles.count(sender, command, reason, advice, monotonic_s())
+        self._error_stats.count(sender, command, reason, advice, monotonic_s())
 
     def count_refusals(self, sender: Sender, spec: CommandSpec, refusals: Iterable[Error]) -> None:
         """Count the refusals that the scripts of a command have got and ignored. They are no error replies."""
         title = spec.title if spec.kind is CommandKind.SCRIPT else "EVAL"
         for refusal in refusals:
-            self._troubles.count(
+            self._error_stats.count(
                 sender, title, refusal.reason, f"ignored by redis.pcall: {refusal.text}", monotonic_s()
             )
 

@@ -15,7 +15,7 @@ from zephyr.compat.wire.old_pcall import escapes_pcall
 from zephyr.installation import HAS_LUA
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
-from zephyr.redis.declaration import Words
+from zephyr.redis.declaration import Argv
 from zephyr.redis.lua.advice import NAMES_OF_REDIS, NO_FLAGS, advice
 from zephyr.redis.lua.values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 from zephyr.redis.replies import (
@@ -120,18 +120,18 @@ class Interpreter:
             self._compiled_bytes += len(text) + COMPILED_OVERHEAD_BYTES
         return self._compiled[text]
 
-    def start(self, words: Words, memory_bytes: int, cluster_version: int) -> None:
+    def start(self, argv: Argv, memory_bytes: int, cluster_version: int) -> None:
         """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` or `LimitError`."""
         if self._cluster_version != cluster_version:  # A script gets the same result from owners of older releases.
             self._cluster_version = cluster_version
             offers = features.FULL_SCRIPTS, features.SCRIPT_PATTERNS, features.REFUSALS
             self._host["offer"](*[cluster_version >= version for version in offers])
         self.refusals, self._error = (), None
-        script, keys_end = self.compile(words[1]), 3 + int(words[2])
-        if len(words) > PIECE_ITEMS:
+        script, keys_end = self.compile(argv[1]), 3 + int(argv[2])
+        if len(argv) > PIECE_ITEMS:
             self.renew()
-        self._host["start"](script, self._table(words[3:keys_end]), self._table(words[keys_end:]))
-        self._text, self._memory_max = words[1], self._lua.get_memory_used() + memory_bytes
+        self._host["start"](script, self._table(argv[3:keys_end]), self._table(argv[keys_end:]))
+        self._text, self._memory_max = argv[1], self._lua.get_memory_used() + memory_bytes
 
     def next_call(self, copier: Copier) -> list[bytes] | None:
         """Run the script until it calls a command, and return that; or None at its end. Raises `LimitError`."""

@@ -23,7 +23,7 @@ from typing import Final, Literal, NoReturn
 
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.redis.commands import COMMANDS
-from zephyr.redis.declaration import EVAL_RO, Words
+from zephyr.redis.declaration import EVAL_RO, Argv
 from zephyr.redis.draft import Draft
 from zephyr.redis.lua.interpreter import WITH_OWN_KEYS, Interpreter, allowance_bytes
 from zephyr.redis.lua.scripts import (
@@ -54,8 +54,8 @@ _NOT_RUN: Final = Error("ERR this is a trial")
 class Atomic:
     """A script that runs in one step."""
 
-    def __init__(self, words: list[bytes], name: bytes | None) -> None:
-        self.words = words
+    def __init__(self, argv: list[bytes], name: bytes | None) -> None:
+        self.argv = argv
         self.name = name
         """Its key, if it has one."""
 
@@ -73,40 +73,40 @@ def is_plainly_atomic(text: bytes) -> bool:
     return all(other or (name and name.lower() not in _SPLITTING) for _, name, other in _USE_OF_REDIS.findall(text))
 
 
-def atomic(words: list[bytes], cluster_version: int) -> Atomic:
+def atomic(argv: list[bytes], cluster_version: int) -> Atomic:
     """Return the kind of a script that is not split. Raises `CommandError` if it cannot run in one step."""
-    return Atomic(words, script_key(words, cluster_version))
+    return Atomic(argv, script_key(argv, cluster_version))
 
 
-def evident(scripts: Scripts, words: list[bytes], key: Draft) -> Atomic | None:
+def evident(scripts: Scripts, argv: list[bytes], key: Draft) -> Atomic | None:
     """Like `classifying`, as far as the first commands show that a script is atomic. `key` is any absent one."""
-    declared_keys(words)
-    scripts.compile(words[1])
-    opening = scripts.trying(lambda interpreter: _DryRun(interpreter, words, key).opening())
-    return atomic(words, key.cluster_version) if opening == "stays" else None
+    declared_keys(argv)
+    scripts.compile(argv[1])
+    opening = scripts.trying(lambda interpreter: _DryRun(interpreter, argv, key).opening())
+    return atomic(argv, key.cluster_version) if opening == "stays" else None
 
 
-def classifying(interpreter: Interpreter, words: list[bytes], key: Draft, count_max: int) -> Work[Atomic | Split]:
+def classifying(interpreter: Interpreter, argv: list[bytes], key: Draft, count_max: int) -> Work[Atomic | Split]:
     """Return the kind of a valid EVAL or EVAL_RO, with a pause after each command of a rehearsal.
 
     Raises `CommandError` if it is refused, and `LimitError`, also beyond `count_max` removals.
     """
-    trial = _DryRun(interpreter, words, key)
+    trial = _DryRun(interpreter, argv, key)
     opening = trial.opening()
     if opening != "removes":
-        return Split(None) if opening == "lists" else atomic(words, key.cluster_version)
+        return Split(None) if opening == "lists" else atomic(argv, key.cluster_version)
     try:
         yield from trial.rehearsing(count_max)
     except AcrossKeysError as refusal:
-        if len({*declared_keys(words)}) < 2:
+        if len({*declared_keys(argv)}) < 2:
             raise
-        return Atomic(words, script_key(words, key.cluster_version, str(refusal)))
+        return Atomic(argv, script_key(argv, key.cluster_version, str(refusal)))
     if len(trial.names) == 1 and len(trial.removals) > 1 and can_exist(name := trial.names.pop()):
-        return Atomic([words[0], WITH_OWN_KEYS % words[2] + words[1], b"1", name, *words[3:]], name)
+        return Atomic([argv[0], WITH_OWN_KEYS % argv[2] + argv[1], b"1", name, *argv[3:]], name)
     return Split(trial.removals)
 
 
-def removal_keys(call: Words) -> Words:
+def removal_keys(call: Argv) -> Argv:
     """Return the keys of one of `REMOVALS`."""
     return call[1:] if COMMANDS[call[0].lower()].last_key < 0 else call[1:2]
 
@@ -116,7 +116,7 @@ def can_exist(name: bytes) -> bool:
     return 0 < len(name) <= KEY_BYTES_MAX
 
 
-def deviation(removals: list[int], place: int, call: Words | None) -> str:
+def deviation(removals: list[int], place: int, call: Argv | None) -> str:
     """Return how a script's command, or its end, differs from that of its first rehearsal. Empty if it does not."""
     if call is not None and call[0].lower() not in REMOVALS:
         return f"it sends {command_name(call)}"
@@ -126,14 +126,14 @@ def deviation(removals: list[int], place: int, call: Words | None) -> str:
 class _DryRun:
     """The runs of one script without effect."""
 
-    def __init__(self, interpreter: Interpreter, words: Words, key: Draft) -> None:
+    def __init__(self, interpreter: Interpreter, argv: Argv, key: Draft) -> None:
         self.removals: list[int] = []
         self.names: set[bytes] = set()
         """The keys of those, as far as it takes to know whether there are several."""
         self._interpreter = interpreter
-        self._words = words
+        self._words = argv
         self._key = key
-        self._declared = {*declared_keys(words)}
+        self._declared = {*declared_keys(argv)}
 
     def _start(self) -> Copier:
         self._interpreter.start(self._words, allowance_bytes(self._key.value_max), self._key.cluster_version)
@@ -209,7 +209,7 @@ class _DryRun:
         self._interpreter.renew()
         self._interpreter.give(reply, self._copier())
 
-    def _expect(self, place: int, call: Words | None) -> None:
+    def _expect(self, place: int, call: Argv | None) -> None:
         if reason := deviation(self.removals, place, call):
             _refuse(reason)
 
@@ -221,7 +221,7 @@ class _DryRun:
         self._interpreter.finish()
 
 
-def is_malformed_removal(call: Words) -> bool:
+def is_malformed_removal(call: Argv) -> bool:
     """Return whether a call is a removal with the wrong number of words. It counts as no command."""
     return call[0].lower() in REMOVALS and not COMMANDS[call[0].lower()].accepts(call)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.redis.declaration import Words
+from zephyr.redis.declaration import Argv
 
 _UNLOCK_LATCH: Final = b"redisson_unlock_latch:"
 _RENEWAL_OF_LOCKS: Final = b"redis.call('hexists', KEYS[i]"
@@ -20,7 +20,7 @@ def is_unlock_latch(name: bytes) -> bool:
     return name.startswith(_UNLOCK_LATCH)
 
 
-def advice(script: Words) -> str:
+def advice(script: Argv) -> str:
     """Return what to put first in the refusal of a script on several keys, where `/debug` does not cut it off."""
     if _RENEWAL_OF_LOCKS in script[1]:
         return "Redisson loses its locks unless you set lockWatchdogBatchSize to 1: "

@@ -11,7 +11,7 @@ from zephyr.protocol.versions import needs_version
 from zephyr.redis import publishing
 from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, finishing, run_command
-from zephyr.redis.declaration import EVAL_RO, Command, Words
+from zephyr.redis.declaration import EVAL_RO, Argv, Command
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.lua.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.lua.lock_libraries import advice, is_unlock_latch
@@ -49,26 +49,26 @@ _NO_KEYS: Final[list[bytes]] = []
 _Result = TypeVar("_Result")
 
 
-def declared_keys(words: Words) -> Words:
+def declared_keys(argv: Argv) -> Argv:
     """Return the keys that an EVAL or EVALSHA declares. Raises `CommandError`."""
-    if len(words) < 3:
-        raise ArityError(wrong_arity(one_line(words[0].lower())))
-    count = integer(words[2])
+    if len(argv) < 3:
+        raise ArityError(wrong_arity(one_line(argv[0].lower())))
+    count = integer(argv[2])
     if count < 0:
         raise CommandError("ERR Number of keys can't be negative")
-    if count > len(words) - 3:
+    if count > len(argv) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
-    return words[3 : 3 + count]
+    return argv[3 : 3 + count]
 
 
-def script_key(words: Words, cluster_version: int, rule: str = _ONLY_REMOVES) -> bytes | None:
+def script_key(argv: Argv, cluster_version: int, rule: str = _ONLY_REMOVES) -> bytes | None:
     """Return the key of an atomic script, or None if it has none. Raises `CommandError`, which then states the `rule`.
 
     Redisson renews all its locks in one script, unless it gets CROSSSLOT for keys of different slots.
     """
-    names = declared_keys(words)
+    names = declared_keys(argv)
     if len(names) > 1 and len(set(names)) > 1:
-        text = advice(words) + rule.removeprefix("ERR ")
+        text = advice(argv) + rule.removeprefix("ERR ")
         if len(set(map(key_slot, names))) > 1:
             raise AcrossKeysError(f"CROSSSLOT {text}")
         if cluster_version < features.DECLARED_KEYS:
@@ -76,9 +76,9 @@ def script_key(words: Words, cluster_version: int, rule: str = _ONLY_REMOVES) ->
     return names[0] if names else None
 
 
-def command_name(words: Words) -> str:
+def command_name(argv: Argv) -> str:
     """Return the name of a script's command for an error."""
-    return f"'{one_line(words[0][:NAME_BYTES_MAX].upper())}'"
+    return f"'{one_line(argv[0][:NAME_BYTES_MAX].upper())}'"
 
 
 class Scripts:
@@ -100,14 +100,14 @@ class Scripts:
         self._idle = interpreter
         return result
 
-    def running(self, key: Draft, words: Words) -> Work[Reply]:
+    def running(self, key: Draft, argv: Argv) -> Work[Reply]:
         """Run `EVAL script numkeys [key] [argument ...]`. Raises `LimitError`.
 
         After any other exception, or if the work is dropped, the interpreter is not used again.
         """
         interpreter, self._idle = self._idle or Interpreter(), None
         try:
-            reply = yield from _running(interpreter, key, words)
+            reply = yield from _running(interpreter, key, argv)
         except LimitError:
             interpreter.finish()
             self._idle = interpreter
@@ -116,33 +116,33 @@ class Scripts:
         return reply
 
 
-def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
+def _running(interpreter: Interpreter, key: Draft, argv: Argv) -> Work[Reply]:
     allowance = allowance_bytes(key.value_max)
     key.allow(key.script_work)
     key.script_work = 0
     try:
-        name = script_key(words, key.cluster_version)
-        interpreter.start(words, allowance, key.cluster_version)
+        name = script_key(argv, key.cluster_version)
+        interpreter.start(argv, allowance, key.cluster_version)
     except CommandError as error:
         return error_of(error)
-    copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
-    others = [other for other in declared_keys(words) if other != name] if words[2] != b"1" else _NO_KEYS
-    posts: list[Publication] = []
+    copier, may_write = Copier(key, allowance), argv[0].lower() != EVAL_RO
+    others = [other for other in declared_keys(argv) if other != name] if argv[2] != b"1" else _NO_KEYS
+    publications: list[Publication] = []
     try:
         while (call := interpreter.next_call(copier)) is not None:
             key.room_bytes = copier.bytes_left
             result: Any
             if call[0].lower() in publishing.KINDS:
-                result = publishing.collect(key, words, call, posts) if may_write else Error(READ_ONLY)
+                result = publishing.collect(key, argv, call, publications) if may_write else Error(READ_ONLY)
             elif others and len(call) > 1 and call[1] in others and is_unlock_latch(call[1]):
                 result = _call(Draft(None, key.now_unix_ms, key.value_max), call[1], call, may_write=may_write)
             else:
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
-            interpreter.give(_unless_refused(result, words) if others else result, copier)
+            interpreter.give(_unless_refused(result, argv) if others else result, copier)
         if others:
-            _unless_refused(interpreter.reply, words)
+            _unless_refused(interpreter.reply, argv)
     except LimitError as limit:
         key.meter.work += _work_of(interpreter.used_s())
         raise (LimitError(OUT_OF_MEMORY) if isinstance(limit, NoRoomError) else limit) from None
@@ -151,10 +151,10 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
         key.refusals = (key.refusals + interpreter.refusals)[:REFUSALS_MAX]
     key.script_work = _work_of(interpreter.finish())
     key.meter.work += key.script_work
-    return Publishing(posts, reply) if posts else reply
+    return Publishing(publications, reply) if publications else reply
 
 
-def _unless_refused(reply: Reply, script: Words) -> Reply:
+def _unless_refused(reply: Reply, script: Argv) -> Reply:
     """Abort a script that has declared several keys at its first refusal. It relies on changing them together."""
     if isinstance(reply, Error) and reply.is_refusal:
         raise RefusedScriptError(
@@ -181,29 +181,29 @@ def _aside(interpreter: Interpreter, work: Work[Reply]) -> Work[Reply]:
     return opened(command.result())
 
 
-def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> Any:
+def _call(key: Draft, name: bytes | None, argv: Argv, *, may_write: bool) -> Any:
     """Like `run_command`, for the command of a `redis.call`."""
-    command = COMMANDS.get(words[0].lower())
+    command = COMMANDS.get(argv[0].lower())
     if command is None:
-        reply = call_without_key(words, key.now_unix_ms)
-        return unknown_call(words) if reply is None else reply
-    if not command.accepts(words):
+        reply = call_without_key(argv, key.now_unix_ms)
+        return unknown_call(argv) if reply is None else reply
+    if not command.accepts(argv):
         return Error(WRONG_ARITY)
     if not (may_write or command.is_read):
         return Error(READ_ONLY)
-    if not command.has_several_keys(words):
-        return run_command(key, words) if words[1] == name else on_other_key(words)
-    if (len(words) - 1) % command.key_step:
+    if not command.has_several_keys(argv):
+        return run_command(key, argv) if argv[1] == name else on_other_key(argv)
+    if (len(argv) - 1) % command.key_step:
         return Error(wrong_arity(command.name), WRONG_ARGUMENT_COUNT)
-    return _repeating(key, command, words) if {*words[1 :: command.key_step]} == {name} else on_other_key(words)
+    return _repeating(key, command, argv) if {*argv[1 :: command.key_step]} == {name} else on_other_key(argv)
 
 
-def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
+def _repeating(key: Draft, command: Command, argv: Argv) -> Work[Reply]:
     """Run a command that names the script's key several times. Of MSETNX, only the last pair has an effect."""
     step, combine = command.key_step, command.combine
     replies: list[Any] = []
-    for at in range(1 if combine is not None else len(words) - step, len(words), step):
-        reply = run_command(key, [words[0], *words[at : at + step]])
+    for at in range(1 if combine is not None else len(argv) - step, len(argv), step):
+        reply = run_command(key, [argv[0], *argv[at : at + step]])
         if is_work(reply):
             reply = yield from finishing(reply)
         if combine is None or isinstance(reply, Error):
@@ -213,23 +213,23 @@ def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
     return (yield from combine(replies))
 
 
-def on_other_key(words: Words) -> Error:
+def on_other_key(argv: Argv) -> Error:
     """Return the reply to a command on a key that the script may not touch."""
-    return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS)
+    return Error(f"{ONE_KEY}; {command_name(argv)} uses another", ACROSS_KEYS)
 
 
-def unknown_call(words: Words) -> Error:
+def unknown_call(argv: Argv) -> Error:
     """Return the reply to a command that is not in the table."""
-    if words[0].lower() not in LISTINGS:
-        called = words[0][:NAME_BYTES_MAX].lower()
-        text = f"ERR Unknown Redis command called from script: {command_name(words)} {why_not_in_script(called)}"
+    if argv[0].lower() not in LISTINGS:
+        called = argv[0][:NAME_BYTES_MAX].lower()
+        text = f"ERR Unknown Redis command called from script: {command_name(argv)} {why_not_in_script(called)}"
         return Error(text.rstrip(), UNSUPPORTED if called in IN_SCRIPTS_OF_REDIS else "")
-    return Error(f"ERR a script can call {command_name(words)} only as its first command", ACROSS_KEYS)
+    return Error(f"ERR a script can call {command_name(argv)} only as its first command", ACROSS_KEYS)
 
 
-def call_without_key(words: Words, now_unix_ms: int) -> Reply:
+def call_without_key(argv: Argv, now_unix_ms: int) -> Reply:
     """Run a command that touches no data. Return None for any other."""
-    match [words[0].lower(), *words[1:]]:
+    match [argv[0].lower(), *argv[1:]]:
         case [b"time"]:
             return [b"%d" % (now_unix_ms // 1000), b"%d" % (now_unix_ms % 1000 * 1000)]
         case [b"ping"]:

@@ -41,23 +41,23 @@ def _fields(key: Draft) -> Members:
     return open_members(key, HASH)
 
 
-def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:
-    if len(words) % 2:
+def _pairs(command: str, argv: tuple[bytes, ...]) -> dict[bytes, bytes]:
+    if len(argv) % 2:
         raise ArityError(wrong_arity(command))
-    return {words[at]: words[at + 1] for at in range(0, len(words), 2)}
+    return {argv[at]: argv[at + 1] for at in range(0, len(argv), 2)}
 
 
 @HASHES.command("hset", -4, FAST_GROW, version=2, is_brief=True)
-def hset(key: Draft, *words: bytes) -> Work[int]:
+def hset(key: Draft, *argv: bytes) -> Work[int]:
     """HSET key field value [field value ...]."""
-    changes = _pairs("hset", words)
+    changes = _pairs("hset", argv)
     return put_all(key, _fields(key), changes)
 
 
 @HASHES.command("hmset", -4, FAST_GROW, version=2, is_brief=True)
-def hmset(key: Draft, *words: bytes) -> Work[Reply]:
+def hmset(key: Draft, *argv: bytes) -> Work[Reply]:
     """HMSET key field value [field value ...]."""
-    changes = _pairs("hmset", words)
+    changes = _pairs("hmset", argv)
     yield from put_all(key, _fields(key), changes)
     return OK
 
@@ -152,14 +152,14 @@ def hvals(key: Draft) -> Work[list[Any]]:
 
 
 @HASHES.command("hrandfield", -2, READ, version=3, is_random=True)
-def hrandfield(key: Draft, *words: bytes) -> Work[Reply]:
+def hrandfield(key: Draft, *argv: bytes) -> Work[Reply]:
     """HRANDFIELD key [count [WITHVALUES]]."""
-    count, has_values = random_options(words, b"withvalues")
+    count, has_values = random_options(argv, b"withvalues")
     fields = _fields(key)
-    return draw(key, fields, count if words else None, fields.get if has_values else None)
+    return draw(key, fields, count if argv else None, fields.get if has_values else None)
 
 
 @HASHES.command("hscan", -3, READ, version=2)
-def hscan(key: Draft, cursor: bytes, *words: bytes) -> Work[Reply]:
+def hscan(key: Draft, cursor: bytes, *argv: bytes) -> Work[Reply]:
     """HSCAN key cursor [MATCH pattern] [COUNT count]."""
-    return scan_page(key, HASH, cursor, words, bytes)
+    return scan_page(key, HASH, cursor, argv, bytes)

@@ -11,7 +11,7 @@ from typing import Final
 
 from zephyr.config import Settings
 from zephyr.protocol import features
-from zephyr.protocol.limits import step_bytes_max
+from zephyr.protocol.limits import delta_bytes_max
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.replies import DeltaTooLargeError, LimitError, TooLargeError
 from zephyr.redis.types.collection import Collection, CollectionType, Members, Ranked
@@ -40,7 +40,7 @@ class GrowthLimits:
         self._packed_max = settings.packed_max
         self._value_max = settings.value_max
         self._collection_max = max(settings.collection_max, settings.value_max)
-        self.step_bytes_max = step_bytes_max(settings.value_max)
+        self.delta_bytes_max = delta_bytes_max(settings.value_max)
 
     def check(self, members: Members, more_bytes: int) -> None:
         """Refuse a change that makes a collection too large."""
@@ -59,11 +59,11 @@ class GrowthLimits:
         """Return whether this many members of this size are too much for the packed form."""
         return size_bytes > self._value_max or max(size_bytes, count * PACKED_MEMBER_BYTES) > self._packed_max
 
-    def check_step(self, size_bytes: int) -> None:
+    def check_delta(self, size_bytes: int) -> None:
         """Refuse a step that would not fit into a head."""
-        if size_bytes > self.step_bytes_max:
+        if size_bytes > self.delta_bytes_max:
             raise DeltaTooLargeError(
-                f"ERR one atomic step may change {self.step_bytes_max} bytes of members; nothing was changed"
+                f"ERR one atomic step may change {self.delta_bytes_max} bytes of members; nothing was changed"
             )
 
 
@@ -71,13 +71,13 @@ class LargeMembers(Ranked):
     """A large collection of any kind. Only a sorted set has ranks. Changes reach the body together, and late."""
 
     def __init__(
-        self, kind: CollectionType, body: Body, step: bytes, growth: GrowthLimits | None, meter: Meter
+        self, kind: CollectionType, body: Body, delta: bytes, growth: GrowthLimits | None, meter: Meter
     ) -> None:
-        """`step` has led to the body."""
+        """`delta` has led to the body."""
         super().__init__(kind, body.entries.size_bytes)
         self.changed_bytes = 0
         """The size of the changes in a step."""
-        self._step = step
+        self._delta = delta
         self._growth = growth
         self._meter = meter
         self._body = body
@@ -116,18 +116,18 @@ class LargeMembers(Ranked):
     def _change(self, member: bytes, value: bytes | None) -> None:
         item_bytes = self.kind.item_bytes(member, value or b"")
         earlier_bytes = self.kind.item_bytes(member, self._changes[member] or b"") if member in self._changes else 0
-        self._lengthen_step(item_bytes - earlier_bytes)
+        self._lengthen_delta(item_bytes - earlier_bytes)
         old = self.get(member)
         self._count += (value is not None) - (old is not None)
         self.size_bytes += self._memory(member, value) - self._memory(member, old)
         self._known[member] = self._pending[member] = self._changes[member] = value
         self._pending_bytes += item_bytes
 
-    def _lengthen_step(self, more_bytes: int) -> None:
+    def _lengthen_delta(self, more_bytes: int) -> None:
         if self._growth is None:
             raise LimitError(f"ERR {needs_version(features.LARGE_COLLECTIONS, 'a large collection')}")
         self.changed_bytes += more_bytes
-        self._growth.check_step(self.changed_bytes)
+        self._growth.check_delta(self.changed_bytes)
 
     def _memory(self, member: bytes, value: bytes | None) -> int:
         return 0 if value is None else (len(member) + len(value) + MEMBER_BYTES) * (2 if self._body.is_ranked else 1)
@@ -197,21 +197,21 @@ class LargeMembers(Ranked):
         """Remove a range of ranks, at a few bytes of the step. It needs `features.CUTS`."""
         body = self._current()
         cut = pack_cut(start, stop, body.span(start, stop))
-        self._lengthen_step(len(cut))
+        self._lengthen_delta(len(cut))
         yield from _packing(self._changes, self._pairs, self._meter)
         self._pairs.append(cut)
         self._changes, self._known = {}, {}
         rest = yield from body.cutting(start, stop, self._meter)
         self._use(rest)
 
-    def heading(self, entry: UnpackedEntry, state: bytes) -> Work[UnpackedEntry]:
+    def heading(self, entry: UnpackedEntry, revision: bytes) -> Work[UnpackedEntry]:
         """Make the entry of the changed collection. Its step includes the earlier changes of the round."""
         body = yield from self._body.changing(self._pending, self._meter)
         yield from _packing(self._changes, self._pairs, self._meter)
-        step = delta_of(revision_of(self._step), state, self._pairs, body)
-        step = join_deltas([self._step, step]) if revision_of(self._step) == state else step
+        delta = delta_of(revision_of(self._delta), revision, self._pairs, body)
+        delta = join_deltas([self._delta, delta]) if revision_of(self._delta) == revision else delta
         extensions = head_extensions(entry.value_type)
-        return UnpackedEntry(step, entry.content_type, entry.expires_unix_ms, entry.value_type, extensions, body)
+        return UnpackedEntry(delta, entry.content_type, entry.expires_unix_ms, entry.value_type, extensions, body)
 
 
 def empty_large(like: Members, growth: GrowthLimits | None, meter: Meter) -> LargeMembers:
@@ -222,7 +222,7 @@ def empty_large(like: Members, growth: GrowthLimits | None, meter: Meter) -> Lar
 
 def enlarging(packed: Members, growth: GrowthLimits, meter: Meter) -> Work[LargeMembers]:
     """Make the large form of a packed collection."""
-    growth.check_step(packed.size_bytes)
+    growth.check_delta(packed.size_bytes)
     large, start = empty_large(packed, growth, meter), 0
     while start < packed.count():
         stop = packed.piece(start, packed.count())[1]

@@ -167,18 +167,18 @@ def lrange(key: Draft, first: bytes, last: bytes) -> Reply:
 
 
 @LISTS.command("lpos", -3, READ, version=3)
-def lpos(key: Draft, item: bytes, *words: bytes) -> Reply:
+def lpos(key: Draft, item: bytes, *argv: bytes) -> Reply:
     """LPOS key item [RANK rank] [COUNT count] [MAXLEN length]."""
     rank, count, length = 1, -1, 0
-    for at in range(0, len(words), 2):
-        option = words[at].lower() if at + 1 < len(words) else b""
+    for at in range(0, len(argv), 2):
+        option = argv[at].lower() if at + 1 < len(argv) else b""
         if option == b"rank":
-            if not (rank := integer(words[at + 1])):
+            if not (rank := integer(argv[at + 1])):
                 raise CommandError(_ZERO_RANK)
         elif option == b"count":
-            count = count_of(words[at + 1], "ERR COUNT can't be negative")
+            count = count_of(argv[at + 1], "ERR COUNT can't be negative")
         elif option == b"maxlen":
-            length = count_of(words[at + 1], "ERR MAXLEN can't be negative")
+            length = count_of(argv[at + 1], "ERR MAXLEN can't be negative")
         else:
             raise CommandError(SYNTAX_ERROR)
     found = _positions(key, item, length, is_reverse=rank < 0)[abs(rank) - 1 :]

@@ -189,16 +189,16 @@ def packing(key: Draft, collection: Collection) -> Work[bytes]:
 # --- drawing ------------------------------------------------------------------------------------------
 
 
-def random_options(words: tuple[bytes, ...], option: bytes) -> tuple[int, bool]:
+def random_options(argv: tuple[bytes, ...], option: bytes) -> tuple[int, bool]:
     """Read `[count [option]]`."""
-    count = integer(words[0]) if words else 1
+    count = integer(argv[0]) if argv else 1
     if count < -INTEGER_MAX:
         raise CommandError(f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}")
-    if len(words) > 2 or (len(words) == 2 and words[1].lower() != option):
+    if len(argv) > 2 or (len(argv) == 2 and argv[1].lower() != option):
         raise CommandError(SYNTAX_ERROR)
-    if len(words) == 2 and abs(count) > INTEGER_MAX // 2:
+    if len(argv) == 2 and abs(count) > INTEGER_MAX // 2:
         raise CommandError("ERR value is out of range")
-    return count, len(words) == 2
+    return count, len(argv) == 2
 
 
 def sample(key: Draft, members: Members, count: int, beside: Callable[[bytes], Any] | None = None) -> Work[list[Any]]:

@@ -21,7 +21,7 @@ _CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
 
 
 def scan_page(
-    key: Draft, kind: CollectionType, cursor: bytes, words: tuple[bytes, ...], shown: Callable[[bytes], bytes] | None
+    key: Draft, kind: CollectionType, cursor: bytes, argv: tuple[bytes, ...], shown: Callable[[bytes], bytes] | None
 ) -> Work[Reply]:
     """Run `key cursor [MATCH pattern] [COUNT count]`. `shown` turns a value into the item after its member."""
     if not _CURSOR.fullmatch(cursor) or abs(int(cursor or b"0")) >> 64:
@@ -30,7 +30,7 @@ def scan_page(
     items: list[Reply] = []
     if not members.count():
         return [b"0", items]
-    pattern, count = _options(words)
+    pattern, count = _options(argv)
     glob = Glob(pattern)
     following, page = members.scan(int(cursor or b"0") % (1 << 64), min(count, PAGE_COUNT_MAX))
     key.allow(glob.build_work() + sum([ITEM_WORK + glob.test_work(len(member)) for member in page]))
@@ -47,13 +47,13 @@ def scan_page(
     return [b"%d" % following, items]
 
 
-def _options(words: tuple[bytes, ...]) -> tuple[bytes, int]:
+def _options(argv: tuple[bytes, ...]) -> tuple[bytes, int]:
     pattern, count = b"*", PAGE_COUNT
-    for option, argument in zip(words[::2], words[1::2], strict=False):
+    for option, argument in zip(argv[::2], argv[1::2], strict=False):
         if option.lower() == b"match":
             pattern = argument
         elif option.lower() != b"count" or (count := integer(argument)) < 1:
             raise CommandError(SYNTAX_ERROR)
-    if len(words) % 2:
+    if len(argv) % 2:
         raise CommandError(SYNTAX_ERROR)
     return pattern, count

@@ -77,13 +77,13 @@ def srem(key: Draft, *names: bytes) -> Work[int]:
 
 
 @SETS.command("spop", -2, FAST_WRITE, version=3, is_random=True)
-def spop(key: Draft, *words: bytes) -> Work[Reply]:
+def spop(key: Draft, *argv: bytes) -> Work[Reply]:
     """SPOP key [count]."""
-    if len(words) > 1:
+    if len(argv) > 1:
         raise CommandError(SYNTAX_ERROR)
-    count = count_of(words[0]) if words else 1
+    count = count_of(argv[0]) if argv else 1
     members = _members(key)
-    if words and count >= members.count():
+    if argv and count >= members.count():
         popped = yield from popping(key, listed(key, members), list, is_pairs=False)
         key.vacate()
         return popped
@@ -92,7 +92,7 @@ def spop(key: Draft, *words: bytes) -> Work[Reply]:
         key.vacate()
     else:
         yield from remove_all(key, members, chosen)
-    return _as_set(chosen) if words else next(iter(chosen), None)
+    return _as_set(chosen) if argv else next(iter(chosen), None)
 
 
 @SETS.command("scard", 2, FAST_READ, version=3, is_brief=True)
@@ -115,18 +115,18 @@ def smismember(key: Draft, *names: bytes) -> Work[list[Any]]:
 
 
 @SETS.command("srandmember", -2, READ, version=3, is_random=True)
-def srandmember(key: Draft, *words: bytes) -> Work[Reply]:
+def srandmember(key: Draft, *argv: bytes) -> Work[Reply]:
     """SRANDMEMBER key [count]."""
-    if len(words) > 1:
+    if len(argv) > 1:
         raise CommandError(SYNTAX_ERROR)
-    count, _ = random_options(words, b"")
-    return draw(key, _members(key), count if words else None)
+    count, _ = random_options(argv, b"")
+    return draw(key, _members(key), count if argv else None)
 
 
 @SETS.command("sscan", -3, READ, version=3)
-def sscan(key: Draft, cursor: bytes, *words: bytes) -> Work[Reply]:
+def sscan(key: Draft, cursor: bytes, *argv: bytes) -> Work[Reply]:
     """SSCAN key cursor [MATCH pattern] [COUNT count]."""
-    return scan_page(key, SET, cursor, words, None)
+    return scan_page(key, SET, cursor, argv, None)
 
 
 @SETS.command("sdiff", -2, READ, version=3, is_listing=True, key_step=1, combine=difference)

@@ -87,25 +87,25 @@ def _scored(sort_keys: list[bytes]) -> list[bytes | float]:
 
 
 @SORTED_SETS.command("zadd", -4, FAST_GROW, version=3, is_brief=True)
-def zadd(key: Draft, *words: bytes) -> Work[Reply]:
+def zadd(key: Draft, *argv: bytes) -> Work[Reply]:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]."""
-    return _add(key, set(), words)
+    return _add(key, set(), argv)
 
 
 @SORTED_SETS.command("zincrby", 4, FAST_GROW, version=3, is_brief=True, counts_as="incr")
-def zincrby(key: Draft, *words: bytes) -> Work[Reply]:
+def zincrby(key: Draft, *argv: bytes) -> Work[Reply]:
     """ZINCRBY key step member."""
-    return _add(key, {b"incr"}, words)
+    return _add(key, {b"incr"}, argv)
 
 
-def _add(key: Draft, options: set[bytes], words: tuple[bytes, ...]) -> Work[Reply]:
+def _add(key: Draft, options: set[bytes], argv: tuple[bytes, ...]) -> Work[Reply]:
     at = 0
-    while at < len(words) and words[at].lower() in _ADD_OPTIONS:
-        options.add(words[at].lower())
+    while at < len(argv) and argv[at].lower() in _ADD_OPTIONS:
+        options.add(argv[at].lower())
         at += 1
-    _check_add(options, len(words) - at)
+    _check_add(options, len(argv) - at)
     scores: list[float] = []
-    for text in words[at::2]:
+    for text in argv[at::2]:
         scores.append(double(text))
         if key.pauses(3 * ITEM_WORK + 16 * len(text)):
             yield
@@ -114,7 +114,7 @@ def _add(key: Draft, options: set[bytes], words: tuple[bytes, ...]) -> Work[Repl
     changed = 0
     new: float | None = None
     for number, score in enumerate(scores):
-        member = words[at + 2 * number + 1]
+        member = argv[at + 2 * number + 1]
         old = _score(changes.get(member) or members.get(member))
         new = _new_score(options, old, score)
         if new is not None and new != old:
@@ -191,73 +191,73 @@ def zrevrank(key: Draft, member: bytes) -> int | None:
 
 
 @SORTED_SETS.command("zrandmember", -2, READ, version=3, is_random=True)
-def zrandmember(key: Draft, *words: bytes) -> Work[Reply]:
+def zrandmember(key: Draft, *argv: bytes) -> Work[Reply]:
     """ZRANDMEMBER key [count [WITHSCORES]]."""
-    count, has_scores = random_options(words, b"withscores")
+    count, has_scores = random_options(argv, b"withscores")
     members = _members(key)
     return draw(
-        key, members, count if words else None, (lambda member: _score(members.get(member))) if has_scores else None
+        key, members, count if argv else None, (lambda member: _score(members.get(member))) if has_scores else None
     )
 
 
 @SORTED_SETS.command("zscan", -3, READ, version=3)
-def zscan(key: Draft, cursor: bytes, *words: bytes) -> Work[Reply]:
+def zscan(key: Draft, cursor: bytes, *argv: bytes) -> Work[Reply]:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
-    return scan_page(key, ZSET, cursor, words, lambda score: double_text(unpack_score(score)))
+    return scan_page(key, ZSET, cursor, argv, lambda score: double_text(unpack_score(score)))
 
 
 # --- reading ranges -----------------------------------------------------------------------------------
 
 
 @SORTED_SETS.command("zrange", -4, READ, version=3, is_listing=True)
-def zrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
+def zrange(key: Draft, first: bytes, last: bytes, *argv: bytes) -> Work[Reply]:
     """ZRANGE key first last [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]."""
-    return _read_range(key, first, last, _RangeOptions(words))
+    return _read_range(key, first, last, _RangeOptions(argv))
 
 
 @SORTED_SETS.command("zrevrange", -4, READ, version=3, is_listing=True)
-def zrevrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
+def zrevrange(key: Draft, first: bytes, last: bytes, *argv: bytes) -> Work[Reply]:
     """ZREVRANGE key first last [WITHSCORES]."""
-    return _read_range(key, first, last, _RangeOptions(words, b"byindex", is_reverse=True))
+    return _read_range(key, first, last, _RangeOptions(argv, b"byindex", is_reverse=True))
 
 
 @SORTED_SETS.command("zrangebyscore", -4, READ, version=3, is_listing=True)
-def zrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
+def zrangebyscore(key: Draft, first: bytes, last: bytes, *argv: bytes) -> Work[Reply]:
     """ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
-    return _read_range(key, first, last, _RangeOptions(words, b"byscore"))
+    return _read_range(key, first, last, _RangeOptions(argv, b"byscore"))
 
 
 @SORTED_SETS.command("zrevrangebyscore", -4, READ, version=3, is_listing=True)
-def zrevrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
+def zrevrangebyscore(key: Draft, first: bytes, last: bytes, *argv: bytes) -> Work[Reply]:
     """ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]."""
-    return _read_range(key, first, last, _RangeOptions(words, b"byscore", is_reverse=True))
+    return _read_range(key, first, last, _RangeOptions(argv, b"byscore", is_reverse=True))
 
 
 @SORTED_SETS.command("zrangebylex", -4, READ, version=3, is_listing=True)
-def zrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
+def zrangebylex(key: Draft, first: bytes, last: bytes, *argv: bytes) -> Work[Reply]:
     """ZRANGEBYLEX key min max [LIMIT offset count]."""
-    return _read_range(key, first, last, _RangeOptions(words, b"bylex"))
+    return _read_range(key, first, last, _RangeOptions(argv, b"bylex"))
 
 
 @SORTED_SETS.command("zrevrangebylex", -4, READ, version=3, is_listing=True)
-def zrevrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
+def zrevrangebylex(key: Draft, first: bytes, last: bytes, *argv: bytes) -> Work[Reply]:
     """ZREVRANGEBYLEX key max min [LIMIT offset count]."""
-    return _read_range(key, first, last, _RangeOptions(words, b"bylex", is_reverse=True))
+    return _read_range(key, first, last, _RangeOptions(argv, b"bylex", is_reverse=True))
 
 
 class _RangeOptions:
     """The options of ZRANGE. Its older relatives fix `by` and the direction."""
 
-    def __init__(self, words: tuple[bytes, ...], by: bytes = b"", *, is_reverse: bool = False) -> None:
+    def __init__(self, argv: tuple[bytes, ...], by: bytes = b"", *, is_reverse: bool = False) -> None:
         self.by, self.is_reverse, self.has_scores = by, is_reverse, False
         self.offset, self.limit = 0, -1
         at = 0
-        while at < len(words):
-            option, at = words[at].lower(), at + 1
+        while at < len(argv):
+            option, at = argv[at].lower(), at + 1
             if option == b"withscores":
                 self.has_scores = True
-            elif option == b"limit" and at + 2 <= len(words):
-                self.offset, self.limit, at = integer(words[at]), integer(words[at + 1]), at + 2
+            elif option == b"limit" and at + 2 <= len(argv):
+                self.offset, self.limit, at = integer(argv[at]), integer(argv[at + 1]), at + 2
             elif option == b"rev" and not by and not self.is_reverse:
                 self.is_reverse = True
             elif option in (b"byscore", b"bylex") and not self.by:
@@ -347,26 +347,26 @@ def _remove_range(key: Draft, written: Range) -> Work[int]:
 
 
 @SORTED_SETS.command("zpopmin", -2, FAST_WRITE, version=3)
-def zpopmin(key: Draft, *words: bytes) -> Work[Reply]:
+def zpopmin(key: Draft, *argv: bytes) -> Work[Reply]:
     """ZPOPMIN key [count]."""
-    return _pop(key, words, is_reverse=False)
+    return _pop(key, argv, is_reverse=False)
 
 
 @SORTED_SETS.command("zpopmax", -2, FAST_WRITE, version=3)
-def zpopmax(key: Draft, *words: bytes) -> Work[Reply]:
+def zpopmax(key: Draft, *argv: bytes) -> Work[Reply]:
     """ZPOPMAX key [count]."""
-    return _pop(key, words, is_reverse=True)
+    return _pop(key, argv, is_reverse=True)
 
 
-def _pop(key: Draft, words: tuple[bytes, ...], *, is_reverse: bool) -> Work[Reply]:
-    if len(words) > 1:
+def _pop(key: Draft, argv: tuple[bytes, ...], *, is_reverse: bool) -> Work[Reply]:
+    if len(argv) > 1:
         raise CommandError(SYNTAX_ERROR)
-    count = count_of(words[0]) if words else 1
+    count = count_of(argv[0]) if argv else 1
     members = _members(key)
     count = min(count, members.count())
     start = members.count() - count if is_reverse else 0
     key.allow(count * ITEM_WORK)
     pieces = rank_pieces(members, start, start + count, is_reverse=is_reverse)
-    popped: Reply = yield from popping(key, pieces, _scored, is_pairs=True) if words else joined(key, pieces, _scored)
+    popped: Reply = yield from popping(key, pieces, _scored, is_pairs=True) if argv else joined(key, pieces, _scored)
     yield from prune(key, members, start, start + count)
     return popped

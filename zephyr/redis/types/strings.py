@@ -19,11 +19,11 @@ _GETEX_OPTIONS: Final = {**_EXPIRY_OPTIONS, b"persist": "expiry"}
 """Option -> its group. The options of a group exclude each other."""
 
 
-def _options(words: tuple[bytes, ...], groups: dict[bytes, str]) -> tuple[dict[str, bytes], bytes]:
+def _options(argv: tuple[bytes, ...], groups: dict[bytes, str]) -> tuple[dict[str, bytes], bytes]:
     """Return the chosen option of each group, and the argument of the expiry option."""
     chosen: dict[str, bytes] = {}
     time: bytes | None = b""
-    rest = iter(words)
+    rest = iter(argv)
     for option in map(bytes.lower, rest):
         if option not in groups or chosen.setdefault(groups[option], option) != option:
             raise CommandError(SYNTAX_ERROR)
@@ -42,9 +42,9 @@ def get(key: Draft) -> Reply:
 
 @STRINGS.command("mset", -3, GROW, version=2, is_brief=True, key_step=2, combine=all_ok)
 @STRINGS.command("set", -3, GROW, version=2, is_brief=True)  # But see `has_brief_replies`.
-def set_(key: Draft, value: bytes, *words: bytes) -> Reply:
+def set_(key: Draft, value: bytes, *argv: bytes) -> Reply:
     """SET key value [NX | XX] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL]."""
-    chosen, time = _options(words, _SET_OPTIONS)
+    chosen, time = _options(argv, _SET_OPTIONS)
     expiry = chosen.get("expiry", b"")
     expires_unix_ms = key.expires_unix_ms if expiry == b"keepttl" else 0
     if expiry in SCALES:
@@ -97,9 +97,9 @@ def getdel(key: Draft) -> Reply:
 
 
 @STRINGS.command("getex", -2, FAST_WRITE, version=2, counts_as="patch")
-def getex(key: Draft, *words: bytes) -> Reply:
+def getex(key: Draft, *argv: bytes) -> Reply:
     """GETEX key [EX | PX | EXAT | PXAT time | PERSIST]."""
-    chosen, time = _options(words, _GETEX_OPTIONS)
+    chosen, time = _options(argv, _GETEX_OPTIONS)
     value, expiry = key.string(), chosen.get("expiry", b"")
     if expiry in SCALES:  # Without a value, Redis does not read the time.
         key.expire(0 if value is None else SCALES[expiry].read(time, key.now_unix_ms, "getex"))

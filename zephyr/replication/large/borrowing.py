@@ -35,18 +35,18 @@ class BodyCopy(QuorumJob[ReadRequest]):
         self,
         context: JobContext,
         key: Key,
-        step: bytes,
+        delta: bytes,
         deadline_s: float,
         done: Callable[[Any, Outcome, Instant], None],
     ) -> None:
         super().__init__(context, ReadRequest(key), key_slot(key), deadline_s, done)
-        found = context.replica.store.bodies.find(key, revision_of(step))
-        self.loan = Loan(body_bytes(step) if found is None else 0)
+        found = context.replica.store.bodies.find(key, revision_of(delta))
+        self.loan = Loan(body_bytes(delta) if found is None else 0)
         """It has the body at the end. The caller closes it."""
         self.loan.body = found
-        self._step = step
+        self._delta = delta
         self._sources: list[NodeId] = []
-        self._snapshot = Snapshot(revision_of(self._step), is_ranked=is_ranked(self._step))
+        self._snapshot = Snapshot(revision_of(self._delta), is_ranked=is_ranked(self._delta))
 
     def start(self, now: Instant) -> None:
         """Look here, or ask the first owner."""
@@ -57,7 +57,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
         self.placement = context.placements.of(self.slot)
         self._sources = sorted(self.placement.peers, key=context.routes.is_suspected)
         if self.loan.body is not None:
-            context.replica.store.bodies.lend(self._snapshot.state)
+            context.replica.store.bodies.lend(self._snapshot.revision)
         self.advance(now)
 
     def take(self, _node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
@@ -70,7 +70,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
     def _pass_over(self) -> None:
         del self._sources[0]
         self.waiting.clear()
-        self._snapshot = Snapshot(revision_of(self._step), is_ranked=is_ranked(self._step))
+        self._snapshot = Snapshot(revision_of(self._delta), is_ranked=is_ranked(self._delta))
 
     def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
         """Continue with any answer, because a state is the same by every ring."""
@@ -89,7 +89,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
             self.end(Outcome(), now)
         elif self._sources and self.context.calls.has(features.LARGE_COLLECTIONS):
             snapshot = self._snapshot
-            self.ask_alone(self._sources[0], PullSnapshot(self.request.key, snapshot.state, snapshot.start), now)
+            self.ask_alone(self._sources[0], PullSnapshot(self.request.key, snapshot.revision, snapshot.start), now)
             self.wake_at(now.monotonic_s + PAGE_TIMEOUT_S)
         else:
             self.end(refused(STATE_PASSED, signal=Signal.STATE_PASSED), now)

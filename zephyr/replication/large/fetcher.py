@@ -29,7 +29,7 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import (
-    STATES_MAX,
+    REVISIONS_MAX,
     BodyNews,
     PullBody,
     PullSnapshot,
@@ -89,7 +89,7 @@ class _BodyFetch:
         self.failed_moves = 0
         self.failed: dict[NodeId, bool] = {}
         """The sources that were asked in vain since the last pause -> whether they have denied having the body."""
-        self.denied_state = b""
+        self.denied_revision = b""
         self.denials = 0
 
 
@@ -98,7 +98,7 @@ class BodyFetcher:
 
     def __init__(self, context: JobContext, is_healing: Callable[[], bool]) -> None:
         """`is_healing` returns whether this node is copying slots, so that many bodies may be missing."""
-        self.steps_taken = self.snapshots_taken = self.pages_taken = self.lost = 0
+        self.deltas_applied = self.snapshots_taken = self.pages_taken = self.lost = 0
         self._is_healing = is_healing
         self._context = context
         self._store = context.replica.store
@@ -226,15 +226,15 @@ class BodyFetcher:
             self._fetching.pop(task, None)
         if bodies.is_building(key):
             task.progress_s = inf
-        elif self._takes_step(task, holding):
-            self.steps_taken += 1
+        elif self._applies_delta(task, holding):
+            self.deltas_applied += 1
             task.progress_s, task.denials = inf, 0
             self._schedule(task, -inf)
         elif now.monotonic_s < task.ask_s:
             self._schedule(task, task.ask_s)
         elif task not in self._fetching and len(self._fetching) >= FETCHES_MAX:
             self._parked[task], task.progress_s = None, inf
-        elif lack.snapshot is None or lack.snapshot.state != task.pinned or self._should_move(task):
+        elif lack.snapshot is None or lack.snapshot.revision != task.pinned or self._should_move(task):
             self._ask(task, holding, head, now)
         elif self._store.memory.awaits_room():
             self._schedule(task, now.monotonic_s + ROOM_WAIT_S)
@@ -248,19 +248,19 @@ class BodyFetcher:
         if task.key in self._bodies.lacking:
             self.hurry(task.key)
 
-    def _takes_step(self, task: _BodyFetch, holding: HeldCollection) -> bool:
+    def _applies_delta(self, task: _BodyFetch, holding: HeldCollection) -> bool:
         """Begin a step towards the head. A snapshot goes no further than the state of its next page."""
         bodies, snapshot = self._bodies, task.lack.snapshot
-        step = bodies.next_step(task.key, holding.wanted)
-        if step or snapshot is None:
-            step = step or (task.fetched and bodies.next_step(task.key, task.fetched))
+        delta = bodies.next_delta(task.key, holding.wanted)
+        if delta or snapshot is None:
+            delta = delta or (task.fetched and bodies.next_delta(task.key, task.fetched))
             snapshot = None
         elif path := _path(holding, snapshot, task.pinned) or _path(holding, snapshot, task.fetched):
-            step = holding.first_step(path)
-        if not step:
+            delta = holding.first_delta(path)
+        if not delta:
             task.fetched = b""
             return False
-        bodies.apply(task.key, step, snapshot)
+        bodies.apply(task.key, delta, snapshot)
         return True
 
     def _should_move(self, task: _BodyFetch) -> bool:
@@ -272,7 +272,7 @@ class BodyFetcher:
     def _ask(self, task: _BodyFetch, holding: HeldCollection, head: bytes, now: Instant) -> None:
         """Ask the source again, or else the next one."""
         context, snapshot = self._context, task.lack.snapshot
-        own = holding.states(STATES_MAX // 2 - 1) if snapshot is None else [snapshot.state]
+        own = holding.revisions(REVISIONS_MAX // 2 - 1) if snapshot is None else [snapshot.revision]
         position = (own[0] if own else NO_REVISION, -1 if snapshot is None else snapshot.start)
         if position == task.asked_at:  # Its last answer has not helped.
             self._give_up_source(task, has_denied=False)
@@ -285,19 +285,19 @@ class BodyFetcher:
             return
         if task.source not in left:
             task.source, task.pinned = min(left, key=context.routes.is_suspected), b""
-        states = [*own, *holding.reachable(own)[-STATES_MAX // 2 :]]
+        revisions = [*own, *holding.reachable(own)[-REVISIONS_MAX // 2 :]]
         if snapshot is None:
-            states.insert(0, NO_REVISION)
-        elif task.pinned == snapshot.state and _path(holding, snapshot, holding.wanted):
-            states = []  # No step is missing.
+            revisions.insert(0, NO_REVISION)
+        elif task.pinned == snapshot.revision and _path(holding, snapshot, holding.wanted):
+            revisions = []  # No step is missing.
         task.asked_at, task.lack.has_gap, task.lack.is_fetching = position, False, True
-        self._call(task, PullBody(task.key, head, tuple(states)), len(head), now)
+        self._call(task, PullBody(task.key, head, tuple(revisions)), len(head), now)
 
     def _pause(self, task: _BodyFetch, head: bytes, now: Instant) -> None:
         """Wait after the last source, or give the head up."""
         is_denied = not self._context.placements.of(task.slot).unreachable and all(task.failed.values())
-        task.denials = (task.denials if task.denied_state == revision_of(head) else 0) + 1 if is_denied else 0
-        task.failed, task.denied_state, task.ask_s = {}, revision_of(head), now.monotonic_s + pacing.BODIES.retry_s
+        task.denials = (task.denials if task.denied_revision == revision_of(head) else 0) + 1 if is_denied else 0
+        task.failed, task.denied_revision, task.ask_s = {}, revision_of(head), now.monotonic_s + pacing.BODIES.retry_s
         task.lack.is_fetching = task.lack.snapshot is not None
         self._fetching.pop(task, None)
         is_stalled = now.monotonic_s >= task.progress_s + STALLED_MAX_S and not self._is_healing()
@@ -351,27 +351,27 @@ class BodyFetcher:
             )
             if not is_stored or bodies.lacking.get(key) is not lack:
                 return is_stored
-        snapshot, step = lack.snapshot, news.step
-        if step:
-            if len(step) < DELTA_BYTES_MIN or base_of(step) == revision_of(step):
+        snapshot, delta = lack.snapshot, news.delta
+        if delta:
+            if len(delta) < DELTA_BYTES_MIN or base_of(delta) == revision_of(delta):
                 return False
-            bodies.add_to_backlog(key, step)
-            task.fetched, task.pinned = revision_of(step), news.state
+            bodies.add_to_backlog(key, delta)
+            task.fetched, task.pinned = revision_of(delta), news.revision
         elif snapshot is not None and (
-            news.state == snapshot.state or _path(bodies.holdings[key], snapshot, news.state)
+            news.revision == snapshot.revision or _path(bodies.holdings[key], snapshot, news.revision)
         ):
-            task.pinned, task.failed_moves = news.state, 0
-        elif snapshot is not None and task.pinned == snapshot.state:
+            task.pinned, task.failed_moves = news.revision, 0
+        elif snapshot is not None and task.pinned == snapshot.revision:
             task.failed_moves, lack.has_gap = task.failed_moves + 1, True
             if task.failed_moves == FAILED_MOVES_MAX:
                 bodies.drop_backlog(key)
-        elif bodies.find(key, news.state) is not None:
+        elif bodies.find(key, news.revision) is not None:
             return False  # Newer heads have come meanwhile, and this source does not have them.
-        elif not bodies.is_building(key) and not bodies.next_step(key, news.state):
-            bodies.begin_snapshot(key, Snapshot(news.state, is_ranked=news.is_ranked))
-            task.pinned, task.failed_moves, task.asked_at = news.state, 0, (news.state, 0)
+        elif not bodies.is_building(key) and not bodies.next_delta(key, news.revision):
+            bodies.begin_snapshot(key, Snapshot(news.revision, is_ranked=news.is_ranked))
+            task.pinned, task.failed_moves, task.asked_at = news.revision, 0, (news.revision, 0)
         else:
-            task.fetched = news.state
+            task.fetched = news.revision
         return True
 
     def _take_page(self, task: _BodyFetch, snapshot: Snapshot, event: PeerAnswered, now: Instant) -> None:
@@ -390,11 +390,11 @@ class BodyFetcher:
                 bodies.count_snapshot(key)
             else:
                 self.snapshots_taken += 1
-                bodies.install(key, snapshot.state, snapshot.body())
+                bodies.install(key, snapshot.revision, snapshot.body())
 
 
 def _path(holding: HeldCollection, snapshot: Snapshot, goal: bytes) -> list[bytes]:
-    return holding.path(goal, lambda state: state == snapshot.state)
+    return holding.path(goal, lambda revision: revision == snapshot.revision)
 
 
 CatchUp = BodyFetcher

@@ -44,7 +44,7 @@ TOO_MANY: Final = "too many long reads of large collections are waiting"
 
 def work_s(reading: LargeRead) -> float:
     """Return the time that the next part may take because its commands are long."""
-    return WORD_S * max([len(words) for words in reading.next_commands()], default=0)
+    return WORD_S * max([len(argv) for argv in reading.next_commands()], default=0)
 
 
 def pack_ids(ids: list[int]) -> bytes:
@@ -105,7 +105,7 @@ class PartTask(Task):
         return part is not None
 
     def peak_bytes(self) -> int:
-        return LOOKUP_BYTES * max([len(words) for words in self.reading.next_commands()], default=0)
+        return LOOKUP_BYTES * max([len(argv) for argv in self.reading.next_commands()], default=0)
 
     def forget(self) -> None:
         self._meter, self._sliced = Meter(), None

@@ -85,30 +85,35 @@ class BodySource:
             replica.serve_repair(RepairRecord(key, head), replica.version, now)
         own = replica.store.stored(key_slot(key), key) or b""
         is_ahead = is_head(own) and key not in bodies.lacking and own[:VERSION_BYTES] > head[:VERSION_BYTES]
-        state = revision_of(own if is_ahead else head)
-        body = bodies.find(key, state)
+        revision = revision_of(own if is_ahead else head)
+        body = bodies.find(key, revision)
         if body is None:
-            is_near = key in bodies.lacking and bodies.next_step(key, bodies.holdings[key].wanted)
+            is_near = key in bodies.lacking and bodies.next_delta(key, bodies.holdings[key].wanted)
             return Refusal(Status.OVERLOADED, ("still making the body",)) if is_near else NO_BODY
-        starts = {*request.states}
-        step = bodies.bridge(key, state, starts) if key in bodies.holdings else b""
-        if len(step) + len(own) > PAYLOAD_BYTES_MAX:
-            step = b""
-        if not step and starts - {NO_REVISION} and state not in starts and (throttle := self._throttle_of(key, now)):
+        starts = {*request.revisions}
+        delta = bodies.bridge(key, revision, starts) if key in bodies.holdings else b""
+        if len(delta) + len(own) > PAYLOAD_BYTES_MAX:
+            delta = b""
+        if (
+            not delta
+            and starts - {NO_REVISION}
+            and revision not in starts
+            and (throttle := self._throttle_of(key, now))
+        ):
             throttle.pause_s = min(max(2 * throttle.pause_s, PAUSE_FIRST_S), PAUSE_MAX_S)
-        if not step or NO_REVISION not in starts:  # The caller needs a snapshot, or is in the middle of one.
-            bodies.pin(state)
+        if not delta or NO_REVISION not in starts:  # The caller needs a snapshot, or is in the middle of one.
+            bodies.pin(revision)
             self._note_fetch(key, now)
-        return BodyNews(state, body.is_ranked, step, own if is_ahead else b"")
+        return BodyNews(revision, body.is_ranked, delta, own if is_ahead else b"")
 
     def _serve_snapshot(self, request: PullSnapshot, _version: RingVersion, now: Instant) -> SnapshotPage | Refusal:
         key = request.key
-        body = self._bodies.find(key, request.state)
+        body = self._bodies.find(key, request.revision)
         if body is None:
             return NO_BODY
         leaves, following = body.page(request.start)
         if following:
-            self._bodies.pin(request.state)
+            self._bodies.pin(request.revision)
         self._note_fetch(key, now)
         return SnapshotPage(leaves, following)
 

@@ -108,7 +108,7 @@ class LossAudit:
         place = record.owner_place(own_id)
         if place is None or last is None or place.since > last.number + 1:
             self.copies.interrupt()
-        elif (last.places, last.shape, last.former) == (record.places, record.shape, record.former):
+        elif (last.places, last.config, last.former) == (record.places, record.config, record.former):
             return
         owned = set(ring.slots_of(own_id))
         if former is not None and record.former is not None and own_id not in record.former.lost:

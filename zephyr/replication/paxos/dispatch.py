@@ -50,7 +50,7 @@ from zephyr.updates.codec import (
     decode_update,
     decoding_outcome,
     encode_outcome,
-    state_to_borrow,
+    revision_to_borrow,
 )
 from zephyr.updates.peaks import decoded_bytes
 
@@ -66,11 +66,11 @@ class UpdateDispatcher:
         self.context = context
         self.rounds = rounds
         self.forwarder = Forwarder(context)
-        self.fitness = OutlierDetector(context, lambda: rounds.has_long_work() or is_restoring())
+        self.outliers = OutlierDetector(context, lambda: rounds.has_long_work() or is_restoring())
 
     def offer(self, services: Services) -> None:
         """Register the operations that forward updates."""
-        services.add(AskBusy, self.fitness.serve_busy)
+        services.add(AskBusy, self.outliers.serve_busy)
         services.add(ForwardUpdate, self._serve_one)
         services.add(ForwardUpdates, lambda many, version, now: self._serve(many.updates, UpdateOutcomes, version, now))
 
@@ -83,7 +83,7 @@ class UpdateDispatcher:
         return Update(self.context, request, slot, deadline_s, updates=self)
 
     def _serve_one(self, message: ForwardUpdate, version: RingVersion, now: Instant) -> Refusal | Later[int]:
-        return self._serve([message], partial(self.fitness.answer, message.key), version, now)
+        return self._serve([message], partial(self.outliers.answer, message.key), version, now)
 
     def _serve(
         self,
@@ -124,12 +124,12 @@ class UpdateDispatcher:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return min(self.rounds.waits.deadline(), self.fitness.deadline())
+        return min(self.rounds.waits.deadline(), self.outliers.deadline())
 
     def poll(self, now: Instant) -> None:
         """Continue paused rounds, and probe unfit owners."""
         self.rounds.waits.end_pauses(now.monotonic_s)
-        self.fitness.poll(now)
+        self.outliers.poll(now)
 
 
 class _ForwardedCall:
@@ -213,7 +213,7 @@ class Update(QueuedUpdate):
             self.deadline_s = own_s if owner == self.context.id else self.limit_s
         if owner == self.context.id:
             self.state = "idle"
-            source = state_to_borrow(self.request)
+            source = revision_to_borrow(self.request)
             if source is None:
                 self.updates.rounds.add(self, now)
             else:
@@ -294,13 +294,13 @@ class Update(QueuedUpdate):
         context, owners = self.context, self.placement.reachable
         if self.offered_by_ring < self.placement.version:
             for owner in owners:
-                is_passed_over = owner in self.passed_over or owner in self.updates.fitness.unfit
+                is_passed_over = owner in self.passed_over or owner in self.updates.outliers.unfit
                 if not is_passed_over and (owner == owners[0] or owner not in context.routes.without_takeover):
                     return owner
             if (
                 not self.placement.is_owner
                 and not context.calls.has(features.LENDING)
-                and state_to_borrow(self.request)
+                and revision_to_borrow(self.request)
             ):
                 # Owners of release 0.3 would not ask this node for the body.
                 return next((owner for owner in owners if owner not in self.passed_over), context.id)
@@ -349,7 +349,7 @@ class Update(QueuedUpdate):
         ):
             self.start(now)
         elif outcome.failure in DECLINED and now.monotonic_s < self.deadline_s:
-            self.updates.fitness.doubt(owner, now)
+            self.updates.outliers.doubt(owner, now)
             self.passed_over += (owner,)
             self.start(now)
         else:
@@ -361,7 +361,7 @@ class Update(QueuedUpdate):
             if self.context.routes.is_gone(owner):
                 self.fail(Outcome(Failure.UNKNOWN, f"{owner}, which ran the update, is dead", answered=0), now)
                 return
-            self.updates.fitness.doubt(owner, now)
+            self.updates.outliers.doubt(owner, now)
         if self.state == "idle" and now.monotonic_s < self.deadline_s:
             self.wake_at(self.deadline_s)  # A long round has moved it.
         elif self.state == "idle":

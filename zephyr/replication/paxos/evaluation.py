@@ -33,13 +33,13 @@ class EvaluationTask(Task):
 
     def __init__(
         self,
-        decision: Evaluation,
+        evaluation: Evaluation,
         now: Instant,
         on_turn: Callable[[EvaluationTask, Instant], bool],
         on_slice: Callable[[EvaluationTask, Instant], None],
     ) -> None:
         """`on_turn` returns whether the round still needs the decision."""
-        self.decision = decision
+        self.evaluation = evaluation
         self.began_s = now.monotonic_s
         self.reserved_bytes = 0
         """What the round holds of the account `work` once the decision is made. Its record and leaves live on."""
@@ -57,15 +57,15 @@ class EvaluationTask(Task):
         return self._on_turn(self, now)
 
     def advance(self, now: Instant) -> bool:  # noqa: D102
-        self.decision.advance()
+        self.evaluation.advance()
         self._on_slice(self, now)
-        return self.decision.is_made
+        return self.evaluation.is_made
 
     def peak_bytes(self) -> int:  # noqa: D102
-        return self.decision.peak_bytes()
+        return self.evaluation.peak_bytes()
 
     def forget(self) -> None:  # noqa: D102
-        self.decision = self.decision.anew()
+        self.evaluation = self.evaluation.anew()
 
 
 class DeadlineExtension:

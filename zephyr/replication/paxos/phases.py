@@ -59,7 +59,7 @@ class Prepare(QuorumRead):
         """Records up to this version need no repair, because an in-doubt proposal is about to replace them."""
         self.is_local = False
         """Whether only this node's replica was asked."""
-        self._local_ending = b""
+        self._local_removal = b""
 
     def read_locally(self, placement: ReplicaPlacement, now: Instant) -> bool:
         """Ask only this node's replica. Return whether the round can build on its answer until a peer confirms that."""
@@ -69,7 +69,7 @@ class Prepare(QuorumRead):
             return False
         entry, mark = found.entry or b"", found.mark
         if len(mark) > VERSION_BYTES:
-            mark, self._local_ending = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
+            mark, self._local_removal = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
         if is_head(entry) or replica.store.may_be_evicted(mark):  # A read would search all owners for the last copy.
             return False
         self.placement, self.best, self.mark, self.is_local = placement, entry, mark, True
@@ -81,9 +81,9 @@ class Prepare(QuorumRead):
             self.best, self.mark, self.is_local = b"", NO_VERSION, False
         QuorumRead.begin(self, now)
 
-    def ending(self) -> bytes:
+    def removal(self) -> bytes:
         """Take this node's word for a local read, which stands only if a peer knows nothing newer."""
-        return self._local_ending if self.is_local else QuorumRead.ending(self)
+        return self._local_removal if self.is_local else QuorumRead.removal(self)
 
     def newest(self) -> Version:
         """Return the highest version that the key is known to have had."""

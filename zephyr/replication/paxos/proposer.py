@@ -56,7 +56,9 @@ class PaxosProposer(ProposerContext):
             detail = f"{QUEUED_UPDATES_MAX} updates of this key are already waiting"
             update.fail(refused(detail, Failure.OVERLOADED), now)
         else:
-            round_.queue.waiting += [update] if round_.overtime is None else round_.overtime.grant([update], now)
+            round_.queue.waiting += (
+                [update] if round_.deadline_extension is None else round_.deadline_extension.grant([update], now)
+            )
 
     def on_round_ended(self, queue: UpdateQueue, now: Instant) -> None:
         """Begin the key's next round, or forget the key."""
@@ -66,16 +68,18 @@ class PaxosProposer(ProposerContext):
         else:
             del self.current[queue.key]
 
-    def account(self, decision: Evaluation, now: Instant) -> None:
+    def account(self, evaluation: Evaluation, now: Instant) -> None:
         """Count the work of a slice, and log a bug that it has met. Clients may repeat that at any rate."""
-        self.context.scheduler.spend(decision.work)
-        if decision.fault and now.monotonic_s >= self._reported_s + REPORT_PERIOD_S:
+        self.context.scheduler.spend(evaluation.work)
+        if evaluation.fault and now.monotonic_s >= self._reported_s + REPORT_PERIOD_S:
             self._reported_s = now.monotonic_s
-            self.context.requests.emit(Note(TimelineEntry(now.unix_ms, "update-failed", "", "node", decision.fault)))
+            self.context.requests.emit(Note(TimelineEntry(now.unix_ms, "update-failed", "", "node", evaluation.fault)))
 
     def has_long_work(self) -> bool:
         """Return whether slices are due, or a long round waits for its replicas."""
-        return self.context.scheduler.task_count > 0 or any(item.overtime is not None for item in self.current.values())
+        return self.context.scheduler.task_count > 0 or any(
+            item.deadline_extension is not None for item in self.current.values()
+        )
 
     def check_invariants(self) -> None:
         """Assert what must hold between any two calls."""

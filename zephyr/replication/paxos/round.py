@@ -27,7 +27,7 @@ class ProposerContext:
         self.update_count = 0
         self.retry_count = 0
 
-    def account(self, decision: Evaluation, now: Instant) -> None:
+    def account(self, evaluation: Evaluation, now: Instant) -> None:
         """Hear that a slice of a decision has run."""
         raise NotImplementedError
 
@@ -50,7 +50,7 @@ class PaxosRound:
         self.sliced: EvaluationTask | None = None
         """Decisions that hold if a later read finds their base: one of the fast path that changes nothing, and one that
         has taken several slices."""
-        self.overtime: DeadlineExtension | None = None
+        self.deadline_extension: DeadlineExtension | None = None
 
     def move_to(self, state: RoundState) -> None:
         """Make a transition."""

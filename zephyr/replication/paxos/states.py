@@ -260,74 +260,74 @@ class Evaluating(Promised):
         if base.record and not read.is_local:  # Nobody has seen what the fast path builds on until it is stored.
             proposer.context.replica.history.note_use(base.record)
         requests, now_unix_ms = [update.request for update in batch], proposer.context.clock.now_unix_ms(now.unix_ms)
-        earlier = round_.unchanging if round_.sliced is None else round_.sliced.decision
+        earlier = round_.unchanging if round_.sliced is None else round_.sliced.evaluation
         if earlier is not None and earlier.holds_for(base, requests, read.ballot):
             self._follow(earlier, now)
         elif self._has_lost_to_first_owner(base):
             round_.pass_on(now)
         else:
             round_.drop_sliced()
-            decision = proposer.updater.apply(base, requests, read.ballot, now_unix_ms)
-            proposer.account(decision, now)
-            self._follow(decision, now)
+            evaluation = proposer.updater.apply(base, requests, read.ballot, now_unix_ms)
+            proposer.account(evaluation, now)
+            self._follow(evaluation, now)
 
     def _has_lost_to_first_owner(self, base: BaseValue) -> bool:
         """Return whether a round of the first owner has undone long work here. Its next rounds would do so again."""
         sliced = self.round.sliced
-        if sliced is None or not sliced.is_long or not base.record or sliced.decision.builds_on(base):
+        if sliced is None or not sliced.is_long or not base.record or sliced.evaluation.builds_on(base):
             return False
         version = base.record[:VERSION_BYTES]
         writer = self.round.proposer.context.routes.writer_of(version)
         return version_is_of_update(version) and self.read.placement.reachable[:1] == (writer,)
 
-    def _follow(self, decision: Evaluation, now: Instant) -> None:
+    def _follow(self, evaluation: Evaluation, now: Instant) -> None:
         round_, read = self.round, self.read
-        if read.is_local and not (decision.is_made and decision.record and decision.body is None):
-            round_.unchanging = decision if decision.is_made and not decision.record else None
+        if read.is_local and not (evaluation.is_made and evaluation.record and evaluation.body is None):
+            round_.unchanging = evaluation if evaluation.is_made and not evaluation.record else None
             round_.enter(Preparing(round_, read), now)  # Only the write of a small record confirms a local read.
             return
-        round_.queue.shorten_batch(decision.count())
-        if not decision.is_made:
-            round_.sliced = EvaluationTask(decision, now, self._on_turn, self._on_slice)
+        round_.queue.shorten_batch(evaluation.count())
+        if not evaluation.is_made:
+            round_.sliced = EvaluationTask(evaluation, now, self._on_turn, self._on_slice)
             round_.proposer.context.scheduler.add(WorkClass.LONG_UPDATES, round_.sliced)
-        elif decision.record:
-            round_.proposer.values.stage(round_.queue.key, decision)
-            proposal = Proposal(read.best[:VERSION_BYTES], decision.record, decision.outcomes, [])
+        elif evaluation.record:
+            round_.proposer.values.stage(round_.queue.key, evaluation)
+            proposal = Proposal(read.best[:VERSION_BYTES], evaluation.record, evaluation.outcomes, [])
             round_.enter(Accepting(round_, read, proposal), now)
         else:
-            round_.succeed(decision.outcomes, read, now)
+            round_.succeed(evaluation.outcomes, read, now)
 
     def _on_turn(self, sliced: EvaluationTask, now: Instant) -> bool:
         """Keep the updates of a long round waiting. If one of the batch has ended, the others get a new round."""
         round_, queue = self.round, self.round.queue
-        overtime: DeadlineExtension | None = None
+        deadline_extension: DeadlineExtension | None = None
         if sliced.is_long:
-            overtime = round_.overtime = DeadlineExtension(
+            deadline_extension = round_.deadline_extension = DeadlineExtension(
                 sliced.began_s, round_.proposer.context.settings.request_timeout, now
             )
-        left = in_time(queue.batch, now) if overtime is None else overtime.grant(queue.batch, now)
+        left = in_time(queue.batch, now) if deadline_extension is None else deadline_extension.grant(queue.batch, now)
         if len(left) < len(queue.batch):
             queue.waiting = left + queue.waiting
             round_.end(now)
             return False
-        if overtime is not None:
-            queue.waiting = overtime.grant(queue.waiting, now)
+        if deadline_extension is not None:
+            queue.waiting = deadline_extension.grant(queue.waiting, now)
         return True
 
     def _on_slice(self, sliced: EvaluationTask, now: Instant) -> None:
-        round_, queue, decision = self.round, self.round.queue, sliced.decision
-        round_.proposer.account(decision, now)
-        round_.proposer.values.count_draft(queue.key, decision.new_bytes())
-        if decision.is_writing():
+        round_, queue, evaluation = self.round, self.round.queue, sliced.evaluation
+        round_.proposer.account(evaluation, now)
+        round_.proposer.values.count_draft(queue.key, evaluation.new_bytes())
+        if evaluation.is_writing():
             round_.proposer.context.replica.store.memory.evict_slice()
-        if decision.is_made and decision.record:
+        if evaluation.is_made and evaluation.record:
             sliced.reserved_bytes = round_.proposer.context.scheduler.hand_over(sliced)
-        if decision.is_made and sliced.is_long:
-            assert round_.overtime is not None
-            round_.overtime.add_write()
-            round_.overtime.grant(queue.batch + queue.waiting, now)
+        if evaluation.is_made and sliced.is_long:
+            assert round_.deadline_extension is not None
+            round_.deadline_extension.add_write()
+            round_.deadline_extension.grant(queue.batch + queue.waiting, now)
             round_.enter(Ready(round_), now)
-        elif decision.is_made:
+        elif evaluation.is_made:
             self.resume(now)
 
 

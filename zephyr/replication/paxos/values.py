@@ -51,7 +51,7 @@ class RoundValues:
         record = self._context.replica.store.after_flushes(queue.key, read.best)
         base = BaseValue(record, is_ghost=read.is_ghost())
         if (not record or record[FLAGS_AT] & FLAG_TOMBSTONE) and record == read.best:
-            base.ending = read.ending()
+            base.removal = read.removal()
         if self._context.calls.has(features.RECALL):
             # A write that has expired or was evicted has still taken effect, and must not be repeated.
             base.origin = record_origin(record) if record else read.mark if base.is_ghost else read.ballot
@@ -76,12 +76,12 @@ class RoundValues:
         """Count the memory of a result that is made in slices. `stage` or a size of 0 ends that."""
         self._bodies.count_draft(key, size_bytes)
 
-    def stage(self, key: Key, decision: Evaluation) -> None:
+    def stage(self, key: Key, evaluation: Evaluation) -> None:
         """Keep what the new record does not hold, in place of the round's earlier result."""
-        if decision.body is not None:
+        if evaluation.body is not None:
             self.unstage(key)
-            revision = self._staged[key] = revision_of(decision.record)
-            self._bodies.offer(key, revision, decision.body, decision.replaced_bytes)
+            revision = self._staged[key] = revision_of(evaluation.record)
+            self._bodies.offer(key, revision, evaluation.body, evaluation.replaced_bytes)
 
     def unstage(self, key: Key) -> None:
         """Give up the staged result, if there is one."""

@@ -64,17 +64,17 @@ class CoverageQueries:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return min((survey.due_s for survey in self._open.values()), default=inf)
+        return min((query.due_s for query in self._open.values()), default=inf)
 
-    def begin(self, survey: CoverageQuery, now: Instant) -> int:
+    def begin(self, query: CoverageQuery, now: Instant) -> int:
         """Start a survey, and return the id in the `CompleteQuery` that follows."""
         if len(self._open) >= SURVEYS_MAX:
             detail = f"{SURVEYS_MAX} listings and explanations are under way"
-            return self.refuse(replace(survey.conclude({}), failure=Failure.OVERLOADED, detail=detail))
-        survey.request_id = self._context.calls.next_id()
-        self._open[survey.request_id] = survey
-        self._ask(survey, now)
-        return survey.request_id
+            return self.refuse(replace(query.conclude({}), failure=Failure.OVERLOADED, detail=detail))
+        query.request_id = self._context.calls.next_id()
+        self._open[query.request_id] = query
+        self._ask(query, now)
+        return query.request_id
 
     def refuse(self, result: SurveyResult) -> int:
         """Like `begin`, for a survey that fails before anybody is asked."""
@@ -84,49 +84,49 @@ class CoverageQueries:
 
     def poll(self, now: Instant) -> None:
         """End the surveys whose deadline has passed. Repeat those that were refused, or asked by a former ring."""
-        for survey in list(self._open.values()):
-            if now.monotonic_s >= survey.deadline_s:
-                self._conclude(survey, now)
-            elif now.monotonic_s >= survey.due_s or survey.ring_version != self._context.replica.version:
-                self._ask(survey, now)
+        for query in list(self._open.values()):
+            if now.monotonic_s >= query.deadline_s:
+                self._conclude(query, now)
+            elif now.monotonic_s >= query.due_s or query.ring_version != self._context.replica.version:
+                self._ask(query, now)
 
-    def _ask(self, survey: CoverageQuery, now: Instant) -> None:
+    def _ask(self, query: CoverageQuery, now: Instant) -> None:
         """Ask all members by the current ring, and forget the answers of an earlier round."""
-        context, question = self._context, survey.question
-        version = survey.ring_version = context.replica.version
-        survey.replies, survey.waiting, survey.is_refused, survey.due_s = {}, {}, False, survey.deadline_s
-        for node_id in filter(survey.is_asked, context.replica.member_ids()):
+        context, question = self._context, query.question
+        version = query.ring_version = context.replica.version
+        query.replies, query.waiting, query.is_refused, query.due_s = {}, {}, False, query.deadline_s
+        for node_id in filter(query.is_asked, context.replica.member_ids()):
             if node_id == context.id:
                 operation, arguments = call_of(question)
                 answer = self._services.serve(operation, arguments, version, now)
                 assert isinstance(answer, tuple)
-                self._take(survey, node_id, *answer, now)
+                self._take(query, node_id, *answer, now)
             else:
-                call = context.calls.open(node_id, question, survey.deadline_s, self._on_answered, ring_version=version)
-                survey.waiting[call.call_id] = node_id
+                call = context.calls.open(node_id, question, query.deadline_s, self._on_answered, ring_version=version)
+                query.waiting[call.call_id] = node_id
                 context.requests.emit(call)
-        if not survey.waiting:
-            self._conclude(survey, now)
+        if not query.waiting:
+            self._conclude(query, now)
 
     def _on_answered(self, event: PeerAnswered, now: Instant) -> None:
-        survey = next((survey for survey in self._open.values() if event.call_id in survey.waiting), None)
-        if survey is not None:
-            self._take(survey, survey.waiting.pop(event.call_id), event.status, event.payload, now)
-            if not survey.waiting:
-                self._conclude(survey, now)
+        query = next((query for query in self._open.values() if event.call_id in query.waiting), None)
+        if query is not None:
+            self._take(query, query.waiting.pop(event.call_id), event.status, event.payload, now)
+            if not query.waiting:
+                self._conclude(query, now)
 
-    def _take(self, survey: CoverageQuery, node_id: NodeId, status: int, payload: Fields, now: Instant) -> None:
-        reply = decode_answer(status, payload, OPERATIONS[OPERATION_OF[type(survey.question)]].reply)
+    def _take(self, query: CoverageQuery, node_id: NodeId, status: int, payload: Fields, now: Instant) -> None:
+        reply = decode_answer(status, payload, OPERATIONS[OPERATION_OF[type(query.question)]].reply)
         if not isinstance(reply, Refusal):
-            survey.replies[node_id] = reply
+            query.replies[node_id] = reply
         elif status in (Status.OTHER_RING, Status.UNCONFIRMED):
-            survey.is_refused = True
+            query.is_refused = True
             self._context.note_other_ring(node_id, reply, now)
 
-    def _conclude(self, survey: CoverageQuery, now: Instant) -> None:
-        result = survey.conclude(survey.replies if survey.ring_version == self._context.replica.version else {})
-        if result.failure is not None and survey.is_refused and now.monotonic_s + ASK_AGAIN_S < survey.deadline_s:
-            survey.due_s = now.monotonic_s + ASK_AGAIN_S
+    def _conclude(self, query: CoverageQuery, now: Instant) -> None:
+        result = query.conclude(query.replies if query.ring_version == self._context.replica.version else {})
+        if result.failure is not None and query.is_refused and now.monotonic_s + ASK_AGAIN_S < query.deadline_s:
+            query.due_s = now.monotonic_s + ASK_AGAIN_S
         else:
-            del self._open[survey.request_id]
-            self._context.requests.emit(CompleteQuery(survey.request_id, result))
+            del self._open[query.request_id]
+            self._context.requests.emit(CompleteQuery(query.request_id, result))

@@ -63,16 +63,16 @@ def _miss(context: JobContext, slot: int, replies: dict[NodeId, KeyState]) -> Mi
     searched = [replies[node_id] for node_id in (*placement.owners, *placement.second) if node_id in replies]
     if any(reply.state == "value" and reply.version >= newest for reply in searched):
         return None
-    ending = agreed_removal(copies, newest, placement.default_read_need)
-    cause = removal_cause(ending)
+    removal = agreed_removal(copies, newest, placement.default_read_need)
+    cause = removal_cause(removal)
     if cause == UNKNOWN:
         return MissCause(CAUSES[cause])
     nodes: list[NodeId] = []
-    if cause == EVICTED and not is_retold(ending):
-        nodes = [node_id for node_id, copy in copies.items() if copy.ending == ending]
-    elif cause == DELETED and not is_retold(ending):
+    if cause == EVICTED and not is_retold(removal):
+        nodes = [node_id for node_id, copy in copies.items() if copy.removal == removal]
+    elif cause == DELETED and not is_retold(removal):
         nodes = [node_id for node_id in context.replica.member_ids() if is_stamped_by(newest, node_id)]
-    return MissCause(CAUSES[cause], removal_unix_ms(ending), nodes[0] if nodes else "")
+    return MissCause(CAUSES[cause], removal_unix_ms(removal), nodes[0] if nodes else "")
 
 
 def _copy(reply: KeyState) -> OwnerCopy:
@@ -94,7 +94,7 @@ def serve_explain(context: JobContext, request: Explain, _version: RingVersion, 
     replica, key, slot = context.replica, request.key, key_slot(request.key)
     is_owner = context.placements.of(slot).is_owner
     role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
-    record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms), with_ending=True)
+    record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms), with_removal=True)
     mark = mark if mark != VERSION_ZERO and context.calls.has(features.ENDINGS) else b""
     if record is None:
         ghost = replica.store.ghost(slot, key)

@@ -66,7 +66,7 @@ class AntiEntropy:
 
     @property
     def _is_paused(self) -> bool:
-        return self._rebalancing.is_copying or self._rebalancing.census.is_running
+        return self._rebalancing.is_copying or self._rebalancing.surplus_scan.is_running
 
     def hurry(self, node_ids: Iterable[NodeId], now: Instant) -> None:
         """Compare with these members at once, because either side may have missed writes. The others follow."""

@@ -121,7 +121,7 @@ class Rebalancing:
         self.holders = CopyHolders(node_id, transfers.store, ring)
         self.read_copies = ReadCopies(transfers.store, transfers.clock, self.holders)
         self._slot_source = SlotSource(transfers.pairs)
-        self.census = SurplusScan(transfers, self.holders)
+        self.surplus_scan = SurplusScan(transfers, self.holders)
         self._sources = TransferSources(self._new_source, transfers.calls.cluster_version)
         self._hand_over = TransferSources(self._new_source, transfers.calls.cluster_version)
         """The sources of the slots that this node keeps, while they get fewer owners."""
@@ -237,8 +237,8 @@ class Rebalancing:
         """Return the monotonic second at which `poll` has work; -inf for now."""
         if self._cursor < SLOTS:
             return -inf
-        if self.census.is_running:
-            return self.census.deadline()
+        if self.surplus_scan.is_running:
+            return self.surplus_scan.deadline()
         return min(self._sources.deadline(), self._hand_over.deadline())
 
     # --- changes of the ring --------------------------------------------------------------------------
@@ -331,7 +331,9 @@ class Rebalancing:
             self._scan()
             if self._cursor < SLOTS:
                 return []  # Requests wait until all slots are known, so that their pages are full.
-        if self.census.is_running and ((calls := self.census.poll(living, now)) or self.census.is_running):
+        if self.surplus_scan.is_running and (
+            (calls := self.surplus_scan.poll(living, now)) or self.surplus_scan.is_running
+        ):
             return calls
         members = {member.id for ring in self.rings for member in ring.members}
         reachable = {
@@ -408,7 +410,7 @@ class Rebalancing:
         A caller that wants all versions may give up its own copies of them. So it gets no head without any body.
         """
         if request.lists_all:
-            self.holders.answer_census()
+            self.holders.answer_scan()
         page = serve_ranges(self.transfers.store, request, self.version, self.owns)
         bodies = self.transfers.store.bodies
         if request.lists_all and bodies.lacking:

@@ -46,12 +46,12 @@ from zephyr.store.record import record_value
 class _Build:
     """A step that is being taken, by a body or by the snapshot of one."""
 
-    def __init__(self, step: bytes, base: Body, snapshot: Snapshot | None) -> None:
-        self.step = step
+    def __init__(self, delta: bytes, base: Body, snapshot: Snapshot | None) -> None:
+        self.delta = delta
         self.base = base
         self.snapshot = snapshot
         self.meter = Meter()
-        self.work = Sliced(applying(step, base, self.meter, is_prefix=snapshot is not None))
+        self.work = Sliced(applying(delta, base, self.meter, is_prefix=snapshot is not None))
         self.size_bytes = 0
         self.decoded_bytes = 0
         """What it has in the account `work`. A replica must follow its head, so it never waits for that."""
@@ -79,7 +79,7 @@ class Bodies:
         """Whether there are such keys, or new work for `work_slice`. The fetcher resets both."""
         self.loans = Loans(memory_bytes, self._count)
         self.unfreed = LazyFree(self._note_work)
-        self._states = RevisionCache(memory_bytes, self.unfreed)
+        self._revisions = RevisionCache(memory_bytes, self.unfreed)
         self._work_account = share.account
         self._log = DeltaLog(memory_bytes)
         self._backlogs = DeltaBacklogs(memory_bytes)
@@ -90,22 +90,22 @@ class Bodies:
         self._draft_bytes: dict[Key, int] = {}
         self._offered_bytes: dict[bytes, int] = {}
 
-    def find(self, key: Key, state: bytes) -> Body | None:
+    def find(self, key: Key, revision: bytes) -> Body | None:
         """Return the body of a key in a state. It is the same at each node that has it, under whichever key."""
         holding = self.holdings.get(key)
         link = None if holding is None else holding.latest
-        if link is None or link.state != state:
-            link = self._states.kept.get(state) or self._states.latest.get(state)
-        return self.offered.get(state) if link is None else link.body
+        if link is None or link.revision != revision:
+            link = self._revisions.kept.get(revision) or self._revisions.latest.get(revision)
+        return self.offered.get(revision) if link is None else link.body
 
-    def pin(self, state: bytes) -> None:
+    def pin(self, revision: bytes) -> None:
         """Keep a state that `find` has returned, because its next page will be asked for."""
-        self._states.pin(state)
+        self._revisions.pin(revision)
         self._count()
 
-    def lend(self, state: bytes) -> None:
+    def lend(self, revision: bytes) -> None:
         """Keep such a state for RENAME or COPY."""
-        self._states.pin(state, is_lent=True)
+        self._revisions.pin(revision, is_lent=True)
         self._count()
 
     def count_draft(self, key: Key, size_bytes: int) -> None:
@@ -115,7 +115,7 @@ class Bodies:
             self._draft_bytes[key] = size_bytes
         self._count()
 
-    def offer(self, key: Key, state: bytes, body: Body, replaced_bytes: int) -> None:
+    def offer(self, key: Key, revision: bytes, body: Body, replaced_bytes: int) -> None:
         """Keep the body that a round has made, for this node's replica and for the owners that cannot make it.
 
         `replaced_bytes` is the memory of what the round has made again of the key's latest body.
@@ -127,16 +127,16 @@ class Bodies:
             size_bytes = min(size_bytes, replaced_bytes + max(0, size_bytes - holding.latest.body.entries.size_bytes))
         elif holding is not None and holding.latest is not None:
             size_bytes = unshared_bytes(body.entries, holding.latest.body.entries)
-        self.offered[state], self._offered_bytes[state] = body, size_bytes
+        self.offered[revision], self._offered_bytes[revision] = body, size_bytes
         self._new_bytes += size_bytes - self._draft_bytes.pop(key, 0)
         self._count()
 
-    def withdraw(self, state: bytes) -> None:
+    def withdraw(self, revision: bytes) -> None:
         """End an offer. The body stays for an owner that is still fetching it."""
-        body = self.offered.pop(state, None)
-        if body is not None and state in self._offered_bytes:
-            self._new_bytes -= self._offered_bytes.pop(state)
-            self._states.end(RevisionLink(state, body))
+        body = self.offered.pop(revision, None)
+        if body is not None and revision in self._offered_bytes:
+            self._new_bytes -= self._offered_bytes.pop(revision)
+            self._revisions.end(RevisionLink(revision, body))
             self._count()
 
     def await_lacking(self) -> None:
@@ -151,18 +151,18 @@ class Bodies:
         if holding is None:
             holding = self.holdings[key] = HeldCollection()
         self._set_clock(now_ms)
-        step, lack = record_value(head), holding.lack
+        delta, lack = record_value(head), holding.lack
         if lack is not None:
-            lack.has_gap = lack.has_gap or base_of(step) != holding.wanted
+            lack.has_gap = lack.has_gap or base_of(delta) != holding.wanted
             self._put_off(key, lack, lack.head)
             lack.head = head
-        state = holding.wanted = revision_of(step)
-        self._log.add(holding, step)
-        if (body := self.find(key, state)) is not None:
-            self.install(key, state, body)
+        revision = holding.wanted = revision_of(delta)
+        self._log.add(holding, delta)
+        if (body := self.find(key, revision)) is not None:
+            self.install(key, revision, body)
         elif not is_copy and self._share.has_time():
-            self.apply(key, step)
-        if holding.latest is None or holding.latest.state != state:
+            self.apply(key, delta)
+        if holding.latest is None or holding.latest.revision != revision:
             if lack is None:
                 lack = holding.lack = self.lacking[key] = MissingBody(
                     without_change(replaced) if is_head(replaced) else b""
@@ -196,8 +196,8 @@ class Bodies:
     def give_way(self, excess_bytes: int) -> int:
         """Drop the states that are worth less than values, because the store is too full. Return their memory."""
         before_bytes = self.kept_bytes
-        if self._states.pinned_bytes:
-            self._states.give_way(excess_bytes)
+        if self._revisions.pinned_bytes:
+            self._revisions.give_way(excess_bytes)
             self._count()
         return before_bytes - self.kept_bytes
 
@@ -224,47 +224,49 @@ class Bodies:
                 self._note_change(key)
             self._count()
 
-    def next_step(self, key: Key, goal: bytes) -> bytes:
+    def next_delta(self, key: Key, goal: bytes) -> bytes:
         """Return a step from a state that is here towards another. It is empty without a path."""
         holding = self.holdings[key]
-        path = holding.path(goal, lambda state: state == NO_REVISION or self.find(key, state) is not None)
-        return holding.first_step(path) if path else b""
+        path = holding.path(goal, lambda revision: revision == NO_REVISION or self.find(key, revision) is not None)
+        return holding.first_delta(path) if path else b""
 
     def bridge(self, key: Key, goal: bytes, starts: Container[bytes]) -> bytes:
-        """Like `next_step`, from the states of a peer. It is also empty if a snapshot is smaller."""
+        """Like `next_delta`, from the states of a peer. It is also empty if a snapshot is smaller."""
         holding = self.holdings[key]
-        path = holding.path(goal, lambda state: state in starts)
-        if not path or sum([len(step) for step in path]) > max(BRIDGE_BYTES_MAX, body_bytes(path[0])):
+        path = holding.path(goal, lambda revision: revision in starts)
+        if not path or sum([len(delta) for delta in path]) > max(BRIDGE_BYTES_MAX, body_bytes(path[0])):
             return b""
-        return holding.first_step(path)
+        return holding.first_delta(path)
 
-    def apply(self, key: Key, step: bytes, snapshot: Snapshot | None = None) -> None:
+    def apply(self, key: Key, delta: bytes, snapshot: Snapshot | None = None) -> None:
         """Take a step if its base is here, or let a snapshot take it. A long one goes on in `work_slice`."""
         if snapshot is not None:
             base: Body | None = snapshot.body()
         else:
             base = (
-                empty_body(is_ranked=is_ranked(step)) if base_of(step) == NO_REVISION else self.find(key, base_of(step))
+                empty_body(is_ranked=is_ranked(delta))
+                if base_of(delta) == NO_REVISION
+                else self.find(key, base_of(delta))
             )
         if base is None:
             return
         self._end_build(key)
-        build = _Build(step, base, snapshot)
+        build = _Build(delta, base, snapshot)
         if not self._advances(key, build):
-            build = self._builds[key] = _Build(step, base, snapshot) if self._builds else build
+            build = self._builds[key] = _Build(delta, base, snapshot) if self._builds else build
             self._weigh(build)
             self._note_work()
         self._count()
 
     def _advances(self, key: Key, build: _Build) -> bool:
         """Run a slice of a step. Return whether the step has ended."""
-        state, work_before = revision_of(build.step), build.meter.work
+        revision, work_before = revision_of(build.delta), build.meter.work
         try:
             is_done = build.work.advance()
         except ValueError:
             self._end_build(key)
             if build.snapshot is None:
-                self._forget_step(self.holdings[key], state)
+                self._forget_delta(self.holdings[key], revision)
             else:
                 self.begin_snapshot(key, None)
             return True
@@ -274,19 +276,19 @@ class Bodies:
             if key in self._builds:
                 self._weigh(build)
         elif build.snapshot is None:
-            self.install(key, state, build.work.result())
+            self.install(key, revision, build.work.result())
         else:
             self._end_build(key)
-            build.snapshot.move(state, build.work.result())
-            self._pass(self.holdings[key], state)
+            build.snapshot.move(revision, build.work.result())
+            self._pass(self.holdings[key], revision)
         return is_done
 
     def _weigh(self, build: _Build) -> None:
-        size_bytes = len(build.step) + min(build.meter.replaced_bytes, build.base.entries.size_bytes)
+        size_bytes = len(build.delta) + min(build.meter.replaced_bytes, build.base.entries.size_bytes)
         self._new_bytes += size_bytes - build.size_bytes
         build.size_bytes = size_bytes
         if build.meter.work and not build.decoded_bytes:
-            build.decoded_bytes = changing_bytes(min(pairs_in(build.step), CHANGES_MAX), len(build.step))
+            build.decoded_bytes = changing_bytes(min(pairs_in(build.delta), CHANGES_MAX), len(build.delta))
             self._work_account.add(build.decoded_bytes)
 
     def _end_build(self, key: Key) -> None:
@@ -294,21 +296,21 @@ class Bodies:
             self._new_bytes -= build.size_bytes
             self._work_account.add(-build.decoded_bytes)
 
-    def install(self, key: Key, state: bytes, body: Body) -> None:
+    def install(self, key: Key, revision: bytes, body: Body) -> None:
         """Make a body the latest of its key."""
         holding = self.holdings[key]
         self._end_build(key)
-        if holding.latest is None or holding.latest.state != state:
-            holding.latest = self._states.succeed(holding.latest, state, body)
-        self._new_bytes -= self._offered_bytes.pop(state, 0)
+        if holding.latest is None or holding.latest.revision != revision:
+            holding.latest = self._revisions.succeed(holding.latest, revision, body)
+        self._new_bytes -= self._offered_bytes.pop(revision, 0)
         if self.loans.bytes_used and (loan := self.loans.of(body)) is not None:
             self.loans.close(loan)
-        if state == holding.wanted:
+        if revision == holding.wanted:
             self._end_lack(key, holding)
         else:
             self._drop_snapshot(holding, body)
-            self._pass(holding, state)
-            if state >= self.awaited.get(key, state):
+            self._pass(holding, revision)
+            if revision >= self.awaited.get(key, revision):
                 self.awaited.pop(key, None)
         self._count()
 
@@ -322,7 +324,7 @@ class Bodies:
         self.lacking[key].snapshot = snapshot
         if snapshot is not None:
             self._end_chain(holding)
-            self._pass(holding, snapshot.state)
+            self._pass(holding, snapshot.revision)
         self.count_snapshot(key)
 
     def count_snapshot(self, key: Key) -> None:
@@ -330,9 +332,9 @@ class Bodies:
         self._owe(self.holdings[key])
         self._count()
 
-    def add_to_backlog(self, key: Key, step: bytes) -> None:
+    def add_to_backlog(self, key: Key, delta: bytes) -> None:
         """Keep a step that was fetched."""
-        self._backlogs.add(self.lacking[key], step)
+        self._backlogs.add(self.lacking[key], delta)
         self._count()
 
     def drop_backlog(self, key: Key) -> None:
@@ -354,11 +356,11 @@ class Bodies:
             self._backlogs.remove_up_to(holding.lack, reached)
             self._owe(holding)
 
-    def _forget_step(self, holding: HeldCollection, state: bytes) -> None:
-        holding.log.pop(state, None)
+    def _forget_delta(self, holding: HeldCollection, revision: bytes) -> None:
+        holding.log.pop(revision, None)
         if (lack := holding.lack) is not None:
-            self._backlogs.remove(lack, state)
-            lack.head = without_change(lack.head) if state == holding.wanted else lack.head
+            self._backlogs.remove(lack, revision)
+            lack.head = without_change(lack.head) if revision == holding.wanted else lack.head
 
     def _owe(self, holding: HeldCollection) -> None:
         lack = holding.lack
@@ -390,13 +392,13 @@ class Bodies:
 
     def _end_chain(self, holding: HeldCollection) -> None:
         if holding.latest is not None:
-            self._states.end(holding.latest)
+            self._revisions.end(holding.latest)
             holding.latest = None
 
     # --- the account ----------------------------------------------------------------------------------
 
     def _set_clock(self, now_ms: int) -> None:
-        self._states.expire(now_ms)
+        self._revisions.expire(now_ms)
         self._log.expire(now_ms)
 
     def _note_work(self) -> None:
@@ -406,8 +408,12 @@ class Bodies:
         self.changed[key], self.has_news = None, True
 
     def _count(self) -> None:
-        passing_bytes = self._states.pinned_bytes + self._backlogs.bytes_used + self._new_bytes + self.loans.bytes_used
-        self.kept_bytes = self._states.recent_bytes + self._log.bytes_used + passing_bytes - self._states.shared_bytes
+        passing_bytes = (
+            self._revisions.pinned_bytes + self._backlogs.bytes_used + self._new_bytes + self.loans.bytes_used
+        )
+        self.kept_bytes = (
+            self._revisions.recent_bytes + self._log.bytes_used + passing_bytes - self._revisions.shared_bytes
+        )
         self.owed_bytes = self._unused_bytes + passing_bytes
 
     def check_invariants(self, heads: dict[Key, bytes]) -> None:
@@ -416,13 +422,13 @@ class Bodies:
         assert {key: item.wanted for key, item in holdings.items()} == {
             key: revision_of(head) for key, head in heads.items()
         }
-        assert {*self.lacking} == {key for key, item in holdings.items() if item.states(1) != [item.wanted]}
+        assert {*self.lacking} == {key for key, item in holdings.items() if item.revisions(1) != [item.wanted]}
         assert {*self.awaited, *self._builds} <= {*self.lacking}
         assert self._unused_bytes == sum(max(0, lack.owed_bytes) for lack in lacks)
         assert self._backlogs.bytes_used == sum(
-            len(step) + KEPT_BYTES for lack in lacks for step in lack.backlog.values()
+            len(delta) + KEPT_BYTES for lack in lacks for delta in lack.backlog.values()
         )
         new_bytes = sum(self._draft_bytes.values()) + sum(self._offered_bytes.values())
         new_bytes += sum(build.size_bytes for build in self._builds.values())
         assert self._new_bytes == new_bytes + sum(max(0, -lack.owed_bytes) for lack in lacks)
-        self._states.check_invariants()
+        self._revisions.check_invariants()

@@ -174,8 +174,8 @@ class Body:
 class Snapshot:
     """A body whose pages are arriving. So far it has a *prefix*: the first entries of its state."""
 
-    def __init__(self, state: bytes, *, is_ranked: bool) -> None:
-        self.state = state
+    def __init__(self, revision: bytes, *, is_ranked: bool) -> None:
+        self.revision = revision
         self._is_ranked = is_ranked
         self._loader = Loader()
 
@@ -197,9 +197,9 @@ class Snapshot:
         """Return the prefix. After the last page, that is the whole body."""
         return Body(self._loader.tree, is_ranked=self._is_ranked)
 
-    def move(self, state: bytes, changed: Body) -> None:
+    def move(self, revision: bytes, changed: Body) -> None:
         """Become the prefix of a later state. `changed` is `body` after the steps to that state."""
-        self.state = state
+        self.revision = revision
         self._loader.replace(changed.entries)
 
 

@@ -23,12 +23,12 @@ class DeltaLog:
         self._queue: deque[tuple[HeldCollection, bytes, int, int]] = deque()
         """(holding, state, size, unix ms) for each step."""
 
-    def add(self, holding: HeldCollection, step: bytes) -> None:
+    def add(self, holding: HeldCollection, delta: bytes) -> None:
         """Keep a step, if it tells anything new and fits."""
-        state, size_bytes = revision_of(step), len(step) + KEPT_BYTES
-        if state != base_of(step) and state not in holding.log and size_bytes <= self._bytes_max:
-            holding.log[state] = step
-            self._queue.append((holding, state, size_bytes, self._now_ms))
+        revision, size_bytes = revision_of(delta), len(delta) + KEPT_BYTES
+        if revision != base_of(delta) and revision not in holding.log and size_bytes <= self._bytes_max:
+            holding.log[revision] = delta
+            self._queue.append((holding, revision, size_bytes, self._now_ms))
             self.bytes_used += size_bytes
             self.expire(self._now_ms)
 
@@ -36,9 +36,9 @@ class DeltaLog:
         """Set the clock, and drop what is beyond the limits."""
         queue, self._now_ms = self._queue, now_ms
         while queue and (self.bytes_used > self._bytes_max or abs(now_ms - queue[0][3]) > LOG_MS):
-            holding, state, size_bytes, _ = queue.popleft()
+            holding, revision, size_bytes, _ = queue.popleft()
             self.bytes_used -= size_bytes
-            holding.log.pop(state, None)
+            holding.log.pop(revision, None)
 
 
 class DeltaBacklogs:
@@ -52,21 +52,21 @@ class DeltaBacklogs:
         """Return whether the step of another head may wait."""
         return self.bytes_used < self._bytes_max
 
-    def add(self, lack: MissingBody, step: bytes) -> None:
+    def add(self, lack: MissingBody, delta: bytes) -> None:
         """Keep a step, in place of any other to the same state."""
-        self.remove(lack, revision_of(step))
-        lack.backlog[revision_of(step)] = step
-        self._count(lack, len(step) + KEPT_BYTES)
+        self.remove(lack, revision_of(delta))
+        lack.backlog[revision_of(delta)] = delta
+        self._count(lack, len(delta) + KEPT_BYTES)
 
-    def remove(self, lack: MissingBody, state: bytes) -> None:
+    def remove(self, lack: MissingBody, revision: bytes) -> None:
         """Forget the step to a state."""
-        if (step := lack.backlog.pop(state, None)) is not None:
-            self._count(lack, -len(step) - KEPT_BYTES)
+        if (delta := lack.backlog.pop(revision, None)) is not None:
+            self._count(lack, -len(delta) - KEPT_BYTES)
 
     def remove_up_to(self, lack: MissingBody, reached: bytes) -> None:
         """Forget the steps that lead to a state. Later states have higher names."""
-        for state in [state for state in lack.backlog if state <= reached]:
-            self.remove(lack, state)
+        for revision in [revision for revision in lack.backlog if revision <= reached]:
+            self.remove(lack, revision)
 
     def clear(self, lack: MissingBody) -> None:
         """Forget all steps of a key."""

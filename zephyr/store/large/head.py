@@ -61,24 +61,24 @@ def is_head(record: bytes | None) -> bool:
     return record is not None and len(record) >= HEADER_BYTES and record[FLAGS_AT] & FLAG_LARGE != 0
 
 
-def revision_of(step: bytes) -> bytes:
+def revision_of(delta: bytes) -> bytes:
     """Return the state after a step."""
-    return step[_REVISION_AT:_RANKED_AT]
+    return delta[_REVISION_AT:_RANKED_AT]
 
 
-def base_of(step: bytes) -> bytes:
+def base_of(delta: bytes) -> bytes:
     """Return the state before a step."""
-    return step[_BASE_AT:_REVISION_AT]
+    return delta[_BASE_AT:_REVISION_AT]
 
 
-def is_ranked(step: bytes) -> bool:
+def is_ranked(delta: bytes) -> bool:
     """Return whether the body is that of a sorted set."""
-    return step[_RANKED_AT] != 0
+    return delta[_RANKED_AT] != 0
 
 
-def body_bytes(step: bytes) -> int:
+def body_bytes(delta: bytes) -> int:
     """Return the memory of the body after a step."""
-    return int.from_bytes(step[_SIZE_AT:], "big")
+    return int.from_bytes(delta[_SIZE_AT:], "big")
 
 
 def value_bytes(record: bytes) -> int:
@@ -86,9 +86,9 @@ def value_bytes(record: bytes) -> int:
     return body_bytes(record) if is_head(record) else record_value_bytes(record)
 
 
-def pairs_in(step: bytes) -> int:
+def pairs_in(delta: bytes) -> int:
     """Return how many pairs a step has. Each changes one member, except for a cut."""
-    return int.from_bytes(step[_PAIRS_AT:_BASE_AT], "big")
+    return int.from_bytes(delta[_PAIRS_AT:_BASE_AT], "big")
 
 
 def changing_bytes(count: int, size_bytes: int) -> int:
@@ -109,28 +109,28 @@ def pack_cut(start: int, stop: int, span: Span | None = None) -> bytes:
     return encode(None) + encode(cut)
 
 
-def delta_of(base: bytes, state: bytes, pairs: list[bytes], body: Body) -> bytes:
+def delta_of(base: bytes, revision: bytes, pairs: list[bytes], body: Body) -> bytes:
     """Return the step whose packed pairs have led to a body."""
     size_bytes = body.entries.size_bytes + BODY_OVERHEAD_BYTES
-    ending = (b"\1" if body.is_ranked else b"\0") + size_bytes.to_bytes(-_SIZE_AT, "big")
-    return b"".join(pairs) + (len(pairs).to_bytes(4, "big") + base + state + ending)
+    removal = (b"\1" if body.is_ranked else b"\0") + size_bytes.to_bytes(-_SIZE_AT, "big")
+    return b"".join(pairs) + (len(pairs).to_bytes(4, "big") + base + revision + removal)
 
 
-def pack_delta(base: bytes, state: bytes, changes: Changes, body: Body) -> bytes:
+def pack_delta(base: bytes, revision: bytes, changes: Changes, body: Body) -> bytes:
     """Like `delta_of`, for a few changes."""
-    return delta_of(base, state, [pack_pair(member, value) for member, value in changes.items()], body)
+    return delta_of(base, revision, [pack_pair(member, value) for member, value in changes.items()], body)
 
 
-def join_deltas(steps: list[bytes]) -> bytes:
+def join_deltas(deltas: list[bytes]) -> bytes:
     """Return one step for several that follow each other."""
-    count = min(sum([pairs_in(step) for step in steps]), 0xFFFFFFFF)
-    pairs = b"".join([step[:_PAIRS_AT] for step in steps])
-    return pairs + count.to_bytes(4, "big") + base_of(steps[0]) + steps[-1][_REVISION_AT:]
+    count = min(sum([pairs_in(delta) for delta in deltas]), 0xFFFFFFFF)
+    pairs = b"".join([delta[:_PAIRS_AT] for delta in deltas])
+    return pairs + count.to_bytes(4, "big") + base_of(deltas[0]) + deltas[-1][_REVISION_AT:]
 
 
-def standstill(step: bytes) -> bytes:
+def standstill(delta: bytes) -> bytes:
     """Return the step that only names the state after another one."""
-    return bytes(4) + revision_of(step) + step[_REVISION_AT:]
+    return bytes(4) + revision_of(delta) + delta[_REVISION_AT:]
 
 
 def without_change(head: bytes) -> bytes:
@@ -138,12 +138,12 @@ def without_change(head: bytes) -> bytes:
     return head[: record_value_at(head)] + standstill(head)
 
 
-def applying(step: bytes, base: Body, meter: Meter, *, is_prefix: bool = False) -> Work[Body]:
+def applying(delta: bytes, base: Body, meter: Meter, *, is_prefix: bool = False) -> Work[Body]:
     """Make the body after a step, which is not a whole head. Raises `ValueError` if it is malformed.
 
     The base may be the prefix of a snapshot. Then a cut without its span counts as malformed too.
     """
-    pairs, body = _Pairs(step), base
+    pairs, body = _Pairs(delta), base
     while not pairs.is_done():
         changes = yield from pairs.changes(meter)
         body = yield from body.changing(changes, meter)
@@ -162,9 +162,9 @@ def _cutting(cut: bytes, body: Body, meter: Meter, *, is_prefix: bool) -> Work[B
     return body.sweeping(Span(cut[_LOW_AT:high_at], cut[high_at:]), meter)
 
 
-def changes_in(step: bytes) -> Changes:
+def changes_in(delta: bytes) -> Changes:
     """Return the change of a short step without cuts. Raises `ValueError` for any other."""
-    pairs = _Pairs(step)
+    pairs = _Pairs(delta)
     changes = at_once(pairs.changes(Meter()))
     if pairs.cut or not pairs.is_done():
         raise ValueError("not a short change")
@@ -174,13 +174,13 @@ def changes_in(step: bytes) -> Changes:
 class _Pairs:
     """Reads the pairs of a step. msgspec could only decode them all at once."""
 
-    def __init__(self, step: bytes) -> None:
+    def __init__(self, delta: bytes) -> None:
         self.cut = b""
         """The cut that follows the last `changes`, if one does."""
-        self._step = step
+        self._delta = delta
         self._at = 0
-        self._end = len(step) + _PAIRS_AT
-        self._left = pairs_in(step)
+        self._end = len(delta) + _PAIRS_AT
+        self._left = pairs_in(delta)
 
     def is_done(self) -> bool:
         if not self._left and self._at != self._end:
@@ -205,15 +205,15 @@ class _Pairs:
         return changes
 
     def _word(self) -> bytes | None:
-        step, at = self._step, self._at
-        marker = step[at]
+        delta, at = self._delta, self._at
+        marker = delta[at]
         if marker == _NIL and at < self._end:
             self._at = at + 1
             return None
         if not _BIN_8 <= marker <= _BIN_32:
             raise ValueError("not bytes")
         start = at + 1 + (1 << (marker - _BIN_8))
-        self._at = start + (step[at + 1] if marker == _BIN_8 else int.from_bytes(step[at + 1 : start], "big"))
+        self._at = start + (delta[at + 1] if marker == _BIN_8 else int.from_bytes(delta[at + 1 : start], "big"))
         if self._at > self._end:
             raise ValueError("too few pairs")
-        return step[start : self._at]
+        return delta[start : self._at]

@@ -54,51 +54,51 @@ class HeldCollection:
         """The body of the latest state."""
         return None if self.latest is None else self.latest.body
 
-    def states(self, count_max: int) -> list[bytes]:
+    def revisions(self, count_max: int) -> list[bytes]:
         """Return the last states that were made here and are still kept."""
-        states: list[bytes] = []
+        revisions: list[bytes] = []
         link = self.latest
-        while link is not None and len(states) < count_max:
-            states.append(link.state)
+        while link is not None and len(revisions) < count_max:
+            revisions.append(link.revision)
             link = link.older
-        return states
+        return revisions
 
     def path(self, goal: bytes, is_start: Callable[[bytes], bool]) -> list[bytes]:
         """Return the steps from some start to a state, the last one first. Empty if one of them is not here."""
         path: list[bytes] = []
         while not is_start(goal):
-            step = self._step_to(goal)
-            if not step or len(path) == PATH_DELTAS_MAX:
+            delta = self._delta_to(goal)
+            if not delta or len(path) == PATH_DELTAS_MAX:
                 return []
-            path.append(step)
-            goal = base_of(step)
+            path.append(delta)
+            goal = base_of(delta)
         return path
 
-    def _step_to(self, state: bytes) -> bytes:
+    def _delta_to(self, revision: bytes) -> bytes:
         """Return a step, or the whole head that has it."""
         lack = self.lack
         if lack is None:
-            return self.log.get(state, b"")
-        step = lack.backlog.get(state) or self.log.get(state, b"")
-        return lack.head if not step and state == self.wanted and base_of(lack.head) != state else step
+            return self.log.get(revision, b"")
+        delta = lack.backlog.get(revision) or self.log.get(revision, b"")
+        return lack.head if not delta and revision == self.wanted and base_of(lack.head) != revision else delta
 
-    def first_step(self, path: list[bytes]) -> bytes:
+    def first_delta(self, path: list[bytes]) -> bytes:
         """Return one step for the beginning of a path, which must not be empty."""
-        steps: list[bytes] = []
+        deltas: list[bytes] = []
         pairs = size_bytes = 0
-        for step in reversed(path):
-            pairs, size_bytes = pairs + pairs_in(step), size_bytes + len(step)
-            if steps and (pairs > BRIDGE_PAIRS_MAX or size_bytes > BRIDGE_BYTES_MAX):
+        for delta in reversed(path):
+            pairs, size_bytes = pairs + pairs_in(delta), size_bytes + len(delta)
+            if deltas and (pairs > BRIDGE_PAIRS_MAX or size_bytes > BRIDGE_BYTES_MAX):
                 break
-            steps.append(record_value(step) if self.lack is not None and step is self.lack.head else step)
-        return steps[0] if len(steps) == 1 else join_deltas(steps)
+            deltas.append(record_value(delta) if self.lack is not None and delta is self.lack.head else delta)
+        return deltas[0] if len(deltas) == 1 else join_deltas(deltas)
 
     def reachable(self, starts: list[bytes]) -> list[bytes]:
         """Return the states to which the backlog leads from some others, the latest last."""
         known = {*starts}
-        states: list[bytes] = []
-        for step in [] if self.lack is None else self.lack.backlog.values():
-            if base_of(step) in known:
-                known.add(revision_of(step))
-                states.append(revision_of(step))
-        return states
+        revisions: list[bytes] = []
+        for delta in [] if self.lack is None else self.lack.backlog.values():
+            if base_of(delta) in known:
+                known.add(revision_of(delta))
+                revisions.append(revision_of(delta))
+        return revisions

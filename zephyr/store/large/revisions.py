@@ -37,8 +37,8 @@ _JUST_NOW: Final = -1
 class RevisionLink:
     """One state in the chain of a key."""
 
-    def __init__(self, state: bytes, body: Body) -> None:
-        self.state = state
+    def __init__(self, revision: bytes, body: Body) -> None:
+        self.revision = revision
         self.body = body
         self.older: RevisionLink | None = None
         self.newer: RevisionLink | None = None
@@ -76,15 +76,15 @@ class RevisionCache:
 
     # --- chains ---------------------------------------------------------------------------------------
 
-    def succeed(self, latest: RevisionLink | None, state: bytes, body: Body) -> RevisionLink:
+    def succeed(self, latest: RevisionLink | None, revision: bytes, body: Body) -> RevisionLink:
         """Return the new end of a chain. The earlier one becomes a recent state."""
-        link = self.latest[state] = RevisionLink(state, body)
+        link = self.latest[revision] = RevisionLink(revision, body)
         self._count_end(link, is_end=True)
         if latest is not None:
             self._supersede(latest)
             self._count_end(latest, is_end=False)
             link.older, latest.newer, latest.is_recent = latest, link, True
-            self._recent.append((latest.state, self._now_ms))
+            self._recent.append((latest.revision, self._now_ms))
             self._keep(latest)
             self._trim_recent()
         return link
@@ -104,8 +104,8 @@ class RevisionCache:
         self._keep(latest)
 
     def _supersede(self, link: RevisionLink) -> None:
-        if self.latest.get(link.state) is link:
-            del self.latest[link.state]
+        if self.latest.get(link.revision) is link:
+            del self.latest[link.revision]
 
     def _count_end(self, link: RevisionLink, *, is_end: bool) -> None:
         if link.is_end != is_end:
@@ -117,9 +117,9 @@ class RevisionCache:
                 self.shared_bytes += (count - before) * entries.size_bytes
 
     def _keep(self, link: RevisionLink) -> None:
-        if (twin := self.kept.get(link.state)) is not None:  # An undone step has made this state the latest again.
+        if (twin := self.kept.get(link.revision)) is not None:  # An undone step has made this state the latest again.
             self._drop(twin)
-        self.kept[link.state] = link
+        self.kept[link.revision] = link
         self._charge(link, self._measure(link))
         self._review(link)
 
@@ -151,14 +151,14 @@ class RevisionCache:
         while link is not None:
             if link.size_bytes > self._recent_bytes_max:
                 self._end_recency(link)
-            if link.is_recent or self.is_pinned(link.state):
+            if link.is_recent or self.is_pinned(link.revision):
                 return
             link = self._drop(link)
 
     def _drop(self, link: RevisionLink) -> RevisionLink | None:
         """Take a state out of its chain. Return the one before it."""
         older, newer, size_bytes = link.older, link.newer, link.size_bytes
-        del self.kept[link.state]
+        del self.kept[link.revision]
         self._count_end(link, is_end=False)
         self._charge(link, 0)
         self._unfreed.add(link.body.entries, size_bytes)
@@ -176,15 +176,15 @@ class RevisionCache:
 
     # --- pins -----------------------------------------------------------------------------------------
 
-    def is_pinned(self, state: bytes) -> bool:
+    def is_pinned(self, revision: bytes) -> bool:
         """Return whether a state is pinned or lent."""
-        return state in self._pins or state in self._lent
+        return revision in self._pins or revision in self._lent
 
-    def pin(self, state: bytes, *, is_lent: bool = False) -> None:
+    def pin(self, revision: bytes, *, is_lent: bool = False) -> None:
         """Keep a state from now on, even if its key is changed or deleted."""
-        pins = self._lent if is_lent or state in self._lent else self._pins
-        pins.pop(state, None)
-        pins[state] = _JUST_NOW
+        pins = self._lent if is_lent or revision in self._lent else self._pins
+        pins.pop(revision, None)
+        pins[revision] = _JUST_NOW
         if len(pins) > PINS_MAX:
             self._unpin(pins, next(iter(pins)))
 
@@ -192,17 +192,17 @@ class RevisionCache:
         """Drop pinned states, the oldest first, until that much memory is free or the others may displace values."""
         goal_bytes = self.pinned_bytes - excess_bytes
         for pins in self._pins, self._lent:
-            for state in [state for state in pins if state in self.kept]:
-                is_idle = pins[state] != _JUST_NOW and abs(self._now_ms - pins[state]) > IDLE_MS
+            for revision in [revision for revision in pins if revision in self.kept]:
+                is_idle = pins[revision] != _JUST_NOW and abs(self._now_ms - pins[revision]) > IDLE_MS
                 is_surplus = pins is self._pins and self.pinned_bytes > self._pinned_bytes_max
                 if self.pinned_bytes <= goal_bytes or not (is_idle or is_surplus):
                     break
-                self._unpin(pins, state)
+                self._unpin(pins, revision)
         self._trim_recent()
 
-    def _unpin(self, pins: dict[bytes, int], state: bytes) -> None:
-        del pins[state]
-        if (link := self.kept.get(state)) is not None:
+    def _unpin(self, pins: dict[bytes, int], revision: bytes) -> None:
+        del pins[revision]
+        if (link := self.kept.get(revision)) is not None:
             self._review(link)
 
     # --- time -----------------------------------------------------------------------------------------
@@ -216,12 +216,12 @@ class RevisionCache:
         self._trim_recent()
 
     def _expire_pins(self, pins: dict[bytes, int]) -> None:
-        for state in reversed(pins):
-            if pins[state] != _JUST_NOW:
+        for revision in reversed(pins):
+            if pins[revision] != _JUST_NOW:
                 break
-            pins[state] = self._now_ms
-        while pins and abs(self._now_ms - pins[state := next(iter(pins))]) > PIN_MS:
-            self._unpin(pins, state)
+            pins[revision] = self._now_ms
+        while pins and abs(self._now_ms - pins[revision := next(iter(pins))]) > PIN_MS:
+            self._unpin(pins, revision)
 
     def _trim_recent(self) -> None:
         recent = self._recent
@@ -236,4 +236,4 @@ class RevisionCache:
         assert self.pinned_bytes == sum(link.size_bytes for link in links if not link.is_recent)
         assert self.shared_bytes == sum((count - 1) * entries.size_bytes for entries, count in self._ends.items())
         assert sum(self._ends.values()) == len(self.latest) + sum(link.is_end for link in links)
-        assert all(link.is_recent or self.is_pinned(link.state) for link in links)
+        assert all(link.is_recent or self.is_pinned(link.revision) for link in links)

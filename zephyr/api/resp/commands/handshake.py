@@ -58,14 +58,14 @@ def hello(session: RedisSession, version: bytes | None = None, *options: bytes) 
     }
 
 
-def _hello_options(words: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
+def _hello_options(argv: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
     given, at = {}, 0
-    while at < len(words):
-        option = words[at].lower()
-        count = {b"auth": 2, b"setname": 1}.get(option, len(words))
-        if at + count >= len(words):
+    while at < len(argv):
+        option = argv[at].lower()
+        count = {b"auth": 2, b"setname": 1}.get(option, len(argv))
+        if at + count >= len(argv):
             raise CommandError("ERR Syntax error in HELLO option")  # The word could be a misplaced password.
-        given[option] = words[at + 1 : at + 1 + count]
+        given[option] = argv[at + 1 : at + 1 + count]
         at += 1 + count
     return given
 

@@ -95,7 +95,7 @@ def _server(session: RedisSession, _store: StoreStatus) -> Fields:
         "redis_version": REDIS_VERSION,
         "zephyr_version": __version__,
         "zephyr_node": session.commands.settings.id,
-        "zephyr_cluster_id": session.commands.served_node().cluster.upgrade_status(()).cluster_id or None,
+        "zephyr_cluster_id": session.commands.served_node().reconciler.upgrade_status(()).cluster_id or None,
         "redis_mode": session.mode,
         "os": os.uname().sysname,
         "arch_bits": sys.maxsize.bit_length() + 1,

@@ -38,15 +38,15 @@ def show(session: RedisSession, spec: CommandSpec, command: list[bytes] | Packed
     if session.caller.token.role < spec.role:
         return
     if isinstance(command, PackedKeys):
-        words, count = [command.name, *next(command.parts())], 1 + command.count
+        argv, count = [command.name, *next(command.parts())], 1 + command.count
     elif spec.name in ("auth", "hello"):
-        words, count = [command[0], *[b"(redacted)" for _ in command[1:WORDS_MAX]]], len(command)
+        argv, count = [command[0], *[b"(redacted)" for _ in command[1:WORDS_MAX]]], len(command)
     else:
-        words, count = command, len(command)
-    session.commands.monitors.show(session.caller, session.database, words, count)
+        argv, count = command, len(command)
+    session.commands.monitors.show(session.caller, session.database, argv, count)
 
 
-def show_posts(session: RedisSession, spec: CommandSpec, name: bytes, posts: list[Publication]) -> None:
+def show_publications(session: RedisSession, spec: CommandSpec, name: bytes, publications: list[Publication]) -> None:
     """Send the PUBLISH commands that have joined an earlier one's request."""
-    for _, channel, text in posts:
+    for _, channel, text in publications:
         show(session, spec, [name, channel, text])

@@ -35,10 +35,10 @@ def _cache(session: RedisSession) -> ScriptCache:
 
 def eval_(name: bytes, session: RedisSession, text: bytes, *arguments: bytes) -> list[bytes]:
     """EVAL script numkeys [key] [argument ...], or EVAL_RO."""
-    words = [name, text, *arguments]
-    declared_keys(words)
+    argv = [name, text, *arguments]
+    declared_keys(argv)
     _cache(session).add(text)
-    return words
+    return argv
 
 
 def evalsha(name: bytes, session: RedisSession, sha: bytes, *arguments: bytes) -> list[bytes]:
@@ -49,15 +49,15 @@ def evalsha(name: bytes, session: RedisSession, sha: bytes, *arguments: bytes) -
     return [name, text, *arguments]
 
 
-def evident_kind(session: RedisSession, words: list[bytes]) -> Atomic | None:
+def evident_kind(session: RedisSession, argv: list[bytes]) -> Atomic | None:
     """Return how an EVAL runs, if it is atomic by its first commands. Raises `CommandError`."""
     cache = _cache(session)
-    if words[2] in (b"0", b"1") and words[1] in cache.plain:
-        return atomic(words, CLUSTER_VERSION_MAX)
-    if len(words) > EVIDENT_WORDS_MAX:
-        cache.interpreter.compile(words[1])
+    if argv[2] in (b"0", b"1") and argv[1] in cache.plain:
+        return atomic(argv, CLUSTER_VERSION_MAX)
+    if len(argv) > EVIDENT_WORDS_MAX:
+        cache.interpreter.compile(argv[1])
         return None
-    return evident(cache.interpreter, words, local_draft(session))
+    return evident(cache.interpreter, argv, local_draft(session))
 
 
 def local_draft(session: RedisSession) -> Draft:
@@ -69,10 +69,10 @@ def local_draft(session: RedisSession) -> Draft:
     return Draft(None, commands.now().unix_ms, commands.settings.value_max, 0, version)
 
 
-def run_here(session: RedisSession, spec: CommandSpec, words: list[bytes], *, has_room: bool = False) -> object:
+def run_here(session: RedisSession, spec: CommandSpec, argv: list[bytes], *, has_room: bool = False) -> object:
     """Run an EVAL that has no key. Return its reply, or `NoRoom` if the reply has to wait."""
     key = local_draft(session)
-    _, replies = run_block(key, [words], _cache(session).interpreter)
+    _, replies = run_block(key, [argv], _cache(session).interpreter)
     reply = replies if isinstance(replies, Error) else replies[0]
     size_bytes = reply_bytes(reply)
     if not (has_room or size_bytes <= TINY_BYTES or session.caller.room.take(size_bytes)):
@@ -82,10 +82,10 @@ def run_here(session: RedisSession, spec: CommandSpec, words: list[bytes], *, ha
     return reply
 
 
-async def run_with_room(session: RedisSession, spec: CommandSpec, words: list[bytes], dropped: NoRoom) -> object:
+async def run_with_room(session: RedisSession, spec: CommandSpec, argv: list[bytes], dropped: NoRoom) -> object:
     """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
     await session.commands.admission.reserve(session.caller, dropped.size_bytes)
-    return run_here(session, spec, words, has_room=True)
+    return run_here(session, spec, argv, has_room=True)
 
 
 def load(session: RedisSession, text: bytes) -> object:

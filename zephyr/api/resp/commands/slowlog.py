@@ -23,14 +23,14 @@ def get(session: RedisSession, *counts: bytes) -> object:
 
 def _described(entry: SlowRequest, now: Instant) -> object:
     unix_s = int(now.unix_ms / 1000 - (now.monotonic_s - entry.ended_s))
-    words = [*entry.command.encode().split(), *entry.arguments]
+    argv = [*entry.command.encode().split(), *entry.arguments]
     if entry.sender.protocol == "http":
-        words.insert(0, b"HTTP")
+        argv.insert(0, b"HTTP")
     return [
         entry.id,
         unix_s,
         round(entry.took_s * 1e6),
-        words,
+        argv,
         entry.sender.address.encode(),
         entry.sender.name.encode(),
     ]

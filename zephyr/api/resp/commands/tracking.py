@@ -27,13 +27,13 @@ _SWITCH_FIRST: Final = "before disabling tracking for this client, and then re-e
 
 
 class _TrackingOptions:
-    def __init__(self, session: RedisSession, words: tuple[bytes, ...]) -> None:
+    def __init__(self, session: RedisSession, argv: tuple[bytes, ...]) -> None:
         self.flags: set[bytes] = set()
         self.prefixes: list[bytes] = []
         self.redirect = 0
-        if len(words) > 2 * PREFIXES_MAX + 2 * len(_FLAGS):
+        if len(argv) > 2 * PREFIXES_MAX + 2 * len(_FLAGS):
             raise _too_many_prefixes()
-        rest = [*words[::-1]]
+        rest = [*argv[::-1]]
         while rest:
             word = rest.pop().lower()
             if word in _FLAGS:
@@ -100,11 +100,11 @@ def _check_version(session: RedisSession, subcommand: str) -> None:
         raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try CLIENT HELP. {reason}")
 
 
-async def tracking(session: RedisSession, switch: bytes, *words: bytes) -> object:
+async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object:
     """CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     _check_version(session, "TRACKING")
     options, earlier, tracker = (
-        _TrackingOptions(session, words),
+        _TrackingOptions(session, argv),
         session.tracking,
         session.commands.served_node().tracker,
     )

@@ -58,25 +58,25 @@ class _ReadWithTtl(FanOut):
         return PartialReply(replies, status_of(result) if isinstance(result, Exception) else 200)
 
 
-def slide(session: RedisSession, words: list[bytes], later: deque[Parsed], now: Instant) -> int:
+def slide(session: RedisSession, argv: list[bytes], later: deque[Parsed], now: Instant) -> int:
     """Put a command into the window, with those that belong to it. Return their number, or 0 if it is none of these."""
-    spec = BY_SPELLING.get(words[0])
+    spec = BY_SPELLING.get(argv[0])
     if (spec is not _CLIENT and spec is not _MULTI) or session.transaction is not None or session.is_only_subscriber:
         return 0
     if session.caller.token.role < Role.READ or session.commands.monitors.watchers:
         return 0
-    return _slide_caching(session, words, now) if spec is _CLIENT else _slide_transaction(session, words, later, now)
+    return _slide_caching(session, argv, now) if spec is _CLIENT else _slide_transaction(session, argv, later, now)
 
 
-def _slide_caching(session: RedisSession, words: list[bytes], now: Instant) -> int:
-    if len(words) != 3 or words[1].lower() != b"caching":
+def _slide_caching(session: RedisSession, argv: list[bytes], now: Instant) -> int:
+    if len(argv) != 3 or argv[1].lower() != b"caching":
         return 0
     session.last_command = _CACHING.name
     try:
-        caching(session, words[2])
+        caching(session, argv[2])
     except CommandError:
         return 0
-    session.window.add(CommandBlock(session.window, _CACHING, words, _NO_REQUEST, _OK), now)
+    session.window.add(CommandBlock(session.window, _CACHING, argv, _NO_REQUEST, _OK), now)
     return 1
 
 

@@ -63,17 +63,17 @@ class CommandStats:
             self._log_call(first, status, reply_bytes, encoding_s or now_s, now_s)
 
     def _log_call(self, call: CommandBlock, status: int, reply_bytes: int, encoding_s: float, now_s: float) -> None:
-        entry = self._entry(call.spec, call.words, call.request.key, now_s)
+        entry = self._entry(call.spec, call.argv, call.request.key, now_s)
         started_s = (call.started or call.began).monotonic_s
         ended_s = encoding_s if call.ended is None else call.ended.monotonic_s
         entry.wait_s = call.queued_s + started_s - call.began.monotonic_s
         entry.run_s, entry.reply_s, entry.reply_bytes = ended_s - started_s, now_s - ended_s, reply_bytes
         self._slow_log.add(entry, status)
 
-    def begin_barrier(self, words: Parsed, began_s: float, queued_s: float) -> None:
+    def begin_barrier(self, argv: Parsed, began_s: float, queued_s: float) -> None:
         """Note a command that runs outside the window. `queued_s` is its wait at the gate."""
         session = self._session
-        self._words, self._began_s, self._queued_s = words, began_s, queued_s
+        self._words, self._began_s, self._queued_s = argv, began_s, queued_s
         self._transaction_bytes = 0 if session.transaction is None else session.transaction.size_bytes
         session.largest_key, session.largest_bytes = None, 0
 
@@ -83,12 +83,12 @@ class CommandStats:
 
     def count_barrier(self, spec: CommandSpec, status: int, reply_bytes: int, count: int) -> None:
         """Count that command. `count` is 0 for a part of a reply that more will follow."""
-        now_s, words = monotonic_s(), self._words
+        now_s, argv = monotonic_s(), self._words
         took_s = now_s - self._began_s
         self._count(spec, status, took_s, count)
-        request_bytes = self._transaction_bytes if spec.name == "exec" else _size_bytes(words)
+        request_bytes = self._transaction_bytes if spec.name == "exec" else _size_bytes(argv)
         if self._slow_log.admits(took_s + self._queued_s, request_bytes + reply_bytes, now_s):
-            session, listed = self._session, words if isinstance(words, list) else []
+            session, listed = self._session, argv if isinstance(argv, list) else []
             names = spec.key_names(listed)
             key = session.largest_key or (session.key(names[0]) if names else None)
             entry = self._entry(spec, listed, key, now_s)
@@ -97,20 +97,20 @@ class CommandStats:
             self._slow_log.add(entry, status)
         self.end_barrier()
 
-    def _entry(self, spec: CommandSpec, words: list[bytes], key: Key | None, now_s: float) -> SlowRequest:
+    def _entry(self, spec: CommandSpec, argv: list[bytes], key: Key | None, now_s: float) -> SlowRequest:
         """Only commands on data keep their arguments. Those of AUTH, HELLO and ECHO could be secrets."""
         entry = SlowRequest(self._session.sender(), spec.title, now_s)
-        entry.key, entry.request_bytes = key, sent_bytes(words)
+        entry.key, entry.request_bytes = key, sent_bytes(argv)
         if spec.role >= Role.READ:
-            entry.arguments = shortened(words[2 if "|" in spec.name else 1 :])
+            entry.arguments = shortened(argv[2 if "|" in spec.name else 1 :])
         return entry
 
     def count_rejected(self, operation: int, status: int, error: Error) -> None:
         """Count a barrier that was refused before it could run or wait for EXEC. It may be unknown."""
-        words, sender, statistics = self._words, self._session.sender(), self._statistics
+        argv, sender, statistics = self._words, self._session.sender(), self._statistics
         self.end_barrier()
         self._counts.observe(operation, status, monotonic_s() - self._began_s)
-        names = _first_words(words)
+        names = _first_words(argv)
         spec, prefix = TABLE.get(names[0].lower()) if names else None, ""
         full_name = names[0] if names else b""
         if spec is not None and spec.subcommands and len(names) > 1:
@@ -119,23 +119,23 @@ class CommandStats:
         statistics.of("unknown" if spec is None else spec.name).replies += 1
         if spec is not None:
             statistics.count_error(sender, spec, error)
-            if isinstance(words, list) and not spec.accepts(len(words)):
+            if isinstance(argv, list) and not spec.accepts(len(argv)):
                 statistics.wrong_arities[spec.name] += 1
-        elif isinstance(words, Error):
+        elif isinstance(argv, Error):
             statistics.count_nameless(sender, UNREADABLE, error)
         else:
             name, is_public = unknown_name(names[1 if prefix else 0])
             statistics.count_unknown(sender, prefix + name, why_missing(full_name).strip("()"), is_public=is_public)
 
 
-def _first_words(words: Parsed) -> list[bytes]:
+def _first_words(argv: Parsed) -> list[bytes]:
     """Return the beginnings of the two words that can name a command."""
-    if isinstance(words, Error):
-        return list(words.skipped)
-    return [words.name] if isinstance(words, PackedKeys) else [word[:WORD_BYTES_MAX] for word in words[:2]]
+    if isinstance(argv, Error):
+        return list(argv.skipped)
+    return [argv.name] if isinstance(argv, PackedKeys) else [word[:WORD_BYTES_MAX] for word in argv[:2]]
 
 
-def _size_bytes(words: Parsed) -> int:
-    if isinstance(words, list):
-        return sent_bytes(words)
-    return words.size_bytes if isinstance(words, PackedKeys) else 0
+def _size_bytes(argv: Parsed) -> int:
+    if isinstance(argv, list):
+        return sent_bytes(argv)
+    return argv.size_bytes if isinstance(argv, PackedKeys) else 0

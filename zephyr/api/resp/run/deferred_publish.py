@@ -37,7 +37,7 @@ class DeferredPublish:
 
     async def finish(self, replies: list[object]) -> None:
         """Put the final reply or failure in the place of each that is `PendingReply` or `Publishing`."""
-        has_posts = False
+        has_publications = False
         for place, reply in enumerate(replies):
             if type(reply) is PendingReply:
                 replies[place] = await self._pace.run(reply.replying())
@@ -46,20 +46,24 @@ class DeferredPublish:
                     self.may_have_more |= reply.command.may_publish and reply.lacks_reply
                 if self._pace.is_over():
                     await self._pace.turn()
-            has_posts |= type(replies[place]) is Publishing
-        if has_posts or self.may_have_more:
+            has_publications |= type(replies[place]) is Publishing
+        if has_publications or self.may_have_more:
             await self._send(replies)
 
     async def _send(self, replies: list[object]) -> None:
-        posts: list[Publication] = [post for reply in replies if isinstance(reply, Publishing) for post in reply.posts]
-        results: list[object] = [_NOT_SENT] * len(posts)
+        publications: list[Publication] = [
+            publication for reply in replies if isinstance(reply, Publishing) for publication in reply.publications
+        ]
+        results: list[object] = [_NOT_SENT] * len(publications)
         if "unknown" in self.fates or len(self.fates) > 1:
             await asyncio.shield(self._commands.announce([UNKNOWN_PUBLICATIONS]))
-        elif posts and "failed" not in self.fates:
-            outcome = await asyncio.shield(self._commands.announce(posts))
-            results = outcome.replies if outcome.failure is None else [error_reply(refusal_of(outcome))] * len(posts)
+        elif publications and "failed" not in self.fates:
+            outcome = await asyncio.shield(self._commands.announce(publications))
+            results = (
+                outcome.replies if outcome.failure is None else [error_reply(refusal_of(outcome))] * len(publications)
+            )
         count = 0
         for place, reply in enumerate(replies):
             if isinstance(reply, Publishing):
                 replies[place] = results[count] if reply.reply is RECEIVERS else reply.reply
-                count += len(reply.posts)
+                count += len(reply.publications)

@@ -89,10 +89,10 @@ class FanOut(BlockGroup):
     def slide(self, command: PerKeyCommand, now: Instant) -> None:
         """Put a read into the window. A key that it repeats is read again, so that each reply has its room."""
         session, window = self._session, self._window
-        call = self._call = CommandBlock(window, command.spec, command.words, ReadRequest(b""))
+        call = self._call = CommandBlock(window, command.spec, command.argv, ReadRequest(b""))
         pending = self._pending = PendingReply(command, self.bytes_max)
-        for name, words in command.shares():
-            pending.shares.append(KeyShare(session.key(name), command.spec, [words]))
+        for name, argv in command.shares():
+            pending.shares.append(KeyShare(session.key(name), command.spec, [argv]))
             pending.places.append(0)
         call.group = self
         window.add(call, now)
@@ -119,7 +119,7 @@ class FanOut(BlockGroup):
         has_given_up = False
         if reused is not None and not command.spec.may_write:
             await session.commands.admission.reserve(session.caller, command.count * KEY_REPLY_BYTES)
-        for name, words in command.shares():
+        for name, argv in command.shares():
             if len(complete) >= KEYS_AT_ONCE_MAX:
                 served = pending.served
                 await self._run([*complete.values()])
@@ -138,7 +138,7 @@ class FanOut(BlockGroup):
                 share = shares[key] = KeyShare(key, command.spec, [])
             pending.shares.append(share)
             pending.places.append(len(share.commands))
-            share.commands.append(words)
+            share.commands.append(argv)
             share.has_script |= command.spec.kind is CommandKind.SCRIPT
         if complete:
             await self._run([*complete.values()])
@@ -249,7 +249,7 @@ class FanOut(BlockGroup):
             share.result = [int(outcome.existed and not place) for place in range(len(share.commands))]
         elif len(share.commands) == 1 and share.watched is None:
             now_unix_ms = (block.ended or block.began).unix_ms
-            self._keep(share, block, [command_reply(request, block.words, outcome, now_unix_ms, self._value_max)])
+            self._keep(share, block, [command_reply(request, block.argv, outcome, now_unix_ms, self._value_max)])
         elif type(request) is ReadRequest and len(share.commands) > SHORT_BLOCK_MAX:
             self._long.append(self._converting(share, block, outcome))
         else:
@@ -299,11 +299,11 @@ class FanOut(BlockGroup):
 
 async def run_on_keys(session: RedisSession, command: PerKeyCommand) -> tuple[PendingReply, int]:
     """Run one command as a barrier. Also return the number of its atomic steps."""
-    gathering = FanOut(session, RequestStage.NEW, command)
-    pending = await gathering.add(command)
-    await gathering.run()
+    fan_out = FanOut(session, RequestStage.NEW, command)
+    pending = await fan_out.add(command)
+    await fan_out.run()
     pending.collect()
-    return pending, gathering.steps
+    return pending, fan_out.steps
 
 
 async def run_alone(session: RedisSession, planned: object) -> object:

@@ -115,13 +115,13 @@ class Pipeline:
             return
         if session.subscription_count and session.is_only_subscriber:
             return
-        for words in queue:
-            if type(words) is not list:
+        for argv in queue:
+            if type(argv) is not list:
                 break
-            spec = BY_SPELLING.get(words[0]) or TABLE.get(words[0].lower(), UNKNOWN)
-            if not is_plain(spec, words):
+            spec = BY_SPELLING.get(argv[0]) or TABLE.get(argv[0].lower(), UNKNOWN)
+            if not is_plain(spec, argv):
                 break
-            prepared.append(self._call_for(spec, words[1], words, is_checked=False))
+            prepared.append(self._call_for(spec, argv[1], argv, is_checked=False))
             if session.has_quit:
                 break
         prepared.reverse()
@@ -140,19 +140,19 @@ class Pipeline:
         for _ in range(TAKEN_AT_ONCE_MAX):
             if not prepared:
                 self.prepare()
-            words = queue.popleft()
+            argv = queue.popleft()
             self.taken += 1
-            if session.tracking is not None and self._slides_tracked(session.tracking, words, refusal):
+            if session.tracking is not None and self._slides_tracked(session.tracking, argv, refusal):
                 pass
             elif prepared:
                 call = prepared.pop()
                 session.last_command = call.spec.name
                 if watchers and call.outcome is None:
-                    monitor.show(session, call.spec, call.words)
+                    monitor.show(session, call.spec, call.argv)
                 if refusal is not None and call.outcome is None:
                     call.outcome = refusal
                 window.add(call, now)
-            elif not self._take_other(words, refusal):
+            elif not self._take_other(argv, refusal):
                 break
             if not queue or not window.has_room():
                 break
@@ -160,7 +160,7 @@ class Pipeline:
             window.advance()
         return len(self.replies.ready) > 0 or (len(window.calls) > 0 and window.calls[0].outcome is not None)
 
-    def _slides_tracked(self, tracking: Tracking, words: Parsed, refusal: RefusedError | None) -> bool:
+    def _slides_tracked(self, tracking: Tracking, argv: Parsed, refusal: RefusedError | None) -> bool:
         """Give the next command its ticket. Return whether it was one of a near cache, and has entered the window."""
         session, window = self._session, self.window
         if self._unfinished is not None:
@@ -168,9 +168,9 @@ class Pipeline:
         if session.transaction is None and not session.last_command.startswith("client|"):
             tracking.is_chosen = False
         window.ticket = tracking.ticket()
-        if self._prepared or refusal is not None or not isinstance(words, list):
+        if self._prepared or refusal is not None or not isinstance(argv, list):
             return False
-        count = cached_reads.slide(session, words, self._queue, self._began)
+        count = cached_reads.slide(session, argv, self._queue, self._began)
         self.taken += max(0, count - 1)
         return count > 0
 
@@ -188,24 +188,24 @@ class Pipeline:
         """Return whether a message may be written now. The reply to SUBSCRIBE must come before its first message."""
         return self._task is None and self._unfinished is None and self.replies.task is None
 
-    def _take_other(self, words: Parsed, refusal: RefusedError | None) -> bool:
+    def _take_other(self, argv: Parsed, refusal: RefusedError | None) -> bool:
         """Take a command that is not prepared, or put it back. Return whether the next one may follow at once."""
         session, window, replies = self._session, self.window, self.replies
-        spec = TABLE.get(words[0].lower(), UNKNOWN) if isinstance(words, list) else UNKNOWN
+        spec = TABLE.get(argv[0].lower(), UNKNOWN) if isinstance(argv, list) else UNKNOWN
         if (
-            isinstance(words, list)
+            isinstance(argv, list)
             and not session.transaction
-            and can_pipeline(session, spec, words, window.open_ended_max)
+            and can_pipeline(session, spec, argv, window.open_ended_max)
         ):
-            self._slide(spec, words, refusal)
+            self._slide(spec, argv, refusal)
         else:
             if window.calls and not window.order.lines:
                 replies.collect()
             if window.calls or replies.task is not None:
-                self._queue.appendleft(words)
+                self._queue.appendleft(argv)
                 self._is_at_barrier = True
                 return False
-            self._run_barrier(words, refusal)
+            self._run_barrier(argv, refusal)
         if session.has_quit:
             self._queue.clear()
         is_free = self._task is None and replies.task is None
@@ -215,12 +215,12 @@ class Pipeline:
         """Return a command that this client may send here and now. Raises `CommandError` or `RefusedError`."""
         session = self._session
         if not isinstance(command, PackedKeys):
-            words = command
+            argv = command
         elif session.transaction is None:
-            words = [command.name, *command.extremes]
+            argv = [command.name, *command.extremes]
         else:
-            words = unpacked(command, session.api.command_bytes_max)
-        spec = find(words)
+            argv = unpacked(command, session.api.command_bytes_max)
+        spec = find(argv)
         session.last_command = spec.name
         self._commands.access.require(session.caller, spec.role)
         if session.is_only_subscriber:
@@ -229,39 +229,39 @@ class Pipeline:
             session.redirect(session, spec, command)
         if self._commands.monitors.watchers:
             monitor.show(session, spec, command)
-        return spec, words
+        return spec, argv
 
     # --- the window ---------------------------------------------------------------------------------
 
-    def _call_for(self, spec: CommandSpec, name: bytes, words: list[bytes], *, is_checked: bool) -> CommandBlock:
+    def _call_for(self, spec: CommandSpec, name: bytes, argv: list[bytes], *, is_checked: bool) -> CommandBlock:
         session = self._session
         key = in_database(session.database, name) if session.database else name
         try:
             if session.redirect is not None and not is_checked:
-                session.redirect(session, spec, words)
+                session.redirect(session, spec, argv)
             seed = session.api.next_seed() if spec.is_random else 0
-            request = command_request(key, words, self._value_max, seed, session.protocol, spec.word)
-            return CommandBlock(self.window, spec, words, request)
+            request = command_request(key, argv, self._value_max, seed, session.protocol, spec.word)
+            return CommandBlock(self.window, spec, argv, request)
         except CommandError as error:
-            return CommandBlock(self.window, spec, words, ReadRequest(key), error.with_traceback(None))
+            return CommandBlock(self.window, spec, argv, ReadRequest(key), error.with_traceback(None))
 
-    def _slide(self, spec: CommandSpec, words: list[bytes], refusal: RefusedError | None) -> None:
+    def _slide(self, spec: CommandSpec, argv: list[bytes], refusal: RefusedError | None) -> None:
         session, window = self._session, self.window
         try:
-            self._checked(words)
+            self._checked(argv)
             if refusal is not None:
                 raise refusal
             if spec.kind is CommandKind.SCRIPT:  # It is atomic, on its first key.
-                script = spec.call(session, words)
+                script = spec.call(session, argv)
                 call = self._call_for(spec, script[3], script, is_checked=True)
                 call.script = script[1]
                 window.add(call, self._began)
             else:
-                planned = plan(session, spec, words)
+                planned = plan(session, spec, argv)
                 assert type(planned) is PerKeyCommand
                 FanOut(session, alone=planned).slide(planned, self._began)
         except (CommandError, RefusedError) as error:
-            window.add(CommandBlock(window, spec, words, ReadRequest(b""), error.with_traceback(None)), self._began)
+            window.add(CommandBlock(window, spec, argv, ReadRequest(b""), error.with_traceback(None)), self._began)
 
     # --- barriers -----------------------------------------------------------------------------------
 
@@ -280,9 +280,9 @@ class Pipeline:
             replies.add_rejection(spec, PartialReply(command, 400))
             return
         try:
-            spec, words = self._checked(command)
+            spec, argv = self._checked(command)
             if session.transaction is not None and spec.is_queued:
-                queued = transactions.enqueue(session, session.transaction, spec, words)
+                queued = transactions.enqueue(session, session.transaction, spec, argv)
                 replies.ready.append(encode(queued, session.protocol))
                 replies.accounts.end_barrier()
                 return
@@ -298,19 +298,19 @@ class Pipeline:
             replies.add_rejection(spec, PartialReply(reply, failure.status))
             return
         try:
-            planned = plan_deletion(spec, command) if isinstance(command, PackedKeys) else plan(session, spec, words)
-            self._start(spec, words, planned)
+            planned = plan_deletion(spec, command) if isinstance(command, PackedKeys) else plan(session, spec, argv)
+            self._start(spec, argv, planned)
         except Exception as fault:  # noqa: BLE001  # every command gets a reply
             replies.add(spec, replies.failure(fault))
 
-    def _start(self, spec: CommandSpec, words: list[bytes], planned: object) -> None:
+    def _start(self, spec: CommandSpec, argv: list[bytes], planned: object) -> None:
         session = self._session
         if spec.kind is CommandKind.PUBLISH:
             assert type(planned) is Publishing
-            posts = publishing.take_posts(planned.posts[0], words[0], self._queue, self._value_max)
+            publications = publishing.take_publications(planned.publications[0], argv[0], self._queue, self._value_max)
             if self._commands.monitors.watchers:
-                monitor.show_posts(session, spec, words[0], posts[1:])
-            self._spawn(spec, publishing.publish(session, spec, posts))
+                monitor.show_publications(session, spec, argv[0], publications[1:])
+            self._spawn(spec, publishing.publish(session, spec, publications))
         elif isinstance(planned, PerKeyCommand | CommandTask | Publishing):
             self._spawn(spec, run_alone(session, planned))
         else:

@@ -25,28 +25,28 @@ from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
 from zephyr.redis.lua.kinds import Atomic
-from zephyr.redis.publishing import post_of
+from zephyr.redis.publishing import publication_of
 from zephyr.redis.replies import AcrossKeysError, ArityError, CommandError, Publishing
 
 NOT_ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
 _HMGET: Final = "hmget"
 
 
-def plan(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> object:
+def plan(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
     """Return the plan of a command whose number of words fits. Raises `CommandError` or `RefusedError`."""
     session.commands.access.require(session.caller, spec.role)  # It may have changed since MULTI.
     match spec.kind:
         case CommandKind.KEYS:
-            words = words if spec.handler is None else spec.call(session, words)
-            return PerKeyCommand(spec, words, words[1]) if spec.keys[1] > 0 else _on_several(session, spec, words)
+            argv = argv if spec.handler is None else spec.call(session, argv)
+            return PerKeyCommand(spec, argv, argv[1]) if spec.keys[1] > 0 else _on_several(session, spec, argv)
         case CommandKind.SCRIPT:
-            return _script(session, spec, spec.call(session, words))
+            return _script(session, spec, spec.call(session, argv))
         case CommandKind.PUBLISH:
-            return Publishing([post_of(words, session.commands.settings.value_max)], RECEIVERS)
+            return Publishing([publication_of(argv, session.commands.settings.value_max)], RECEIVERS)
         case CommandKind.TASK:
-            return CommandTask(partial(spec.call, session, words), splits=spec.splits)
+            return CommandTask(partial(spec.call, session, argv), splits=spec.splits)
         case CommandKind.LOCAL:
-            return spec.call(session, words)
+            return spec.call(session, argv)
 
 
 def plan_deletion(spec: CommandSpec, keys: PackedKeys) -> MassDeletion:
@@ -61,58 +61,56 @@ def refuse(_session: RedisSession | None = None, *_arguments: bytes) -> NoReturn
     raise AcrossKeysError(f"ERR this command lets one key decide about another, and {NOT_ACROSS_KEYS}")
 
 
-def _on_several(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> PerKeyCommand:
+def _on_several(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> PerKeyCommand:
     """If one key or value is invalid, the command runs on none."""
     step = spec.keys[2]
-    if (len(words) - 1) % step:
+    if (len(argv) - 1) % step:
         raise ArityError(wrong_arity(spec.name))
-    checked_key(min(words[1::step], key=len))
-    checked_key(max(words[1::step], key=len))
+    checked_key(min(argv[1::step], key=len))
+    checked_key(max(argv[1::step], key=len))
     if step > 1:
-        check_value_length(session.commands.settings.value_max, max(map(len, words[2::step])))
-        last_values = dict(zip(words[1::2], words[2::2], strict=True))
-        words = [words[0], *[word for pair in last_values.items() for word in pair]]
-    return PerKeyCommand(spec, words, None)
+        check_value_length(session.commands.settings.value_max, max(map(len, argv[2::step])))
+        last_values = dict(zip(argv[1::2], argv[2::2], strict=True))
+        argv = [argv[0], *[word for pair in last_values.items() for word in pair]]
+    return PerKeyCommand(spec, argv, None)
 
 
-def _script(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> object:
-    kind = scripts.evident_kind(session, words)
-    return CommandTask(SplitScript(session, spec, words).classify) if kind is None else atomic_plan(session, spec, kind)
+def _script(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
+    kind = scripts.evident_kind(session, argv)
+    return CommandTask(SplitScript(session, spec, argv).classify) if kind is None else atomic_plan(session, spec, kind)
 
 
-def is_plain(spec: CommandSpec, words: list[bytes]) -> bool:
+def is_plain(spec: CommandSpec, argv: list[bytes]) -> bool:
     """Return whether a command is its own plan, as most are: it is valid, has one key, and slides.
 
     One whose reply can far exceed the record does not, because only a barrier waits for room for that.
     """
     fewest, most = spec.one_key
-    if not fewest <= len(words) <= most:
+    if not fewest <= len(argv) <= most:
         return False
     if spec.is_random:
-        return len(words) <= 2 or not words[2].startswith(b"-")
-    return spec.name != _HMGET or len(set(words[2:])) == len(words) - 2
+        return len(argv) <= 2 or not argv[2].startswith(b"-")
+    return spec.name != _HMGET or len(set(argv[2:])) == len(argv) - 2
 
 
-def can_pipeline(session: RedisSession, spec: CommandSpec, words: list[bytes], keys_max: int) -> bool:
+def can_pipeline(session: RedisSession, spec: CommandSpec, argv: list[bytes], keys_max: int) -> bool:
     """Return whether another command slides too: a script on a key that cannot publish, or a read of a few keys."""
     if spec.kind is CommandKind.SCRIPT:
-        has_key = len(words) > 3 and words[2] != b"0"
+        has_key = len(argv) > 3 and argv[2] != b"0"
         return (
-            has_key
-            and not session.api.scripts.may_publish(words, if_unknown=False)
-            and _is_atomic(session, spec, words)
+            has_key and not session.api.scripts.may_publish(argv, if_unknown=False) and _is_atomic(session, spec, argv)
         )
     is_read = spec.kind is CommandKind.KEYS and spec.keys[1] < 0 and "readonly" in spec.flags
-    return is_read and 1 < len(words) - 1 <= keys_max
+    return is_read and 1 < len(argv) - 1 <= keys_max
 
 
-def _is_atomic(session: RedisSession, spec: CommandSpec, words: list[bytes]) -> bool:
+def _is_atomic(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> bool:
     """A script that is unknown gets its error in the window. No Lua runs for a client that lacks the role."""
-    text = session.api.scripts.text_of(words)
+    text = session.api.scripts.text_of(argv)
     if text is None or session.caller.token.role < spec.role:
         return True
     try:
-        kind = scripts.evident_kind(session, [EVAL_RO if "readonly" in spec.flags else EVAL, text, *words[2:]])
+        kind = scripts.evident_kind(session, [EVAL_RO if "readonly" in spec.flags else EVAL, text, *argv[2:]])
     except (CommandError, RefusedError):
         return False
     return type(kind) is Atomic and kind.name is not None

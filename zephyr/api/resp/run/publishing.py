@@ -20,39 +20,39 @@ from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.limits import BATCH_BYTES_MAX
 from zephyr.protocol.model import PublishRequest
 from zephyr.protocol.pubsub import Publication
-from zephyr.redis.publishing import post_of
+from zephyr.redis.publishing import publication_of
 from zephyr.redis.replies import CommandError
 
 AT_ONCE_MAX: Final = 256
 """Limit of the PUBLISH commands in a row that share a request."""
 
 
-def take_posts(first: Publication, name: bytes, queue: deque[Parsed], value_max: int) -> list[Publication]:
+def take_publications(first: Publication, name: bytes, queue: deque[Parsed], value_max: int) -> list[Publication]:
     """Return the message of a PUBLISH, and take those of the valid ones behind it."""
-    posts, size_bytes = [first], len(first[2])
-    while queue and len(posts) < AT_ONCE_MAX and size_bytes < BATCH_BYTES_MAX:
+    publications, size_bytes = [first], len(first[2])
+    while queue and len(publications) < AT_ONCE_MAX and size_bytes < BATCH_BYTES_MAX:
         following = queue[0]
         if not isinstance(following, list) or len(following) != 3 or following[0] != name:
             break
         try:
-            posts.append(post_of(following, value_max))
+            publications.append(publication_of(following, value_max))
         except CommandError:
             break
         size_bytes += len(following[2])
         queue.popleft()
-    return posts
+    return publications
 
 
-async def publish(session: RedisSession, spec: CommandSpec, posts: list[Publication]) -> object:
+async def publish(session: RedisSession, spec: CommandSpec, publications: list[Publication]) -> object:
     """Return the replies to a row of PUBLISH commands. The pipeline counts only the first."""
-    session.api.statistics.of(spec.name).replies += len(posts) - 1
+    session.api.statistics.of(spec.name).replies += len(publications) - 1
     try:
-        outcome = await session.commands.ask(session.caller, Role.WRITE, PublishRequest(posts))
+        outcome = await session.commands.ask(session.caller, Role.WRITE, PublishRequest(publications))
         data, status = b"".join([encode(count, 2) for count in succeeded(outcome).replies]), 200
     except RefusedError as refused:
-        if len(posts) == 1:
+        if len(publications) == 1:
             raise
         error = error_reply(refused)
-        session.api.statistics.count_error(session.sender(), spec, error, len(posts))
-        data, status = encode(error, 2) * len(posts), status_of(refused)
+        session.api.statistics.count_error(session.sender(), spec, error, len(publications))
+        data, status = encode(error, 2) * len(publications), status_of(refused)
     return PartialReply(EncodedReply(data, data), status)

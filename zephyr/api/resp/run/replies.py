@@ -69,7 +69,7 @@ class ReplyWriter:
             if _is_unusual(reply) or (encoding_s and session.pace.is_over()):
                 self._finishes(self._encode_call(call, reply, encoding_s), encoding_s)
                 continue
-            data, size_bytes = encode(reply, session.protocol), sent_bytes(call.words)
+            data, size_bytes = encode(reply, session.protocol), sent_bytes(call.argv)
             self.ready.append(data)
             if len(data) + size_bytes >= accounts.large_bytes:
                 accounts.count_calls(call, 1, 200, size_bytes, len(data), encoding_s)
@@ -96,14 +96,14 @@ class ReplyWriter:
             return refusal_of(outcome)
         if outcome.refusals:
             self._session.count_refusals(call.spec, outcome.refusals)
-        return command_reply(call.request, call.words, outcome, (call.ended or call.began).unix_ms, self._value_max)
+        return command_reply(call.request, call.argv, outcome, (call.ended or call.began).unix_ms, self._value_max)
 
     def _encode_call(self, call: CommandBlock, reply: object, encoding_s: float) -> Generator[None, None, None]:
         """Encode any reply."""
         if call.group is not None:
             reply = yield from call.group.replying()
         status, size_bytes = yield from self._encode(call.spec, reply)
-        self.accounts.count_calls(call, 1, status, sent_bytes(call.words), size_bytes, encoding_s)
+        self.accounts.count_calls(call, 1, status, sent_bytes(call.argv), size_bytes, encoding_s)
 
     # --- commands that run alone --------------------------------------------------------------------
 

@@ -70,10 +70,10 @@ _DELETIONS: Final = (b"del", b"unlink")
 def atomic_plan(session: RedisSession, spec: CommandSpec, script: kinds.Atomic) -> object:
     """Return the plan of an atomic script. One without a key runs at once."""
     if script.name is not None:
-        return PerKeyCommand(spec, script.words, script.name, may_publish=may_publish(script.words[1], script.words))
-    reply = scripts.run_here(session, spec, script.words)
+        return PerKeyCommand(spec, script.argv, script.name, may_publish=may_publish(script.argv[1], script.argv))
+    reply = scripts.run_here(session, spec, script.argv)
     return (
-        CommandTask(partial(scripts.run_with_room, session, spec, script.words, reply))
+        CommandTask(partial(scripts.run_with_room, session, spec, script.argv, reply))
         if type(reply) is scripts.NoRoom
         else reply
     )
@@ -82,10 +82,10 @@ def atomic_plan(session: RedisSession, spec: CommandSpec, script: kinds.Atomic) 
 class SplitScript:
     """One valid EVAL or EVAL_RO that is not evidently atomic."""
 
-    def __init__(self, session: RedisSession, spec: CommandSpec, words: list[bytes]) -> None:
+    def __init__(self, session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> None:
         self._session = session
         self._spec = spec
-        self._words = words
+        self._words = argv
         self._limits = session.api.clearing
         self._deadline_s = monotonic_s() + self._limits.duration_max_s
         self._cpu_s = 0.0

@@ -46,26 +46,26 @@ _TIPS: Final = {
 """They tell cluster clients which commands need every node."""
 
 
-def find(words: list[bytes]) -> CommandSpec:
+def find(argv: list[bytes]) -> CommandSpec:
     """Return the command or subcommand of a request, after a check of its arity. Raises `CommandError`."""
-    spec = TABLE.get(words[0].lower())
+    spec = TABLE.get(argv[0].lower())
     if spec is None:
         arguments = b""
-        for word in words[1:QUOTED_BYTES_MAX]:
+        for word in argv[1:QUOTED_BYTES_MAX]:
             if len(arguments) < QUOTED_BYTES_MAX:
                 arguments += b"'%b' " % word[: QUOTED_BYTES_MAX - len(arguments)]
-        name = one_line(words[0][:QUOTED_BYTES_MAX])
-        rest = one_line(arguments) + why_missing(words[0][:QUOTED_BYTES_MAX])
+        name = one_line(argv[0][:QUOTED_BYTES_MAX])
+        rest = one_line(arguments) + why_missing(argv[0][:QUOTED_BYTES_MAX])
         raise CommandError(f"ERR unknown command '{name}', with args beginning with: {rest}")
-    if spec.subcommands and len(words) > 1:
-        if words[1].lower() not in spec.subcommands:
-            name = one_line(words[1][:QUOTED_BYTES_MAX])
-            advice = why_missing(words[0] + b"|" + words[1][:QUOTED_BYTES_MAX])
+    if spec.subcommands and len(argv) > 1:
+        if argv[1].lower() not in spec.subcommands:
+            name = one_line(argv[1][:QUOTED_BYTES_MAX])
+            advice = why_missing(argv[0] + b"|" + argv[1][:QUOTED_BYTES_MAX])
             raise CommandError(f"ERR unknown subcommand '{name}'. Try {spec.name.upper()} HELP. {advice}".rstrip())
-        spec = spec.subcommands[words[1].lower()]
-    if not spec.accepts(len(words)):
+        spec = spec.subcommands[argv[1].lower()]
+    if not spec.accepts(len(argv)):
         raise ArityError(wrong_arity(spec.name))
-    if spec.keys[1] < 0 and spec.kind is CommandKind.KEYS and spec.combine is None and len(words) > spec.one_key[1]:
+    if spec.keys[1] < 0 and spec.kind is CommandKind.KEYS and spec.combine is None and len(argv) > spec.one_key[1]:
         plan.refuse()
     return spec
 
@@ -102,33 +102,33 @@ def _key_specs(spec: CommandSpec) -> tuple[object, ...]:
     return ({b"flags": flags, b"begin_search": start, b"find_keys": keys},) if first else ()
 
 
-def _command_getkeys(_session: RedisSession, *words: bytes) -> object:
-    spec = TABLE.get(words[0].lower())
+def _command_getkeys(_session: RedisSession, *argv: bytes) -> object:
+    spec = TABLE.get(argv[0].lower())
     if spec is not None and spec.subcommands:
-        spec = spec.subcommands.get(words[1].lower())
+        spec = spec.subcommands.get(argv[1].lower())
     if spec is None:
         raise CommandError("ERR Invalid command specified")
     if not _key_specs(spec):
         raise CommandError("ERR The command has no key arguments")
-    if not spec.accepts(len(words)):
+    if not spec.accepts(len(argv)):
         raise CommandError("ERR Invalid number of arguments specified for command")
     if spec.kind is CommandKind.SCRIPT:
-        count = integer(words[2])
-        return [*words[3 : 3 + count]] if 0 < count <= len(words) - 3 else []
+        count = integer(argv[2])
+        return [*argv[3 : 3 + count]] if 0 < count <= len(argv) - 3 else []
     first, last, step = spec.keys
-    return [*words[first : last + 1 or None : step]]
+    return [*argv[first : last + 1 or None : step]]
 
 
-def _command_list(_session: RedisSession, *words: bytes) -> object:
+def _command_list(_session: RedisSession, *argv: bytes) -> object:
     """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]."""
-    if not words:
+    if not argv:
         return [*_BY_FULL_NAME]
-    kind = words[1].lower() if len(words) == 3 and words[0].lower() == b"filterby" else b""
+    kind = argv[1].lower() if len(argv) == 3 and argv[0].lower() == b"filterby" else b""
     if kind == b"pattern":
-        matches = glob(words[2].lower())
+        matches = glob(argv[2].lower())
         return [name for name in _BY_FULL_NAME if matches(name)]
     if kind == b"aclcat":
-        category = "@" + one_line(words[2][:QUOTED_BYTES_MAX].lower())
+        category = "@" + one_line(argv[2][:QUOTED_BYTES_MAX].lower())
         return [name for name, spec in _BY_FULL_NAME.items() if category in _categories(spec)]
     if kind != b"module":
         raise CommandError(SYNTAX_ERROR)

@@ -46,16 +46,16 @@ _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
 _NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}")
 
 
-def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, words: list[bytes]) -> str:
+def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, argv: list[bytes]) -> str:
     """Queue a command for EXEC. Raises `CommandError`."""
     if spec.handler is refuse:
         refuse(session)
-    transaction.add(QueuedCommand(spec, words, words_bytes(words)))
+    transaction.add(QueuedCommand(spec, argv, words_bytes(argv)))
     transaction.may_write |= spec.may_write
     transaction.may_publish |= spec.kind is CommandKind.PUBLISH
-    transaction.is_cached |= spec.handler is caching and words[2].lower() == b"yes"
+    transaction.is_cached |= spec.handler is caching and argv[2].lower() == b"yes"
     if spec.kind is CommandKind.SCRIPT:  # One that is unknown may be loaded before it runs.
-        transaction.may_publish |= session.api.scripts.may_publish(words, if_unknown=True)
+        transaction.may_publish |= session.api.scripts.may_publish(argv, if_unknown=True)
     if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
         error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
         transaction.abort(error)
@@ -142,7 +142,7 @@ async def exec_(session: RedisSession) -> object:
     elif not await run.passes(watched):
         return NULL_ARRAY
     replies = await run.replies()
-    session.api.splits["exec"] += run.gathering.steps > 1
+    session.api.splits["exec"] += run.fan_out.steps > 1
     return PartialReply(replies, run.status)
 
 
@@ -181,7 +181,7 @@ class _ExecRun:
     """One EXEC, or one part of it."""
 
     def __init__(self, session: RedisSession, commands: list[QueuedCommand], stage: RequestStage) -> None:
-        self.gathering = FanOut(session, stage)
+        self.fan_out = FanOut(session, stage)
         self._announcement = DeferredPublish(session)
         self.status = 200
         self._session = session
@@ -194,7 +194,7 @@ class _ExecRun:
         session, commands = self._session, self._commands
         reused, share_count = await session.pace.run(reused_names(commands, KEYS_AT_ONCE_MAX))
         if not is_watched:
-            self.gathering.reused = reused
+            self.fan_out.reused = reused
         elif any(command.spec.kind is CommandKind.KEYS and len({*command.names()}) > 1 for command in commands):
             raise CommandError(_NOT_WATCHABLE)
         size_bytes = share_count * SHARE_BYTES + len(commands) * COMMAND_BYTES
@@ -207,16 +207,16 @@ class _ExecRun:
     async def add_all(self, is_due: Callable[[CommandSpec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run the others."""
         session = self._session
-        for place, (spec, words, _) in enumerate(self._commands):
+        for place, (spec, argv, _) in enumerate(self._commands):
             if not is_due(spec):
                 continue
             session.api.statistics.of(spec.name).replies += 1
             try:
-                reply = plan(session, spec, words)
+                reply = plan(session, spec, argv)
                 if type(reply) is CommandTask:
                     reply = await self._run_task(spec, reply)
                 if type(reply) is PerKeyCommand:
-                    reply = await (self._run_apart(reply) if self._stays_apart(reply) else self.gathering.add(reply))
+                    reply = await (self._run_apart(reply) if self._stays_apart(reply) else self.fan_out.add(reply))
             except (CommandError, RefusedError) as error:
                 reply = self.failed(error)
                 if spec.may_write and isinstance(error, RefusedError):
@@ -232,8 +232,8 @@ class _ExecRun:
         if self._is_watched:
             self._is_unwatchable = True
             return None
-        await self.gathering.run()
-        self.gathering.steps += 1
+        await self.fan_out.run()
+        self.fan_out.steps += 1
         reply = await planned.start()
         if spec.may_write:
             self._announcement.fates.add("ran")
@@ -241,7 +241,7 @@ class _ExecRun:
 
     def _stays_apart(self, command: PerKeyCommand) -> bool:
         """Return whether some owners could not run a command within an update."""
-        if command.words[0] not in OBJECTS:
+        if command.argv[0] not in OBJECTS:
             return False
         return self._session.commands.served_node().calls.cluster_version() < features.OBJECTS_IN_UPDATES
 
@@ -249,24 +249,24 @@ class _ExecRun:
         if self._is_watched:
             self._is_unwatchable = True
             return None
-        await self.gathering.run()
-        pending = await self.gathering.add(command)
-        await self.gathering.run()
+        await self.fan_out.run()
+        pending = await self.fan_out.add(command)
+        await self.fan_out.run()
         return pending
 
     async def _kept(self, reply: object) -> object:
         """Return what to keep of a reply, within the limit of all replies. An error stays one, to be counted."""
-        gathering = self.gathering
+        fan_out = self.fan_out
         if type(reply) is Publishing:
-            if reply.reply is RECEIVERS or gathering.keeps(reply_bytes(reply)):
+            if reply.reply is RECEIVERS or fan_out.keeps(reply_bytes(reply)):
                 return reply
             self._announcement.fates.add("unknown")
             self._announcement.may_have_more = True
-            return too_large(gathering.bytes_max)
+            return too_large(fan_out.bytes_max)
         pieces: list[bytes] = []
         await self._session.pace.run(encode_into(pieces, reply, self._session.protocol))
-        if not gathering.keeps(sum([len(piece) for piece in pieces])):
-            return too_large(gathering.bytes_max)
+        if not fan_out.keeps(sum([len(piece) for piece in pieces])):
+            return too_large(fan_out.bytes_max)
         return reply if type(reply) is Error else ChunkedReply(pieces)
 
     async def passes(self, watched: WatchedKey) -> bool:
@@ -275,7 +275,7 @@ class _ExecRun:
             return False
         if watched.has_other_keys or any(command.spec.splits for command in self._commands):
             raise CommandError(_NOT_WATCHABLE)
-        session, shares = self._session, self.gathering.shares
+        session, shares = self._session, self.fan_out.shares
         share = KeyShare(watched.key, UNKNOWN, [[b"exists", key_name(watched.key)]])  # No block is empty.
         shares[share.key], share.watched, database = share, watched.condition, session.database
         self._is_watched = True
@@ -283,7 +283,7 @@ class _ExecRun:
         selected, session.database = session.database, database  # A SELECT counts only if the block runs.
         if len(shares) > 1 or self._is_unwatchable:
             raise CommandError(_NOT_WATCHABLE)
-        await self.gathering.run()
+        await self.fan_out.run()
         if isinstance(share.result, RefusedError) and share.result.problem is errors.PRECONDITION_FAILED:
             return False
         if isinstance(share.result, Exception) and len(share.commands) == 1:  # No command's reply would show it.
@@ -294,7 +294,7 @@ class _ExecRun:
 
     async def replies(self) -> list[object]:
         """Run the blocks that are left, and return the reply to each command."""
-        await self.gathering.run()
+        await self.fan_out.run()
         await self._announcement.finish(self._replies)
         return await self.counted(self._replies)
 

@@ -66,13 +66,13 @@ class CommandBlock:
         self,
         window: SlidingWindow,
         spec: CommandSpec,
-        words: list[bytes],
+        argv: list[bytes],
         request: Request,
         outcome: Outcome | Exception | EncodedReply | None = None,
     ) -> None:
         self.window = window
         self.spec = spec
-        self.words = words
+        self.argv = argv
         """Its first command."""
         self.request = request
         self.outcome = outcome
@@ -112,7 +112,7 @@ class CommandBlock:
             return False
         if is_read and self.ticket is not None and self.ticket.is_cached:  # Each reply needs its own invalidation.
             return False
-        return sent_bytes(self.words) <= SHARING_BYTES_MAX
+        return sent_bytes(self.argv) <= SHARING_BYTES_MAX
 
     def is_open_ended(self) -> bool:
         """Return whether its reply can be as large as a value."""
@@ -289,7 +289,7 @@ class SlidingWindow:
             elif request.protocol:
                 seed = max([item.request.seed for item in [block, *sharing] if type(item.request) is ReadRequest])
                 request = ReadRequest(
-                    request.key, None, None, None, seed, [item.words for item in [block, *sharing]], request.protocol
+                    request.key, None, None, None, seed, [item.argv for item in [block, *sharing]], request.protocol
                 )
         now = block.started = self._commands.now()
         outcome = self._submit(block, request, now)
@@ -388,9 +388,9 @@ def _has_met_limit(outcome: Outcome) -> bool:
     return outcome.failure is Failure.TOO_LARGE or (outcome.failure is None and type(outcome.replies) is Error)
 
 
-def sent_bytes(words: list[bytes]) -> int:
+def sent_bytes(argv: list[bytes]) -> int:
     """Return the size of a command. Its largest word can be any of them, as in `SET key value EX 60`."""
     size_bytes = 0
-    for word in words:
+    for word in argv:
         size_bytes += len(word)
     return size_bytes

@@ -14,22 +14,22 @@ RECEIVERS: Final = object()
 class PerKeyCommand:
     """A command that runs on each of its keys by itself (`zephyr.redis`)."""
 
-    def __init__(self, spec: CommandSpec, words: list[bytes], name: bytes | None, *, may_publish: bool = False) -> None:
+    def __init__(self, spec: CommandSpec, argv: list[bytes], name: bytes | None, *, may_publish: bool = False) -> None:
         self.spec = spec
-        self.words = words
+        self.argv = argv
         self.name = name
         """Its key. None if it may have several, which `CommandSpec.keys` describes."""
         self.may_publish = may_publish
-        self.count = 1 if name is not None else (len(words) - 1) // spec.keys[2]
+        self.count = 1 if name is not None else (len(argv) - 1) // spec.keys[2]
 
     def shares(self) -> Iterator[tuple[bytes, list[bytes]]]:
         """Yield each key with the command that runs on it."""
-        words, step = self.words, self.spec.keys[2]
+        argv, step = self.argv, self.spec.keys[2]
         if self.name is not None:
-            yield self.name, words
+            yield self.name, argv
             return
-        for at in range(1, len(words), step):
-            yield words[at], [words[0], *words[at : at + step]]
+        for at in range(1, len(argv), step):
+            yield argv[at], [argv[0], *argv[at : at + step]]
 
 
 class MassDeletion(PerKeyCommand):
@@ -47,7 +47,7 @@ class MassDeletion(PerKeyCommand):
         """Yield each key. A plain write needs no command."""
         for part in self._parts:
             for name in part:
-                yield name, self.words
+                yield name, self.argv
 
 
 class CommandTask:

@@ -127,8 +127,8 @@ class RespParser:
     def _first_words(self) -> tuple[bytes, ...]:
         if self._refusal is not None:
             return self._refusal.skipped
-        words = self._words[:2] if self._packed is None else [self._packed.name]
-        return tuple([word[:NAME_BYTES_MAX] for word in words])
+        argv = self._words[:2] if self._packed is None else [self._packed.name]
+        return tuple([word[:NAME_BYTES_MAX] for word in argv])
 
     def unpacking_bytes(self) -> int:
         """Return how much the unfinished command will grow by if it is `unpacked`, as in a transaction."""
@@ -152,7 +152,7 @@ class RespParser:
 
         `_array` gets all that is unusual or wrong. Compiled, a regular expression takes three times as long.
         """
-        start, words = at, []
+        start, argv = at, []
         try:
             count: i64 = data[at + 1] - _ZERO
             if not 0 < count <= 9 or data[at + 2] != _CR or data[at + 3] != _LF:
@@ -170,13 +170,13 @@ class RespParser:
                     return 0
                 if data[end] != _CR or data[end + 1] != _LF:
                     return 0
-                words.append(data[at + 2 : end])
+                argv.append(data[at + 2 : end])
                 at = end + 2
         except IndexError:  # The data ends within a header or a line end.
             return 0
         if at - start > self._bytes_max // 2:
             return 0
-        self.commands.append(words)
+        self.commands.append(argv)
         return at
 
     def _array(self, data: bytes, at: int) -> int:
@@ -242,16 +242,16 @@ class RespParser:
             self._words, self._packed, self._refusal, self.size_bytes = [], None, None, 0
 
     def _keep_word(self, word: bytes) -> None:
-        words, packed = self._words, self._packed
+        argv, packed = self._words, self._packed
         if packed is not None:
-            words.append(word)
-            if len(words) == PART_KEYS_MAX or not self._words_left:
-                packed.add(words)
+            argv.append(word)
+            if len(argv) == PART_KEYS_MAX or not self._words_left:
+                packed.add(argv)
                 self._words, self.size_bytes = [], WORD_OVERHEAD_BYTES + packed.size_bytes
-        elif self._words_left > PART_KEYS_MAX and not words and word.lower() in _DELETIONS:
+        elif self._words_left > PART_KEYS_MAX and not argv and word.lower() in _DELETIONS:
             self._packed = PackedKeys(word)
         else:
-            words.append(word)
+            argv.append(word)
 
     def _inline(self, data: bytes, at: int) -> int:
         if data[at] == _TLS_HANDSHAKE:
@@ -277,20 +277,20 @@ def _protocol_error(detail: str) -> Error:
     return Error(f"ERR Protocol error: {detail}", MALFORMED.name)
 
 
-def words_bytes(words: list[bytes]) -> int:
+def words_bytes(argv: list[bytes]) -> int:
     """Return the memory of a parsed command."""
-    return sum(map(len, words)) + WORD_OVERHEAD_BYTES * (len(words) + 1)
+    return sum(map(len, argv)) + WORD_OVERHEAD_BYTES * (len(argv) + 1)
 
 
 def unpacked(keys: PackedKeys, bytes_max: int) -> list[bytes]:
     """Return the words of a long deletion. Raises `CommandError` if they need more memory than `bytes_max`."""
-    words, size_bytes = [keys.name], 0
+    argv, size_bytes = [keys.name], 0
     for part in keys.parts():
-        words += part
+        argv += part
         size_bytes += words_bytes(part) - WORD_OVERHEAD_BYTES
         if size_bytes > bytes_max:
             raise TooLargeError(f"ERR the command is larger than {bytes_max} bytes; send it without MULTI")
-    return words
+    return argv
 
 
 def _count(header: bytes) -> int:
@@ -311,15 +311,15 @@ def _size(header: bytes) -> int:
 
 def _inline_words(line: bytes) -> list[bytes]:
     """Split a line at white space. A word may end with a part in quotes, as in redis-cli."""
-    words, at = [], 0
+    argv, at = [], 0
     while at < len(line):
         found = _INLINE_WORD.match(line, at)
         if found is None:
             raise RespProtocolError("unbalanced quotes in request")
         plain, double, single = found.groups(b"")
-        words.append(plain + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
+        argv.append(plain + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
         at = found.end()
-    return words
+    return argv
 
 
 def _unescaped(escape: re.Match[bytes]) -> bytes:

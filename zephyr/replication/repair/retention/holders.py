@@ -52,7 +52,7 @@ class CopyHolders:
 
     def __init__(self, node_id: NodeId, store: Store, ring: AnyRing) -> None:
         self.stage = RetentionStage.ROOMY
-        self.census_number = 0
+        self.scan_number = 0
         """Rises whenever a census must begin."""
         self.version = NO_RING
         """Version of the first ring with the current owners, in their current order."""
@@ -79,7 +79,7 @@ class CopyHolders:
             self.version = version
             self.doubt()
 
-    def answer_census(self) -> None:
+    def answer_scan(self) -> None:
         """Prepare for another owner to rely on this node's copies."""
         if self._has_former_order:
             self.doubt()
@@ -91,7 +91,7 @@ class CopyHolders:
         which are the best guess.
         """
         if self._store.is_nearly_full and self._has_surplus() and not self._is_for_reads:
-            self._begin_census()
+            self._begin_scan()
         else:
             self._forget()
 
@@ -104,7 +104,7 @@ class CopyHolders:
         """Begin a census, unless surplus copies are known or healing keeps its own count. Return whether one began."""
         if self.stage is not RetentionStage.ROOMY and (not self._is_for_reads or self._has_surplus()):
             return False
-        self._begin_census()
+        self._begin_scan()
         self._surplus.write_bytes_left = self._store.memory.headroom_bytes
         return True
 
@@ -121,12 +121,12 @@ class CopyHolders:
         surplus = self._store.memory.surplus
         return surplus is not None and surplus.front() is not None
 
-    def _begin_census(self) -> None:
+    def _begin_scan(self) -> None:
         self.stage, self._surplus = RetentionStage.COUNTING, self._store.memory.new_surplus()
-        self.census_number += 1
+        self.scan_number += 1
         self._has_former_order = False
 
-    def end_census(self) -> None:
+    def end_scan(self) -> None:
         """Let the store evict the surplus copies that were found."""
         self._surplus.fix_cold()
         self.stage, self._store.memory.surplus = RetentionStage.KNOWN, self._surplus
@@ -137,7 +137,7 @@ class CopyHolders:
         if entries and self._is_for_reads:
             self._forget()
         if self.stage is RetentionStage.ROOMY and entries and not self._store.memory.has_ample_room(entries):
-            self._begin_census()
+            self._begin_scan()
         return self.stage is not RetentionStage.COUNTING
 
     def see(self, source: NodeId, version: RingVersion, parts: list[SlotPart]) -> None:

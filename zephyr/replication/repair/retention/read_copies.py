@@ -35,10 +35,10 @@ class ReadCopies:
         self._holders = holders
         self._refusals: dict[int, int] = {}
         """By the hash of the key. Python's hash differs between runs, but no result."""
-        self._next_census_s = -inf
+        self._next_scan_s = -inf
 
     @property
-    def awaits_census(self) -> bool:
+    def awaits_scan(self) -> bool:
         """Whether a refused copy may find room soon."""
         return self._holders.stage is RetentionStage.COUNTING
 
@@ -52,16 +52,16 @@ class ReadCopies:
             return True
         refusals = self._refusals.pop(hash(key), 0)
         store.uses.set_clock(self._clock.now_unix_ms(now.unix_ms))
-        if self.awaits_census:  # The store's list is in doubt.
+        if self.awaits_scan:  # The store's list is in doubt.
             has_room = store.memory.clear_for_extra(key, record, b"", None, is_third=False)
         else:
             has_room = store.memory.clear_for_read(key, record, is_steady=refusals >= STEADY_REFUSALS)
         if has_room:
             return True
         store.refuse(slot, key, record_version(record))
-        if not self.awaits_census and now.monotonic_s >= self._next_census_s and self._holders.count_for_reads():
-            self._next_census_s = now.monotonic_s + max(CENSUS_PAUSE_MIN_S, CENSUS_PAUSE_PER_ENTRY_S * store.items)
+        if not self.awaits_scan and now.monotonic_s >= self._next_scan_s and self._holders.count_for_reads():
+            self._next_scan_s = now.monotonic_s + max(CENSUS_PAUSE_MIN_S, CENSUS_PAUSE_PER_ENTRY_S * store.items)
         if len(self._refusals) >= REFUSED_KEYS_MAX:
             self._refusals.clear()
-        self._refusals[hash(key)] = refusals if self.awaits_census else refusals + 1
+        self._refusals[hash(key)] = refusals if self.awaits_scan else refusals + 1
         return False

@@ -54,14 +54,14 @@ class SurplusScan:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work, while the census is running."""
-        if self._number != self._holders.census_number or self._cursor < SLOTS or not self._is_merged:
+        if self._number != self._holders.scan_number or self._cursor < SLOTS or not self._is_merged:
             return -inf
         return min((listing.caller.due_s for listing in self._listings.values()), default=-inf)
 
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Assign the next slots. When all are assigned, ask for the next pages."""
-        if self._number != self._holders.census_number:
-            self._number, self._cursor, self._listings = self._holders.census_number, 0, {}
+        if self._number != self._holders.scan_number:
+            self._number, self._cursor, self._listings = self._holders.scan_number, 0, {}
         if self._cursor < SLOTS:
             self._scan()
             return []
@@ -73,7 +73,7 @@ class SurplusScan:
             elif listing.caller.is_due(now):
                 effects.append(listing.caller.call(node_id, listing.request(), partial(self._take_page, listing), now))
         if not self._listings and self._is_merged:
-            self._holders.end_census()
+            self._holders.end_scan()
         return effects
 
     def _scan(self) -> None:
@@ -86,7 +86,7 @@ class SurplusScan:
 
     def _take_page(self, listing: _VersionListing, event: PeerAnswered, now: Instant) -> None:
         """Note a page of versions. It counts only if the member knows the current owners."""
-        if self._listings.get(listing.source) is not listing or self._number != self._holders.census_number:
+        if self._listings.get(listing.source) is not listing or self._number != self._holders.scan_number:
             return
         listing.take(event, now)
         if listing.version < self._holders.version:

@@ -150,7 +150,7 @@ class UseReports:
                 continue
             if read_copies.admit(slot, key, record, now):
                 transfers.take(slot, key, record, now, is_needed=True, used_ms=now.unix_ms)
-            elif read_copies.awaits_census:
+            elif read_copies.awaits_scan:
                 return Refusal(Status.OVERLOADED)
         return Done()
 
