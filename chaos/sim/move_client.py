@@ -132,7 +132,7 @@ class MoveClient:
             return _Sent(key, now_s, None) if request.kind == "delete" or b"del" in names else None
         _, name, expires, payload, *_ = request.commands[0]
         if reference := reference_in(request.commands):
-            body = find_body(self._simulation, reference.key, reference.step)
+            body = find_body(self._simulation, reference.key, reference.delta)
             return _Sent(key, now_s, _UNSEEN if body is None else body_content(reference.kind.name, body), int(expires))
         draft = Draft(None, 0, self._simulation.settings.value_max)
         run_block(draft, [[b"restore", name, b"0", payload]], None)

@@ -3,7 +3,7 @@
 import random
 from dataclasses import replace
 
-from witnesses import SETTINGS, Etcd, Gossip, at, member, ring
+from membership_sources import SETTINGS, Etcd, Gossip, at, member, ring
 
 from zephyr.membership.proposals import (
     RingProposer,

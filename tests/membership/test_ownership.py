@@ -4,7 +4,7 @@ from dataclasses import replace
 from math import inf
 
 import pytest
-from witnesses import SETTINGS, Etcd, Gossip, at, ring
+from membership_sources import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import SILENCE_MIN_S, confirmed_for_s
 from zephyr.membership.ownership import SPARE_MEMBERS, OwnershipLease

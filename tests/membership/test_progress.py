@@ -3,7 +3,7 @@
 from math import inf
 
 import pytest
-from witnesses import Gossip, at
+from membership_sources import Gossip, at
 
 from zephyr.membership.progress import (
     ASK_ONCE_PAUSE_S,

@@ -1,8 +1,8 @@
 """When a member proposes a change of the ring, and which."""
 
 import pytest
+from membership_sources import SETTINGS, SHAPE, member, ring
 from proposers import COPY, IDS, SWITCH, Side, changing
-from witnesses import SETTINGS, SHAPE, member, ring
 
 from zephyr.etcd.lease import absent_max_s
 from zephyr.membership.proposals import (

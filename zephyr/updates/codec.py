@@ -81,7 +81,7 @@ def decode_block(packed: bytes) -> Block:
 def revision_to_borrow(request: UpdateRequest) -> tuple[Key, bytes] | None:
     """Return the other key and the step of a large collection that an update refers to, and does not have yet."""
     reference = reference_in(request.commands)
-    return None if reference is None or request.borrowed is not None else (reference.key, reference.step)
+    return None if reference is None or request.borrowed is not None else (reference.key, reference.delta)
 
 
 def is_lending(request: UpdateRequest) -> bool:

@@ -1,7 +1,7 @@
 """How an order of an operator gets into the ring's record."""
 
+from membership_sources import SETTINGS, Etcd, Gossip, at, ring
 from proposers import COPY, IDS, SWITCH, Side, changing
-from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import confirmed_for_s
 from zephyr.membership.admin_commands import PendingAdminCommands
