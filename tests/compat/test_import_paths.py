@@ -3,12 +3,16 @@
 import subprocess
 import sys
 from importlib import import_module
+from types import SimpleNamespace
 
 import pytest
 
 from tools.public_names import DEFINITIONS, IMPORT_PATHS, released_definitions, released_import_paths
 from zephyr.compat.moved import SUCCESSORS
 from zephyr.compat.renamed import RENAMED
+from zephyr.compat.renamed_attributes import RENAMED_ATTRIBUTES
+from zephyr.protocol.model import Outcome
+from zephyr.ring.record import ReplicationConfig, first_record
 
 DELETED = {"zephyr.api.resp.commands._tracking": {"receiver_of", "take_invalidations"}}
 """Internals that no document offered, and that have no successor."""
@@ -46,6 +50,21 @@ def test_no_old_name_has_a_new_meaning_in_its_module():
         module = import_module(f"zephyr.{path}")
         for old, new in names.items():
             assert getattr(module, old) is vars(module)[new], (path, old)
+
+
+def test_each_renamed_attribute_has_a_property_with_its_old_name():
+    for path, names in RENAMED_ATTRIBUTES.items():
+        module, _, name = path.rpartition(".")
+        owner = vars(import_module(f"zephyr.{module}"))[name]
+        for old, new in names.items():
+            assert vars(owner)[old].fget(SimpleNamespace(**{new: path})) == path
+
+
+def test_an_attribute_is_read_and_written_by_its_old_name():
+    outcome, config = Outcome(), ReplicationConfig(3, 16, 1)
+    outcome.ending = b"expired"
+    assert outcome.ending == outcome.removal == b"expired"
+    assert first_record(1, [], config, "n1", "").shape == config
 
 
 def test_the_tables_point_to_modules_of_today():

@@ -2,7 +2,7 @@
 
 Importing a module that is gone gives its first successor in `SUCCESSORS`. A name that a module lacks is looked up in
 `RENAMED` and in the successors, when it is first used. A package that is gone becomes an empty one, because an alias
-would load each submodule a second time, with different classes.
+would load each submodule a second time, with different classes. The old name of an attribute becomes a property.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from typing import Any
 
 from zephyr.compat.moved import SUCCESSORS
 from zephyr.compat.renamed import RENAMED
+from zephyr.compat.renamed_attributes import RENAMED_ATTRIBUTES
 
 PREFIX = "zephyr."
-_CHANGED = frozenset(PREFIX + name for name in (*SUCCESSORS, *RENAMED))
+_CLASS_MODULES = tuple(name.rpartition(".")[0] for name in RENAMED_ATTRIBUTES)
+_CHANGED = frozenset(PREFIX + name for name in (*SUCCESSORS, *RENAMED, *_CLASS_MODULES))
 _PACKAGES = frozenset(name.rpartition(".")[0] for name in SUCCESSORS)
 
 
@@ -44,6 +46,20 @@ class _MissingNames:
 
 def _forward_missing_names(module: ModuleType, successors: Sequence[str]) -> None:
     vars(module).setdefault("__getattr__", _MissingNames(module)).searched.update(dict.fromkeys(successors))
+
+
+def _alias(name: str) -> property:
+    return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
+
+
+def _alias_renamed_attributes() -> None:
+    """Add the old names to the classes that are defined by now."""
+    for path, names in RENAMED_ATTRIBUTES.items():
+        module_name, _, class_name = path.rpartition(".")
+        module = sys.modules.get(PREFIX + module_name)
+        if module is not None and (owner := vars(module).get(class_name)) is not None:
+            for old in names.keys() - vars(owner).keys():
+                setattr(owner, old, _alias(names[old]))
 
 
 def _is_compiled(module: ModuleType) -> bool:
@@ -89,6 +105,7 @@ class _ChangedLoader:
         for name in _CHANGED if _is_compiled(module) else (module.__name__,):
             if (loaded := sys.modules.get(name)) is not None and "__getattr__" not in vars(loaded):
                 _forward_missing_names(loaded, SUCCESSORS.get(name.removeprefix(PREFIX), ()))
+        _alias_renamed_attributes()
 
 
 class _Finder:
