@@ -1,1 +1,10 @@
-"""What the parts of a node, and nodes among each other, exchange: types, messages and their limits."""
+"""The types, messages and limits that nodes exchange, internally and with each other.
+
+Start with `events`, the inputs and outputs of the sans-I/O core, and `operations`, the RPCs between nodes.
+
+    shared types     model, requests, envelopes, plain, keys, key_types, member
+    peer RPC         peer (frame layout), frames (codec), operations, calls (dispatch), limits
+    other messages   gossip, pubsub, pages, loss_report
+    compatibility    versions, features, identity
+    secret files     keyring, tokens
+"""

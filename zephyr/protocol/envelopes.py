@@ -1,4 +1,4 @@
-"""The values that each call between two nodes passes through. They are plain classes, so that they are compiled."""
+"""The effects, events and frames that carry a peer call. They are plain classes, so that mypyc can compile them."""
 
 # ruff: noqa: PLR0917  # A constructor takes the fields in their order.
 
@@ -34,7 +34,7 @@ class SendPeer(Plain):
         self.arguments = arguments
         """msgpack values, mostly bytes."""
         self.deadline_s = deadline_s
-        """Monotonic second after which the answer is useless."""
+        """Monotonic second after which the reply is useless."""
         self.ring_version = ring_version
         """Version of the ring by which this peer was chosen. Empty: the ring in use when the call leaves."""
 
@@ -79,7 +79,7 @@ class CompleteRequest(Plain):
 
 @final
 class Request(Plain):
-    """One call."""
+    """The frame that carries a call to a peer."""
 
     FIELDS: ClassVar[tuple[str, ...]] = ("call_id", "operation", "ring_version", "allowance_ms", "arguments")
 
@@ -98,7 +98,7 @@ class Request(Plain):
 
 @final
 class Reply(Plain):
-    """The answer to one call."""
+    """The frame that carries the result of a call back to the caller."""
 
     FIELDS: ClassVar[tuple[str, ...]] = ("call_id", "status", "payload")
 

@@ -1,11 +1,11 @@
 """All events and effects of a node: the inputs and outputs of `Node.handle`.
 
-An event is something that happened, such as a received packet or a lost connection. An effect is an order to the shell,
-such as a packet to send. Both are plain values. Names of events are in the past tense, names of effects in the
-imperative.
+The core is a sans-I/O state machine. An event is something that happened, such as a received packet or a lost
+connection. An effect is an instruction to the I/O shell (`zephyr.runtime`), such as a packet to send. Both are plain
+values. Names of events are in the past tense, names of effects in the imperative.
 
-Adapters only translate between these values and the network. Answers of etcd and packets of peers arrive undecided, and
-the core interprets them.
+Adapters only translate between these values and the network. Only the core interprets etcd's responses and peers'
+packets.
 
 Client requests use typed methods of `zephyr.node.node.Node` instead. Of the types here, they only use `SendPeer`,
 `CompleteRequest` and `CompleteQuery`.
@@ -35,7 +35,7 @@ from zephyr.protocol.model import (
 
 
 class Started(Struct, frozen=True):
-    """The shell has bound its sockets, and can carry out effects. This is the first event, and occurs exactly once."""
+    """The shell has bound its sockets, and can execute effects. This is the first event, and occurs exactly once."""
 
 
 class TimerFired(Struct, frozen=True):
@@ -43,7 +43,7 @@ class TimerFired(Struct, frozen=True):
 
 
 class LeaveRequested(Struct, frozen=True):
-    """This node was asked to leave the cluster in good order."""
+    """This node was asked to leave the cluster gracefully."""
 
     serve_s: float
     """Seconds for which the node continues to serve, so that load balancers notice."""
@@ -60,13 +60,13 @@ class Departure(Struct, frozen=True, omit_defaults=True):
     """Text of the last ring record that the node knew."""
     saved_unix_ms: int
     epoch: int = 0
-    """That of the process that saved. Release 0.3 wrote none."""
+    """The generation of the process that saved. Release 0.3 wrote none."""
     loss_reports: bytes = b""
     """The cluster's reports of lost data (`zephyr.protocol.loss_report`)."""
 
 
 class StateFound(Struct, frozen=True):
-    """This node starts with a state file. The event comes before any answer of etcd or of a peer."""
+    """This node starts with a state file. The event comes before any reply from etcd or from a peer."""
 
     departure: Departure
 
@@ -75,7 +75,7 @@ class StateSpent(Struct, frozen=True):
     """A `SpendState` has ended."""
 
     error: str = ""
-    """Why a later life may still find the file; empty if none can."""
+    """Why a later process may still find the file; empty if none can."""
 
 
 class StateSaved(Struct, frozen=True):
@@ -89,7 +89,7 @@ class StopRequested(Struct, frozen=True):
     """An operator wants all members to save and stop. `Node.stop_objection` was empty."""
 
     hold: bool = False
-    """Whether each of them waits for its signal before it exits."""
+    """Whether each member waits for its signal before it exits."""
     force: bool = False
     """Whether members without a state folder stop too, and lose their data."""
 
@@ -101,7 +101,7 @@ class EvictionRequested(Struct, frozen=True):
 
 
 class DrainRequested(Struct, frozen=True):
-    """An operator wants a member to own nothing, or ends such an order. `Node.drain_objection` was empty."""
+    """An operator wants to drain a member of its slots, or to undo that. `Node.drain_objection` was empty."""
 
     node_id: NodeId
     is_drained: bool
@@ -194,7 +194,7 @@ class EtcdTransactionDone(Struct, frozen=True):
 
 
 class EtcdCallFailed(Struct, frozen=True):
-    """An etcd call got an error or no answer."""
+    """An etcd call got an error or no reply."""
 
     effect: EtcdEffect
     reason: str
@@ -234,7 +234,7 @@ class PeerRefused(Struct, frozen=True):
 
     node_id: NodeId
     epoch: int
-    """Boot epoch of the process at the other end of that connection."""
+    """Generation of the process at the other end of that connection."""
 
 
 # --- events: gossip ---------------------------------------------------------------------------------
@@ -244,7 +244,7 @@ class DatagramReceived(Struct, frozen=True):
     """An authentic packet arrived by UDP, or over an open peer connection."""
 
     source: Address
-    """Address for answers. Empty if the packet came over a peer connection."""
+    """Address for replies. Empty if the packet came over a peer connection."""
     packet: Packet
 
 
@@ -256,14 +256,14 @@ class StreamReceived(Struct, frozen=True):
 
 
 class StreamReplied(Struct, frozen=True):
-    """The answer to an `OpenStream` arrived."""
+    """The reply to an `OpenStream` arrived."""
 
     stream_id: int
     packet: Packet
 
 
 class StreamFailed(Struct, frozen=True):
-    """An `OpenStream` got no authentic answer within its deadline."""
+    """An `OpenStream` got no authentic reply within its deadline."""
 
     stream_id: int
     reason: str
@@ -308,7 +308,7 @@ Event: TypeAlias = ShellEvent | OperatorEvent | EtcdEvent | PeerEvent | GossipEv
 
 # --- effects: etcd ----------------------------------------------------------------------------------
 # Each effect is one call with a deadline (`Settings.etcd_timeout`), and one event answers it: its own, or
-# EtcdCallFailed. Only a watch has several answers: a stream of EtcdWatched, and one EtcdWatchEnded.
+# EtcdCallFailed. Only a watch has several replies: a stream of EtcdWatched, and one EtcdWatchEnded.
 
 
 class ReadSnapshot(Struct, frozen=True):
@@ -367,7 +367,7 @@ class SetPeers(Struct, frozen=True):
 
 
 class CompleteQuery(Struct):
-    """Answer the listing or the explanation with this id."""
+    """Complete the coverage query with this id: a scan, an explanation, an inspection or a sample."""
 
     request_id: int
     result: SurveyResult
@@ -450,20 +450,20 @@ class Note(Struct, frozen=True):
 
 
 class SpendState(Struct, frozen=True):
-    """Remove the file that this life has loaded, durably -> StateSpent, also after a failure.
+    """Remove the file that this process has loaded, durably -> StateSpent, also after a failure.
 
-    A file that this life has saved is never removed.
+    A file that this process has saved is never removed.
     """
 
 
 class SaveState(Struct, frozen=True):
-    """Write the state file -> StateSaved, also after a failure. This life acknowledges no more writes."""
+    """Write the state file -> StateSaved, also after a failure. This process acknowledges no more writes."""
 
     departure: Departure
 
 
 class Stop(Struct, frozen=True):
-    """End the program. The exit code is 0 after a normal leave, and not 0 if the node cannot continue."""
+    """Exit the process. The exit code is 0 after a normal leave, and not 0 if the node cannot continue."""
 
     exit_code: int
     reason: str

@@ -1,4 +1,4 @@
-"""The table of features: each name stands for the first cluster version that has it (`zephyr.protocol.versions`).
+"""Feature gates: each constant is the first cluster version that has the feature (`zephyr.protocol.versions`).
 
 Other modules ask `calls.has(features.RECALL)`, or compare a version with a name. None of them knows a number, except
 for the declarations of Redis commands and types.
@@ -14,7 +14,7 @@ GROWING_MESSAGES: Final = 2
 """Gossip and peers skip the fields that they do not know, so members can announce more of themselves."""
 PEER_TLS: Final = 2
 PEER_PAGES: Final = 2
-"""Admin pages travel on peer links."""
+"""Nodes read each other's admin endpoints over peer links."""
 CLOCK_READINGS: Final = 2
 DATABASES: Final = 2
 """Databases other than 0."""
@@ -30,9 +30,9 @@ USE_TIMES: Final = 2
 # --- release 0.3 ------------------------------------------------------------------------------------------
 
 RECALL: Final = 3
-"""An updated record names its origin, and replicas tell what rounds have built on. So a plain write applies once."""
+"""An updated record names its origin, and replicas report what Paxos rounds built on, so a plain write applies once."""
 MERKLE_REPAIR: Final = 3
-"""Owners compare trees of digests, and send packed pages of ranges."""
+"""Anti-entropy compares Merkle trees, and owners send packed pages of ranges."""
 MARKED_HINTS: Final = 3
 """The target can tell a hint from a read repair."""
 ABSENCES: Final = 3
@@ -44,7 +44,7 @@ RANKED_SCANS: Final = 3
 """A scan can continue inside a large slot, and can name the slots that it wants."""
 PUBSUB: Final = 3
 SLOT_MAPS: Final = 3
-"""Nodes tell each other what they tell the clients of Redis Cluster."""
+"""Nodes tell each other which slot map they give to Redis Cluster clients."""
 FULL_SCRIPTS: Final = 3
 """Scripts have Lua's libraries, the types of RESP3 and EVAL_RO."""
 DATABASES_BY_HTTP: Final = 3
@@ -52,7 +52,7 @@ DATABASES_BY_HTTP: Final = 3
 # --- release 0.4 ------------------------------------------------------------------------------------------
 
 CUTS: Final = 4
-"""A step of a large sorted set may remove a range by its ranks."""
+"""A delta of a large sorted set may remove a range by its ranks."""
 LENDING: Final = 4
 """RENAME and COPY pass a large body by reference, with the command LEND."""
 PROLONGED_UPDATES: Final = 4
@@ -60,15 +60,15 @@ PROLONGED_UPDATES: Final = 4
 BROWSING: Final = 4
 """Owners describe, preview and sample their keys for `/debug`."""
 FAREWELLS: Final = 4
-"""A node that stops in good order tells the others where its messages end."""
+"""A node that shuts down gracefully tells its peers where its stream of publications ends."""
 STOPS_AT_ANY_STEP: Final = 4
 """A full stop may begin during a change of the ring, or during an earlier full stop."""
 SCRIPT_PATTERNS: Final = 4
 """Scripts have string patterns and `pcall`."""
 SHORT_ROUNDS: Final = 4
-"""An owner promises and accepts in one call, so that most updates take one round trip."""
+"""An owner handles Paxos's prepare and accept in one call, so that most updates take one round trip."""
 ENDINGS: Final = 4
-"""Marks and the tombstones of updates tell why their key has no value."""
+"""Version floors and the tombstones of updates carry the cause of the key's removal."""
 READINESS_REPORTS: Final = 4
 """Nodes tell those with a Sentinel port whether they are ready."""
 

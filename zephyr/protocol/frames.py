@@ -1,7 +1,7 @@
-"""The frames of `zephyr.protocol.peer` as bytes: this module encodes and decodes them.
+"""The codec for the length-prefixed msgpack frames that `zephyr.protocol.peer` defines.
 
-It decides whether data is a frame of this protocol, and which values the frame contains. It does not decide what a
-frame means for the cluster, and has no socket or clock.
+The codec decides whether data is a frame of this protocol, and which values the frame contains. It does not decide what
+a frame means for the cluster, and has no socket or clock.
 
 Invariants:
 
@@ -108,7 +108,7 @@ class FrameDecoder:
         return bool(self._held)
 
     def held_bytes(self) -> int:
-        """Return the size of that part."""
+        """Return the size of the incomplete frame."""
         return len(self._held)
 
     def feed(self, data: bytes) -> list[Frame]:

@@ -1,16 +1,17 @@
-"""The messages of gossip: everything that one member can send to another.
+"""The gossip messages: SWIM's probes and state changes, Lifeguard's nack, and push-pull sync as in memberlist.
 
-A message is a plain tuple, because a large cluster builds and reads thousands of messages in a second.
-`zephyr.gossip.codec` converts messages to bytes, and `zephyr.gossip.swim` acts on them.
+`Exit` is our addition: it reports evidence that a process has exited. A message is a plain tuple, because a large
+cluster builds and reads thousands of messages in a second. `zephyr.gossip.codec` converts messages to bytes, and
+`zephyr.gossip.swim` acts on them.
 
 The declarations are the wire format. To extend it, append a field with a default, or add a row to `MESSAGE_TYPES`.
 From cluster version 2 on, older nodes skip both.
 
 Two numbers order the statements about a member:
 
-- The boot epoch orders the *lives* of one id. A life is one run of a process with this id.
-- The incarnation orders the statements about one life. Only that life itself raises it (SWIM, Das et al. 2002, section
-  4.2).
+- `epoch` orders the generations of one id. A generation is one run of a process with this id.
+- `incarnation` orders the statements about one generation. Only the member itself raises it (SWIM, Das et al. 2002,
+  section 4.2).
 """
 
 from __future__ import annotations
@@ -29,12 +30,11 @@ Count: TypeAlias = Annotated[int, COUNT_MAX]
 LagMs: TypeAlias = Annotated[int, LAG_MS_MAX]
 Payload: TypeAlias = Annotated[bytes, PAYLOAD_BYTES_MAX]
 GossipState: TypeAlias = Literal["alive", "suspect", "dead", "left"]
-"""State of a member as gossip sees it. *Left* is the member's own last statement; *dead* is a conclusion of the
-others."""
+"""State of a member as gossip sees it. A member announces `left` itself; `dead` is declared by other members."""
 
 
 class Ping(NamedTuple):
-    """A question whether the target runs. The target sends an `Ack` to the address that the packet came from."""
+    """A direct probe. The target sends an `Ack` to the address that the packet came from."""
 
     sequence: Count
     target: NodeId
@@ -42,7 +42,7 @@ class Ping(NamedTuple):
 
 
 class Ack(NamedTuple):
-    """The answer to a `Ping`. A helper also sends it to the asker when the target has answered the helper."""
+    """The reply to a `Ping`. In an indirect probe, the helper relays it from the target to the prober."""
 
     sequence: Count
     payload: Payload
@@ -52,27 +52,27 @@ class Ack(NamedTuple):
 
 
 class PingRequest(NamedTuple):
-    """A request to ping the target. The helper passes the target's `Ack` on, or sends a `Nack` in time."""
+    """SWIM's indirect probe: a helper pings the target, and relays its `Ack` or sends a `Nack` in time."""
 
     sequence: Count
     target: Member
 
 
 class Nack(NamedTuple):
-    """A helper's report that the target did not answer in time. It also shows the asker that its own network works."""
+    """A helper's report that the target did not answer in time. It also shows the prober that its own network works."""
 
     sequence: Count
 
 
 class Alive(NamedTuple):
-    """A member's statement about itself: it is alive, with these data."""
+    """A member announces itself, or refutes a suspicion with a higher incarnation."""
 
     member: Member
     incarnation: Count
 
 
 class Suspect(NamedTuple):
-    """The accuser got no answer from that life of the member."""
+    """The accuser suspects this generation of the member, because it got no reply."""
 
     id: NodeId
     epoch: Count
@@ -81,7 +81,7 @@ class Suspect(NamedTuple):
 
 
 class Exit(NamedTuple):
-    """The observer's connection to that life of the member ended, and the next connection was refused."""
+    """The observer's connection to this generation of the member ended, and the next connection was refused."""
 
     id: NodeId
     epoch: Count
@@ -89,7 +89,7 @@ class Exit(NamedTuple):
 
 
 class Dead(NamedTuple):
-    """That life of the member did not refute a suspicion in time."""
+    """This generation of the member did not refute a suspicion in time."""
 
     id: NodeId
     epoch: Count
@@ -98,7 +98,7 @@ class Dead(NamedTuple):
 
 
 class Left(NamedTuple):
-    """That life of the member said that it leaves."""
+    """This generation of the member has announced a graceful leave."""
 
     id: NodeId
     epoch: Count
@@ -145,7 +145,7 @@ class Packet(NamedTuple):
 
     sender: NodeId
     epoch: Count
-    """Boot epoch of the sender."""
+    """Generation of the sender."""
     messages: tuple[GossipMessage, ...]
     size_bytes: int = 0
     """Size of the whole packet as it arrived."""

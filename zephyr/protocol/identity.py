@@ -1,6 +1,7 @@
 """Which cluster a node belongs to, and which version of the formats it sends.
 
-Membership decides the identity. Gossip packets and peer hellos carry it, and both transports apply `ClusterIdentity.admits`.
+Membership decides the identity. Gossip packets and peer hellos carry it, and both transports apply
+`ClusterIdentity.admits`.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class ForeignClusterError(WireError):
 
 
 class ClusterIdentity(Struct, frozen=True):
-    """What a node knows about its cluster. The defaults are those of a node without a ring."""
+    """The ids and version by which a node accepts or refuses senders. The defaults are for a node without a ring."""
 
     version: int = 1
     """The cluster version. A node sends this version's formats, and reads all that it knows."""

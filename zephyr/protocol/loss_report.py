@@ -1,4 +1,4 @@
-"""Reports of lost data: what they say, how they merge, and their bytes.
+"""Reports of lost data: their content, how they merge, and their encoding.
 
 Each owner finds only the losses of its own slots (`zephyr.replication.loss`). `merge_reports` joins these findings into
 one report for each incident. Neither their order nor a repetition changes the result, so all members come to the same
@@ -33,19 +33,19 @@ assert REPORTS_MAX * REPORT_BYTES_MAX + RING_RECORD_BYTES_MAX < SHARED_BYTES_MAX
 
 
 class LossReport(Struct, frozen=True):
-    """One incident."""
+    """One incident of data loss: when it was found, which owners were missing, and which slots it affects."""
 
     first_unix_ms: int
     last_unix_ms: int
     """Times of the first and the last finding."""
     nodes: tuple[NodeId, ...]
-    """The owners whose copies were missing, sorted. Empty if all members had left before any of today's started."""
+    """The owners whose copies were missing, sorted. Empty if all members had left before any current one started."""
     affected: int
     """The slots that had too few copies left to be sure of every acknowledged write."""
     emptied: int = 0
-    """Those of them of which no copy was found."""
+    """The affected slots of which no copy was found."""
     survived: int = 0
-    """Those of `emptied` with an owner that turned out to be only cut off or paused."""
+    """The `emptied` slots with an owner that turned out to be only cut off or paused."""
 
     @property
     def lost(self) -> int:
@@ -62,7 +62,7 @@ class LossReport(Struct, frozen=True):
         return "lost" if self.lost >> slot & 1 else "at-risk" if self.affected >> slot & 1 else ""
 
     def summary(self) -> str:
-        """Return the sentence for people. Health, the log, `zephyr explain` and `/debug` all show this one."""
+        """Return a one-sentence summary. Health, the log, `zephyr explain` and `/debug` all show it."""
         first, last = _moment(self.first_unix_ms), _moment(self.last_unix_ms)
         is_brief = self.last_unix_ms - self.first_unix_ms <= INCIDENT_GAP_MS
         when = f"at {first}" if is_brief else f"between {first} and {last}"

@@ -1,4 +1,4 @@
-"""The rules for a member's fields, for all sources: etcd, gossip, a peer, or this node itself.
+"""Validates a member's fields, whether they come from etcd, gossip, a peer, or this node itself.
 
 This module decides which values may become a `Member`. The formats (`zephyr.protocol.peer`, `zephyr.gossip.codec`,
 `zephyr.etcd.registration`) decide how the values are encoded.

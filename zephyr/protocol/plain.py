@@ -1,6 +1,6 @@
 """The base of values that every request creates. The compiled build turns plain classes into C structs.
 
-It cannot compile a msgspec Struct, and the constructor of a dataclass would stay interpreted.
+mypyc cannot compile a msgspec Struct, and the constructor of a dataclass would stay interpreted.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import ClassVar
 
 
 class Plain:
-    """Equality, a hash and a text by the fields. The simulator logs that text, so it must not show an address."""
+    """Derives equality, hash and repr from `FIELDS`. The simulator logs the repr, so it must not show an address."""
 
     FIELDS: ClassVar[tuple[str, ...]] = ()
 

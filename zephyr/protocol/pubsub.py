@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 NAME_BYTES_MAX: Final = 1024
 """Limit of a channel or a pattern."""
 COUNTED_NAMES_MAX: Final = 500
-"""Limit of the names in one question about their subscribers. They fit into a frame."""
+"""Limit of the names in one subscriber count query. They fit into a frame."""
 
 CHANNEL: Final = 0
 SHARD_CHANNEL: Final = 1

@@ -1,4 +1,4 @@
-"""The file of `--tokens`: one line `NAME ROLE SECRET` for each token.
+"""Parses the file of `--tokens`: one line `NAME ROLE SECRET` for each token.
 
 Errors name the line but quote nothing from it, because any field of a mistyped line may be a secret.
 """
@@ -45,7 +45,7 @@ _ROLE_SYNONYMS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class TokenLine:
-    """One line of the file."""
+    """One access token, as a line of the file defines it."""
 
     name: str
     role: Role
