@@ -1,1 +1,6 @@
-"""Connections between nodes: the protocol, and the transport that carries it."""
+"""The TCP transport for RPC between nodes. `zephyr.protocol` defines the frames and messages.
+
+Start with `tcp`, which holds all connections. `link` is the calling side, `served` the serving side, and `connection`
+their shared base. `host` declares the callbacks to the runtime, and `late` a deferred reply. `tls`, `authority` and
+`credentials` provide mutual TLS.
+"""

@@ -1,4 +1,4 @@
-"""TLS contexts from a shared key, so that operators need no certificate authority.
+"""Derives mutual TLS contexts from a shared key, so that operators need no certificate authority.
 
 Every node derives the same Ed25519 authority from a key and the cluster's name, and issues itself a certificate for a
 random private key. A certificate therefore proves that its holder knows the shared key, and nothing else.

@@ -1,4 +1,4 @@
-"""What `zephyr.peer.authority` derives from a key. A node without keys never loads that module."""
+"""The TLS contexts of a key. They are declared here so that a node without keys never loads `authority`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the peer transport needs from the program around it, and what it counts."""
+"""The peer transport's callbacks to the runtime, and its metrics."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ class PeerHost(Struct, frozen=True):
     identity: Callable[[], Member]
     """Returns this node as a member."""
     ring_version: Callable[[], bytes]
-    """Returns the digest of this node's ring, 16 bytes."""
+    """Returns the version of this node's ring, 16 bytes."""
     serve: Callable[[int, tuple[Any, ...], bytes], Answer | LateAnswer]
-    """(operation, arguments, ring_version) -> the answer."""
+    """(operation, arguments, ring_version) -> the reply."""
     replied: Callable[[int, int, tuple[Any, ...]], None]
     """(call_id, status, payload): the peer answered a call."""
     failed: Callable[[int, str, bool], None]
-    """(call_id, reason, sent): the call gets no answer. With `sent`, the peer may have received the request."""
+    """(call_id, reason, sent): the call gets no reply. With `sent`, the peer may have received the request."""
     dispatch: Callable[[PeerEvent], None]
     """Takes events about links: `PeerConnected`, `PeerDisconnected` and `PeerRefused`. The transport reports repeated
     failures for the same reason only once, but each refusal. It does not report links that `set_peers` closed, or that
@@ -53,18 +53,18 @@ def _counts(*names: str) -> Any:
 
 
 class PeerCounters(Struct):
-    """Totals since the start. Each field is a metric, by label value."""
+    """The transport's totals since the start. Each field is a metric, by label value."""
 
     requests: dict[str, int] = _counts(
         "ok", "overloaded", "unreachable", "lost", "late", "too-large", "no-peer", "stopping"
     )
-    """Requests of this node: answered, or the reason why they got no answer."""
+    """Requests of this node: answered, or the reason why they got no reply."""
     served: dict[str, int] = _counts("ok", "expired")
     """Requests of peers: answered, or dropped because they waited for longer than the caller does."""
     connections: dict[str, int] = _counts("up", "served", "refused", "foreign-id", "stalled")
     """Links that came up, and connections that peers made. Refused: the other side has another cluster, another
-    protocol or another id, or there are too many connections. Foreign-id: those of them with another cluster id.
-    Stalled: the other side no longer read."""
+    protocol or another id, or there are too many connections. Foreign-id: refused for another cluster id. Stalled: the
+    other side no longer read."""
     bytes: dict[str, int] = _counts("sent", "received")
     wire_errors: Counter[str] = field(default_factory=Counter)
     """Connections closed because of data that breaks the protocol, by `WireError.cause`."""

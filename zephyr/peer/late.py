@@ -1,4 +1,4 @@
-"""The answer to a peer's request that needs other nodes."""
+"""The deferred reply to a peer's request, for example one that needs other nodes."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from zephyr.protocol.operations import Answer
 
 
 class LateAnswer:
-    """Like a future, whose result would take one more turn of the event loop."""
+    """Sends a deferred reply as soon as it is ready. A future would take one more turn of the event loop."""
 
     send: Callable[[Answer], None]
     """The connection sets this as soon as it gets the object."""
 
     def give(self, _ticket: int, answer: Any) -> None:
-        """Send the answer."""
+        """Send the reply."""
         self.send(answer)
 
     def follow(self, future: asyncio.Future[Answer]) -> None:

@@ -73,7 +73,7 @@ class PeerKeys:
 
 
 class PeerTlsSession:
-    """The TLS of one connection."""
+    """Runs the TLS handshake of one peer connection, and encrypts and decrypts its data."""
 
     def __init__(self, keys: PeerKeys, write: Callable[[bytes], None], name: str = "") -> None:
         """With the `name` of a key, begin a handshake. Without, wait for one. `write` passes bytes to the socket."""
