@@ -1,7 +1,8 @@
-"""The way of a message to this node's subscribers, in as many turns as it needs.
+"""Fans a message out to this node's subscribers, in as many time slices as it needs.
 
-Each test of a pattern and each push is charged to the turn before it runs. A message that the turn cannot finish waits
-here, and all later ones behind it. Its stream takes no further one until then, so the backlog stays at its source.
+Each pattern match and each push is charged to the scheduler before it runs. A message that does not finish in one turn
+of the event loop waits here, and all later messages queue behind it. Until it finishes, no further message of its
+stream is accepted, so the backlog stays at the publishing node.
 """
 
 from __future__ import annotations
@@ -30,27 +31,27 @@ assert RECEIVERS_PER_PUSH_MAX * RECEIVER_WORK < SLICE_WORK // 2
 
 
 class Delivery:
-    """A message on its way."""
+    """The progress of one message's fan-out."""
 
     def __init__(self) -> None:
         self.count = 0
-        """Its receivers so far."""
+        """The number of receivers so far."""
         self.on_done: Callable[[int, float], None] | None = None
         """Gets the number of receivers and the time, if the message had to wait."""
 
 
 class Deliveries:
-    """Delivers messages one after the other."""
+    """Delivers messages to local subscribers, one at a time and in order."""
 
     def __init__(self, peers: Peers, subscribers: Subscribers, scheduler: Scheduler) -> None:
         self._peers = peers
         self._subscribers = subscribers
         self._waiting: deque[tuple[Delivery, Iterator[int]]] = deque()
         """At most one message of each stream, with its remaining steps."""
-        self._share = scheduler.shares[WorkClass.MESSAGES]
+        self._run_queue = scheduler.shares[WorkClass.MESSAGES]
         self._worker = Worker(scheduler, WorkClass.MESSAGES, self._run_slice)
         self._exhausted_s = -inf
-        """When a turn last ran out of work."""
+        """When a time slice last ran out."""
 
     def deliver(self, publication: Publication, now_s: float) -> int | Delivery:
         """Send a message to its subscribers. Return their number, or the delivery if a later turn finishes it."""
@@ -65,7 +66,7 @@ class Deliveries:
         return delivery
 
     def _run_slice(self, now: Instant) -> bool:
-        """Go on with the messages that wait. Return whether none is left."""
+        """Continue with the messages that wait. Return whether none is left."""
         now_s = now.monotonic_s
         self._peers.wake_by(now_s)
         while self._waiting and self._run(self._waiting[0][1], now_s):
@@ -75,23 +76,23 @@ class Deliveries:
         return not self._waiting
 
     def hurry(self, now_s: float) -> None:
-        """Note that a message is about to count as missed. If costly patterns hold it up, only their owners miss it."""
+        """Handle a message that is about to count as missed: if costly patterns delay it, drop their subscribers."""
         if now_s < self._exhausted_s + PATIENCE_S:
             self._exhausted_s = -inf
             self._subscribers.drop_costliest()
 
     def _run(self, steps: Iterator[int], now_s: float) -> bool:
-        """Return whether the turn was enough."""
+        """Run steps until the time slice ends. Return whether all of them ran."""
         for work in steps:
-            self._share.spend(work)
-            if not self._share.has_time():
+            self._run_queue.spend(work)
+            if not self._run_queue.has_time():
                 self._exhausted_s = now_s
                 self._peers.wake_by(now_s)
                 return False
         return True
 
     def _steps(self, delivery: Delivery, publication: Publication, arrived_s: float) -> Iterator[int]:
-        """Yield the work of each step before it. Subscriptions may begin and end at each yield."""
+        """Yield the cost of each step before running it. Subscriptions may begin and end at each yield."""
         kind, channel, _ = publication
         subscribers = self._subscribers
         if kind == LOST:

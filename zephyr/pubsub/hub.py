@@ -1,12 +1,16 @@
-"""Publish and subscribe at one node.
+"""The entry point of pub/sub at one node: FIFO broadcast with sequence numbers, and detection of lost messages.
 
-Each process numbers the messages of its clients, and sends them to every peer (`outbox`). A peer takes them once and
-in order (`inbox`), and knows only its own subscriptions (`subscribers`), which it serves in slices (`deliveries`). A
-node with subscribers also asks its peers what they have seen, and disconnects its subscribers if they may have missed
-something (`watch`). A node that stops in good order tells its peers that they have missed nothing (`farewell`).
+As in Redis Cluster, a message is broadcast to all nodes. Unlike there, a majority acknowledges it, and a subscriber
+that may have missed it is disconnected.
 
-Without subscribers, no node asks. A publisher then hears from a majority that nobody has asked lately, and drops its
-messages for `QUIET_S`. A first subscription therefore waits until such a node has been asked, or that time is over.
+Each process numbers its clients' messages, which form its stream, and sends them to every peer (`outbox`). A peer
+accepts them once and in order (`inbox`). It knows only its own subscriptions (`subscribers`), and serves them in time
+slices (`deliveries`). A node with subscribers polls its peers for the messages that they have seen (`loss_detector`). A
+node that shuts down gracefully tells its peers where its stream ends (`shutdown`).
+
+Without subscribers, no node polls. When a majority tells a publishing node that nobody has polled recently, that node
+goes quiet: it drops its messages for `QUIET_S`. A first subscription therefore waits until each quiet node has been
+polled, or that time is over.
 """
 
 from __future__ import annotations
@@ -56,7 +60,10 @@ NO_RING: Final = "this node has no ring yet"
 
 
 class PubSubHub:
-    """Connects the parts. Effects leave through `emit`, and `wake_by` asks the shell to look at `deadline`."""
+    """Routes the pub/sub requests of clients and peers to the other classes of this package.
+
+    Effects leave through `emit`, and `wake_by` asks the shell to look at `deadline`.
+    """
 
     def __init__(
         self, settings: Settings, member: Member, calls: Calls, scheduler: Scheduler, *, emit: Callable[[Effect], None],
@@ -77,12 +84,12 @@ class PubSubHub:
             stream=stream,
             now_s=now.monotonic_s,
         )
-        self._watch = MessageLossDetector(self._peers, self.subscribers, deliveries, self._inbox, stream)
+        self._loss_detector = MessageLossDetector(self._peers, self.subscribers, deliveries, self._inbox, stream)
         self._counter = SubscriberCounter(self._peers, self.subscribers, scheduler, settings.request_timeout)
         self.shutdown = PubSubShutdown(self._peers, self.subscribers, self._outbox, self._inbox)
 
     def offer(self, services: Services) -> None:
-        """Serve the peers."""
+        """Register the handlers for peers' requests."""
         services.add(PassPublications, self._serve_publications)
         services.add(Farewell, self._serve_farewell)
         services.add(AskStreams, self._serve_streams)
@@ -91,12 +98,12 @@ class PubSubHub:
     def _serve_publications(
         self, request: PassPublications, _version: RingVersion, now: Instant
     ) -> Receivers | Later[int]:
-        if self.shutdown.is_silent:  # It would count as a witness, and take its knowledge with it.
+        if self.shutdown.is_silent:  # This node would count towards the majority, and then leave.
             return Receivers((), is_quiet=False)
         return self._inbox.receive(request, now.monotonic_s)
 
     def _serve_farewell(self, request: Farewell, _version: RingVersion, now: Instant) -> Done:
-        self._watch.take_farewell(request, now.monotonic_s)
+        self._loss_detector.take_farewell(request, now.monotonic_s)
         return Done()
 
     def _serve_streams(self, _request: AskStreams, _version: RingVersion, now: Instant) -> Streams:
@@ -110,7 +117,7 @@ class PubSubHub:
         if self._peers.voters - voters:  # Subscribers may still rely on a majority without the new members.
             self._inbox.want(now.monotonic_s)
         self._outbox.follow(gone)
-        self._watch.follow(gone, now.monotonic_s)
+        self._loss_detector.follow(gone, now.monotonic_s)
         self._poll(now.monotonic_s)
 
     def deadline(self) -> float:
@@ -125,7 +132,7 @@ class PubSubHub:
     def _poll(self, now_s: float) -> None:
         self._peers.due_s = inf
         self._outbox.poll(now_s)
-        self._watch.poll(now_s)
+        self._loss_detector.poll(now_s)
         self._counter.poll(now_s)
         self.shutdown.poll(now_s)
 
@@ -138,7 +145,7 @@ class PubSubHub:
         return needs_version(features.PUBSUB, "publish/subscribe") if is_older else ""
 
     def owe(self) -> str:
-        """Note a write that may be followed by messages, until `settle`. Return the error if it must not begin."""
+        """Note a write that may publish afterwards, until `settle`. Return the error if it must not begin."""
         if self.shutdown.stage is not ShutdownStage.OPEN:
             return STOPPING
         self.shutdown.has_publishers = True
@@ -146,7 +153,7 @@ class PubSubHub:
         return ""
 
     def settle(self) -> None:
-        """Note that such a write has ended, and has published what it had to."""
+        """Note that a write registered with `owe` has ended, and has published its messages."""
         self.shutdown.debts -= 1
 
     def publish(self, request: PublishRequest, now: Instant) -> Outcome | int:
@@ -168,7 +175,8 @@ class PubSubHub:
     def subscribe(self, request: SubscribeRequest, now: Instant) -> Outcome | int:
         """Add subscriptions, and return the outcome. They get every message from now on, or `DropSubscribers`.
 
-        Its `existed` is then true. If an id is returned, nothing was added: try again when that request has succeeded.
+        On success, `Outcome.existed` is true. If an id is returned, nothing was added: retry when that request has
+        succeeded.
         """
         subscribers, now_s = self.subscribers, now.monotonic_s
         if not self._peers.has_ring:
@@ -177,9 +185,9 @@ class PubSubHub:
             return Outcome(Failure.UNAVAILABLE, STOPPING)
         if objection := subscribers.objection(request.subscriber, request.kind, request.names):
             return Outcome(Failure.TOO_LARGE, objection)
-        self._watch.start(now_s)
-        if not self._watch.is_covered(now_s):
-            return self._watch.wait(now_s + QUIET_S + self._timeout_s, now_s)
+        self._loss_detector.start(now_s)
+        if not self._loss_detector.is_covered(now_s):
+            return self._loss_detector.wait(now_s + QUIET_S + self._timeout_s, now_s)
         for name in request.names:
             subscribers.add(request.subscriber, request.kind, name, now_s)
         return Outcome(existed=True)

@@ -1,4 +1,4 @@
-"""The messages that peers send to this node, and what it can tell others about them."""
+"""Receives the streams of peers. Sequence numbers reveal duplicates and gaps."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ STREAMS_MAX: Final = 1024
 
 
 class Inbox:
-    """Takes each peer's messages once and in order."""
+    """Accepts each peer's messages once and in order, and remembers the head (last message) of each stream."""
 
     def __init__(self, peers: Peers, subscribers: Subscribers, deliveries: Deliveries, now_s: float) -> None:
         self._peers = peers
         self._subscribers = subscribers
         self._deliveries = deliveries
         self._delivering: set[str] = set()
-        """The streams with a message that waits in `_deliveries`. It has not arrived yet."""
+        """The streams with a message that waits in `_deliveries`. That message does not count as arrived yet."""
         self._heads: dict[str, tuple[int, float]] = {}
         """Stream -> the number of its last message, and when that arrived. The most recent comes last."""
         self._wanted_until_s = -inf
@@ -38,7 +38,7 @@ class Inbox:
         return self._heads[stream][0] if stream in self._heads else 0
 
     def recent_heads(self, now_s: float) -> list[Head]:
-        """Return the heads of the streams that have moved lately."""
+        """Return the heads of the streams that have advanced within `REPORTED_S`."""
         since_s = now_s - REPORTED_S
         return [(stream, head, age_ms(at_s, now_s)) for stream, (head, at_s) in self._heads.items() if at_s > since_s]
 
@@ -62,7 +62,7 @@ class Inbox:
 
     @property
     def is_delivering(self) -> bool:
-        """Whether a peer waits for an answer that will acknowledge a message."""
+        """Whether a peer waits for a reply that will acknowledge a message."""
         return len(self._delivering) > 0
 
     def _on_delivered(
@@ -94,7 +94,7 @@ class Inbox:
         return now_s < self._wanted_until_s or self._subscribers.count > 0
 
     def promised(self, now_s: float) -> list[NodeId]:
-        """Return the peers that may be dropping their messages on this node's word, or that of its last process."""
+        """Return the peers that may be dropping messages because this node, or its last process, replied `is_quiet`."""
         if now_s < self._started_s + QUIET_S:
             return [*self._peers.epochs]
         return [node_id for node_id, at_s in self._promised_s.items() if now_s < at_s + QUIET_S]

@@ -1,13 +1,14 @@
-"""Finds out whether this node's subscribers may have missed a message. It runs only while there are any.
+"""Detects whether this node's subscribers may have missed a message. It runs only while there are subscribers.
 
-The node asks all peers which messages they have seen lately. A majority has each message whose PUBLISH succeeded, and
-a majority must answer here, so one of them knows even if the publisher's node is unknown, out of reach or gone.
+The argument is quorum intersection. The node polls all peers for the messages that they have seen recently. A majority
+has each message whose PUBLISH succeeded, and a majority must reply to the poll. So some reply names the message, even
+if the publisher's node is unknown, unreachable or gone.
 
 The subscribers are disconnected if
 
     a reported message has not arrived after `GRACE_S`
     a majority has not answered for `SILENCE_S`
-    a peer falls silent, or its process ends, without a `farewell`: it may have written, and owe the message
+    a peer falls silent, or exits, without a `Farewell`: it may have applied a write without publishing its message
 """
 
 from __future__ import annotations
@@ -29,21 +30,21 @@ NO_MAJORITY: Final = "this node reaches too few of the others"
 
 
 class _PolledPeer:
-    """One peer."""
+    """The polling state of one peer."""
 
     def __init__(self, node_id: NodeId) -> None:
         self.node_id = node_id
         self.ask_s = -inf
-        """When it is asked next."""
+        """When the peer is polled next."""
         self.heard_until_s = -inf
         self.silent_s = inf
-        """When it counts as silent. Infinite unless it has been asked, and is not silent yet."""
+        """When the peer counts as silent. Infinite unless it has been polled, and is not silent yet."""
         self.is_silent = False
-        """It stays so until it answers, so that it disconnects no later subscribers."""
+        """Stays true until the peer replies, so that the same silence does not disconnect later subscribers."""
 
 
 class _Awaited:
-    """A message that a peer has reported."""
+    """A message that a peer has reported, and that has not arrived here yet."""
 
     def __init__(self, number: int, published_s: float, due_s: float) -> None:
         self.number = number
@@ -52,7 +53,7 @@ class _Awaited:
 
 
 class MessageLossDetector:
-    """Decides when subscriptions may begin, and when they must end."""
+    """Polls the peers, admits subscriptions once a loss would be noticed, and ends them after a possible loss."""
 
     def __init__(
         self, peers: Peers, subscribers: Subscribers, deliveries: Deliveries, inbox: Inbox, own_stream: str
@@ -64,17 +65,17 @@ class MessageLossDetector:
         self._own_stream = own_stream
         self._polled: dict[NodeId, _PolledPeer] = {}
         self._awaited: dict[str, list[_Awaited]] = {}
-        """Stream -> the first report that is open, and the latest if that goes further. It may never be repeated."""
+        """Stream -> the first awaited message, and the latest if there are more. A report may never be repeated."""
         self._parted: dict[NodeId, str] = {}
-        """Node -> the stream of its last process that has said farewell. The most recent comes last."""
+        """Node -> the stream of its last process that has sent `Farewell`. The most recent comes last."""
         self._vouched_until_s = -inf
-        """Until then, the answers of a majority count, even if the ring has changed since."""
-        self._sleepers: dict[NodeId, float] = {}
+        """Until then, the replies of a majority count, even if the ring has changed since."""
+        self._quiet_nodes: dict[NodeId, float] = {}
         """Node that may be dropping its messages, because it believes that nobody subscribes -> until when."""
         self._requests: dict[int, float] = {}
         """Request that waits for `is_covered` -> its deadline. The oldest comes first."""
         self._runs_until_s = -inf
-        """It runs for a moment without subscribers, so that they can begin. -inf while it rests."""
+        """The detector runs briefly without subscribers, so that a first subscription can begin. -inf while idle."""
 
     def follow(self, gone: dict[NodeId, int], now_s: float) -> None:
         """Watch the current peers. A `poll` must follow."""
@@ -85,7 +86,7 @@ class MessageLossDetector:
                 self._subscribers.missed(now_s, f"{node_id} has stopped, or is out of reach")
 
     def take_farewell(self, farewell: Farewell, now_s: float) -> None:
-        """Await the last messages that a process has published or witnessed. After that, its end is no loss."""
+        """Await the last messages that a process has published or acknowledged. After that, its exit is no loss."""
         self._expect(farewell.heads, now_s)
         self._parted.pop(farewell.node_id, None)
         self._parted[farewell.node_id] = farewell.stream
@@ -96,7 +97,7 @@ class MessageLossDetector:
         return self._parted.get(node_id) == stream_of(node_id, epoch)
 
     def start(self, now_s: float) -> None:
-        """Run, because a client wants to subscribe."""
+        """Start polling, because a client wants to subscribe."""
         is_resting, self._runs_until_s = self._runs_until_s == -inf, now_s + ASK_EVERY_S
         if is_resting:
             self.poll(now_s)
@@ -107,7 +108,7 @@ class MessageLossDetector:
             return True  # Nobody can publish.
         if now_s >= self._majority_until_s():
             return False
-        return all(now_s >= until_s or self._is_heard(node_id, now_s) for node_id, until_s in self._sleepers.items())
+        return all(now_s >= until_s or self._is_heard(node_id, now_s) for node_id, until_s in self._quiet_nodes.items())
 
     def _is_heard(self, node_id: NodeId, now_s: float) -> bool:
         polled = self._polled.get(node_id)
@@ -117,21 +118,21 @@ class MessageLossDetector:
         return self._peers.majority_until_s({node_id: item.heard_until_s for node_id, item in self._polled.items()})
 
     def wait(self, deadline_s: float, now_s: float) -> int:
-        """Return the id of a request that ends when this node is covered."""
+        """Return the id of a request that ends when `is_covered` becomes true, or fails at the deadline."""
         request_id = self._peers.calls.next_id()
         self._requests[request_id] = deadline_s
         self._end_requests(now_s)
         return request_id
 
     def poll(self, now_s: float) -> None:
-        """Ask the peers, and act on their answers or their silence."""
+        """Ask the peers, and act on their replies or their silence."""
         if self._requests or self._subscribers.count:
             self._runs_until_s = now_s + ASK_EVERY_S
         if now_s >= self._runs_until_s or not self._peers.calls.has(features.PUBSUB):
             self._rest()
             return
         self._inbox.want(now_s)
-        self._note_sleepers(self._inbox.promised(now_s), now_s)
+        self._note_quiet_nodes(self._inbox.promised(now_s), now_s)
         self._peers.wake_by(self._runs_until_s)
         self._check(now_s)
         for polled in self._polled.values():
@@ -144,9 +145,9 @@ class MessageLossDetector:
         if self._runs_until_s > -inf:
             self._runs_until_s = self._vouched_until_s = -inf
             self._awaited.clear()
-            self._sleepers.clear()
+            self._quiet_nodes.clear()
             for node_id, polled in self._polled.items():
-                self._polled[node_id] = _PolledPeer(node_id)  # Answers on their way no longer count.
+                self._polled[node_id] = _PolledPeer(node_id)  # Replies in flight no longer count.
                 self._polled[node_id].is_silent = polled.is_silent
 
     def _check(self, now_s: float) -> None:
@@ -192,13 +193,13 @@ class MessageLossDetector:
         if not isinstance(reply, Streams) or self._polled.get(polled.node_id) is not polled:
             return
         if now_s >= min(polled.heard_until_s, self._vouched_until_s):
-            self._check(now_s)  # The answer must not hide a lapse that the timer has yet to find.
+            self._check(now_s)  # The reply must not hide a lapse that the timer has yet to find.
         if asked_s + SILENCE_S > max(now_s, polled.heard_until_s):
             polled.heard_until_s = polled.silent_s = asked_s + SILENCE_S
             polled.is_silent = False
             self._note_majority(now_s)
         self._expect(reply.heads, now_s)
-        self._note_sleepers(list(reply.promised), now_s)
+        self._note_quiet_nodes(list(reply.promised), now_s)
         self._end_requests(now_s)
 
     def _expect(self, heads: tuple[Head, ...], now_s: float) -> None:
@@ -210,10 +211,10 @@ class MessageLossDetector:
                 if not reports or number > reports[-1].number:
                     reports[1:] = [_Awaited(number, published_s, now_s + GRACE_S)]
 
-    def _note_sleepers(self, node_ids: list[NodeId], now_s: float) -> None:
+    def _note_quiet_nodes(self, node_ids: list[NodeId], now_s: float) -> None:
         if node_ids:
-            self._sleepers = {node_id: until_s for node_id, until_s in self._sleepers.items() if now_s < until_s}
-            self._sleepers |= dict.fromkeys(node_ids, now_s + QUIET_S)
+            self._quiet_nodes = {node_id: until_s for node_id, until_s in self._quiet_nodes.items() if now_s < until_s}
+            self._quiet_nodes |= dict.fromkeys(node_ids, now_s + QUIET_S)
 
     def _end_requests(self, now_s: float) -> None:
         if not self._requests:
@@ -221,7 +222,7 @@ class MessageLossDetector:
         is_covered = self.is_covered(now_s)
         for request_id, deadline_s in [*self._requests.items()]:
             if not is_covered and now_s < deadline_s:
-                self._peers.wake_by(min([deadline_s, *[at_s for at_s in self._sleepers.values() if at_s > now_s]]))
+                self._peers.wake_by(min([deadline_s, *[at_s for at_s in self._quiet_nodes.values() if at_s > now_s]]))
                 return
             del self._requests[request_id]
             self._peers.complete(request_id, Outcome() if is_covered else Outcome(Failure.UNAVAILABLE, NO_MAJORITY))

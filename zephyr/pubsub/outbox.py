@@ -1,7 +1,8 @@
-"""The stream of messages that this node's clients publish, on its way to its own subscribers and to all peers.
+"""Sends the messages that this node's clients publish to its own subscribers and to all peers.
 
-Messages are numbered from 1. Each peer has one call in flight, which carries all that have gathered, and is repeated
-until the peer answers. A request ends when a majority has its messages, and all peers that are not late.
+Messages have sequence numbers from 1, and acknowledgements are cumulative. Each peer has one call in flight, which
+carries a batch of pending messages, and is retried until the peer replies. A request succeeds when its messages have
+reached a majority, and every peer that is not late (`PATIENCE_S`).
 """
 
 from __future__ import annotations
@@ -43,13 +44,13 @@ class _Kept:
 
 
 class _PeerCursor:
-    """One peer's place in the stream."""
+    """How far one peer has acknowledged this node's stream."""
 
     def __init__(self, node_id: NodeId) -> None:
         self.node_id = node_id
         self.acknowledged = 0
         self.repeat_s = inf
-        """When its call is repeated. Infinite without one."""
+        """When the call to the peer is retried. Infinite without a call."""
         self.is_late = False
         self.has_failed = False
         """Whether the last call that has ended was a failure."""
@@ -79,7 +80,7 @@ class PublishOutbox:
         """The number of the last message."""
         self.head_s = now_s
         self.quiet_until_s = -inf
-        """Until then, a majority vouches that no other node confirms a subscription without asking this one."""
+        """Until then, a majority guarantees that no other node confirms a subscription without polling this one."""
         self._peers = peers
         self._subscribers = subscribers
         self._deliveries = deliveries
@@ -91,7 +92,7 @@ class PublishOutbox:
         self._timeout_s = settings.request_timeout
         self._kept: dict[int, _Kept] = {}
         """The last messages, by number."""
-        self._readers: dict[NodeId, _PeerCursor] = {}
+        self._cursors: dict[NodeId, _PeerCursor] = {}
         self._requests: deque[_PendingPublish] = deque()
         self._requests_bytes = 0
 
@@ -102,7 +103,7 @@ class PublishOutbox:
         )
 
     def _bytes_max(self) -> int:
-        """Other buffers can take the memory of late peers' messages, but not that of open requests."""
+        """Return the memory limit. Other buffers may displace messages kept for late peers, but not open requests."""
         account = self._account
         return min(account.bytes_max, max(self._requests_bytes, account.used_bytes + account.free_bytes()))
 
@@ -117,13 +118,13 @@ class PublishOutbox:
 
     def is_sending_to(self, node_id: NodeId) -> bool:
         """Return whether a peer lacks messages, and may still take them."""
-        reader = self._readers[node_id]
-        return reader.repeat_s < inf and not reader.has_failed
+        cursor = self._cursors[node_id]
+        return cursor.repeat_s < inf and not cursor.has_failed
 
     def follow(self, gone: Container[NodeId]) -> None:
         """Serve the current peers. A `poll` must follow."""
-        known = {node_id: reader for node_id, reader in self._readers.items() if node_id not in gone}
-        self._readers = {node_id: known.get(node_id) or _PeerCursor(node_id) for node_id in self._peers.epochs}
+        known = {node_id: cursor for node_id, cursor in self._cursors.items() if node_id not in gone}
+        self._cursors = {node_id: known.get(node_id) or _PeerCursor(node_id) for node_id in self._peers.epochs}
         self._count_promises()
 
     def add(self, publications: Sequence[Publication], now_s: float) -> int:
@@ -141,20 +142,20 @@ class PublishOutbox:
         self._requests.append(request)
         self._requests_bytes += size_bytes
         self._deliver_here(now_s)
-        for reader in self._readers.values():
-            self._send(reader, now_s)
+        for cursor in self._cursors.values():
+            self._send(cursor, now_s)
         self._end_requests(now_s)
         return request.request_id
 
     def poll(self, now_s: float) -> None:
-        """Repeat calls, and end the requests that are due."""
+        """Retry calls, and end the requests that are due."""
         self._deliver_here(now_s)
-        for reader in self._readers.values():
-            if reader.repeat_s <= now_s:
-                reader.repeat_s, reader.is_late = inf, True
-            self._send(reader, now_s)
-            reader.is_late &= reader.repeat_s < inf  # With nothing left to send, it gets a new chance.
-            self._peers.wake_by(reader.repeat_s)
+        for cursor in self._cursors.values():
+            if cursor.repeat_s <= now_s:
+                cursor.repeat_s, cursor.is_late = inf, True
+            self._send(cursor, now_s)
+            cursor.is_late &= cursor.repeat_s < inf  # With nothing left to send, the peer is no longer late.
+            self._peers.wake_by(cursor.repeat_s)
         self._end_requests(now_s)
 
     def _deliver_here(self, now_s: float) -> None:
@@ -173,12 +174,12 @@ class PublishOutbox:
         self._forget(now_s)
 
     def _on_delivered(self, number: int, count: int, _now_s: float) -> None:
-        """A `poll` follows."""
+        """Record a local delivery that had to wait. A `poll` follows."""
         self._delivered, self._is_delivering = max(self._delivered, number), False
         self._add_counts(number, (count,))
 
     def _is_old(self, number: int, at_s: float) -> bool:
-        """Return whether a kept message has had its time. One whose request is open has not."""
+        """Return whether a message is older than `KEPT_S`, and its request has ended."""
         is_awaited = len(self._requests) > 0 and number >= self._requests[0].first
         return not is_awaited and at_s > self._kept[number].published_s + KEPT_S
 
@@ -186,8 +187,8 @@ class PublishOutbox:
         return self.head - len(self._kept) + 1
 
     def _forget(self, now_s: float) -> None:
-        """A peer that lacks a forgotten message sees the gap, and disconnects its subscribers."""
-        everywhere = min([self._delivered, *[reader.acknowledged for reader in self._readers.values()]])
+        """Drop acknowledged, old or excess messages. A peer that lacks one sees the gap, and drops its subscribers."""
+        everywhere = min([self._delivered, *[cursor.acknowledged for cursor in self._cursors.values()]])
         bytes_max = max(self._bytes_max(), self._requests[-1].size_bytes if self._requests else 0)
         while self._kept:
             number = self._oldest()
@@ -201,9 +202,9 @@ class PublishOutbox:
                     forgotten.published_s, "messages came faster than this node could deliver them"
                 )
 
-    def _send(self, reader: _PeerCursor, now_s: float) -> None:
-        first = max(reader.acknowledged + 1, self._oldest())
-        if reader.repeat_s < inf or first > self.head:
+    def _send(self, cursor: _PeerCursor, now_s: float) -> None:
+        first = max(cursor.acknowledged + 1, self._oldest())
+        if cursor.repeat_s < inf or first > self.head:
             return
         publications: list[Publication] = []
         size_bytes = 0
@@ -217,32 +218,32 @@ class PublishOutbox:
         request = PassPublications(
             peers.own_id, self.stream, first, age_ms(self._kept[first].previous_s, now_s), tuple(publications)
         )
-        on_answered = partial(self._on_answered, reader, first, first + len(publications) - 1, sent_s=now_s)
-        peers.call(reader.node_id, request, now_s + KEPT_S + more_s, on_answered)
-        reader.repeat_s = now_s + PATIENCE_S + more_s
-        peers.wake_by(reader.repeat_s)
+        on_answered = partial(self._on_answered, cursor, first, first + len(publications) - 1, sent_s=now_s)
+        peers.call(cursor.node_id, request, now_s + KEPT_S + more_s, on_answered)
+        cursor.repeat_s = now_s + PATIENCE_S + more_s
+        peers.wake_by(cursor.repeat_s)
 
     def _on_answered(
-        self, reader: _PeerCursor, first: int, last: int, event: PeerAnswered, now: Instant, *, sent_s: float
+        self, cursor: _PeerCursor, first: int, last: int, event: PeerAnswered, now: Instant, *, sent_s: float
     ) -> None:
         reply, now_s = reply_of(event, Receivers), now.monotonic_s
-        if self._readers.get(reader.node_id) is not reader or last <= reader.acknowledged:
+        if self._cursors.get(cursor.node_id) is not cursor or last <= cursor.acknowledged:
             return
         if isinstance(reply, Receivers) and 0 < len(reply.counts) <= last - first + 1:
             last = first + len(reply.counts) - 1
-            if last <= reader.acknowledged:
+            if last <= cursor.acknowledged:
                 return  # An earlier call with the same messages has been answered.
-            reader.acknowledged, reader.repeat_s, reader.has_failed = last, inf, False
-            reader.is_late = last < self.head and now_s > sent_s + PATIENCE_S
+            cursor.acknowledged, cursor.repeat_s, cursor.has_failed = last, inf, False
+            cursor.is_late = last < self.head and now_s > sent_s + PATIENCE_S
             self._add_counts(first, reply.counts)
             if reply.is_quiet:
-                reader.quiet_until_s = sent_s + QUIET_S
+                cursor.quiet_until_s = sent_s + QUIET_S
                 self._count_promises()
             self._forget(now_s)
-            self._send(reader, now_s)
+            self._send(cursor, now_s)
         else:
-            reader.repeat_s, reader.is_late, reader.has_failed = now_s + RETRY_S, True, True
-            self._peers.wake_by(reader.repeat_s)
+            cursor.repeat_s, cursor.is_late, cursor.has_failed = now_s + RETRY_S, True, True
+            self._peers.wake_by(cursor.repeat_s)
         self._end_requests(now_s)
 
     def _add_counts(self, first: int, counts: tuple[int, ...]) -> None:
@@ -254,17 +255,17 @@ class PublishOutbox:
                 request.counts[number - request.first] += counts[number - first]
 
     def _count_promises(self) -> None:
-        """The only member of a ring needs one promise too, so that it is not quiet for ever."""
-        promises = {node_id: reader.quiet_until_s for node_id, reader in self._readers.items()}
+        """Recompute `quiet_until_s`. Even a ring's only member needs one `is_quiet`, or it would be quiet for ever."""
+        promises = {node_id: cursor.quiet_until_s for node_id, cursor in self._cursors.items()}
         self.quiet_until_s = min(self._peers.majority_until_s(promises), max(promises.values(), default=-inf))
 
     def _end_requests(self, now_s: float) -> None:
         while self._requests:
-            request, readers = self._requests[0], self._readers.values()
-            is_awaited = any(item.acknowledged < request.last and not item.is_late for item in readers)
+            request, cursors = self._requests[0], self._cursors.values()
+            is_awaited = any(item.acknowledged < request.last and not item.is_late for item in cursors)
             if (is_awaited or self._delivered < request.last) and now_s < request.deadline_s:
                 break
-            if self._peers.is_majority([item.node_id for item in readers if item.acknowledged >= request.last]):
+            if self._peers.is_majority([item.node_id for item in cursors if item.acknowledged >= request.last]):
                 outcome = Outcome(replies=request.counts)
             elif now_s >= request.deadline_s:
                 outcome = Outcome(Failure.UNKNOWN, "too few nodes have acknowledged the message")

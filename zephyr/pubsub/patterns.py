@@ -1,4 +1,4 @@
-"""The distinct patterns of a node's subscribers."""
+"""An index of the subscribed glob patterns by their literal prefix."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ _LITERAL_START: Final = re.compile(rb"[^*?\[\\]{0,%d}" % START_BYTES_MAX)
 
 
 class Patterns:
-    """Finds the patterns that may match a channel: those whose literal start fits."""
+    """Finds the patterns that may match a channel: those whose literal prefix matches."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
         self.globs: dict[bytes, Glob] = {}
         self._by_start: dict[int, dict[bytes, dict[bytes, Glob]]] = {}
-        """Length of the start -> start -> pattern -> its test."""
+        """Length of the prefix -> prefix -> pattern -> its matcher."""
 
     def add(self, pattern: bytes) -> None:
         """Add a new pattern."""

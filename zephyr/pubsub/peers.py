@@ -1,4 +1,4 @@
-"""The other nodes as publish/subscribe sees them, and the way to call them."""
+"""What all parts of pub/sub share: the peer list, the majority rule, calls to peers, and the timeouts."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from zephyr.protocol.operations import OK, Message, Refusal
 ASK_EVERY_S: Final = 0.5
 """A node with subscribers asks each peer this often what has been published."""
 SILENCE_S: Final = 3.0
-"""An answer counts for this long, from the time of its question."""
+"""A reply counts for this long, from the time at which its request was sent."""
 QUIET_S: Final = 1.0
 """After a majority has said that nobody subscribes, a node drops its messages for this long without asking."""
 PATIENCE_S: Final = 0.5
-"""A call without an answer for this long is repeated, and nobody waits for that peer until it has answered."""
+"""A call without a reply for this long is repeated, and nobody waits for that peer until it has answered."""
 GRACE_S: Final = 2.0
-"""A message that other nodes have counts as missed if it has not arrived after this time."""
+"""A message that a peer has reported counts as missed if it has not arrived after this time."""
 KEPT_S: Final = 5.0
 """A node offers a message to the peers that lack it for this long."""
 REPORTED_S: Final = 10.0
-"""A node tells others for this long of a message that it has received."""
+"""A node reports a received message to polling peers for this long."""
 SPARE_S: Final = 0.5
 """This long before a message counts as missed, a busy node disconnects the subscribers whose patterns hold it up."""
 
@@ -35,7 +35,7 @@ assert 2 * SILENCE_S < REPORTED_S, "a node that keeps its subscribers hears each
 
 
 class Peers:
-    """All processes that run, also those that own nothing. Only the members of the ring count towards a majority."""
+    """Tracks and calls all running peers, even those that own nothing. Only ring members count towards a majority."""
 
     def __init__(
         self, own_id: NodeId, calls: Calls, emit: Callable[[Effect], None], wake_by: Callable[[float], None]
@@ -45,7 +45,7 @@ class Peers:
         self.emit = emit
         self.epochs: dict[NodeId, int] = {}
         self.due_s = inf
-        """No part has work before this monotonic second."""
+        """No part of pub/sub has work before this monotonic second."""
         self.voters: frozenset[NodeId] = frozenset()
         self._wake_by = wake_by
 
@@ -60,7 +60,7 @@ class Peers:
 
     @property
     def has_ring(self) -> bool:
-        """Without one, a node knows neither the members nor the cluster's version."""
+        """Whether this node has a ring. Without one, it knows neither the members nor the cluster version."""
         return bool(self.voters)
 
     def is_majority(self, others: Iterable[NodeId]) -> bool:
@@ -104,5 +104,5 @@ def stream_of(node_id: NodeId, epoch: int) -> str:
 
 
 def age_ms(then_s: float, now_s: float) -> int:
-    """Return a moment in a form that another node understands. On its way, it can only seem more recent."""
+    """Return a time as an age, which needs no shared clock. Network delay can only make it seem more recent."""
     return max(0, int((now_s - then_s) * 1000))

@@ -1,15 +1,16 @@
-"""How a node ends its part in publish/subscribe, so that subscribers at other nodes can stay.
+"""Graceful pub/sub shutdown, which lets the subscribers at other nodes stay connected.
 
 | Stage | The node | Until |
 |---|---|---|
-| OPEN | takes all messages | it is about to leave, and its clients have had their last call |
+| OPEN | takes all messages | it is about to leave, and `LAST_CALL_S` has passed if clients publish |
 | SETTLING | takes only the messages of writes that have begun | those have ended, and so has each PUBLISH |
 | PARTING | takes none, not even from peers; sends each peer the rest, and then `Farewell` | all peers have answered |
 | OVER | may leave | |
 
-A farewell is the node's last word as a publisher and as a witness: it names the last message of each stream that the
-node knows, and the receiver makes sure that it gets them (`watch`). A peer without a farewell disconnects its
-subscribers when the node goes, as after a crash. So a node that runs out of time simply skips to OVER.
+After `Farewell`, the node neither publishes nor acknowledges. That message names the head of the node's own stream and
+of each recently active one, and the receiver checks that it gets those messages (`loss_detector`). A peer that got no
+`Farewell` disconnects its subscribers when the node goes, as after a crash. So a node that runs out of time can safely
+skip to OVER.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ LOOK_S: Final = 0.01
 
 
 class ShutdownStage(enum.Enum):
-    """The rows of the table above."""
+    """The stages of the shutdown, as in the module's table."""
 
     OPEN = enum.auto()
     SETTLING = enum.auto()
@@ -47,7 +48,7 @@ class ShutdownStage(enum.Enum):
 
 
 class PubSubShutdown:
-    """Takes a node through the stages."""
+    """Takes a node through the shutdown stages, and decides when it may leave."""
 
     def __init__(self, peers: Peers, subscribers: Subscribers, outbox: PublishOutbox, inbox: Inbox) -> None:
         self.stage = ShutdownStage.OPEN
@@ -63,17 +64,17 @@ class PubSubShutdown:
         self._gives_up_s = inf
         """Infinite until the node is about to leave."""
         self._has_answered: dict[NodeId, bool] = {}
-        """For each peer that was sent the farewell."""
+        """Peer that was sent `Farewell` -> whether that call has ended."""
 
     @property
     def is_silent(self) -> bool:
-        """Whether the node has stopped to publish and to witness."""
+        """Whether the node has stopped publishing and acknowledging."""
         return self.stage is ShutdownStage.PARTING or self.stage is ShutdownStage.OVER
 
     def finish(self, served_until_s: float, gives_up_s: float, now_s: float) -> bool:
-        """Begin, unless that has happened. Return whether the node may leave; if not, ask again after each event.
+        """Begin the shutdown, once. Return whether the node may leave; if not, ask again after each event.
 
-        `served_until_s` is the end of the shutdown delay. By `gives_up_s`, the answer is yes.
+        `served_until_s` is the end of the shutdown delay. By `gives_up_s`, the result is True.
         """
         if self._gives_up_s == inf:
             self._gives_up_s = gives_up_s
@@ -103,7 +104,7 @@ class PubSubShutdown:
         return not self.debts and not self._outbox.has_open_requests
 
     def _tell_peers(self, now_s: float) -> bool:
-        """Say farewell to the peers that have their messages. Return whether no peer is left to wait for."""
+        """Send `Farewell` to the peers that have their messages. Return whether no peer is left to wait for."""
         peers, is_done = self._peers, True
         for node_id in peers.epochs:
             if self._outbox.is_sending_to(node_id) or self._inbox.is_delivering:

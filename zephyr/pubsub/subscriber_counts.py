@@ -1,4 +1,4 @@
-"""The names that have subscribers, at one node or in the whole cluster."""
+"""Counts subscribers by channel or pattern for `PUBSUB`: at one node, or cluster-wide by scatter-gather."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from zephyr.resources.scheduler import Scheduler, WorkClass, Worker
 WAIT_S: Final = 1.0
 """The subscribers of a node that has not answered by then are left out."""
 SERVED_S: Final = 0.75 * WAIT_S
-"""A node that has not finished counting for a peer by then says so, lest it be left out."""
+"""A node that has not finished counting for a peer by then says so, so that it is not silently left out."""
 CENSUSES_MAX: Final = 256
 NAME_OVERHEAD_BYTES: Final = 8
 NAME_WORK: Final = 512
-"""The work of counting one name, without its test."""
+"""The work of counting one name, without matching it."""
 LISTED_NAME_WORK: Final = 32
 _TOO_BUSY: Final = f"{CENSUSES_MAX} questions about subscribers are open at this node"
 _TOO_SLOW: Final = "the names at one node take too long to match; use a simpler pattern"
@@ -38,16 +38,16 @@ _COUNTS: Final = Decoder(dict[bytes, Annotated[int, Meta(ge=1, le=1 << 32)]])
 
 
 class _Count:
-    """The answer of this node to one question, while it is made."""
+    """The progress of one query's count at this node."""
 
-    def __init__(self, question: CountSubscribers, deadline_s: float) -> None:
-        self.question = question
+    def __init__(self, query: CountSubscribers, deadline_s: float) -> None:
+        self.query = query
         self.deadline_s = deadline_s
         self.counts: dict[bytes, int] = {}
         self.size_bytes = 0
         self.untested: list[bytes] | None = None
         """The names that are left, with the next one last. None before the first turn."""
-        self.glob = None if question.pattern is None else Glob(question.pattern)
+        self.glob = None if query.pattern is None else Glob(query.pattern)
         self.on_done: Callable[[Outcome, float], None] | None = None
 
     def outcome(self) -> Outcome:
@@ -63,14 +63,14 @@ class _Open:
 
 
 class SubscriberCounter:
-    """Counts at this node, in as many turns as that needs. Then it asks all peers, and adds up their answers."""
+    """Counts local subscribers in time slices, then queries all peers and adds up their replies."""
 
     def __init__(self, peers: Peers, subscribers: Subscribers, scheduler: Scheduler, timeout_s: float) -> None:
         self._peers = peers
         self._subscribers = subscribers
         self._timeout_s = timeout_s
         self._counting: deque[_Count] = deque()
-        self._share = scheduler.shares[WorkClass.CENSUS]
+        self._run_queue = scheduler.shares[WorkClass.CENSUS]
         self._worker = Worker(scheduler, WorkClass.CENSUS, self._run_slice)
         self._open: dict[int, _Open] = {}
 
@@ -79,9 +79,9 @@ class SubscriberCounter:
         count = _Count(request, now_s + SERVED_S)
         outcome = self._start(count)
         if outcome is not None:
-            return _answer_of(outcome)
+            return _reply_of(outcome)
         ticket = self._peers.calls.next_id()
-        count.on_done = lambda late, _now_s: self._peers.answer(ticket, _answer_of(late))
+        count.on_done = lambda late, _now_s: self._peers.answer(ticket, _reply_of(late))
         return Later(ticket)
 
     def begin(self, request: SubscriberCountRequest, now_s: float) -> Outcome | int:
@@ -104,21 +104,21 @@ class SubscriberCounter:
         return None
 
     def _advance(self, count: _Count) -> bool:
-        """Count until the turn is used up. Return whether that was enough."""
-        table, glob = self._subscribers.by_name[count.question.kind], count.glob
+        """Count until the time slice ends. Return whether the count is complete."""
+        table, glob = self._subscribers.by_name[count.query.kind], count.glob
         if glob is None:  # At most `COUNTED_NAMES_MAX` lookups.
-            count.counts = {name: len(table[name]) for name in count.question.names if name in table}
+            count.counts = {name: len(table[name]) for name in count.query.names if name in table}
             return True
-        if not self._share.has_time():
+        if not self._run_queue.has_time():
             return False
         if count.untested is None:
-            self._share.spend(LISTED_NAME_WORK * len(table))
+            self._run_queue.spend(LISTED_NAME_WORK * len(table))
             count.untested = [*reversed(table)]
         while count.untested and count.size_bytes <= SHARED_BYTES_MAX:
-            if not self._share.has_time():
+            if not self._run_queue.has_time():
                 return False
             name = count.untested.pop()
-            self._share.spend(NAME_WORK + glob.work(len(name)))
+            self._run_queue.spend(NAME_WORK + glob.work(len(name)))
             if name in table and glob.matches(name):
                 count.counts[name] = len(table[name])
                 count.size_bytes += len(name) + NAME_OVERHEAD_BYTES
@@ -131,21 +131,21 @@ class SubscriberCounter:
     def _ask_peers(
         self, request_id: int, request: SubscriberCountRequest, own: Outcome, now_s: float
     ) -> Outcome | None:
-        """Return the outcome if no peer has a part in it."""
-        question, peers = CountSubscribers(request.kind, request.pattern, request.names), self._peers
+        """Query the peers. Return the outcome if none is queried, and otherwise None."""
+        query, peers = CountSubscribers(request.kind, request.pattern, request.names), self._peers
         if own.failure is not None or request.is_local or not peers.epochs or not peers.calls.has(features.PUBSUB):
             return own
         if len(self._open) >= CENSUSES_MAX:
             return Outcome(Failure.OVERLOADED, _TOO_BUSY)
         self._open[request_id] = _Open(own.replies, len(peers.epochs), now_s + WAIT_S)
         for node_id in peers.epochs:
-            peers.call(node_id, question, now_s + WAIT_S, partial(self._on_answered, request_id))
+            peers.call(node_id, query, now_s + WAIT_S, partial(self._on_answered, request_id))
         peers.wake_by(now_s + WAIT_S)
         return None
 
     def _on_answered(self, request_id: int, event: PeerAnswered, _now: Instant) -> None:
-        census, reply = self._open.get(request_id), reply_of(event, SubscriberCounts)
-        if census is None:
+        pending, reply = self._open.get(request_id), reply_of(event, SubscriberCounts)
+        if pending is None:
             return
         if isinstance(reply, Refusal) and reply.status == Status.OVERLOADED:
             self._end(request_id, Outcome(Failure.OVERLOADED, _TOO_SLOW))
@@ -155,13 +155,13 @@ class SubscriberCounter:
                 self._end(request_id, Outcome(Failure.TOO_LARGE, _TOO_MANY))
                 return
             for name, count in _decoded(reply.counts).items():
-                census.counts[name] = census.counts.get(name, 0) + count
-        census.missing -= 1
-        if not census.missing:
-            self._end(request_id, Outcome(replies=census.counts))
+                pending.counts[name] = pending.counts.get(name, 0) + count
+        pending.missing -= 1
+        if not pending.missing:
+            self._end(request_id, Outcome(replies=pending.counts))
 
     def _run_slice(self, now: Instant) -> bool:
-        """Go on counting. Return whether no question is left."""
+        """Continue counting. Return whether no query is left."""
         now_s = now.monotonic_s
         while self._counting:
             count = self._counting[0]
@@ -175,18 +175,18 @@ class SubscriberCounter:
 
     def poll(self, now_s: float) -> None:
         """End the requests whose time is over."""
-        for request_id, census in [*self._open.items()]:
-            if now_s >= census.deadline_s:
-                self._end(request_id, Outcome(replies=census.counts))
+        for request_id, pending in [*self._open.items()]:
+            if now_s >= pending.deadline_s:
+                self._end(request_id, Outcome(replies=pending.counts))
             else:
-                self._peers.wake_by(census.deadline_s)
+                self._peers.wake_by(pending.deadline_s)
 
     def _end(self, request_id: int, outcome: Outcome) -> None:
         del self._open[request_id]
         self._peers.complete(request_id, outcome)
 
 
-def _answer_of(outcome: Outcome) -> SubscriberCounts | Refusal:
+def _reply_of(outcome: Outcome) -> SubscriberCounts | Refusal:
     if outcome.failure is Failure.OVERLOADED:
         return Refusal(Status.OVERLOADED)
     return SubscriberCounts(encode(outcome.replies) if outcome.failure is None else None)

@@ -19,11 +19,12 @@ PATTERNS_BYTES_MAX: Final = 64 << 10
 PUSH_WORK: Final = 8192
 """The work of encoding a short message, in the unit of `zephyr.redis.draft.WORK_MAX`."""
 COSTLY_WORK: Final = 1 << 20
-"""A subscriber's patterns are costly if one message can take this much work: a hundred usual ones, or three worst."""
+"""A subscriber's patterns are costly if one message can take this much work. That is a hundred typical patterns, or
+three of the worst kind."""
 
 
 class Subscribers:
-    """Who gets which messages. A subscriber is the number of a connection."""
+    """Maps channels and patterns to their subscribers. A subscriber is the number of a connection."""
 
     def __init__(self, account: MemoryAccount, peers: Peers) -> None:
         self.by_name: dict[int, dict[bytes, dict[int, None]]] = {CHANNEL: {}, SHARD_CHANNEL: {}, PATTERN: {}}
@@ -89,7 +90,7 @@ class Subscribers:
         return self.patterns.globs[pattern].test_work(NAME_BYTES_MAX) + PUSH_WORK
 
     def drop_costliest(self) -> None:
-        """End all subscriptions of those whose patterns are costly, and at least half as costly as anyone's."""
+        """Drop each subscriber whose patterns are costly, and cost at least half as much as the costliest one's."""
         least = max(COSTLY_WORK, max(self._costs.values(), default=0) // 2)
         doomed = {subscriber for subscriber, cost in self._costs.items() if cost >= least}
         if doomed:
