@@ -1,8 +1,8 @@
-"""The readers of `BCAST`, which hear of every key under their prefixes.
+"""The `BCAST` mode of tracking, in which a reader gets an invalidation for every key under its prefixes.
 
-This node does not know what they have read, nor through which node. A line from one owner may come before a quorum has
-the write, so they need the lines of all owners. While any journal is not followed, they therefore drop everything,
-again and again, and once more when all are back.
+This node does not know what these readers have read, nor through which node. One owner's journal line may arrive before
+a quorum has the write, so they need the lines of all owners. While any journal is not followed, they are therefore told
+to drop everything every `REPEAT_S`, and once more when all journals are followed again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ OWN_VERSION_BYTES: Final = 160
 
 
 class BroadcastPrefixes:
-    """The prefixes of all readers."""
+    """Finds the `BCAST` readers of a key by prefix, and clears their caches when changes may have been missed."""
 
     def __init__(self, account: MemoryAccount) -> None:
         self.cleared_s: OrderedDict[TrackingReader, float] = OrderedDict()
@@ -32,11 +32,11 @@ class BroadcastPrefixes:
         self._account = account
         self._prefixes: dict[TrackingReader, list[bytes]] = {}
         self._prefixes_bytes = 0
-        """They may take half of the account, and displace copies."""
+        """Prefixes may take half of the memory account, and displace tracked copies."""
         self._by_prefix: dict[bytes, dict[TrackingReader, None]] = {}
         self._lengths: Counter[int] = Counter()
         self._own: OrderedDict[Version, TrackingReader] = OrderedDict()
-        self._doubt: Reason | None = None
+        self._clear_reason: Reason | None = None
         self._repeat_s = -inf
 
     @property
@@ -54,12 +54,12 @@ class BroadcastPrefixes:
         return self._prefixes.get(reader, [])
 
     def adds(self, reader: TrackingReader, prefixes: list[bytes], now_s: float) -> bool:
-        """Give a reader further prefixes, of which none overlaps another of its own. Return False without room."""
+        """Add prefixes, none of which overlaps another of this reader. Return False if memory is short."""
         size_bytes = sum([PREFIX_BYTES + len(prefix) for prefix in prefixes])
         if self._prefixes_bytes + size_bytes > self._account.bytes_max // 2:
             return False
         if not self.cleared_s:
-            self._doubt = None
+            self._clear_reason = None
         self.cleared_s.setdefault(reader, now_s)
         self._prefixes.setdefault(reader, []).extend(prefixes)
         for prefix in prefixes:
@@ -88,7 +88,7 @@ class BroadcastPrefixes:
             self._own.clear()
 
     def note_own(self, reader: TrackingReader, version: Version) -> None:
-        """Keep the lines of a write from the reader that has made it."""
+        """Suppress the invalidations of a write for the reader that made it (NOLOOP)."""
         if version not in self._own:
             self._own[version] = reader
             if len(self._own) > OWN_VERSIONS_MAX:
@@ -97,7 +97,7 @@ class BroadcastPrefixes:
                 self._account.add(OWN_VERSION_BYTES)
 
     def listeners(self, name: bytes, version: Version) -> list[TrackingReader]:
-        """Return who must hear of a line."""
+        """Return the readers that get an invalidation for a journal line."""
         found: list[TrackingReader] = []
         writer = self._own.get(version)
         for length in self._lengths:
@@ -107,17 +107,17 @@ class BroadcastPrefixes:
 
     def doubt(self, reason: Reason) -> None:
         """Note that lines may be missing, or may have come before their change could be read everywhere."""
-        self._doubt = reason
+        self._clear_reason = reason
 
     def poll(self, now_s: float, aged_s: float, *, is_whole: bool) -> None:
-        """Let readers drop everything. `is_whole` says that all members are followed, and use this node's ring."""
-        reason = self._doubt or (None if is_whole else "gap")
+        """Clear the caches that are due. `is_whole`: all members are followed, and use this node's ring."""
+        reason = self._clear_reason or (None if is_whole else "gap")
         if reason is not None and (is_whole or now_s >= self._repeat_s):
-            self._doubt, self._repeat_s = None if is_whole else reason, now_s + REPEAT_S
+            self._clear_reason, self._repeat_s = None if is_whole else reason, now_s + REPEAT_S
             for reader in [*self.cleared_s]:
                 self._clear(reader, reason, now_s)
         else:
-            self._doubt = reason
+            self._clear_reason = reason
         while self.cleared_s and self.cleared_s[oldest := next(iter(self.cleared_s))] < aged_s:
             self._clear(oldest, "age", now_s)
 

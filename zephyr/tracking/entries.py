@@ -1,7 +1,7 @@
-"""The memory of the table: its entries, by key, by reader, by age and by the end of their time.
+"""The data structures of the tracking table: its entries, indexed by key, by reader, by age and by expiry.
 
-An *entry* is one version of a key, and all who have read that share it. Each of them has a *copy*. An entry is *listed*
-until it is invalidated, and takes memory until its last copy is removed.
+An entry is one version of a key, shared by all readers that hold a copy of that version. An entry is listed (in
+`ListedEntries`) until it is invalidated, and takes memory until its last copy is removed.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ COPY_BYTES: Final = 100
 COPIES_BYTES: Final = 400
 ENDING_BYTES: Final = 80
 STEP_BYTES: Final = 500
-"""That of a `ReaderCopies` that is not empty, of an entry's early end, and of each step of the clock that has any."""
+"""The memory of a non-empty `ReaderCopies`, of an entry's scheduled expiry, and of each non-empty time bucket."""
 STEPS_PER_S: Final = 50
-"""Entries whose time ends in the same step are invalidated together."""
+"""Time buckets per second. Entries that expire in the same bucket are invalidated together."""
 
 
 class TrackedEntry:
-    """One version of a key."""
+    """One version of a key, and the readers that have cached it."""
 
     def __init__(self, key: Key, version: Version, read_s: float, *, is_miss: bool) -> None:
         self.key = key
@@ -36,7 +36,7 @@ class TrackedEntry:
         self.is_miss = is_miss
         self.holders: list[ReaderCopies] = []
         self.step: int | None = None
-        """That in which it ends, if that is before its maximum age."""
+        """The time bucket in which the entry expires, if that is before its maximum age."""
         self.reason: Reason = "expiry"
         self.older: TrackedEntry | None = None
         self.newer: TrackedEntry | None = None
@@ -60,13 +60,13 @@ class EntriesByKey:
 
 
 class ReaderCopies(EntriesByKey):
-    """Copies of one reader."""
+    """A set of entries that one reader has cached. It charges their memory to the account."""
 
     def __init__(self, account: MemoryAccount, reader: TrackingReader, ticket: Ticket | None) -> None:
         super().__init__()
         self.reader = reader
         self.ticket = ticket
-        """The command whose reply must come before their names, if any."""
+        """The command whose reply must precede the invalidations of these keys, if any."""
         self._account = account
 
     def add(self, entry: TrackedEntry) -> None:
@@ -94,7 +94,7 @@ class ReaderCopies(EntriesByKey):
 
 
 class ListedEntries(EntriesByKey):
-    """The listed entries, at most one for each key."""
+    """Indexes the valid entries, at most one for each key, by key, by age and by expiry."""
 
     def __init__(self, account: MemoryAccount) -> None:
         super().__init__()
@@ -103,7 +103,7 @@ class ListedEntries(EntriesByKey):
         self._account = account
         self._by_step: dict[int, EntriesByKey] = {}
         self._steps: list[int] = []
-        """A heap of those steps, and of some that have become empty."""
+        """A heap of the time buckets in `_by_step`, and of some that have become empty."""
 
     def add(self, entry: TrackedEntry) -> None:
         """List the entry of a key that has none."""
@@ -136,7 +136,7 @@ class ListedEntries(EntriesByKey):
         self.oldest = self.newest = None
 
     def end_at(self, entry: TrackedEntry, at_s: float, reason: Reason) -> None:
-        """Let an entry end at this monotonic second at the latest."""
+        """Let an entry expire at this monotonic second at the latest."""
         step = int(at_s * STEPS_PER_S) + 1
         if entry.step is not None and entry.step <= step:
             return
@@ -150,14 +150,14 @@ class ListedEntries(EntriesByKey):
         self._account.add(ENDING_BYTES)
 
     def has_ended(self, now_s: float) -> bool:
-        """Return whether the time of any entry is over."""
+        """Return whether any entry has expired."""
         steps = self._steps
         while steps and steps[0] not in self._by_step:
             heappop(steps)
         return len(steps) > 0 and steps[0] <= now_s * STEPS_PER_S
 
     def pop_ended(self) -> TrackedEntry:
-        """Return such an entry, which the caller must `discard`."""
+        """Return an expired entry, which the caller must `discard`."""
         return self._by_step[self._steps[0]].by_key.popitem()[1]
 
     def _cancel_end(self, entry: TrackedEntry) -> None:
@@ -166,9 +166,9 @@ class ListedEntries(EntriesByKey):
             return
         entry.step = None
         self._account.add(-ENDING_BYTES)
-        if (removal := self._by_step.get(step)) is not None:
-            removal.unkey(entry)
-            if not removal.by_key:
+        if (bucket := self._by_step.get(step)) is not None:
+            bucket.unkey(entry)
+            if not bucket.by_key:
                 del self._by_step[step]
                 self._account.add(-STEP_BYTES)
         if len(self._steps) > 2 * len(self._by_step):

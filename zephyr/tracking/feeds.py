@@ -1,8 +1,9 @@
-"""This node's place in the journal of each member, and which reads it can no longer vouch for when it loses one.
+"""Tracks this node's position in each member's journal, and decides which reads to invalidate after a gap.
 
-A read meets each later acknowledged write at some owner. So a read is covered while the journals of the owners that
-could answer it are followed. One `--request-timeout` later, all writes that had begun before it have ended. Any other
-write leaves lines in W journals after the read. So an *old* read is covered while fewer than W have a gap at a time.
+A read is covered if this node will learn of each later acknowledged write of its key. By quorum intersection, the read
+meets each such write at some owner. So it is covered while the journals of the owners that could serve it are followed.
+One `--request-timeout` later, all writes that began before the read have ended, and any other write leaves lines in W
+journals after the read. So a read of that age is covered while fewer than W journals have a gap at a time.
 """
 
 from __future__ import annotations
@@ -14,30 +15,30 @@ from typing import Final
 from zephyr.protocol.model import NO_RING, NodeId
 
 SILENCE_S: Final = 2.0
-"""An answer counts for this long, from the time of its question."""
+"""A reply counts for this long, from the time at which its request was sent."""
 
 
 class Feed:
-    """What this node has of one member's journal."""
+    """This node's cursor in one member's journal."""
 
     def __init__(self, node_id: NodeId) -> None:
         self.node_id = node_id
         self.epoch = self.position = 0
-        """The life of the member, and the next chunk of its journal."""
+        """The generation of the member, and the next chunk of its journal."""
         self.ring_version = NO_RING
         self.ask_s = -inf
-        """No question is sent before this monotonic second, because one is open, or its answer is being read."""
+        """No request is sent before this monotonic second, because one is in flight, or its reply is being read."""
         self.heard_s = -inf
         """All lines from before this monotonic second have been read."""
         self.gap_until_s = inf
-        """The end of its last gap. Infinite while it is not followed."""
+        """When the last gap ended. Infinite while the journal is not followed."""
         self.turnover = 0
         self.turned_s = -inf
-        """The member's count of that name, and when it last grew."""
+        """When the member's `Changes.turnover` last changed."""
 
 
 class Feeds:
-    """The feeds of all members of the ring."""
+    """Decides from the feeds of all ring members which reads are still covered."""
 
     def __init__(self, write_s: float, doubt: Callable[[float], None]) -> None:
         """`doubt` gets the monotonic second from which reads are no longer covered; -inf for all."""
@@ -51,10 +52,10 @@ class Feeds:
         self._left_s: dict[NodeId, float] = {}
         """When recent members have left the ring. Their last lines may be unread."""
         self._confirmed_s = -inf
-        """The time of the last question to a member that was sure of the ring. -inf if that is too long ago."""
+        """The time of the last request to a member that confirmed the ring. -inf if that is too long ago."""
 
     def follow(self, members: list[NodeId], write_need: int, now_s: float) -> None:
-        """Use new rings, whose writes reach at least so many members."""
+        """Use new rings, whose writes reach at least `write_need` members."""
         self.check(now_s)
         recent_s = now_s - SILENCE_S - self._write_s
         left_s = self._left_s | dict.fromkeys(self._by_id, now_s)
@@ -84,7 +85,7 @@ class Feeds:
         return self._confirmed_s > -inf
 
     def heard(self, feed: Feed, asked_s: float, now_s: float, *, is_confirmed: bool) -> None:
-        """Note that all lines from before a question have been read."""
+        """Note that all lines from before `asked_s` have been read."""
         if now_s > asked_s + SILENCE_S:
             return
         feed.heard_s = max(feed.heard_s, asked_s)
@@ -112,7 +113,7 @@ class Feeds:
             self._lose(feed.heard_s)
 
     def _lose(self, heard_s: float) -> None:
-        """Doubt the reads that a write with lines after this moment may have overlapped; or all, if W are missing."""
+        """Invalidate the reads that a write logged after `heard_s` may overlap; or all, if W journals have gaps."""
         since_s = heard_s - self._write_s
         gap_ends_s = [*[feed.gap_until_s for feed in self.all], *self._left_s.values()]
         self.generation += 1

@@ -1,7 +1,7 @@
-"""Asks the members for their journals in turn, and reads the answers in slices.
+"""Polls the members' journals round-robin, and processes the replies in time slices.
 
-A page counts as heard only when its last line has been reported. So a node that cannot keep up loses the journal, as if
-the member were silent.
+A page counts as received only when its last line has been reported. So a node that cannot keep up loses the journal, as
+if the member were silent.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ TICK_S: Final = 0.02
 """In each tick, a node reads its own journal and that of one peer, or of enough to ask all in `ROUND_TICKS_MAX`."""
 ROUND_TICKS_MAX: Final = 25
 ASK_AGAIN_S: Final = 0.5
-"""A question without an answer is repeated after this time. Either answer counts."""
+"""An unanswered request is retried after this time. The reply to either attempt counts."""
 LINE_WORK: Final = 1024
 Report: TypeAlias = Callable[[Key, Version, bool], int]
-"""Takes a line, with whether it is a tombstone's, and returns the work that this has cost."""
+"""(key, version, is_tombstone) of a journal line -> the work that handling it has cost."""
 
 assert ROUND_TICKS_MAX * TICK_S + ASK_AGAIN_S <= SILENCE_S / 2
 
@@ -46,12 +46,12 @@ class _JournalPage:
 
 
 class JournalFollower:
-    """It exists while the node has tracking clients."""
+    """Reads all members' journals, and reports each line to the tracker. It exists while the node has readers."""
 
     def __init__(self, context: JobContext, source: JournalSource, feeds: Feeds, report: Report) -> None:
         self.feeds = feeds
         self.ring_version = NO_RING
-        """The one that the feeds belong to."""
+        """The version of the ring that the feeds belong to."""
         self.evicted_s = -inf
         """Keys that no owner has served since this monotonic second begin to look cold to eviction."""
         self._context = context
@@ -61,7 +61,7 @@ class JournalFollower:
         self._tick_count = 0
         self._pages: deque[_JournalPage] = deque()
         """At most one for each member."""
-        self._share = context.scheduler.shares[WorkClass.INVALIDATIONS]
+        self._run_queue = context.scheduler.shares[WorkClass.INVALIDATIONS]
         self._worker = Worker(context.scheduler, WorkClass.INVALIDATIONS, self._reads_pages)
 
     def stop(self) -> None:
@@ -109,16 +109,16 @@ class JournalFollower:
         context, now_s = self._context, now.monotonic_s
         if now_s < feed.ask_s:
             return
-        question, feed.ask_s = AskChanges(feed.epoch, feed.position), now_s + ASK_AGAIN_S
+        request, feed.ask_s = AskChanges(feed.epoch, feed.position), now_s + ASK_AGAIN_S
         if feed.node_id == context.id:
-            self._take(feed, now_s, self._source.serve(question, NO_RING, now), now)
+            self._take(feed, now_s, self._source.serve(request, NO_RING, now), now)
         else:
-            on_answered = partial(self._on_answered, feed, question, now_s)
-            call = context.calls.open(feed.node_id, question, now_s + SILENCE_S, on_answered, is_control=False)
+            on_answered = partial(self._on_answered, feed, request, now_s)
+            call = context.calls.open(feed.node_id, request, now_s + SILENCE_S, on_answered, is_control=False)
             context.requests.emit(call)
 
-    def _on_answered(self, feed: Feed, question: AskChanges, asked_s: float, event: PeerAnswered, now: Instant) -> None:
-        is_next = feed.ask_s < inf and (question.epoch, question.position) == (feed.epoch, feed.position)
+    def _on_answered(self, feed: Feed, request: AskChanges, asked_s: float, event: PeerAnswered, now: Instant) -> None:
+        is_next = feed.ask_s < inf and (request.epoch, request.position) == (feed.epoch, feed.position)
         if is_next and self.feeds.has(feed):
             answer = reply_of(event, Changes)
             if isinstance(answer, Changes):
@@ -145,11 +145,11 @@ class JournalFollower:
             page = self._pages[0]
             lines = page.answer.lines
             while (end := line_end(lines, page.at)) <= len(lines):
-                if not self._share.has_time():
+                if not self._run_queue.has_time():
                     return False
                 at, page.at = page.at, end
                 key, version = line_key(lines, at, end), lines[at : at + VERSION_BYTES]
-                self._share.spend(LINE_WORK + self._report(key, version, line_is_tombstone(lines, at)))
+                self._run_queue.spend(LINE_WORK + self._report(key, version, line_is_tombstone(lines, at)))
             self._end(self._next_page(), now)
         return True
 
@@ -158,7 +158,7 @@ class JournalFollower:
         return self._pages.popleft()
 
     def _end(self, page: _JournalPage, now: Instant) -> None:
-        """A member with a newer ring may know owners that this node does not follow, so it does not count as heard."""
+        """Finish a page. One from a newer ring does not count, as that ring may have owners that are not followed."""
         context, feed, answer = self._context, page.feed, page.answer
         feed.ask_s, feed.ring_version = -inf, answer.ring_version
         if not self.feeds.has(feed):

@@ -1,7 +1,8 @@
-"""The copies that a reader was told to drop all at once, until it has got the name of each.
+"""Follows an invalidation of everything with an invalidation of each key by name.
 
-Lettuce and Redisson ignore "drop everything", and would keep those copies for ever. The names leave as fast as the
-reader takes them. Until then they stay where they were, in the memory of the table, so a slow reader needs no other.
+Lettuce and Redisson ignore the first kind, and would keep their copies for ever. Copies that wait for the second kind
+are called forgotten. Their names are sent as fast as the reader takes them. Until then they stay in the tracking
+table's memory, so a slow reader needs no further memory.
 """
 
 from __future__ import annotations
@@ -13,38 +14,38 @@ from zephyr.tracking.readers import Ticket, TrackingReader
 
 
 class FlushedCopies:
-    """Those of all readers."""
+    """Queues each reader's forgotten copies until their keys have been invalidated by name."""
 
     def __init__(self) -> None:
         self._by_reader: dict[TrackingReader, list[ReaderCopies]] = {}
-        """The last are named first."""
+        """Each list is processed from its end."""
         self._ready: OrderedDict[TrackingReader, None] = OrderedDict()
         """The readers that may take further names."""
 
     def add(self, copies: ReaderCopies) -> None:
-        """Take copies that are not empty."""
+        """Queue a non-empty set of copies."""
         queue = self._by_reader.setdefault(copies.reader, [])
         queue.insert(len(queue) if copies.ticket is None else 0, copies)
         copies.reader.awaits_names = True
         self.resume(copies.reader)
 
     def of(self, ticket: Ticket) -> ReaderCopies | None:
-        """Return the latest copies that wait for a reply, if it is that to this command."""
+        """Return the latest copies that wait for a reply, if they belong to this ticket."""
         queue = self._by_reader.get(ticket.reader)
         return queue[0] if queue is not None and queue[0].ticket is ticket else None
 
     def resume(self, reader: TrackingReader) -> None:
-        """Try a reader again."""
+        """Retry sending names to a reader."""
         if reader.awaits_names:
             self._ready[reader] = None
 
     def resume_all(self) -> None:
-        """Try all readers again."""
+        """Retry sending names to all readers."""
         for reader in self._by_reader:
             self.resume(reader)
 
     def name_one(self) -> TrackedEntry | None:
-        """Name and remove a copy, and return its entry. None if all must wait."""
+        """Invalidate one copy by name, remove it, and return its entry. None if no reader is ready."""
         while self._ready:
             reader = next(iter(self._ready))
             ticket = self._by_reader[reader][-1].ticket

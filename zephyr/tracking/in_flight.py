@@ -1,4 +1,4 @@
-"""The requests of readers that are under way, and what was reported of their keys meanwhile."""
+"""Detects changes that race with a reader's request, by recording the versions reported while it is in flight."""
 
 from __future__ import annotations
 
@@ -15,34 +15,34 @@ HELD_MAX_S: Final = 0.5
 
 
 class InFlightRequest:
-    """One request."""
+    """A reader's running request, and the newest version of its key that was reported since it began."""
 
     def __init__(self, ticket: Ticket, key: Key, generation: int, *, is_read: bool, is_quiet: bool) -> None:
         self.ticket = ticket
         self.key = key
         self.generation = generation
-        """That of the feeds and the placements at its start."""
+        """The sum of the change counters of the feeds and the placements when the request began."""
         self.is_read = is_read
         self.is_quiet = is_quiet
-        """Whether it may write, and its reader does not want to hear of that."""
+        """Whether the request may write, and its reader has set NOLOOP."""
         self.newest = VERSION_ZERO
         """The highest version that was reported."""
 
 
 class InFlightRequests:
-    """All of them, by key."""
+    """Indexes the readers' running requests by key, and holds invalidations back for NOLOOP."""
 
     def __init__(self) -> None:
         self._by_key: dict[Key, dict[InFlightRequest, None]] = {}
         self._held_s: dict[InFlightRequest, float] = {}
-        """Those that hold an invalidation back -> the tick after which they began to; infinite before it."""
+        """Request that holds an invalidation back -> time of the first `poll` since then; infinite before that."""
 
     def add(self, flight: InFlightRequest) -> None:
         """Note a request, before any owner is asked."""
         self._by_key.setdefault(flight.key, {})[flight] = None
 
     def remove(self, flight: InFlightRequest) -> bool:
-        """Note its end. Return whether it has held an invalidation back."""
+        """Remove a finished request. Return whether it has held an invalidation back."""
         del self._by_key[flight.key][flight]
         if not self._by_key[flight.key]:
             del self._by_key[flight.key]
@@ -58,7 +58,7 @@ class InFlightRequests:
         return len(flights)
 
     def holds_back(self, reader: TrackingReader, key: Key) -> bool:
-        """Return whether a write of the reader takes over the duty to tell it of a change."""
+        """Return whether an invalidation waits for the outcome of the reader's own write to this key."""
         for flight in self._by_key.get(key) or {}:
             if flight.is_quiet and flight.ticket.reader is reader:
                 self._held_s.setdefault(flight, inf)

@@ -1,7 +1,7 @@
-"""A client that keeps copies, and the invalidations that it has yet to get.
+"""Queues a tracking client's invalidations, and orders them with its replies.
 
 A client stores a value when the reply arrives, and some ignore an invalidation that came before. So each command has a
-*ticket* until its reply is written, and the invalidation of a key that it reads is repeated after that reply.
+ticket until its reply is written, and the invalidation of a key that it reads is repeated after that reply.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ KEYS_MAX: Final = 10_000
 KEY_BYTES: Final = 120
 """The memory of such a key beyond its length."""
 NAMES_PART: Final = 4
-"""The names of forgotten copies take one in this many of a client's keys, and leave the others to new changes."""
+"""The names of forgotten copies may fill one in this many places of a client's queue. The rest is for new changes."""
 
 
 class Ticket:
-    """One command of a reader."""
+    """Records the keys that one command reads, until its reply is written."""
 
     def __init__(self, reader: TrackingReader, number: int, *, is_cached: bool) -> None:
         self.reader = reader
@@ -31,15 +31,15 @@ class Ticket:
         self.is_cached = is_cached
         """Whether the client may keep what the command reads."""
         self.keys: dict[Key, bool] = {}
-        """The keys that it reads -> whether they must be invalidated after its reply."""
+        """The keys that the command reads -> whether they must be invalidated after its reply."""
         self.size_bytes = 0
         self.drops_all = False
-        """Whether everything must be, because not all its keys are known."""
+        """Whether everything must be invalidated after the reply, because not all of the command's keys are known."""
         self.is_replied = False
 
 
 class TrackingReader:
-    """The core tells it, and its connection takes what is due."""
+    """One client's queue of invalidations. The tracker fills it, and the connection drains it."""
 
     def __init__(self, account: MemoryAccount, counts: dict[str, int], wake: Callable[[], object]) -> None:
         """`wake` is called when something becomes due. It must not enter the core."""
@@ -48,7 +48,7 @@ class TrackingReader:
         """NOLOOP."""
         self.is_broadcast = False
         self.awaits_names = False
-        """Whether it has copies in `Forgotten`."""
+        """Whether the reader has copies in `FlushedCopies`."""
         self.wake = wake
         self._account = account
         self._counts = counts
@@ -98,11 +98,11 @@ class TrackingReader:
     # --- for the tracker ------------------------------------------------------------------------------
 
     def has_room(self, key: Key) -> bool:
-        """Return whether a further key may wait. No reader takes more of the account than it leaves to the others."""
+        """Return whether another key may be queued. No reader takes more of the memory account than it leaves free."""
         return len(self._due) < KEYS_MAX and self._due_bytes + KEY_BYTES + len(key) <= self._account.free_bytes()
 
     def takes_names(self) -> bool:
-        """Return whether the name of a forgotten copy may wait."""
+        """Return whether the name of a forgotten copy may be queued."""
         count = len(self._due)
         return not count or (
             NAMES_PART * count < KEYS_MAX and NAMES_PART * self._due_bytes < self._account.free_bytes()
@@ -153,7 +153,7 @@ class TrackingReader:
         self._queue_all()
 
     def name(self, key: Key) -> None:
-        """Let a key wait for the connection. Without BCAST none is dropped: its copy or its ticket had room for it."""
+        """Queue a key's invalidation. Without BCAST none is dropped, because its copy or ticket had memory for it."""
         name = key_name(key)
         if self.is_closed or name in self._due or (self.is_broadcast and self._is_all_due):
             return

@@ -1,4 +1,4 @@
-"""This node as an owner: it opens its journal at the first question, and closes it when nobody asks any more."""
+"""The owner's side of tracking: opens the journal at the first request, and closes it when no node polls any more."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from zephyr.replication.jobs import JobContext
 from zephyr.tracking.feeds import SILENCE_S
 
 KEPT_S: Final = 1.5 * SILENCE_S
-"""Lines stay for one or two such periods, and a journal closes after one without a question."""
+"""Lines stay for one or two such periods, and a journal closes after one without a request."""
 TURNOVERS_PER_MEMORY: Final = 16
 """The turnover of a store grows by so much while its whole memory is written."""
 
 
 class JournalSource:
-    """Answers the questions of all nodes, and of this one."""
+    """Serves pages of this node's journal to the followers on all nodes, including this one."""
 
     def __init__(self, context: JobContext, epoch: int) -> None:
         self.due_s = inf
@@ -30,7 +30,7 @@ class JournalSource:
         """Where the journal ended at the last `poll`."""
 
     def serve(self, request: AskChanges, _version: RingVersion, now: Instant) -> Changes:
-        """Return the next lines. A reader that has lost its place begins at the end."""
+        """Return the next lines. A follower that has lost its position begins at the end."""
         store, journal, replica = self._store, self._store.journal, self._context.replica
         self._is_asked = True
         if not journal.is_open:
@@ -52,7 +52,7 @@ class JournalSource:
         )
 
     def poll(self, now_s: float) -> None:
-        """Drop the lines that every reader has, or has given up."""
+        """Drop the lines that every follower has read, or has given up."""
         journal = self._store.journal
         if self._is_asked:
             journal.forget_before(self._end_before)

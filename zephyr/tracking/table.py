@@ -1,10 +1,11 @@
-"""Which of this node's clients has read which version of which key, and when each copy must go.
+"""The tracking table: which client has read which key. Unlike Redis's invalidation table, it records versions.
 
 A copy leaves the table only with the invalidation that names it, or with its reader's own write. The first read of a
 version stands for all later ones, also those of other readers, because one invalidation removes them all.
 
-The table grows on borrowed memory. When that is recalled, the oldest entries go. Only if that is not enough, because
-readers do not take the names of their forgotten copies, are those dropped unnamed.
+The table grows on memory borrowed from the ledger. When the ledger recalls it, the oldest entries are invalidated. If
+that is not enough, because readers do not take the names of their forgotten copies (`zephyr.tracking.forgotten`), those
+copies are dropped without an invalidation by name.
 """
 
 from __future__ import annotations
@@ -35,21 +36,21 @@ READ_BYTES_MAX: Final = ENTRY_BYTES + COPY_BYTES + COPIES_BYTES + ENDING_BYTES +
 DISPLACED_MAX: Final = 16
 """Limit of the copies that one read displaces, unless one entry has more."""
 RECALL_PATIENCE_S: Final = 1.0
-"""A recall waits this long for such readers. That is half of a request's default deadline."""
+"""A recall waits this long for slow readers. That is half of a request's default deadline."""
 HOLDERS_PER_STEP: Final = 256
 """Searching so many holders of an entry takes as long as one invalidation."""
 
 
 class TrackingTable:
-    """The copies of all readers."""
+    """Records the readers' copies, and invalidates them after a change, an expiry, a gap or a lack of memory."""
 
     def __init__(self, account: MemoryAccount, tell: Callable[[TrackingReader, Key, Reason], None]) -> None:
         self.doubted_s = inf
-        """The entries from this monotonic second on must go."""
+        """Entries read from this monotonic second on must be invalidated, because a journal has a gap."""
         self.aged_s = -inf
-        """So must those from before this one."""
+        """Entries read before this monotonic second must be invalidated for their age."""
         self.full_s = -inf
-        """When a copy last had to go for lack of memory."""
+        """When a copy was last displaced for lack of memory."""
         self.listed = ListedEntries(account)
         self.forgotten = FlushedCopies()
         self._account = account
@@ -57,13 +58,13 @@ class TrackingTable:
         self._held: dict[TrackingReader, ReaderCopies] = {}
         """The copies that are not forgotten."""
         self._kept_bytes: int | None = None
-        """What a recall leaves to the account, until it is met."""
+        """The size to which the account must shrink for a recall of memory. None without a recall."""
         self._blocked_s = inf
-        """When that first had to wait for a reader."""
+        """When the recall first had to wait for a reader."""
         account.on_recall = self._on_recall
 
     def hold(self, reader: TrackingReader, read: TrackedEntry) -> TrackedEntry | None:
-        """Remember a read, and return the entry that stands for it. None if there is no room."""
+        """Remember a read, and return the entry that stands for it. None if memory is short."""
         key, copies = read.key, self._held.get(reader)
         if (earlier := self.listed.by_key.get(key)) is not None:
             is_held = copies is not None and key in copies.by_key
@@ -83,7 +84,7 @@ class TrackingTable:
         return entry
 
     def name_after(self, ticket: Ticket, read: TrackedEntry) -> None:
-        """Remember a read that its ticket has no room for, only to name its key after the reply."""
+        """Remember a read that did not fit into its ticket, only to invalidate its key by name after the reply."""
         if not self._makes_room(read):
             return
         copies = self.forgotten.of(ticket)
@@ -127,14 +128,14 @@ class TrackingTable:
         return self._invalidate(entry, "change")
 
     def forget(self, reader: TrackingReader) -> None:
-        """Give up all copies of a reader. The caller must tell it, and `step` then names them."""
+        """Mark a reader's copies as forgotten. The caller must call `tell_all`; `step` then sends their names."""
         copies = self._held.pop(reader, None)
         if copies is not None and copies.by_key:
             self.forgotten.add(copies)
         self.forgotten.resume(reader)
 
     def clear(self) -> None:
-        """Do so for all readers."""
+        """Apply `forget` to all readers."""
         for reader in [*self._held]:
             self.forget(reader)
         self.listed.clear()

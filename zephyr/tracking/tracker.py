@@ -1,4 +1,4 @@
-"""The tracking clients of one node: it watches their requests, and applies the rules of `zephyr.tracking`."""
+"""The entry point of tracking: observes clients' requests, and applies the invalidation rules of `zephyr.tracking`."""
 
 from __future__ import annotations
 
@@ -39,13 +39,14 @@ from zephyr.tracking.source import JournalSource
 from zephyr.tracking.table import TrackingTable
 
 TOLD_WITHIN_S: Final = 3.0
-"""Guarantee 11."""
+"""The time within which a client must get an invalidation (guarantee 11)."""
 LATE_S: Final = 0.5
 """If invalidating single copies takes longer, all readers drop everything."""
 WARM_UP_MAX_S: Final = 0.5
 """A new reader waits this long for the journals. Until they are followed, each read is invalidated at once."""
 UNSURE_S: Final = 1.0
-"""The life of what an update has read, while an owner is not followed. Its round may have asked that owner."""
+"""How long an update's read may stay cached while an owner is not followed. Its Paxos round may have used that
+owner."""
 FULL_NOTICE_S: Final = 60.0
 FULL_NOTICE: Final = "it lacks the memory to track all near caches; raise --memory, or cache fewer keys"
 TELL_WORK: Final = 8192
@@ -55,7 +56,7 @@ assert SILENCE_S + max(LATE_S, HELD_MAX_S) + 4 * TICK_S < TOLD_WITHIN_S
 
 
 class TrackingStatus(NamedTuple):
-    """The figures for people."""
+    """A snapshot of the tracking statistics, for operators."""
 
     clients: int
     keys: int
@@ -63,12 +64,12 @@ class TrackingStatus(NamedTuple):
     invalidations: dict[str, int]
     """By reason. Dropping everything counts once for each client."""
     lag_s: float
-    """The age of the oldest news from a member that is followed."""
+    """How far this node lags behind the slowest journal that it follows."""
     unfollowed: tuple[str, ...]
 
 
 class Tracker:
-    """Without readers, it only answers other nodes."""
+    """Tracks what this node's readers cache, and invalidates it. Without readers, it only serves its own journal."""
 
     def __init__(self, coordinator: Coordinator, epoch: int) -> None:
         context = self._context = coordinator.context
@@ -89,7 +90,7 @@ class Tracker:
         self._worker = Worker(context.scheduler, WorkClass.INVALIDATIONS, self._sweeps)
 
     def offer(self, services: Services) -> None:
-        """Serve the peers."""
+        """Register the handlers for peers' requests."""
         services.add(AskChanges, self._source.serve)
 
     def status(self, now: Instant) -> TrackingStatus:
@@ -106,7 +107,7 @@ class Tracker:
         )
 
     def notices(self, now: Instant) -> list[str]:
-        """Return the sentences for health."""
+        """Return the notices for the health report."""
         return [FULL_NOTICE] if now.monotonic_s < self._table.full_s + FULL_NOTICE_S else []
 
     # --- readers --------------------------------------------------------------------------------------
@@ -190,7 +191,7 @@ class Tracker:
         return self._context.placements.generation + (0 if self._follower is None else self._follower.feeds.generation)
 
     def _end(self, key: Key, is_deletion: bool, flight: InFlightRequest | None, outcome: Outcome, now: Instant) -> None:  # noqa: FBT001
-        """Take an outcome before its client does. So this node's readers hear of a write before its writer."""
+        """Handle an outcome before its client does, so that local readers learn of a write before its writer."""
         is_success = outcome.failure is None and not outcome.missing_bytes
         written = outcome.version if is_success and len(outcome.version) == VERSION_BYTES else b""
         if written:
@@ -233,7 +234,7 @@ class Tracker:
         elif flight.generation != self._generation() or not feeds.covers(placement.reachable):
             ticket.reader.tell_after(ticket, key, "unfollowed")
         elif is_value and context.replica.store.after_flushes(key, record) != record:
-            ticket.reader.tell_after(ticket, key, "flush")  # Its owners have yet to learn of that.
+            ticket.reader.tell_after(ticket, key, "flush")  # The key's owners have yet to learn of the flush.
         else:
             left_s = 0.0 if context.skew.is_off else (expires_unix_ms - context.clock.now_unix_ms(now.unix_ms)) / 1000
             if expires_unix_ms and left_s < context.settings.tracking_max_age:
@@ -241,20 +242,20 @@ class Tracker:
             if not flight.is_read and not feeds.covers(placement.writers):
                 self._table.listed.end_at(entry, now_s + UNSURE_S, "unfollowed")
 
-    # --- changes and doubts ---------------------------------------------------------------------------
+    # --- changes and gaps -----------------------------------------------------------------------------
 
     def _report(self, key: Key, version: Version, is_tombstone: bool) -> int:  # noqa: FBT001
-        """Tell those who may have an older version, and return the work.
+        """Invalidate the key for the readers that may have an older version, and return the work.
 
         A repeated report counts too: after the first owner's line, a quorum can still return the old value.
         """
         lookup_count = self._flights.report(key, version) + self.broadcast.lookup_count
-        told_count = self._table.report(key, version, is_tombstone=is_tombstone)
+        invalidated_count = self._table.report(key, version, is_tombstone=is_tombstone)
         if self.broadcast.lookup_count:
             for reader in self.broadcast.listeners(key_name(key), version):
                 self._tell(reader, key, "expiry" if version == VERSION_ZERO else "change")
-                told_count += 1
-        return lookup_count * LOOKUP_WORK + told_count * TELL_WORK
+                invalidated_count += 1
+        return lookup_count * LOOKUP_WORK + invalidated_count * TELL_WORK
 
     def _tell(self, reader: TrackingReader, key: Key, reason: Reason) -> None:
         if not (reader.skips_own and reason == "change" and self._flights.holds_back(reader, key)):
@@ -274,11 +275,11 @@ class Tracker:
 
     def _sweeps(self, now: Instant) -> bool:
         """Invalidate the copies that are due, while the turn has time. Return whether none is left."""
-        share = self._context.scheduler.shares[WorkClass.INVALIDATIONS]
-        while share.has_time():
+        run_queue = self._context.scheduler.shares[WorkClass.INVALIDATIONS]
+        while run_queue.has_time():
             if not (steps := self._table.step(now.monotonic_s)):
                 return True
-            share.spend(steps * TELL_WORK)
+            run_queue.spend(steps * TELL_WORK)
         return False
 
     # --- time -----------------------------------------------------------------------------------------
