@@ -1,4 +1,4 @@
-"""The files that lock the client ports, `--tokens`, `--tls-cert` and `--tls-key`, and what they leave open."""
+"""Loads and reloads `--tokens`, `--tls-cert` and `--tls-key`, and reports which ports remain unprotected."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class ClientSecurity:
             api.listener.tls = ServerTls(self._certificate.value.context, is_optional=settings.tls_mode == "optional")
 
     async def watch(self) -> None:
-        """Follow the files until cancelled."""
+        """Watch the files until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             if self._tokens is not None:
                 tasks.create_task(self._tokens.watch(self._on_tokens, "tokens"))
@@ -89,7 +89,7 @@ class ClientSecurity:
 
 
 def exposures(settings: Settings, peer_plaintext: str) -> list[str]:
-    """Describe how other machines can get in. `peer_plaintext` is why the cluster ports are unlocked, if they are."""
+    """Describe each unprotected access. `peer_plaintext` is why the cluster ports accept plaintext, if they do."""
     found = []
     if settings.is_reachable("http", *REDIS_LISTENERS):
         if not settings.tokens:
@@ -114,7 +114,7 @@ def open_tokens(settings: Settings) -> WatchedFiles[list[TokenLine]] | None:
 def open_certificate(settings: Settings) -> WatchedFiles[TlsCertificate] | None:
     """Read `--tls-cert` and `--tls-key`, if they are set. Raises ConfigError.
 
-    An expired certificate replaces no other, but a node starts with one: its peers still need its replicas.
+    A reload refuses an expired certificate, but a node starts with one: its peers still need its replicas.
     """
     files: WatchedFiles[TlsCertificate] | None = None
 

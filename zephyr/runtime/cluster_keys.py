@@ -1,4 +1,4 @@
-"""The file of `--gossip-keyring`, which locks both cluster ports."""
+"""Loads and reloads the file of `--gossip-keyring`, which protects the gossip port and the peer port."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class ClusterKeys:
             self._apply(self.file.value)
 
     async def watch(self) -> None:
-        """Follow the file until cancelled."""
+        """Watch the file until cancelled."""
         if self.file is not None:
             await self.file.watch(self._on_change, "keyring")
 
@@ -67,7 +67,7 @@ def serves_version_1(node: Node) -> bool:
     """Return whether a node must allow for peers of cluster version 1, which know no TLS.
 
     The ring record decides. Gossip counts only for a node that has yet to find its cluster. So neither an old node nor
-    a replayed packet of one can unlock a cluster that has finished its upgrade.
+    a replayed packet of one can re-enable plaintext in a cluster that has finished its upgrade.
     """
     record = node.record
     if record is not None and record.cluster_version < features.PEER_TLS:

@@ -1,4 +1,4 @@
-"""Checks of this machine for `zephyr doctor`: would a node with these settings work here, and if not, what to change.
+"""Preflight checks for `zephyr doctor`: would a node with these settings work here, and if not, what to change.
 
 Each check is a function that yields findings. It does what a node does at its start: binds the ports, chooses the
 address to announce, asks etcd for a lease, and looks up the seeds. A check changes nothing permanently.
@@ -94,12 +94,12 @@ async def _address(settings: Settings, health: Callable[[], Mapping[str, Any]] =
         return
     found = f"other nodes get the address {announced['peer']}, and clients {announced['http']}"
     advice = "set --advertise to the address at which the other nodes reach this machine"
-    said = await asyncio.to_thread(health)  # Only the others can tell whether they reach a node.
-    if problems := [problem for problem in said.get("problems", ()) if unreached_words(said["node"]) in problem]:
+    report = await asyncio.to_thread(health)  # Only other nodes can tell whether this one is reachable.
+    if problems := [problem for problem in report.get("problems", ()) if unreached_words(report["node"]) in problem]:
         yield Finding("address", "failed", problems[0].rpartition(": ")[0], f"{advice}, or open that port")
     elif others := await passed_over(settings, announced["peer"]):
-        doubt = f"that is only the default route's, and this machine also has {', '.join(others)}"
-        yield Finding("address", "warning", f"{found}; {doubt}", advice)
+        warning = f"that is only the default route's, and this machine also has {', '.join(others)}"
+        yield Finding("address", "warning", f"{found}; {warning}", advice)
     else:
         yield Finding("address", "ok", found)
 

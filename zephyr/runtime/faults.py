@@ -1,4 +1,4 @@
-"""An unexpected exception exits the process: see docs/decisions/0019-faults-end-the-node.md."""
+"""Fail-fast: an unexpected exception exits the process: see docs/decisions/0019-faults-end-the-node.md."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 def end_at_once(error: BaseException) -> NoReturn:
-    """Log an unexpected exception, and end the process as `kill -9` would.
+    """Log an unexpected exception, and exit the process as `kill -9` would.
 
     After such an exception, the state of the core may be inconsistent, so nothing may use it again.
     """
@@ -30,7 +30,7 @@ def end_at_once(error: BaseException) -> NoReturn:
 
 
 def enters_core(entry: Callable[P, R]) -> Callable[P, R]:
-    """Make a function end the process if it raises an exception.
+    """Make a function exit the process if it raises an exception.
 
     Otherwise the adapter that called it might handle the exception as one of its own.
     """
@@ -46,7 +46,7 @@ def enters_core(entry: Callable[P, R]) -> Callable[P, R]:
 
 
 def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """End the process after an exception in a callback, a timer or a task.
+    """Exit the process after an exception in a callback, a timer or a task.
 
     An exception in a connection's protocol has already ended that connection, so it is only logged.
     """

@@ -1,22 +1,24 @@
 """Keeps the resident memory of the process within its limit, whatever the allocator holds back.
 
-The store counts the bytes of its entries. When value sizes change, the allocator also holds gaps that new entries
-cannot use. The guard therefore watches the *lasting* size of the process: its private pages, without the buffers that
-the ledger has counted lately. So a passing peak evicts nothing. Above a *soft* limit, the guard does three things:
+The store counts the bytes of its entries. When value sizes change, the heap fragments: the allocator holds gaps that
+new entries cannot use. The guard therefore watches the lasting size of the process: its private pages, without the
+buffers that the memory ledger has counted recently. So a transient peak evicts nothing. Above a soft limit, the guard
+does three things:
 
 1. It returns the free pages of the C heap to the system.
-2. It lowers the store's limit in proportion, down to `STORE_SHARE_MIN` at the *hard* limit. Below that, only
+2. It lowers the store's limit in proportion, down to `STORE_SHARE_MIN` at the hard limit. Below that, only
    writes evict.
-3. It compacts the store (`zephyr.store.defragmentation`), after which the store gets its memory back.
+3. It runs active defragmentation (`zephyr.store.defragmentation`), after which the store gets its memory back.
 
-The lasting size is a low estimate, because it allows for the most that buffers can cost. That is right for sparing the
-store, but it would promise memory that does not exist. So all growth is also held to the *measured* size:
+The lasting size is a low estimate, because it allows for the most that buffers can cost. That avoids needless
+evictions, but on its own it would promise memory that does not exist. So all growth is also limited by the measured
+size:
 
 - The total of the ledger stays within what the process has left. Buffers may borrow what the store does not use, and
   the store then cannot grow into that.
 - When no more than the ledger's reserve is left, the store's limit falls too. That also lets only writes evict.
 
-And it returns the pages of a state file as they are checked, because small entries do not reuse that memory.
+The guard also frees the pages of a state file as they are checked, because small entries do not reuse that memory.
 """
 
 from __future__ import annotations
@@ -38,23 +40,23 @@ from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_b
 from zephyr.system.clock import monotonic_s
 
 PRIVATE_BYTES = 56 << 20
-"""The part of `PROCESS_BYTES` that is no code."""
+"""The part of `PROCESS_BYTES` that is not program code."""
 MARGIN_SHARE = 1 / 10
 MARGIN_BYTES_MAX = 48 << 20
-"""The hard limit leaves this much of the formula, or of the container, to the program's code and to the kernel."""
+"""The hard limit leaves this much of `needed_bytes`, or of the container, to the program's code and the kernel."""
 SYSTEM_SHARE_MAX = 0.98
-"""The most of either that the process plans to use."""
+"""The largest share of `needed_bytes`, or of the container, that the process plans to use."""
 PEAK_S = 1.0
 """Buffers count for this long after they were given back, because their objects are freed a little later."""
 PEAK_FACTOR = 1.5
-"""They leave gaps too, and copies of them exist for a moment."""
+"""Buffers count for more than their size, because they fragment the heap too, and are briefly copied."""
 SOFT_SHARE = 0.88
 SOFT_MARGIN_BYTES = 80 << 20
-"""The soft limit is that share of the hard one. It rises to that share of the usable memory, as far as it still leaves
-this margin for the smallest total of the buffers at `PEAK_FACTOR`, and for the kernel."""
+"""The soft limit is `SOFT_SHARE` of the hard limit. It rises to that share of the usable memory, as far as it still
+leaves this margin for the smallest total of the buffers at `PEAK_FACTOR`, and for the kernel."""
 STORE_SHARE_MIN = 1 / 4
 GAPS_SHARE_MIN = 1 / 4
-"""Compaction is worth its time if this share of `--memory` is resident, and not accounted for."""
+"""Defragmentation is worth its time if this share of `--memory` is resident, and not accounted for."""
 CALM_PERIOD_S = 0.1
 PRESSED_PERIOD_S = 0.02
 """Time between two measurements, far from and near the soft limit."""
@@ -64,16 +66,17 @@ TRIM_GROWTH_BYTES = 4 << 20
 TRIM_RESTORED_BYTES = 16 << 20
 SLICE_PAUSE_S = 0.003
 BURST_MAX_S = 0.02
-"""After each pause, compaction runs for half of the pause's real length up to this limit, so a busy node finishes."""
+"""After each pause, defragmentation runs for half of the pause's real length, up to this limit, so that it finishes on
+a busy node too."""
 REST_MIN_S = 2.0
 REST_MAX_S = 300.0
-"""Time between two compactions. It doubles while they leave the process above its soft limit."""
+"""Time between two defragmentation passes. It doubles while they leave the process above its soft limit."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 class ResidentLimits(NamedTuple):
-    """The limits of the lasting size."""
+    """The soft and hard limits of the process's lasting size, and the limit of its whole size."""
 
     soft_bytes: int
     hard_bytes: int
@@ -88,7 +91,7 @@ class ResidentLimits(NamedTuple):
         return _falling_share(resident_bytes, self.soft_bytes, self.hard_bytes)
 
     def store_share_in_peak(self, private_bytes: int, reserve_bytes: int) -> float:
-        """Return the same for the size with all buffers. Large requests alone stop before it falls."""
+        """Return the store's share for the size with all buffers. Large requests alone stop before this share falls."""
         return _falling_share(private_bytes, max(self.soft_bytes, self.usable_bytes - reserve_bytes), self.usable_bytes)
 
 
@@ -112,7 +115,7 @@ def resident_limits(settings: Settings, system_bytes: int) -> ResidentLimits:
 
 
 class MemoryGuard:
-    """The guard of a process with one node."""
+    """Measures the process periodically, adjusts the limits of the store and the buffers, and defragments."""
 
     def __init__(
         self,
@@ -122,7 +125,7 @@ class MemoryGuard:
         processes: int,
         others: Sequence[Callable[[], None]] = (),
     ) -> None:
-        """`processes` share the container. `others` compact or drop the lasting objects outside the store."""
+        """`processes` share the container. `others` defragment or drop the long-lived objects outside the store."""
         self._others = others
         self._store = store
         self._ledger = ledger
@@ -134,7 +137,7 @@ class MemoryGuard:
         self._occupied_bytes = 0
         """The highest lasting size that no measurement has refuted since. A mere reservation does not lower it."""
         self._moving_bytes = 0
-        """What the store's tables have grown by while compaction moves their keys. It then shrinks them again."""
+        """The temporary growth of the store's tables while defragmentation moves their keys."""
         self._trim_at_s = 0.0
         self._restored_bytes = 0
         """The most memory that a state file has taken since the last trim."""
@@ -184,7 +187,7 @@ class MemoryGuard:
         return self._lasting_bytes > limits.soft_bytes
 
     def _measure(self) -> int | None:
-        """Return the private size. If another such peak would take it above the soft limit, that is after a trim."""
+        """Return the private size. Trim the heap first if another peak of the buffers would exceed the soft limit."""
         private_bytes, began_s = heap.private_bytes(), monotonic_s()
         if private_bytes is None or private_bytes + self._passing_bytes <= self._limits.soft_bytes:
             return private_bytes

@@ -1,4 +1,4 @@
-"""Whether saving will end within `--drain-timeout`, judged by the speed of the last save.
+"""Predicts whether saving the state will finish within `--drain-timeout`, from the speed of the last save.
 
 A process saves once, as it exits. So the speed travels to the next process, as an extended attribute of the state file.
 Sizes are bytes of the store's memory and not of the file, because small entries take time by their number.
@@ -16,7 +16,8 @@ from zephyr.node.shutdown import SAVED_BYTES_PER_S
 
 FINISH_S = 2.0
 FINISH_SHARE = 0.2
-"""Saving ends this long before the exit, or this share of a short `--drain-timeout`, so that the file gets its name."""
+"""Saving ends this long before the exit, or this share of a short `--drain-timeout`, so that the file can be
+renamed."""
 PREPARE_S = 0.5
 """Time from the end of `--shutdown-delay` until saving begins, in which the other members learn of the stop."""
 MEASURED_BYTES_MIN = 4 << 20
@@ -28,7 +29,7 @@ _SPEED = "user.zephyr.speed"
 
 
 class SaveTime:
-    """The time that a node has for saving, and the speed at which it saves."""
+    """Carries the speed of saving across restarts, and warns if `--drain-timeout` is too short."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings

@@ -1,6 +1,6 @@
-"""Moves a node's state between the event loop and `--state-dir`. It knows bytes, and not what they mean.
+"""Reads and writes the state file of a warm restart, as opaque bytes, without blocking the event loop.
 
-Whatever the disk does costs data, but never the start or the exit: each call runs in a thread, is given up after
+A failing disk may cost data, but never prevents the start or the exit: each call runs in a thread, is given up after
 `STALL_MAX_S`, and its failure is logged.
 """
 
@@ -42,7 +42,7 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 class StateDisk:
-    """The state folder of one running node."""
+    """Loads, removes and saves one node's state file, and reports disk problems to the operator."""
 
     def __init__(self, settings: Settings, processes: int = 1) -> None:
         """`processes` is the number of nodes that share the container."""
@@ -50,14 +50,14 @@ class StateDisk:
         self._processes = processes
         self._folder: StateFolder | None = None
         self._found: FolderReader | None = None
-        """The file of the last life, while it has its name."""
+        """The state file of the previous process, until it is removed."""
         self._is_unspent = False
-        self._turn = asyncio.Lock()
-        """Keeps a removal away from the file that a save puts in its place."""
+        self._lock = asyncio.Lock()
+        """Prevents a removal from deleting the file that a save has just written."""
         self._is_outdated = False
-        """Whether the folder may have a file that lacks what this life has acknowledged."""
+        """Whether the folder may have a file that lacks what this process has acknowledged."""
         self.problem = ""
-        """What an operator must do, because such a file could not be removed."""
+        """What an operator must do, because an outdated file could not be removed."""
         self._notices: list[str] = []
         self._unusable = ""
         """Why `open` has failed."""
@@ -154,9 +154,9 @@ class StateDisk:
         return True
 
     async def spend(self) -> str:
-        """Make sure that no later life loads the file that `load` has found. Return why one still may, or nothing."""
+        """Remove the file that `load` found. Return why a later process may still load it, or an empty string."""
         assert self._folder is not None
-        async with self._turn:
+        async with self._lock:
             if not self._is_unspent:
                 return ""
             self._is_unspent, self._is_outdated = False, True
@@ -178,7 +178,7 @@ class StateDisk:
         """Go on trying to remove an outdated file, so that a repair of the disk ends the problem."""
         while self.problem and self._folder is not None:
             await asyncio.sleep(REMOVE_AGAIN_S)
-            async with self._turn:
+            async with self._lock:
                 if self.problem:
                     try:
                         await _call(self._folder.remove)
@@ -209,8 +209,8 @@ class StateDisk:
         return ""
 
     async def reserve(self, size_bytes: int) -> tuple[str, str]:
-        """Take the room that `save` will use. Return why there is none, and why it is uncertain, or empty texts."""
-        async with self._turn:
+        """Reserve disk space for `save`. Return (why that failed, why it is uncertain); each may be empty."""
+        async with self._lock:
             if self._folder is None:
                 return self._unusable or "it has no --state-dir", ""
             if self._has_begun_saving:
@@ -229,8 +229,8 @@ class StateDisk:
             return "", "" if is_reserved else "its disk has enough now, but cannot reserve it"
 
     async def unreserve(self) -> None:
-        """Give back the room, unless `save` has taken it."""
-        async with self._turn:
+        """Release the reserved disk space, unless `save` has taken it."""
+        async with self._lock:
             reserved, self._reserved = self._reserved, None
             if reserved is not None:
                 with contextlib.suppress(OSError):
@@ -244,7 +244,7 @@ class StateDisk:
         assert self._folder is not None
         progress, problem = _ProgressLog("state-writing", file=str(self._folder.path)), ""
         try:
-            async with self._turn:
+            async with self._lock:
                 writer, self._reserved, self._has_begun_saving = self._reserved, None, True
             writer = writer or await _call(self._folder.create)
             try:
@@ -253,7 +253,7 @@ class StateDisk:
                 raise  # A thread still uses the file.
             except OSError as error:
                 problem = error_name(error)
-            async with self._turn:
+            async with self._lock:
                 await _call(partial(writer.finish, problem))
                 self._is_unspent = self._is_outdated = False
                 self.problem = ""
@@ -315,10 +315,10 @@ class _ProgressLog:
     """Logs a line at once, and another every `PROGRESS_PERIOD_S`."""
 
     def __init__(self, event: str, **fields: object) -> None:
-        self._tell = partial(log.info, event, **fields)
-        self._began_s = self._told_s = monotonic_s()
+        self._log = partial(log.info, event, **fields)
+        self._began_s = self._logged_s = monotonic_s()
         self._bytes = 0
-        self._tell(bytes=0)
+        self._log(bytes=0)
 
     @property
     def took_s(self) -> float:
@@ -326,6 +326,6 @@ class _ProgressLog:
 
     def add(self, size_bytes: int) -> None:
         self._bytes += size_bytes
-        if monotonic_s() >= self._told_s + PROGRESS_PERIOD_S:
-            self._told_s = monotonic_s()
-            self._tell(bytes=self._bytes)
+        if monotonic_s() >= self._logged_s + PROGRESS_PERIOD_S:
+            self._logged_s = monotonic_s()
+            self._log(bytes=self._bytes)

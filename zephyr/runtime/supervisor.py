@@ -1,11 +1,11 @@
-"""Several members on one machine, started by one command: `zephyr node --processes N`.
+"""A pre-fork supervisor that runs several members on one machine: `zephyr node --processes N`.
 
 A Python process uses only one core. This module therefore starts N processes. Each one is a full member with its own
 name and ports.
 
 Clients see one address. All members listen at the port of `--http`, and the kernel distributes the connections
-(`SO_REUSEPORT`). Each member also has an HTTP port of its own, for the other members and for the pages at `/debug`.
-`--redis` works alike, and its own ports are for Sentinel's clients. Nobody shares the other Redis ports.
+(`SO_REUSEPORT`). Each member also has an HTTP port of its own, for the other members and for the admin endpoints at
+`/debug`. `--redis` works alike, and its own ports are for Sentinel's clients. Nobody shares the other Redis ports.
 
 The members form one zone, unless `--zone` names a larger one. A machine that dies therefore loses only one copy of a
 key, if there are at least as many machines as copies.
@@ -40,7 +40,7 @@ from zephyr.system.children import die_with_parent
 from zephyr.telemetry.log import configure_logging, log_file
 
 RESTART_PAUSE_S = 1.0
-"""Pause before a member that ended by itself is started again. It keeps its name, and so its place in the ring."""
+"""Pause before a member that exited with an error is restarted. It keeps its name, and so its place in the ring."""
 PORT_MAX = 65535
 SHARED = ("http", "redis")
 """The listeners for clients."""
@@ -94,12 +94,12 @@ def members_of(settings: Settings) -> list[Settings]:
 
 
 class Supervisor:
-    """The members of this machine. Each one is a child process."""
+    """Forks one child process for each member, forwards signals, and restarts the members that crash."""
 
     def __init__(self, settings: Settings, run: Callable[[Settings], int]) -> None:
         """Prepare the members. Raises ConfigError.
 
-        `run` runs one member to its end, and returns its exit code.
+        `run` runs one member until it stops, and returns its exit code.
         """
         self._members = members_of(settings)
         # This check reports a port in use. Without it, another cluster of the same user would silently share the port.
@@ -112,11 +112,11 @@ class Supervisor:
         self._is_stopping = False
 
     def run(self) -> int:
-        """Run until all members have ended. Return the first exit code that is not 0, or 0.
+        """Run until all members have exited. Return the first exit code that is not 0, or 0.
 
-        SIGTERM, SIGINT and SIGHUP are forwarded to every member. A member that ends by itself is started again. If its
-        settings do not work at its first start, all members end instead. Later, the cause is something like a broken
-        file of secrets, and the others keep their data.
+        SIGTERM, SIGINT and SIGHUP are forwarded to every member. A member that exits with an error is restarted. If its
+        settings do not work at its first start, all members exit instead. Later, the cause is something like a broken
+        file of secrets, and the other members keep their data.
         """
         configure_logging(self._settings, self._settings.id)
         with signals.handled_by(self._pass_on):
@@ -154,10 +154,10 @@ class Supervisor:
             if not self._is_stopping:
                 supervisor, pid = os.getpid(), os.fork()
                 if pid == 0:
-                    self._be(member, supervisor)
+                    self._run_child(member, supervisor)
                 self._running[pid] = member
 
-    def _be(self, member: Settings, supervisor: int) -> NoReturn:
+    def _run_child(self, member: Settings, supervisor: int) -> NoReturn:
         """Run a member in this new process.
 
         The process has its own session. Otherwise Ctrl-C would reach it twice: from the terminal and from its parent.
@@ -166,7 +166,7 @@ class Supervisor:
         try:
             os.setsid()
             die_with_parent()
-            if os.getppid() == supervisor:  # Otherwise it died too early for the kernel to kill this process.
+            if os.getppid() == supervisor:  # Otherwise the parent died too early for `die_with_parent`.
                 signals.begin_start()
                 code = self._run(member)
         except Exception as error:  # noqa: BLE001  # `os._exit` would hide it
