@@ -52,7 +52,7 @@ class Acceptor:
             except BlockingIOError:
                 break
             except OSError as error:
-                if error.errno not in _EXHAUSTED:  # The error is that of one connection.
+                if error.errno not in _EXHAUSTED:  # The error affects only one connection.
                     continue
                 log.warning("accept-failed", detail=f"{error.strerror}; trying again in {ACCEPT_RETRY_S:g} s")
                 self._rest()

@@ -50,7 +50,7 @@ def open_socket(kind: socket.SocketKind, host: str, port: int, *, is_shared: boo
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         if kind == socket.SOCK_STREAM:
-            # It ignores connections that just ended. UDP goes without, because two programs could then share a port.
+            # This ignores connections in TIME_WAIT. UDP goes without, because two programs could then share a port.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if is_shared:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -213,7 +213,7 @@ def _network_hosts() -> set[str]:
 
 
 async def passed_over(settings: Settings, announced: Address) -> list[str]:
-    """Return this machine's other addresses, if only the default route speaks for the one announced to peers."""
+    """Return this machine's other addresses, if the announced one was chosen only by the default route."""
     listening = parse_address(settings.peer)[0]
     is_set = "peer" in settings.mapped or (settings.advertise and not settings.mapped) or not is_unspecified(listening)
     if is_set or any(map(_source_host, await _cluster_hosts(settings))):

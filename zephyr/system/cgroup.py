@@ -1,4 +1,4 @@
-"""Memory that this process may use. The default of `--memory` is computed from it.
+"""Reads this process's memory limit from its cgroups. The default of `--memory` is computed from it.
 
 A container's limit is the lowest limit of its control group and of the groups above it:
 

@@ -1,4 +1,4 @@
-"""Ties the life of a child process to its parent."""
+"""Makes a child process exit with its parent."""
 
 import ctypes
 import signal
@@ -8,6 +8,6 @@ PR_SET_PDEATHSIG = 1
 
 
 def die_with_parent() -> None:
-    """Let the kernel kill this child when its parent ends, however that happens (Linux). Call it before exec."""
+    """Let the kernel kill this child when its parent exits, however that happens (Linux). Call it before exec."""
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)

@@ -3,7 +3,7 @@
 A `Resolver` decides which records it asks for, in which order it returns the addresses, and how long it waits. Its
 callers decide when they ask again and which address they contact.
 
-Each call asks anew. The last answer that this process got is only a stand-in, so that a cluster heals without DNS:
+Each call makes a new lookup. The last answer is only a fallback (serve-stale), so that a cluster heals without DNS:
 
     the lookup                          the caller gets      the last answer
     finds records                       those                is replaced
@@ -81,7 +81,7 @@ class Resolver:
         """Open nothing yet. `make` returns a new resolver for the running loop."""
         self._make = make
         self._resolver: aiodns.DNSResolver | None = None
-        """The one that takes new lookups."""
+        """The c-ares resolver that takes new lookups."""
         self._users: Counter[aiodns.DNSResolver] = Counter()
         self._lookups: dict[_Question, asyncio.Task[list[Any] | OSError]] = {}
 

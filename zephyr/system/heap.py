@@ -1,4 +1,4 @@
-"""The memory of this process, as the system sees it."""
+"""Measures the resident memory of this process, returns free memory to the system, and defers garbage collection."""
 
 from __future__ import annotations
 

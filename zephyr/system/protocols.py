@@ -15,7 +15,7 @@ _CALLBACKS: Final = ("connection_made", "connection_lost", "eof_received", "paus
 
 
 class StreamAdapter(asyncio.Protocol):
-    """For a connection that gets its data as `bytes`."""
+    """Adapts a connection that gets its data as `bytes`."""
 
     def __init__(self, connection: object) -> None:
         for name in (*_CALLBACKS, "data_received"):
@@ -23,7 +23,7 @@ class StreamAdapter(asyncio.Protocol):
 
 
 class BufferedAdapter(asyncio.BufferedProtocol):
-    """For a connection that provides the buffer of each read, and so limits its size."""
+    """Adapts a connection that provides the buffer of each read, and so limits its size."""
 
     def __init__(
         self, connection: object, guard: Callable[..., object] | None = None, *, guards_reads: bool = False

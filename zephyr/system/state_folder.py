@@ -1,8 +1,8 @@
 """The files of one node in `--state-dir`. Every call blocks, and raises OSError if the disk refuses.
 
     ID@CLUSTER.lock     locked while the node runs, so that a second node of that name gets none of these files
-    ID@CLUSTER.part     the room for the state, and the state while it is written
-    ID@CLUSTER.state    the state, from the exit of one process until the next one has spent it
+    ID@CLUSTER.part     the disk space reserved for the state, and the state while it is written
+    ID@CLUSTER.state    the state, from the exit of one process until the next one has loaded and removed it
 
 Nodes with different names can therefore share a folder.
 
@@ -25,7 +25,7 @@ from zephyr.config import NODE_ID_PATTERN
 
 _SUFFIXES = (".state", ".part", ".lock")
 _CAUTIOUS = os.O_NOFOLLOW | os.O_NONBLOCK
-"""A link leads nowhere, and opening a pipe does not hang."""
+"""Symbolic links are not followed, and opening a pipe does not hang."""
 _WRITE_BYTES_MIN = 512
 _CANNOT_ALLOCATE = (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS)
 _INTERRUPTIONS_MAX = 100
@@ -39,7 +39,7 @@ _MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
 class FolderReader:
-    """A saved state. It keeps its name while it is read."""
+    """Reads a state file in pieces. The file stays in place meanwhile."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -66,7 +66,7 @@ class FolderReader:
 
 
 class FolderWriter:
-    """A state that gets its name only when all that was written is on the disk."""
+    """Writes a state file atomically: to a temporary file, followed by fsync and rename."""
 
     def __init__(self, part: Path, target: Path) -> None:
         self._part, self._target = part, target
@@ -74,7 +74,7 @@ class FolderWriter:
         self.size_bytes = self.reserved_bytes = 0
 
     def reserve(self, size_bytes: int) -> bool:
-        """Take room before the first `write`. Return False if there is enough, but the file system cannot reserve."""
+        """Reserve space before the first `write`. Return False if there is enough, but it cannot be reserved."""
         if size_bytes <= self.reserved_bytes:
             return True
         disk = os.fstatvfs(self._descriptor)
@@ -92,7 +92,7 @@ class FolderWriter:
         return True
 
     def discard(self) -> None:
-        """Give the room back."""
+        """Close and remove the temporary file, which frees its space."""
         os.close(self._descriptor)
         self._part.unlink(missing_ok=True)
 
@@ -128,7 +128,7 @@ class FolderWriter:
 
 
 class StateFolder:
-    """The claim of one node to its files."""
+    """Holds the lock on one node's files, and opens, creates and removes them."""
 
     def __init__(self, folder: Path, cluster: str, node_id: str) -> None:
         """Create the folder if it is missing, lock the node's files, and prove that files can be made."""
@@ -137,7 +137,7 @@ class StateFolder:
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self._locked = _lock(self._lock)
         self.had_part = os.path.lexists(self._part)
-        """Whether the last process ended between the preparation of its save and the end of it."""
+        """Whether the previous process exited after it had prepared its save, but before it finished."""
         try:
             probe = _create(self._part)
             self._owner = os.fstat(probe).st_uid  # A network file system may map this process's user to another.
@@ -170,12 +170,12 @@ class StateFolder:
         _sync_names(self._folder)
 
     def create(self) -> FolderWriter:
-        """Begin a new state."""
+        """Begin a new state file."""
         self._folder.mkdir(0o700, parents=True, exist_ok=True)
         return FolderWriter(self._part, self.path)
 
     def remove_abandoned(self, age_s: float) -> list[str]:
-        """Remove the files of this cluster's nodes that have not run here for so long. Return the ids of those."""
+        """Remove the files of this cluster's nodes that have not run here for `age_s`. Return their ids."""
         names = {path.stem for path in self._folder.iterdir() if path.suffix in _SUFFIXES}
         removed = []
         for node_id, _, cluster in sorted(name.partition("@") for name in names - {self.path.stem}):
@@ -198,7 +198,7 @@ class StateFolder:
         return True
 
     def release(self) -> None:
-        """Give up the claim. The end of the process does that too, but leaves the empty lock file."""
+        """Release the lock. The exit of the process does that too, but leaves the empty lock file."""
         with contextlib.suppress(OSError):
             self._lock.unlink()
         os.close(self._locked)

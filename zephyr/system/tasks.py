@@ -1,7 +1,7 @@
 """Background tasks of the shell: tasks that no other task awaits.
 
 asyncio reports the exception of such a task only when the task is collected. Tasks from `spawn` raise it in the event
-loop at once, like any callback, and `zephyr.runtime` then ends the node.
+loop at once, like any callback, and `zephyr.runtime` then exits the process.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ Ending: TypeAlias = Literal["handshake", "record", "fragment", "close"]
 
 
 class TlsEngine:
-    """One side of one session. It keeps no data beyond an unfinished record."""
+    """Encrypts and decrypts for one side of a TLS session. It keeps no data beyond an unfinished record."""
 
     def __init__(self, context: ssl.SSLContext, piece_bytes: int, server_name: str | None = None) -> None:
         """With a `server_name`, this is the client. Data passes a buffer in pieces, because a buffer never shrinks."""

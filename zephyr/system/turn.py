@@ -1,4 +1,4 @@
-"""The end of a turn: the work that waits until the event loop has read all its sockets.
+"""Batches work at the end of a turn of the event loop, after the loop has read all its sockets.
 
 A callback that another callback schedules waits for one more poll, which is a system call. So all parts of a node share
 one callback, which runs their work in the order of the stages below. Work for a stage that has begun waits for the next
@@ -22,7 +22,7 @@ PEERS: Final = 3
 
 
 class TurnEnd:
-    """The work for the end of this turn of the running event loop."""
+    """Runs the deferred work of a turn in one callback, stage by stage."""
 
     def __init__(self) -> None:
         self._actions: list[Callable[[], None] | None] = [None] * (PEERS + 1)

@@ -1,4 +1,4 @@
-"""Settings that live in files and may change while the node runs: keys, tokens and certificates.
+"""Hot reload of the settings that are stored in files: keys, tokens and certificates.
 
 The files are polled by path and compared by content. That works for editors, renames, Kubernetes' symlink swaps and
 network file systems alike. A change counts once two reads in a row agree, so that a file is not taken half-written.
@@ -28,7 +28,7 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 class WatchedFiles(Generic[_T]):
-    """The last valid value of one or more files that belong together."""
+    """Watches one or more files that belong together, and holds their last valid value."""
 
     def __init__(self, flag: str, paths: Sequence[str], parse: Callable[..., _T]) -> None:
         """Read the files. Raises ConfigError.
