@@ -1,7 +1,7 @@
-"""The question for a member's clock at cluster version 1 (`zephyr.replication.flush_versions`).
+"""Reads a member's clock at cluster version 1 (`zephyr.replication.flush_versions`).
 
-That version has no operation for it. The question is a read of any key that the member owns, with a promise of
-`VERSION_MAX`. No replica can give that promise, and its refusal contains its clock.
+That version has no operation for it. The probe is a read of any key that the member owns, with the ballot
+`VERSION_MAX`. No replica can promise that ballot, and its refusal contains its clock.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ KEYS_TRIED_MAX: Final = 4096
 
 def clock_probes(node_ids: Collection[NodeId], rings: Collection[AnyRing]) -> dict[NodeId, Message]:
     """Return the request for each member."""
-    questions: dict[NodeId, Message] = {}
+    probes: dict[NodeId, Message] = {}
     for number in range(KEYS_TRIED_MAX):
-        if len(questions) == len(node_ids):
+        if len(probes) == len(node_ids):
             break
-        question = ReadVersion(b"%d" % number, VERSION_MAX)
+        probe = ReadVersion(b"%d" % number, VERSION_MAX)
         for ring in rings:
-            questions |= {owner: question for owner in ring.owners(key_slot(question.key)) if owner in node_ids}
-    return questions
+            probes |= {owner: probe for owner in ring.owners(key_slot(probe.key)) if owner in node_ids}
+    return probes
 
 
 def probed_clock(refusal: Refusal) -> int | None:
-    """Return the clock in the answer, in unix ms."""
+    """Return the clock in the reply, in unix ms."""
     return refusal.detail(int) if refusal.status == Status.CLOCK_SKEW else None

@@ -1,11 +1,11 @@
-"""What a peer gets in place of a message that is too long for it.
+"""Substitutes for messages that exceed an older peer's frame limit.
 
 Releases before 0.3 read only frames for their own `--value-max`. Such a peer must neither keep an older value, nor take
 a lost reply for a refusal:
 
     a copy of a record         the same version, expired. The peer then acts as if it had evicted the value
     the outcome of an update   an unknown outcome, because the update has run
-    any other answer           `Status.TOO_LARGE`
+    any other reply            `Status.TOO_LARGE`
 
 A client's write has no substitute, because the peer would acknowledge it. If another owner accepts the write, the peer
 gets a copy as a hint.
@@ -33,7 +33,7 @@ def shorter_arguments(operation: int, arguments: Fields) -> Fields:
 
 
 def shorter_answer(request: Request, answer: Answer) -> Answer:
-    """Return what stands for the answer to a request. It fits into the frames of any node."""
+    """Return the substitute for the reply to a request. It fits into the frames of any node."""
     operation = Relay.decode(request.arguments).operation if request.operation == Operation.RELAY else request.operation
     if operation in (Operation.PULL, Operation.FETCH):
         return answer[0], _expired(answer[1])

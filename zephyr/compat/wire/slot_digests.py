@@ -1,7 +1,7 @@
-"""Both ends of `Compare`, by which owners find differing slots at cluster versions 1 and 2.
+"""Anti-entropy without Merkle trees, for cluster versions 1 and 2: both ends of `Compare`.
 
-They exchange one digest for each slot, a stretch of slots at a time, and read all entries for it. A slot with more than
-`LARGE_KEYS` entries always counts as different, because its digest would block the node for too long.
+Two owners exchange one digest for each slot, a range of slots at a time, and read all entries to compute it. A slot
+with more than `LARGE_KEYS` entries always counts as different, because its digest would block the node for too long.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from zephyr.replication.repair.comparison import ReplicaComparison
 from zephyr.store.store import Store
 
 STRETCH_SLOTS: Final = 2048
-"""Limit of slots in one step."""
+"""Limit of slots in one request."""
 STRETCH_KEYS: Final = 2000
-"""Number of entries that ends a step. They take 1 to 2 ms on either side."""
+"""Number of entries that completes a request. They take 1 to 2 ms on either side."""
 LARGE_KEYS: Final = 2000
 PAUSE_MAX_S: Final = 0.25
-"""With this pause between two steps, they use well under 1 % of a core."""
+"""With this pause between two requests, anti-entropy uses well under 1 % of a core."""
 PAUSE_MIN_S: Final = 0.05
 """The pause of a node with so many entries that its rounds are late. It costs a few per cent of a core."""
 
@@ -33,7 +33,7 @@ _SLOT: Final = struct.Struct(">HQ")
 
 
 class SlotWalk(ReplicaComparison):
-    """One comparison with one member, from the first slot to the last."""
+    """Compares this node's slot digests with those of one member, from the first slot to the last."""
 
     def __init__(self, own_id: NodeId, store: Store, is_shared: Callable[[int], bool], step_s: float) -> None:
         """Begin at the first slot. A round would end in time with `step_s` for each `STRETCH_KEYS` entries."""
@@ -42,7 +42,7 @@ class SlotWalk(ReplicaComparison):
         self._store = store
         self._is_shared = is_shared
         self._cursor = 0
-        """First slot of the next step."""
+        """First slot of the next request."""
         self._asked_count = 0
         """Number of digests in the last request."""
         self._differing: list[int] = []
@@ -53,7 +53,7 @@ class SlotWalk(ReplicaComparison):
         return self._cursor < SLOTS
 
     def request(self, now_unix_ms: int) -> Compare:
-        """Return the request for the next stretch of slots, with the digests of this node."""
+        """Return the request for the next range of slots, with the digests of this node."""
         first, keys, digests = self._cursor, 0, []
         self._cursor = min(first + STRETCH_SLOTS, SLOTS)
         for slot in self._store.occupied_slots(first, self._cursor):
@@ -75,7 +75,7 @@ class SlotWalk(ReplicaComparison):
         self.same_count += max(0, self._asked_count - len(self._differing))
 
     def next_ranges(self, *, has_taken: bool) -> list[int]:  # noqa: ARG002
-        """Return the slots of the last stretch that differ."""
+        """Return the slots of the last range that differ."""
         slots, self._differing = self._differing, []
         return slots
 

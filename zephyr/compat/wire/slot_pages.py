@@ -1,4 +1,4 @@
-"""Both ends of `Pull`, by which slots travel at cluster versions 1 and 2.
+"""Paged transfer of slots for cluster versions 1 and 2: both ends of `Pull`.
 
 If the caller of `Pull` has no entries in a slot, the source sends the records. Otherwise it sends the versions. Ghosts
 follow the pairs of their slot, and complete it.
@@ -37,8 +37,8 @@ LISTS_MAX: Final = 256
 """Limit of slots with a kept list of keys. Each member that fetches needs one list."""
 
 _GHOST: Final = struct.Struct(f">HQ{VERSION_BYTES}s")
-_MARK: Final = struct.Struct(">QI")
-"""The mark of a page: the number of the list, and the position in it."""
+_CURSOR: Final = struct.Struct(">QI")
+"""The cursor of a page: the number of the list, and the position in it."""
 assert GHOSTS_OF_SLOT_MAX * _GHOST.size <= PULL_PAGE_BYTES_MAX, "the ghosts of a slot fit into one page"
 
 _NOTHING_BEGUN: Final[tuple[tuple[int, ...], bytes, bytes]] = (), b"", b""
@@ -58,7 +58,7 @@ def unpack_slots(packed: bytes) -> tuple[int, ...]:
 
 
 class SlotSource:
-    """Answers `Pull`."""
+    """Serves `Pull`: fills pages from the store, and keeps the key lists of unfinished slots."""
 
     def __init__(self, pairs: PairSource) -> None:
         self._pairs = pairs
@@ -73,18 +73,18 @@ class SlotSource:
         `version` is the version of this node's ring. `has_ghosts` returns whether the ghosts of a slot count, even if
         this node has no entries there.
         """
-        slots, held, mark = unpack_slots(request.slots), request.held, request.cursor
-        if not 0 < len(slots) == len(held) <= PULL_PAGE_SLOTS_MAX or len(mark) not in (0, _MARK.size):
+        slots, held, cursor = unpack_slots(request.slots), request.held, request.cursor
+        if not 0 < len(slots) == len(held) <= PULL_PAGE_SLOTS_MAX or len(cursor) not in (0, _CURSOR.size):
             raise ValidationError("slots, whether they are empty, and a mark")
         page = PairPage()
-        done, next_mark = self._fill(page, slots, held, mark, has_ghosts)
-        return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts), self._pairs.use_times(page))
+        done, next_cursor = self._fill(page, slots, held, cursor, has_ghosts)
+        return PullPage(tuple(page.pairs), done, next_cursor, version, bytes(page.ghosts), self._pairs.use_times(page))
 
     def _fill(
-        self, page: PairPage, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
+        self, page: PairPage, slots: tuple[int, ...], held: bytes, cursor: bytes, has_ghosts: Callable[[int], bool]
     ) -> tuple[int, bytes]:
-        """Fill a page. Return the number of complete slots, and the mark for the next page."""
-        number, first = _MARK.unpack(mark) if mark else (0, 0)
+        """Fill a page. Return the number of complete slots, and the cursor for the next page."""
+        number, first = _CURSOR.unpack(cursor) if cursor else (0, 0)
         looked = 0
         is_blank = self._store.is_blank
         for done, slot in enumerate(slots):
@@ -106,16 +106,16 @@ class SlotSource:
         return len(slots), b""
 
     def _remember(self, slot: int, keys: list[Key], index: int) -> bytes:
-        """Keep the list of a slot that needs another page, and return the mark for that page."""
+        """Keep the list of a slot that needs another page, and return the cursor for that page."""
         number = next(self._numbers)
         self._lists[number] = slot, keys
         if len(self._lists) > LISTS_MAX:
             self._lists.popitem(last=False)
-        return _MARK.pack(number, index)
+        return _CURSOR.pack(number, index)
 
 
 class SlotPager:
-    """The place of a caller of `Pull` in its slots."""
+    """Builds the caller's `Pull` requests, and tracks its position between pages."""
 
     def __init__(self, store: Store) -> None:
         self.asked: tuple[int, ...] = ()

@@ -1,6 +1,7 @@
-"""Before cluster version 5, an update and its outcome have no fields for signals, or for the room of replies.
+"""Encodes an update's signal and its reply reservation before cluster version 5, which added fields for both.
 
-A signal is told by the text of `detail`, so these texts must not change. The room travels within the block:
+A signal is recognised by the text of `detail`, so these texts must not change. The reservation (`room_bytes`, the
+memory that the coordinator has for the replies) travels within the command block:
 
     the coordinator   `with_room_command`     appends the command `ROOM <bytes>`
     the owner         `take_room_command`     removes it
@@ -33,7 +34,7 @@ _DIGITS_MAX: Final = 18
 
 
 def read_signal(reply: UpdateOutcome) -> None:
-    """Give an owner's answer the signal that its text stands for."""
+    """Give an owner's reply the signal that its text stands for."""
     if reply.detail in _SIGNALS:
         reply.signal = _SIGNALS[reply.detail].value
 
@@ -58,7 +59,7 @@ def take_room_command(request: UpdateRequest) -> bool:
 
 
 def answer_room_command(outcome: Outcome) -> None:
-    """Complete the outcome of such a request."""
+    """Add the reply to `ROOM` to the outcome of a request that had this command."""
     if outcome.missing_bytes:
         outcome.replies = Error(f"{_NO_ROOM} {outcome.missing_bytes}")
     elif type(outcome.replies) is list:
