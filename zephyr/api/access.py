@@ -1,7 +1,8 @@
-"""Who a client is and what it may do, in any protocol.
+"""Token authentication and role-based access control, for both protocols.
 
-A front end turns a secret into a `Token` with `AccessControl.find`, and keeps it in its `Caller`. `AccessControl.require` is the only
-place that refuses a role. The command layer calls it for every operation, so a front end cannot forget it.
+A front end turns a secret into a `Token` with `AccessControl.find`, and keeps it in its `Caller`.
+`AccessControl.require` is the only place that refuses a role. The command layer calls it for every operation, so a
+front end cannot forget it.
 
 A reload changes the `Token` objects in place. Whatever holds one, such as an open connection or a running batch, has
 its new role from the next operation on.
@@ -27,11 +28,11 @@ from zephyr.protocol.tokens import TokenLine
 from zephyr.system.clock import monotonic_s
 
 DENIAL_LOG_PERIOD_S: Final = 10.0
-"""At most one refusal is logged in this time, so that strangers cannot flood the log."""
+"""At most one refusal is logged in this time, so that unauthenticated clients cannot flood the log."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 _audit_log = structlog.wrap_logger(None, wrapper_class=structlog.make_filtering_bound_logger(logging.INFO))
-"""It ignores `--log-level`."""
+"""The audit log ignores `--log-level`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -44,14 +45,14 @@ class Token:
 
 
 class TokenHolder(Protocol):
-    """The part of a `Caller` that says who it is."""
+    """The part of a `Caller` that identifies the client."""
 
     token: Token
     address: str
 
 
 class AccessControl:
-    """The tokens of one node."""
+    """Authenticates clients by their tokens, checks their roles, and counts refusals."""
 
     def __init__(self, *, is_locked: bool) -> None:
         """A locked node lets nobody in before `load`."""
@@ -60,7 +61,7 @@ class AccessControl:
         """The token of a client that has shown none."""
         self.denied = Counter(dict.fromkeys(("no-token", "wrong-token", "revoked-token", "role", "host"), 0))
         self.on_loaded: Callable[[], object] = bool
-        """Called after `load`, for those who hold a token and send no operation."""
+        """Called after `load`, to recheck clients that hold a token but send no operations, such as subscribers."""
         self._tokens: dict[bytes, Token] = {}
         self._hash_key = os.urandom(32)
         self._logged_s = -inf
@@ -113,5 +114,5 @@ class AccessControl:
 
 
 def audit(caller: TokenHolder, command: str, **fields: object) -> None:
-    """Log who gave a flush or an admin command. Call it before the command, which may outlive its client."""
+    """Log who issued a flush or an admin command. Call it before the command, which may outlive its client."""
     _audit_log.info("audit", command=command, token=caller.token.name, client=caller.address, **fields)

@@ -1,8 +1,9 @@
-"""Since when the data of a connection may have waited for the node. A write's deadline counts from then.
+"""Estimates the earliest time at which a connection's data can have arrived. A write's deadline counts from then.
 
-Data is as old as its read, unless the node is *behind*: it has stopped reading, or left data in the socket. More then
-waits at the sender, and at each proxy. All of that dates from the moment at which the node fell behind,
-until it has caught up. An empty socket does not prove that, because the sender's backlog may still be on its way:
+Data counts as arriving when it is read, unless the node is *behind*: it has stopped reading, or left data in the
+socket. More data then waits at the sender, and at each proxy. All of that dates from the moment at which the node fell
+behind, until it has caught up. An empty socket does not prove that, because the sender's backlog may still be on its
+way:
 
     the node was behind    and has caught up
     within the deadline    once it waits between two requests. A wait inside a request makes up for as much delay
@@ -18,18 +19,19 @@ from typing import Final
 
 QUIET_S: Final = 0.25
 IN_TRANSIT_BYTES_MAX: Final = 32 << 20
-"""More than the socket buffers of a client, a proxy and a node hold. So the date of an endless pipeline moves on."""
+"""More than the socket buffers of a client, a proxy and a node can hold. Data beyond this amount must have been sent
+later, so the arrival time advances even in an endless pipeline."""
 
 
 class ArrivalTimes:
-    """The age of the data that one connection reads next."""
+    """Estimates the arrival time of the data that one connection reads next."""
 
     def __init__(self, timeout_s: float) -> None:
         self.is_behind = False
         self.since_s = 0.0
-        """While it is behind: the earliest moment at which the next data can have been sent."""
+        """While the node is behind: the earliest moment at which the next data can have been sent."""
         self.request_count = 0
-        """The requests that have arrived whole since it fell behind. The protocol counts them."""
+        """The requests that have arrived whole since the node fell behind. The protocol counts them."""
         self._timeout_s = timeout_s
         self._emptied_s = inf
         self._quiet_s = 0.0
@@ -52,12 +54,15 @@ class ArrivalTimes:
         self._emptied_s = now_s
 
     def date(self, read_s: float, size_bytes: int, *, begins_request: bool, is_idle: bool) -> float:
-        """Return the date of data that is read while the node is behind. `is_idle`: all requests are answered."""
+        """Return the arrival time of data that is read while the node is behind.
+
+        `is_idle`: all requests are answered.
+        """
         emptied_s, self._emptied_s = self._emptied_s, inf
         if emptied_s < read_s:
             waited_s = read_s - emptied_s
             if emptied_s - self.since_s <= self._timeout_s:
-                self.since_s += 2 * waited_s  # The wait adds no delay, and takes as much away.
+                self.since_s += 2 * waited_s  # The wait is not the node's delay, and cancels as much earlier delay.
                 self.is_behind = not begins_request and self.since_s < read_s
             elif begins_request:
                 self._quiet_s += waited_s

@@ -1,4 +1,4 @@
-"""The order of the operations in a batch.
+"""Schedules the operations of a batch: in order for each key, and concurrently across keys.
 
 Operations run in *waves*. A wave has at most one operation for each key, so those on the same key run in the order of
 the batch, and those on different keys at the same time. The module is pure: `zephyr.api.commands` runs the waves.
@@ -34,7 +34,7 @@ Result: TypeAlias = Outcome | RefusedError
 
 
 class ClientBatch:
-    """One client's batch."""
+    """Splits one client's batch into waves, and collects the results within a size limit."""
 
     def __init__(self, client_timeout_s: float | None, default_timeout_s: float) -> None:
         self.timeout_s = client_timeout_s or default_timeout_s
@@ -48,13 +48,13 @@ class ClientBatch:
         """The size of the values that were read, and have not fitted."""
         self._client_timeout_s = client_timeout_s
         self._order: KeyedQueue[int] = KeyedQueue()
-        """The places of the operations that have no result."""
+        """The indexes of the operations that have no result yet."""
         self._wave: list[int] = []
         self._value_sizes: dict[int, int] = {}
-        """Place -> size, for the values that are kept."""
+        """Index -> size, for the values that are kept."""
         self._values_bytes = 0
         self._too_large_from = sys.maxsize
-        """The place of the first read whose value does not fit."""
+        """The index of the first read whose value does not fit."""
 
     def add(self, request: Request) -> None:
         """Append an operation."""
@@ -146,7 +146,10 @@ class ClientBatch:
 
 
 def _expanded(record: bytes) -> bytes:
-    """Expand a value as it arrives, because the whole response is encoded in one turn. That reports any damage."""
+    """Decompress a value as it arrives, because the whole response is encoded in one turn.
+
+    A damaged value is left for the encoder to report.
+    """
     entry = unpack_entry(record)
     assert entry is not None
     try:

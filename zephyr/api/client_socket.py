@@ -1,6 +1,7 @@
-"""A client's socket: bounded reads and writes, a time limit for each wait, and its end.
+"""A client's socket: bounded reads and writes, a timeout for each wait, and a lingering close.
 
-`zephyr.api.connection` builds on it, and keeps it in the `Step` that says what the node is waiting for:
+`zephyr.api.connection` builds on this module, and keeps each socket in the `Step` that says what the node is waiting
+for:
 
     opened -> headers -> node <-> body      The node works on a request, and may wait for its body.
                          node <-> answer    The client has to read its responses before the node continues.
@@ -11,9 +12,9 @@
 Each connection has one timer. It does not move with each step, because that would cost 1 us per request. If it fires
 before the client's time is over, the connection sets it again.
 
-*Lingering.* If a socket is closed before all received data was read, the kernel resets the connection. The reset may
-destroy a response that is still on its way (RFC 9112, section 9.6). The node therefore ends only its own direction. It
-reads and drops data until the client has finished, and then closes the socket.
+Lingering close: if a socket is closed before all received data was read, the kernel resets the connection. The reset
+may destroy a response that is still on its way (RFC 9112, section 9.6). The node therefore half-closes the connection.
+It reads and drops data until the client has finished, and then closes the socket.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ from zephyr.system.tasks import Tasks
 from zephyr.system.turn import CLIENTS
 
 READ_BYTES_MAX: Final = 256 << 10
-"""Size of one read of a body that has its memory. Other reads take `SMALL_BYTES`, and leave the rest to the kernel."""
+"""Size of one read of a body whose memory is reserved. Other reads take `SMALL_BYTES`, and leave the rest to the
+kernel."""
 OUTPUT_BYTES_MAX: Final = 64 << 10
 """Responses up to this size in total are written together at the end of the event loop's turn."""
 
@@ -69,10 +71,11 @@ class ClientLimits:
     answer_s: float = 120.0
     """Time for a client to read a whole response. It is as long as the time to send a body."""
     hoard_s: float = 1.0
-    """While other requests wait for the memory that a client holds, it may fall this far behind its pace. That is half
-    of the default deadline, so that they get it in time."""
+    """How far a client may fall behind the minimum transfer rate while other requests wait for the memory that it
+    holds. This is half of the default deadline, so that those requests get the memory in time."""
     transfer_s: float = 60.0
-    """At that pace, it would send or read all that it holds in this time."""
+    """Defines the minimum transfer rate: the time for a client to send or read all the data that it holds memory
+    for."""
     linger_s: float = 10.0
     """Time for which a lingering connection reads and drops data."""
     quiet_s: float = 0.3
@@ -80,9 +83,9 @@ class ClientLimits:
     burst_s: float = 0.005
     """The shortest such silence. The commands of one web request follow each other sooner."""
     last_names_s: float = 2.0
-    """Time for a tracking client to take the names of its copies, before the node closes its connection."""
+    """Time for a tracking client to read its final invalidations, before the node closes its connection."""
     last_read_s: float = 0.5
-    """Time that a client gets to read its last response before the process ends, which resets the connection."""
+    """Time that a client gets to read its last response before the process exits, which resets the connection."""
     close_s: float = 2.0
     """Time for the requests in flight when the server closes. It is the default deadline of a request."""
 
@@ -93,7 +96,7 @@ WAITING: Final[frozenset[Step]] = frozenset(("opened", "idle", "headers"))
 
 
 class Connections:
-    """What all client connections of a node share."""
+    """Tracks all client connections of a node, and batches their work and writes in each turn of the event loop."""
 
     def __init__(self, commands: CommandLayer, limits: ClientLimits) -> None:
         self.commands = commands
@@ -120,7 +123,8 @@ class Connections:
         self.is_hurried = False
         """Whether the node no longer waits for a connection to be quiet, but ends it between two requests."""
         self.has_served = False
-        """Whether a draining node is done with each connection, unless that `awaits_farewell`."""
+        """Whether a draining node has finished with all connections, except those for which `awaits_farewell` is
+        true."""
         self.is_stopping = False
         """Whether a connection ends as soon as it is idle."""
         self.read_buffer = mmap.mmap(-1, READ_BYTES_MAX)  # A slice of it is `bytes`, with one copy.
@@ -185,7 +189,7 @@ class Connections:
 
 
 def _nothing(_connection: ClientSocket, _argument: None) -> None:
-    """Stand for the deferred work of a turn that only has responses to write."""
+    """Do nothing. This is the deferred action of a turn that only has responses to write."""
 
 
 def _unsent_bytes(transport: Any) -> int:
@@ -197,7 +201,10 @@ def _unsent_bytes(transport: Any) -> int:
 
 
 class ClientSocket:
-    """The socket of one client. The event loop calls it as an `asyncio.BufferedProtocol`."""
+    """Buffers the I/O of one client and enforces its timeouts.
+
+    The event loop calls it as an `asyncio.BufferedProtocol`.
+    """
 
     def __init__(self, connections: Connections, accept_reading_s: float | None = None) -> None:
         self.all = connections
@@ -209,26 +216,26 @@ class ClientSocket:
         self.arrivals = ArrivalTimes(connections.commands.settings.request_timeout)
         self.step: Step = "opened"
         self.since_s = self._moved_s = self.loop.time()
-        """Second of the loop at which the step began, and at which the client last made progress in it."""
+        """The loop time at which the step began, and at which the client last made progress in it."""
         self._paced_s = self.since_s
-        """Until this second of the loop, the client has kept the pace of `ClientLimits.transfer_s`."""
+        """The loop time until which the client has kept the minimum rate of `ClientLimits.transfer_s`."""
         self.body_lag_s = 0.0
-        """How far its body is behind that pace. A transaction keeps this from one command to the next."""
+        """How far the request body lags behind that rate. A transaction keeps this from one command to the next."""
         self._unsent_bytes = 0
-        """What it had not received at the last check, including the data in the kernel."""
+        """What the client had not received at the last check, including the data in the kernel."""
         self.is_half_closed = False
         self.error: BaseException | None = None
         """Why the connection was lost."""
         self.is_leaving = False
         """Whether the connection starts no more requests, and ends once it has answered those in progress."""
         self.responded_s = -inf
-        """For a connection that is being closed: the second of the loop of its last response, at the latest."""
+        """For a connection that is being closed: the loop time of its last response, at the latest."""
         self.unread_bytes = 0
         """Size of the responses that the kernel had not taken when the node last checked. No request may begin unless
         it is 0."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = inf
-        """When it fires. uvloop's handle cannot tell if that is less than a millisecond ahead."""
+        """When the timer fires. uvloop's handle cannot tell if that is less than a millisecond ahead."""
         self._view = connections.read_view[:SMALL_BYTES]
         self._expected_bytes = 0
         self._output: list[bytes] = []
@@ -300,7 +307,7 @@ class ClientSocket:
         return admission.responses if self.step == "answer" else admission.bodies
 
     def _due_s(self) -> float:
-        """Return the second of the loop at which the client's time is over."""
+        """Return the loop time at which the client's time is over."""
         if self.step in {"opened", "idle"} and self.may_stay_idle():
             return inf
         whole_s, progress_s = self.all.times_s[self.step]
@@ -369,7 +376,7 @@ class ClientSocket:
         self.all.admit(self)
 
     def get_buffer(self, _size_hint: int) -> memoryview:
-        """Return the room for the next read."""
+        """Return the buffer for the next read."""
         return self._view
 
     def buffer_updated(self, size_bytes: int) -> None:
@@ -456,7 +463,7 @@ class ClientSocket:
     # --- the end ------------------------------------------------------------------------------------
 
     def eof_received(self) -> bool:
-        """Keep the connection for the requests in progress: a client may end its direction after the last one."""
+        """Keep the connection for the requests in progress: a client may half-close it after the last one."""
         self.is_half_closed = True
         self.flush()
         return self.step in {"node", "answer"}
@@ -476,7 +483,7 @@ class ClientSocket:
             self.all.count_closed(cause)
 
     def linger(self) -> None:
-        """End this direction. Drop data until the client has closed the connection, or the time is over."""
+        """Half-close the connection. Drop data until the client has closed the connection, or the time is over."""
         self._let_go()
         if self.is_half_closed:
             self.transport.close()
@@ -491,7 +498,7 @@ class ClientSocket:
         report_fault(error, client=self.caller.address)
         refused = RefusedError(errors.INTERNAL_ERROR, "the node's log says more")
         if self.step == "end":
-            self.last_words(refused)  # That counts it.
+            self.last_words(refused)  # Called only to count the error.
             self.transport.abort()
         else:
             self.write(self.last_words(refused))
@@ -507,7 +514,7 @@ class ClientSocket:
         self.flush()
 
     def has_closed(self) -> bool:
-        """Return whether the client has closed the connection, or at least its own direction."""
+        """Return whether the client has closed or half-closed the connection."""
         return self.is_half_closed or has_client_closed(self.transport)
 
     def outlives(self, error: BaseException | None) -> bool:
@@ -515,8 +522,11 @@ class ClientSocket:
         return self.runs_remains() and isinstance(error, ConnectionError) and self.step != "end"
 
     def run_remains(self, remains: DrainingTransport, error: BaseException | None) -> None:
-        """Go on as for a client that has ended its direction, and reads at once. After a reset, the time is limited."""
-        if not (self.is_half_closed or isinstance(error, BrokenPipeError)):  # That one follows an orderly close.
+        """Run the requests left in a broken connection, as if the client had half-closed it and kept reading.
+
+        After a reset, they get one request timeout.
+        """
+        if not (self.is_half_closed or isinstance(error, BrokenPipeError)):  # EPIPE follows an orderly close.
             self.loop.call_later(self.all.commands.settings.request_timeout, remains.abort)
         self.backlog.attach(self.transport)
         if not self.is_half_closed:

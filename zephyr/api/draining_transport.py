@@ -1,8 +1,8 @@
-"""What is left of a connection after it has broken: the data that the kernel has received, and the node has not read.
+"""Reads the commands that are left in the kernel's buffer after a connection has broken.
 
-A client that closes without reading its replies breaks its connection with the first of them. The event loop then gives
-the socket up, although commands may be waiting in it. `DrainingTransport` takes its place as a transport that delivers them and
-then the end of the stream, and drops all that is written.
+If a client closes without reading its replies, the first reply breaks the connection. The event loop then drops the
+socket, although commands may be waiting in it. `DrainingTransport` replaces the broken transport: it delivers those
+commands and then EOF, and discards all writes.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from zephyr.system.pauses import descriptor_of
 
 _ENDED: Final[int] = select.POLLERR | select.POLLHUP | getattr(select, "POLLRDHUP", 0)
 _LAST_SENT_AT: Final = 44
-"""The place of `tcpi_last_data_sent` in Linux's `tcp_info`."""
+"""The offset of `tcpi_last_data_sent` in Linux's `tcp_info`."""
 
 
 def has_client_closed(transport: Any) -> bool:
-    """Return whether the client has ended its direction, even if data before that end is still unread."""
+    """Return whether the client has closed or half-closed the connection, even if earlier data is still unread."""
     return _polls(transport, _ENDED)
 
 
@@ -53,7 +53,10 @@ def _polls(transport: Any, events: int) -> bool:
 
 
 class DrainingTransport:
-    """Create it during the `connection_lost` of the broken transport, which still has its socket then."""
+    """A read-only transport on a duplicate of a broken connection's socket.
+
+    Create it during the `connection_lost` of the broken transport, which still has its socket then.
+    """
 
     def __init__(self, broken: Any, protocol: Any, guard: Callable[..., object]) -> None:
         """`guard` gets each callback of the protocol with its arguments, and runs it."""

@@ -114,7 +114,7 @@ class RefusedError(RequestError):
     """The request is refused, and nothing was applied."""
 
     def __init__(self, problem: Problem, detail: str, lines: bytes = b"") -> None:
-        """`lines` are additional headers of the answer."""
+        """`lines` are additional headers of the response."""
         super().__init__(detail)
         self.problem = problem
         self.detail = detail
@@ -133,7 +133,7 @@ def no_string(value_type: ValueType) -> str:
 
 
 def is_trouble(problem: Problem) -> bool:
-    """Return whether a problem counts as an error. A miss and an unmet condition answer what the client has asked."""
+    """Return whether a problem counts as an error. A miss and an unmet condition are normal results."""
     return problem is not NOT_FOUND and problem is not PRECONDITION_FAILED
 
 

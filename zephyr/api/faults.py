@@ -1,4 +1,4 @@
-"""Unexpected exceptions in the code that serves clients (docs/decisions/0019-faults-end-the-node.md)."""
+"""Reports unexpected exceptions in the code that serves clients (docs/decisions/0019-faults-end-the-node.md)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 def report_fault(error: Exception, **fields: object) -> None:
-    """Log an exception that ends a request or a connection. One that has passed through the core ends the process."""
+    """Log an exception that ends a request or a connection.
+
+    One that has passed through the core makes the process exit.
+    """
     if any(_CORE.search(frame.f_code.co_filename) for frame, _ in walk_tb(error.__traceback__)):
         context = {"message": "the core may be half changed", "exception": error, "handle": None}
         asyncio.get_running_loop().call_exception_handler(context)

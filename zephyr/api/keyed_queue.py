@@ -1,6 +1,7 @@
-"""The order of work on keys: one item at a time for each key, and different keys at the same time.
+"""Serializes work by key: one item at a time for each key, and different keys at the same time.
 
-It orders the blocks of Redis clients (`zephyr.api.resp.run.window`), and the batches of HTTP (`zephyr.api.batch`).
+It orders the command blocks of Redis clients (`zephyr.api.resp.run.window`), and the batches of HTTP
+(`zephyr.api.batch`).
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ Item = TypeVar("Item")
 
 
 class KeyedQueue(Generic[Item]):
-    """An item has its key from the moment it is `ready` until `release`."""
+    """A FIFO queue for each key. An item holds its key, like a lock, from the moment it is `ready` until `release`."""
 
     def __init__(self) -> None:
         self.ready: deque[Item] = deque()
         """The items whose turn it is. Take them from the left."""
         self.lines: dict[Key, list[Item]] = {}
-        """Key that an item has -> the items that wait for it."""
+        """Held key -> the items that wait for it."""
 
     def add(self, key: Key, item: Item) -> None:
         """Queue an item behind the earlier ones of its key."""
@@ -35,7 +36,10 @@ class KeyedQueue(Generic[Item]):
         self.lines[key] = []
 
     def release(self, key: Key) -> None:
-        """Pass a key on. Its next item goes before other ready ones, because the longest line decides the end."""
+        """Pass a key to its next item.
+
+        That item goes before other ready ones, because the longest queue determines the total time.
+        """
         line = self.lines[key]
         if line:
             self.ready.appendleft(line.pop(0))

@@ -1,8 +1,8 @@
 """Commands on all keys of a database: a scan with a numeric cursor, a complete list, and a count.
 
-The cursor is `slot + SLOTS * rank` of the next key (`zephyr.replication.queries.scan`), and a page holds all keys of a rank. So
-the cursor needs no state, any node can continue it, and it stays valid when the ring changes. A key that exists during
-the whole scan is returned exactly once.
+The cursor is `slot + SLOTS * rank` of the next key (`zephyr.replication.queries.scan`), and a page holds all keys of a
+rank. So the cursor needs no state, any node can continue it, and it stays valid when the ring changes. A key that
+exists during the whole scan is returned exactly once.
 
 All functions raise `RefusedError` rather than return an incomplete result.
 """
@@ -54,7 +54,7 @@ class Selection(NamedTuple):
 
     @property
     def first_slot(self) -> int:
-        """The first one to cover."""
+        """The first slot to cover."""
         return (self.slots & -self.slots).bit_length() - 1 if self.slots else 0
 
     @property
@@ -91,7 +91,7 @@ async def scan_slots(
 
 
 def _within(selection: Selection, position: ScanCursor) -> ScanCursor | None:
-    """Return the first place of the selected slots from a position on."""
+    """Return the first position within the selected slots from a position on."""
     if position.slot < selection.first_slot:
         position = ScanCursor(selection.first_slot, b"")
     return position if position.slot < selection.end_slot else None

@@ -31,13 +31,13 @@ class MonitorClient:
 
 
 class Monitors:
-    """The monitors of one node."""
+    """Sends a line for each request to the node's MONITOR clients."""
 
     def __init__(self) -> None:
         self.watchers: dict[Caller, MonitorClient] = {}
 
     def show(self, source: Caller, database: int, argv: list[bytes], count: int) -> None:
-        """Send a request of `count` words that begins with these. They must hold no secret.
+        """Send the monitors a request of `count` arguments that begins with `argv`, which must hold no secret.
 
         A monitor does not see its own commands: the line of a RESET would arrive when it expects none.
         """
@@ -52,7 +52,7 @@ class Monitors:
 
 
 def _quoted(argv: list[bytes], count: int) -> str:
-    """Write words as Redis does: in printable ASCII, which is safe in a simple string and in a terminal."""
+    """Write arguments as Redis does: in printable ASCII, which is safe in a simple string and in a terminal."""
     texts: list[str] = []
     for word in argv[:WORDS_MAX]:
         text = word[:WORD_BYTES_MAX].decode("latin-1").translate(_ESCAPES)

@@ -16,7 +16,7 @@ BEGINNING: Final = ScanCursor(0, b"")
 
 
 class ClientScan:
-    """One page of a client's listing."""
+    """Accumulates one page of a client's key listing."""
 
     def __init__(self, request: ScanRequest, default_timeout_s: float) -> None:
         self.request = request

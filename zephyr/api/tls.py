@@ -29,10 +29,11 @@ from zephyr.system.tls import HANDSHAKE_RECORD, TlsEngine
 from zephyr.text.readers import decode_text
 
 HANDSHAKES_MAX: Final = 1024
-"""Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond it, the oldest one is closed."""
+"""Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond the limit, the oldest one is closed."""
 HANDSHAKE_TURN: Final = TurnBudget(slice_s=0.005, new_max=64)
 PIECE_BYTES: Final = 4 << 10
-"""Bytes that pass a memory buffer at a time. It never shrinks, and each of thousands of connections has two."""
+"""Bytes that pass a memory buffer at a time. Such a buffer never shrinks, and each of thousands of connections has
+two."""
 _SOCKET_METHODS: Final = frozenset((
     "abort", "get_extra_info", "get_write_buffer_size", "is_reading", "pause_reading", "resume_reading",
     "set_write_buffer_limits",
@@ -73,22 +74,22 @@ def _tidy(pem: bytes) -> bytes:
 
 
 class ServerTls:
-    """What the TLS connections of one node share."""
+    """The TLS context and the handshake limits that all connections of a node share."""
 
     def __init__(self, context: ssl.SSLContext, *, is_optional: bool) -> None:
         self.context = context
-        """For new connections. Open ones keep theirs."""
+        """The context for new connections. Open connections keep theirs."""
         self.is_optional = is_optional
         self.gate = AdmissionGate(Counter(), InFlightLimit(1, 1), HANDSHAKE_TURN)
-        """It refuses nothing, because each handshake has a timer."""
+        """The admission gate of handshakes. It refuses nothing, because each handshake has a timer."""
         self.handshakes: dict[TlsLayer, None] = {}
-        """The unfinished ones, oldest first."""
+        """The unfinished handshakes, oldest first."""
         self.plaintext: set[TlsLayer] = set()
         """The open connections that are served without TLS."""
 
 
 class TlsLayer:
-    """The protocol of one socket, and the transport of its `ClientSocket`."""
+    """Encrypts one connection. It acts as the socket's protocol, and as the transport of the `ClientSocket`."""
 
     __slots__ = ("_connection", "_engine", "_server", "_socket", "_state", "_timer")
 
@@ -200,24 +201,24 @@ class TlsLayer:
         self._socket.abort()
 
     def eof_received(self) -> bool:
-        """Report the end of the client's direction once, whether TLS or TCP announces it."""
+        """Report the client's half-close once, whether TLS or TCP announces it."""
         if not self._connection.is_half_closed and not self._connection.eof_received():
             self.close()
         return True
 
     def pause_writing(self) -> None:
-        """Pass it on."""
+        """Forward the call to the connection."""
         self._connection.pause_writing()
 
     def resume_writing(self) -> None:
-        """Pass it on."""
+        """Forward the call to the connection."""
         self._connection.resume_writing()
 
     def connection_lost(self, error: BaseException | None) -> None:
-        """Pass it on, and break the cycle with the connection: the collector does not see OpenSSL's memory."""
+        """Notify the connection, and break the reference cycle: the collector does not see OpenSSL's memory."""
         if self._connection.outlives(error):
-            self._socket = remains = DrainingTransport(self._socket, self, self._connection.caller.guard)
-            self._connection.run_remains(remains, error)
+            self._socket = draining = DrainingTransport(self._socket, self, self._connection.caller.guard)
+            self._connection.run_remains(draining, error)
             return
         self._leave_handshake("ended")
         self._server.plaintext.discard(self)
@@ -239,7 +240,7 @@ class TlsLayer:
             self._socket.write(b"".join([self._engine.encrypt(piece) for piece in pieces]))
 
     def write_eof(self) -> None:
-        """End the node's direction."""
+        """Half-close the connection."""
         self._end_session()
         self._socket.write_eof()
 
@@ -263,7 +264,7 @@ class TlsLayer:
         return bool(self._socket.is_closing())
 
     def __getattr__(self, name: str) -> Any:
-        """Leave to the socket what involves no data."""
+        """Delegate the methods that involve no data to the socket."""
         if name not in _SOCKET_METHODS:
             raise AttributeError(name)
         return getattr(self._socket, name)
