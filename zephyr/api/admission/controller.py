@@ -1,14 +1,16 @@
-"""Admission control: the gates and the queues for memory that all clients of a node share, whatever their protocol.
+"""Admission control: decides whether a client's request starts now, waits or is refused, in both protocols.
 
-A request passes them in this order, and may wait at each (`zephyr.api.admission.queues`):
+An admission gate limits event loop time and operations in flight. The accounts `bodies` and `responses` limit memory.
+All clients of a node share them. A request passes them in this order, and may wait at each
+(`zephyr.api.admission.queues`):
 
     gate        once its size and kind are known, before its body is read
     bodies      if its body is larger than `SMALL_BYTES`
     gate        again, if it had to wait for its body; and for each wave of a batch
     responses   when the values and replies for it exceed `SMALL_BYTES`
 
-There are two gates, so that heavy requests cannot starve light ones, nor the reverse. A light request has one key and a
-small body. Probes and admin endpoints pass neither gate.
+There are two gates, as bulkheads, so that heavy requests cannot starve light ones, nor the reverse. A light request has
+one key and a small body. Probes and admin endpoints pass neither gate.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ from zephyr.system.pauses import Pauses
 
 LIGHT_OPERATIONS_MAX: Final = 1024
 HEAVY_OPERATIONS_MAX: Final = 512
-"""Operations that wait for peers. More would only queue up there, ahead of the light ones."""
+"""In-flight limits of the two gates. More heavy operations would only queue up at the peers, ahead of light ones."""
 LIGHT_TURN: Final = TurnBudget(slice_s=0.02, new_max=512)
 """Queueing adds a third to the cost of a small request, so a few hundred of them start without it."""
 HEAVY_TURN: Final = TurnBudget(slice_s=0.01, new_max=8)
@@ -47,7 +49,7 @@ WINDOW_SHARE: Final = 1 / 4
 
 
 class AdmissionController:
-    """The gates and queues of one node."""
+    """Owns the two admission gates and the two memory queues that protect a node from overload."""
 
     def __init__(self, settings: Settings, ledger: MemoryLedger, pauses: Pauses, shed: Counter[str]) -> None:
         """`shed` counts the work that was refused or dropped, by cause."""
@@ -93,7 +95,7 @@ class AdmissionController:
         resume: Callable[[], None],
         refuse: Callable[[RefusedError], None],
     ) -> None:
-        """Queue for the room that `Reservation.take` did not give."""
+        """Queue for the memory that `Reservation.take` did not grant."""
         stage = RequestStage.RUNNING if caller.gate is self.heavy else RequestStage.NEW
         granted = partial(_granted, caller.room, size_bytes, resume)
         waiter = caller.waiter(granted, refuse, self.patience_s(stage, timeout_s))
@@ -103,11 +105,11 @@ class AdmissionController:
         """Take memory for a response, and wait for it if need be. Raises `RefusedError`."""
         if not size_bytes or caller.room.take(size_bytes):
             return
-        verdicts: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
+        refusals: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
         self.wait_for_room(
-            caller, size_bytes, caller.timeout_s, partial(verdicts.put_nowait, None), verdicts.put_nowait
+            caller, size_bytes, caller.timeout_s, partial(refusals.put_nowait, None), refusals.put_nowait
         )
-        if refused := await verdicts.get():
+        if refused := await refusals.get():
             raise refused
 
     def patience_s(self, stage: RequestStage, timeout_s: float | None) -> float:
@@ -149,7 +151,7 @@ class CallerConnection(Protocol):
         ...
 
     def has_closed(self) -> bool:
-        """Return whether the client has ended its direction."""
+        """Return whether the client has half-closed the connection."""
         ...
 
     def end_after_fault(self, error: Exception) -> None:
@@ -184,14 +186,14 @@ class Caller:
         self.address = ""
         """The client's HOST:PORT."""
         self.gate = admission.light
-        """The gate of the current request."""
+        """The admission gate of the current request."""
         self.arrival_reading_s = 0.0
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
         self.arrival_s = inf
-        """The monotonic second from which the deadline of the current write counts (`zephyr.api.arrivals`)."""
+        """The monotonic time from which the deadline of the current write counts (`zephyr.api.arrivals`)."""
         self.signature = os.urandom(SIGNATURE_BYTES)
         self.wrote_s = -inf
-        """When its last write began."""
+        """When the client's last write began."""
         self.timeout_s: float | None = None
         """The deadline of the current request. None for `--request-timeout`."""
         self.room = Reservation(admission.responses)
@@ -208,7 +210,7 @@ class Caller:
         return self.is_closed or (self._client is not None and self.guard(self._client.is_gone) is not False)
 
     def has_closed(self) -> bool:
-        """Return whether the client has ended its direction, and so may have moved on to newer writes."""
+        """Return whether the client has half-closed the connection, and so may have moved on to newer writes."""
         return self._client is None or self._client.has_closed()
 
     def pass_pauses(self) -> None:
@@ -237,7 +239,7 @@ class Caller:
     def waiter(
         self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float
     ) -> QueuedWork:
-        """Return work of this caller that begins to wait now."""
+        """Return a queue entry for work of this caller that begins to wait now."""
         since_s = monotonic_s()
         on_resume = partial(self.guard, resume)
         waiter = QueuedWork(

@@ -1,8 +1,9 @@
 """The queues in which clients wait for the accounts `bodies` and `responses` of the ledger.
 
 Large requests get their memory in order, and smaller ones pass them. A request may wait while it holds memory, because
-the size of a transaction or of a list of keys shows only piece by piece. If such requests can only go on with each
-other's memory, the one that has least is refused. If one alone needs more than the node has, its error says so.
+the size of a transaction or of a list of keys shows only piece by piece. If such requests deadlock, because each needs
+memory that another holds, the one that holds least is refused. If a single request needs more than the node has, its
+error says so.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from zephyr.system.clock import monotonic_s
 
 
 class MemoryQueue(SheddingQueue):
-    """The requests that wait for one account."""
+    """Queues requests for one memory account, and resumes them as their claims are granted."""
 
     def __init__(
         self, shed: Counter[str], ledger: MemoryLedger, account: ClientAccount, subject: str, problem: Problem
@@ -41,14 +42,14 @@ class MemoryQueue(SheddingQueue):
         self.claims: dict[QueuedWork, MemoryClaim] = {}
         self.before_sweep: Callable[[], object] = bool
         self.waiting_holders: Callable[[], set[object]] = set
-        """Returns those of both queues."""
+        """Returns the holders that wait in either memory queue."""
 
     def claim(
         self, stage: RequestStage, waiter: QueuedWork, holder: Reservation, size_bytes: int, *, is_last: bool = False
     ) -> None:
         """Queue for the bytes that `take` did not give. The holder has them when its work resumes."""
         self.claims[waiter] = MemoryClaim(self.account, holder, size_bytes, is_last=is_last)
-        self._ledger.bodies.end_transfer(holder)  # It needs more after all.
+        self._ledger.bodies.end_transfer(holder)  # The holder needs more memory after all.
         self.account.waiting += 1
         self.account.total.waiting += 1
         self.wait(stage, waiter)
@@ -93,7 +94,10 @@ class MemoryQueue(SheddingQueue):
 
 
 class MemoryQueues:
-    """Both queues. They share the total, so a request in one can wait for those in the other."""
+    """Coordinates the two memory queues, and resolves their deadlocks.
+
+    Both accounts draw on one total, so a request in one queue can be waiting for requests in the other.
+    """
 
     def __init__(self, ledger: MemoryLedger, shed: Counter[str], on_progress: Callable[[float], None]) -> None:
         self.bodies = MemoryQueue(shed, ledger, ledger.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
@@ -141,9 +145,9 @@ class MemoryQueues:
         self._end_deadlock()
 
     def _is_working(self) -> bool:
-        """Return whether the node works on the request of a leader, which then has deadlines of its own."""
-        leaders = [queue.account.overcommitted for queue in self._both]
-        return any(isinstance(overcommitted, Reservation) and overcommitted.operations > 0 for overcommitted in leaders)
+        """Return whether the node works on an overcommitted request, which then has deadlines of its own."""
+        holders = [queue.account.overcommitted for queue in self._both]
+        return any(isinstance(holder, Reservation) and holder.operations > 0 for holder in holders)
 
     def _end_deadlock(self) -> None:
         ledger, claims = self._ledger, [claim for claim in self._claims() if _is_stuck(claim.holder)]

@@ -1,14 +1,15 @@
-"""Queues in which client work waits for the event loop, for peers or for memory.
+"""Load shedding by queueing delay, for client work that waits for the event loop, for peers or for memory.
 
-A `AdmissionGate` shares out time and operations in flight; `zephyr.api.admission.memory_queue` does so with bytes. Both make work wait
-before they refuse it, and both refuse by waiting time instead of queue length, after CoDel (Nichols and Jacobson,
-"Controlling Queue Delay", 2012):
+An `AdmissionGate` rations event loop time and operations in flight; `zephyr.api.admission.memory_queue` does so with
+bytes. Both make work wait before they refuse it, and both refuse by waiting time instead of queue length, after CoDel
+(Nichols and Jacobson, "Controlling Queue Delay", 2012):
 
     burst      some work got through within `TARGET_S` during the last `INTERVAL_S`: work may wait until its deadline
     overload   none did: new requests are refused after `OVERLOAD_SHARE` of their timeout
 
-In overload, a gate passes over work that has used half of its timeout, if newer work waits. Refusals are paced by the
-CPU that the node gets: with clients that retry at once, a starved node would otherwise do nothing but refuse.
+Unlike CoDel, which raises its drop rate step by step, a queue only switches between these two timeouts. In overload, a
+gate also sheds work that has used half of its timeout, if newer work waits. Refusals are paced by the CPU that the node
+gets: with clients that retry at once, a starved node would otherwise do nothing but refuse.
 
 Waiting behind transfers that make progress is not overload. That time counts only towards `BEHIND_TRANSFERS_S_MAX`, and
 towards a deadline that the client has set.
@@ -40,7 +41,7 @@ SHED_PER_SWEEP_MAX: Final = 16
 STALE_SHARE: Final = 1 / 2
 """Work that starts later than this share of its timeout would often not end in time."""
 CPU_S_PER_REFUSAL: Final = 0.003
-"""A busy node refuses once in this much CPU time. That and the retry take about a tenth of it."""
+"""A busy node refuses one request per this much CPU time. The refusal and the retry take about a tenth of it."""
 IDLE_REFUSALS_PER_SWEEP: Final = 256
 PUNCTUAL_S: Final = 0.01
 """A node has CPU to spare if its sweep is less late than this, and it has worked for less than half of the time."""
@@ -48,9 +49,10 @@ OVERDUE_S_MAX: Final = 8.0
 """No refusal is put off for longer, so that abandoned connections cannot pile up."""
 BEHIND_TRANSFERS_S_MAX: Final = 120.0
 WAVE_BYTES_MAX: Final = 4 << 20
-"""The values of one request that start together. They are compressed in one turn."""
+"""Limit of the values that one request starts together, because they are compressed in one turn."""
 STUCK_S: Final = 0.5
-"""If a full gate sees no operation end for this long, they are waiting for a silent peer, and stop counting."""
+"""If a full gate sees no operation end for this long, its operations are waiting for a silent peer, and stop
+counting."""
 
 
 class RequestStage(enum.IntEnum):
@@ -79,23 +81,24 @@ class QueuedWork:
         self.since_s = since_s
         self.timeout_s = timeout_s
         self.is_patient = is_patient
-        """Whether its timeout is a default, which starts again with the progress of the transfers before it."""
+        """Whether the timeout is a default one, which restarts whenever the transfers ahead make progress."""
         self.counted_from_s = since_s
         self.on_progress: Callable[[], object] = bool
         self.holds_memory: Callable[[], bool] = bool
 
     def is_stale(self, now_s: float) -> bool:
-        """Return whether it has waited for `STALE_SHARE` of its timeout."""
+        """Return whether the work has waited for `STALE_SHARE` of its timeout."""
         return now_s - self.counted_from_s > self.timeout_s * STALE_SHARE
 
 
 class _SheddingBudget:
-    """How many refusals a queue can afford in one sweep."""
+    """Computes how many refusals a queue can afford in one sweep, from the CPU time that the node gets."""
 
     def __init__(self) -> None:
         self._since_s = self._cpu_s = self._fraction = 0.0
         self._spare = IDLE_REFUSALS_PER_SWEEP
-        """It doubles with each sweep that finds CPU to spare, because one such sweep can be chance."""
+        """The allowance of an idle node. It doubles with each sweep that finds CPU to spare, because one such sweep can
+        be chance."""
 
     def begin(self) -> None:
         """Note that the timer of a sweep is set."""
@@ -111,13 +114,13 @@ class _SheddingBudget:
 
 
 class SheddingQueue:
-    """Waiting work by stage, and the rule that sheds it."""
+    """The base class of gates and memory queues: one FIFO for each `RequestStage`, and a sweep that sheds late work."""
 
     def __init__(self, shed: Counter[str], subject: str, problem: Problem) -> None:
         self.waiting = 0
         self._lines: tuple[deque[QueuedWork], ...] = tuple(deque() for _ in RequestStage)
         self._overdue: deque[tuple[QueuedWork, str, float]] = deque()
-        """Work that no longer counts as waiting, and has yet to be told: its cause, and since when."""
+        """Work that has been shed, but whose refusal is not sent yet: (work, cause, time of the decision)."""
         self._pace = _SheddingBudget()
         self._shed = shed
         self._subject = subject
@@ -152,7 +155,7 @@ class SheddingQueue:
         return max((now_s - line[0].since_s for line in self._lines if line), default=0.0)
 
     def is_overloaded(self, now_s: float) -> bool:
-        """Return whether the queue is a standing one."""
+        """Return whether this is a standing queue in CoDel's sense: its delay has not recovered for `INTERVAL_S`."""
         return self.waiting > 0 and now_s - self._calm_s > INTERVAL_S
 
     def note_progress(self, now_s: float) -> None:
@@ -223,12 +226,12 @@ class SheddingQueue:
 
     def _give_up(self, waiter: QueuedWork, now_s: float) -> None:
         """Decide to refuse work that was taken from its line."""
-        if self._leave(RequestStage.RECEIVED, waiter, now_s):  # A refusal is no sign of calm, however quick.
+        if self._leave(RequestStage.RECEIVED, waiter, now_s):  # Not `NEW`: a quick refusal does not end overload.
             self._overdue.append((waiter, "overload", now_s))
 
 
 class InFlightLimit:
-    """Room for operations that wait for peers. It is full when either amount is used up."""
+    """The remaining capacity for operations that wait for peers. The limit is reached when either amount is used up."""
 
     def __init__(self, operations: int, size_bytes: int, moved_s: float = 0.0) -> None:
         self.operations = operations
@@ -238,7 +241,7 @@ class InFlightLimit:
 
 
 class TurnBudget:
-    """What a gate starts before the event loop must turn, and attend to gossip, etcd, peers and probes."""
+    """How much work a gate may start before the event loop must turn, and attend to gossip, etcd, peers and probes."""
 
     def __init__(self, slice_s: float, new_max: int) -> None:
         self.slice_s = slice_s
@@ -247,7 +250,7 @@ class TurnBudget:
 
 
 class AdmissionGate(SheddingQueue):
-    """Lets work start while its slice of this turn of the event loop lasts, and its window has room."""
+    """Starts work while the gate's time slice lasts and its in-flight limit has capacity, and queues the rest."""
 
     def __init__(
         self,
@@ -279,14 +282,21 @@ class AdmissionGate(SheddingQueue):
         return self._is_held is None or not self._is_held(stage)
 
     def share(self) -> float:
-        """Return how full the window is, from 0 to 1. A standing queue counts as full, whatever it waits for."""
+        """Return the used share of the in-flight limit, from 0 to 1.
+
+        A standing queue counts as full, whatever it waits for.
+        """
         if self.is_overloaded(monotonic_s()) or self._overdue:
             return 1.0
         window, empty = self.window, self.empty_window
         return 1 - max(0.0, min(window.operations / empty.operations, window.size_bytes / empty.size_bytes))
 
     def _sweep(self) -> None:
-        """New work is held back for the sake of work that waits for memory. So whatever holds memory is not new."""
+        """Promote new work that already holds memory, and then sweep.
+
+        New work is held back for the sake of work that waits for memory, so work that holds memory must not count as
+        new.
+        """
         is_held = self._is_held
         if is_held is not None and is_held(RequestStage.NEW) and not is_held(RequestStage.RECEIVED):
             received, new = self._lines[RequestStage.RECEIVED], self._lines[RequestStage.NEW]

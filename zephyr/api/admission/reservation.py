@@ -19,14 +19,14 @@ AHEAD_BYTES_MAX: Final = 1 << 20
 
 
 class Reservation:
-    """What one client holds. It also stands for that client in the account `bodies`."""
+    """Counts the response memory of one client. It also identifies that client as a holder in the account `bodies`."""
 
     def __init__(self, account: ClientAccount) -> None:
         self.size_bytes = 0
         self.operations = 0
         """The client's operations that wait for peers, and its replies that are being encoded."""
         self.commands = 0
-        """Those of them that an owner runs. They may wait for the account `work`."""
+        """Those of the `operations` that an owner executes. They may wait for the account `work`."""
         self.has_unread = False
         self._account = account
         self._is_closed = False
@@ -40,7 +40,7 @@ class Reservation:
         return True
 
     def take_for_part(self, size_bytes: int, is_first: bool) -> bool:  # noqa: FBT001
-        """Like `take`, for the next part of a long read. Replies that are due later must leave room for the first."""
+        """Like `take`, for the next part of a long read. Replies that are due later must leave memory for the first."""
         is_allowed = is_first or self.size_bytes + size_bytes <= AHEAD_BYTES_MAX
         return is_allowed and not self._is_closed and self.take(size_bytes)
 
@@ -58,13 +58,13 @@ class Reservation:
         self.size_bytes += size_bytes
 
     def note_unread(self, size_bytes: int) -> None:
-        """Hold at least the size of what the kernel has not taken, whether or not there is room."""
+        """Hold at least the size of what the kernel has not taken, whether or not the account has capacity."""
         self.size_bytes, self.has_unread = max(self.size_bytes, size_bytes), True
         self._account.charge(self, max(0, size_bytes - self._account.held.get(self, 0)))
         self._account.begin_transfer(self)
 
     def note_read(self) -> None:
-        """Note that the kernel has taken all."""
+        """Note that the kernel has taken all responses."""
         self.has_unread = False
         self._account.end_transfer(self)
 
@@ -76,15 +76,18 @@ class Reservation:
             self._account.give_back(self, beyond_bytes)
 
     def release(self) -> None:
-        """Free all."""
+        """Free the whole reservation."""
         self.size_bytes = 0
         self._account.release(self)
 
     def close(self) -> None:
-        """Free all, and take nothing for the outcomes that are still to come."""
+        """Free the whole reservation, and take nothing for the outcomes that are still to come."""
         self._is_closed = True
         self.release()
 
     def is_in_the_way(self) -> bool:
-        """Return whether others wait for memory that this client holds. It must finish its work, and start no more."""
+        """Return whether other clients wait for memory that this client holds.
+
+        If so, this client must finish its work, and start no more.
+        """
         return self._account.waiting > 0 and self in self._account.held
