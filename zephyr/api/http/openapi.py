@@ -79,7 +79,9 @@ def document(settings: Settings) -> Json:
             {"name": "pages", "description": "What a node is, what it believes, and what happened."},
             {"name": "orders", "description": "What operators may ask of a node."},
         ],
-        "paths": _with_roles({"/kv/{key}": _values(settings), **_many_values(), **_pages(), **_orders()}, settings),
+        "paths": _with_roles(
+            {"/kv/{key}": _values(settings), **_many_values(), **_pages(), **_admin_commands()}, settings
+        ),
         "components": {
             "parameters": _parameters(settings),
             "headers": _headers(),
@@ -279,18 +281,18 @@ def _pages() -> dict[str, Json]:
     }  # fmt: skip
 
 
-def _orders() -> dict[str, Json]:
-    """Describe operators' requests by path, then by method."""
+def _admin_commands() -> dict[str, Json]:
+    """Describe the admin commands by path, then by method."""
 
-    def order(name: str, summary: str, done: Json, problem: Problem) -> Json:
+    def command(name: str, summary: str, done: Json, problem: Problem) -> Json:
         answers = {"202": _json("The order was taken.", done)}
         problems = (errors.CROSS_ORIGIN, errors.NOT_READY, errors.UNKNOWN_MEMBER, problem)
         return _operation("orders", name, summary, answers, *problems, parameters=("id",))
 
     evicted, drained = _object(member=_Id, proposed=Literal[True]), _object(member=_Id, drained=bool, proposed=bool)
-    evict = order("evict", "Propose that a member be removed", evicted, errors.CANNOT_EVICT)
-    drain = order("drain", "Empty a member and keep it running", drained, errors.CANNOT_DRAIN)
-    end_drain = order("endDrain", "Let a drained member own data again", drained, errors.CANNOT_DRAIN)
+    evict = command("evict", "Propose that a member be removed", evicted, errors.CANNOT_EVICT)
+    drain = command("drain", "Empty a member and keep it running", drained, errors.CANNOT_DRAIN)
+    end_drain = command("endDrain", "Let a drained member own data again", drained, errors.CANNOT_DRAIN)
     upgrade = _json("The state of the upgrade when the request arrived.", _ref("schemas", "Upgrade"))
     status = _read(
         "pages", "upgrade", "The versions of the cluster and its members", {"200": upgrade}, errors.NOT_READY
@@ -334,7 +336,7 @@ def _operation(
 
 
 def _read(tag: str, name: str, summary: str, answers: Json, *problems: Problem, **more: Any) -> Json:
-    """Describe GET, and HEAD with the same answers without their bodies."""
+    """Describe GET, and HEAD with the same responses without their bodies."""
     get = _operation(tag, name, summary, answers, *problems, **more)
     responses = {
         status: {"description": answer["description"], "headers": answer["headers"]}
@@ -358,7 +360,7 @@ def _refusal(status: int, kinds: list[Problem]) -> Json:
 
 
 def _answer(description: str, *headers: str, content: Mapping[str, Any] | None = None) -> Json:
-    """Describe an answer. `content` has the shape of its body by media type."""
+    """Describe a response. `content` has the shape of its body by media type."""
     answer: Json = {"description": description, "headers": {name: _ref("headers", name) for name in headers}}
     return answer if content is None else {**answer, "content": _content(content)}
 
@@ -532,7 +534,7 @@ _STEP = _object(
 HISTORY = _object(id=_Id, steps=[_STEP])
 """One node's part of `/debug/history`."""
 _SENT = _object(protocol=str, command=str, client=str, client_name=str, count=int, age_s=float)
-_TROUBLE = _object(_SENT, reason=str, summary=str, recent=int, detail=str, is_public=bool)
+_ERROR_ROW = _object(_SENT, reason=str, summary=str, recent=int, detail=str, is_public=bool)
 _SLOW = _object(
     _SENT, key=str | None, database=int, took_s=float, wait_s=float, run_s=float, reply_s=float, request_bytes=int,
     reply_bytes=int, is_large=bool,
@@ -543,7 +545,7 @@ INFO = _object(
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
     bytes_withheld=int, bytes_saved=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
     slots_pending_first=int, recent=[_STEP], evictions=int, expired=int, errors=int, errors_recent=int,
-    error_stats=[_TROUBLE], slow=[_SLOW], miss_causes=dict[str, int], miss_causes_recent=dict[str, int],
+    troubles=[_ERROR_ROW], slow=[_SLOW], miss_causes=dict[str, int], miss_causes_recent=dict[str, int],
     problems=list[str], notices=list[str],
     items_by_database=dict[str, int],
     incident=_object(
@@ -612,7 +614,7 @@ def _schemas() -> dict[str, Json]:
     browsed = _object(key=_Key, type=str | None, size_bytes=int | None, ttl_ms=int | None)
     estimate = _object(keys=int, memory_bytes=int)
     page = dict[str, Any] | None
-    said = _object(id=_Id, http=str, answered=bool, reason=str, took_ms=float, views=page, info=page)
+    entry = _object(id=_Id, http=str, answered=bool, reason=str, took_ms=float, views=page, info=page)
     return {
         "Problem": problem,
         "BatchOperation": _batch_operation(),
@@ -642,7 +644,7 @@ def _schemas() -> dict[str, Json]:
         ),
         "Views": _object(VIEWS, members=[member]),
         "Cluster": _object(
-            node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[said], slots_by_copies=list[int],
+            node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[entry], slots_by_copies=list[int],
             misses=_object(is_recent=bool, causes=dict[str, int], conclusion=str, needs_memory=bool),
             problems=list[str], notices=list[str],
         ),
@@ -652,7 +654,9 @@ def _schemas() -> dict[str, Json]:
             copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
             copies_left_out=int, not_asked=list[_Id], notices=list[str], restarting=list[_Id], data_loss=_DATA_LOSS,
         ),
-        "Upgrade": _object(_UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipMemberState, **versions)]),
+        "Upgrade": _object(
+            _UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipMemberState, **versions)]
+        ),
         "Plan": _object(
             node=_Id, epoch=str, replicas=int, gained=int, bytes_gained=int | None,
             members=[_object(**get_type_hints(SlotMove), bytes_gained=int | None)],
