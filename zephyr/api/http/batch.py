@@ -1,6 +1,6 @@
 """`POST /batch`: reads operations from JSON, and writes their results as JSON. `zephyr.api.batch` orders them.
 
-- The answer has one row for each operation, in the same order.
+- The response has one row for each operation, in the same order.
 - A malformed operation only fails its own row. A body that is not a list of operations fails the whole request.
 """
 
@@ -77,7 +77,7 @@ def check_length(body_bytes: int) -> None:
 
 
 class JsonBatch:
-    """One client's batch, and the rows of its response."""
+    """Parses a JSON batch into a `ClientBatch`, and encodes the results."""
 
     def __init__(self, requests: KeyRequestBuilder, target: RequestTarget, timeout_s: float) -> None:
         """Read the query. `timeout_s` is the cluster's deadline of one operation.
@@ -91,9 +91,9 @@ class JsonBatch:
         self._rows: list[bytes] = []
         """Until the response, only malformed operations have their rows."""
         self._text_places: set[int] = set()
-        """Places of the gets that ask for text."""
+        """Indexes of the gets that ask for text."""
         self._warnings: dict[int, str] = {}
-        """By place. Only the row of a success shows its warning."""
+        """By operation index. Only the row of a success shows its warning."""
         self._values_bytes = 0
         self._problems: list[tuple[Problem, str]] = []
 
@@ -121,7 +121,10 @@ class JsonBatch:
                 self._rows[place] = _row(_shown_key(item), self._problem(problem, refused.detail))
 
     def _check_meaning(self, place: int, text: str, value: bytes) -> None:
-        """Standard base64 is never refused, but `Anna` is more likely a name than three bytes."""
+        """Warn of plain text that was sent as base64.
+
+        Valid base64 is never refused, but `Anna` is more likely a name than three bytes.
+        """
         if readers.is_plain_by_mistake(text, value):
             self._warnings[place] = _STORED_AS_BINARY
 
@@ -152,7 +155,7 @@ class JsonBatch:
     # --- the response -------------------------------------------------------------------------------
 
     def response(self, responses: ResponseBuilder) -> HttpResponse:
-        """Return the response, once the batch is complete. Each value gives way to its row, so call it once."""
+        """Return the response, once the batch is complete. This consumes the results, so call it only once."""
         assert self.batch.is_complete
         requests, results = self.batch.requests[::-1], self.batch.results
         results.reverse()
@@ -326,7 +329,7 @@ def _row(key: str | None, members: dict[str, Any]) -> bytes:
 
 
 def _shown_key(item: Any) -> str | None:
-    """Return the key of an invalid operation as the client wrote it, with `?` for half a character.
+    """Return the key of an invalid operation as the client wrote it, with `?` for a lone surrogate.
 
     None if it has no usable key.
     """

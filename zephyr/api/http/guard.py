@@ -20,7 +20,7 @@ HOSTS_REMEMBERED: Final = 32
 
 
 class RequestGuard:
-    """Identifies the client of each request anew, because a proxy sends many clients' requests on one connection."""
+    """Checks the host and token of every request, because a proxy sends many clients' requests on one connection."""
 
     def __init__(self, settings: Settings, access: AccessControl) -> None:
         self._access = access

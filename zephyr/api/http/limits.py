@@ -9,7 +9,7 @@ from zephyr.api.client_socket import ClientLimits
 
 @dataclass(frozen=True, slots=True)
 class HttpLimits(ClientLimits):
-    """The defaults are those of the API, and tests use shorter ones."""
+    """Size and time limits for HTTP clients. The defaults are those of the API, and tests use smaller ones."""
 
     header_bytes_max: int = 32 << 10
     """Request line and headers. This is many times the size of a key of 1,024 bytes, percent-encoded, with large
@@ -20,7 +20,7 @@ class HttpLimits(ClientLimits):
     """Rest of a body that the node reads after it refused the request, to keep the connection. Reading it costs less
     than a new connection."""
     streams_max: int = 32
-    """Number of endless answers, to people and dashboards that follow this node. Each one costs work at every event."""
+    """Number of event streams, to people and dashboards that follow this node. Each one costs work at every event."""
     stream_idle_s: float = 15.0
-    """Time after which an endless answer sends a heartbeat. It is shorter than the idle timeout of any proxy. The
+    """Time after which an event stream sends a heartbeat. It is shorter than the idle timeout of any proxy. The
     heartbeat also shows whether the client is gone."""

@@ -11,29 +11,28 @@ from zephyr.api.http.targets import RequestTarget
 
 
 class AdminTransport(asyncio.Transport):
-    """The client's connection, as the server of the pages sees it during one request.
+    """The transport that aiohttp, which serves the admin endpoints, sees during one request.
 
-    The node stands before that server like a proxy. It passes on a request with HTTP/1.0, so the answer ends when the
-    connection ends. The node itself keeps the connection to the client. One set of limits therefore guards all
-    connections, and the server of the pages is an ordinary one.
+    The node acts as an in-process reverse proxy. It forwards the request as HTTP/1.0, so the response ends when aiohttp
+    closes this transport, while the node keeps the client's connection. One set of limits therefore guards all
+    connections, and aiohttp runs as an ordinary server.
     """
 
     def __init__(self, connection: ClientSocket, handler: Any, target: RequestTarget, header: bytes) -> None:
-        """Create the page. `handler` is the protocol of the other server."""
+        """`handler` is aiohttp's protocol for this request."""
         super().__init__()
         self.target = target
         self.connection = connection
         self.handler = handler
         self.header = header
-        """The `Connection` header for the client. It replaces that of the other server, which concerns only the
-        connection between the node and that server."""
+        """The `Connection` header for the client. It replaces aiohttp's, which concerns only this transport."""
         self.on_half_close: Callable[[], object] = lambda: None
-        """Called when the client has ended its direction. An endless answer ends then."""
+        """Called when the client has half-closed the connection. An event stream ends then."""
         self._is_begun = False
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def answer(self, head: bytes) -> None:
-        """Let the other server answer a request without a body."""
+        """Let aiohttp respond to a request without a body."""
         try:
             self.handler.connection_made(self)
             if self.connection.unread_bytes:
@@ -44,12 +43,12 @@ class AdminTransport(asyncio.Transport):
             self.lose(None)
 
     def lose(self, exc: BaseException | None) -> None:
-        """Report to the other server that its connection has ended."""
+        """Report to aiohttp that its connection has ended."""
         self.close()
         self.handler.connection_lost(exc)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Pass on a piece of the answer."""
+        """Pass on a piece of the response."""
         data = bytes(data)
         if not self._is_begun:
             self._is_begun = True
@@ -59,18 +58,18 @@ class AdminTransport(asyncio.Transport):
         self.connection.flush()
 
     def close(self) -> None:
-        """Treat the answer as complete."""
+        """Treat the response as complete."""
         if not self._ended.done():
             self._ended.set_result(None)
 
     abort = close
 
     def is_closing(self) -> bool:
-        """Return whether the answer is complete, or the client is gone."""
+        """Return whether the response is complete, or the client is gone."""
         return self._ended.done()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return no information about the socket, because it does not belong to the other server."""
+        """Return no information about the socket, because it does not belong to aiohttp."""
         del name
         return default
 

@@ -35,7 +35,7 @@ _Value = TypeVar("_Value")
 
 
 def lenient_parameter(query: bytes, name: str) -> bytes | None:
-    """Return the first parameter with this name, decoded, or None. Pages ignore unknown parameters.
+    """Return the first parameter with this name, decoded, or None. Admin endpoints ignore unknown parameters.
 
     Raises `RefusedError` (400) for a malformed `%` in the value.
     """

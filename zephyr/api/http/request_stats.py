@@ -1,4 +1,4 @@
-"""Names the HTTP requests that were refused, failed or slow."""
+"""Describes HTTP requests for the error statistics and the slow log."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zephyr.telemetry.error_stats import ErrorStats, Sender
 from zephyr.telemetry.slow_log import SlowRequest, shortened
 
 OTHER_PATH: Final = "(other)"
-"""Stands for a path that is not about keys. It is a client's own text."""
+"""Replaces a path that is not about keys, because a client can put any text there."""
 _ROUTES: Final = (KV_PREFIX, BATCH_PATH, SCAN_PATH)
 
 

@@ -34,7 +34,7 @@ _PATHS: Final = {
 ROUTE_ROLES: Final = {(method, path): role for (method, role), paths in _PATHS.items() for path in paths}
 PROBE_PATHS: Final = frozenset(path.encode() for path in _PATHS["GET", Role.NONE])
 KEY_NAMES_ROLE: Final = Role.READ
-"""Pages leave out the names of keys for lower roles."""
+"""Admin endpoints leave out the names of keys for lower roles."""
 
 
 def role_of(method: str, route: str) -> Role:

@@ -7,7 +7,8 @@ A cursor is base64url, without padding, of
     5 bytes   the rank (`zephyr.replication.queries.scan`), big-endian
     the rest  the key after which it goes on; nothing: at the beginning of the slot or the rank
 
-It names a place among all keys, and nothing about a node. Every node therefore accepts it, now and in later releases.
+A cursor names a position among all keys, and nothing about a node. Every node therefore accepts it, now and in later
+releases.
 """
 
 from __future__ import annotations
