@@ -1,8 +1,10 @@
-"""The Redis protocol (RESP), on the same listener and command layer as HTTP. Each row uses only those below it.
+"""The Redis protocol (RESP), on the same listener and command layer as HTTP.
 
-server, connection   the ports, and one client's way from bytes to replies
-run/                 the table of commands, and how they run in pipelines and transactions
-commands/            the handlers of those that `zephyr.redis` does not define
-session              what a handler gets, with the other modules of this folder
-cluster/, wire/      what Sentinel and cluster clients are told; parsing and encoding
+Start with `connection`. To add a command, see `run.table`. Each row uses only those below it:
+
+    server, connection   the ports, and one client's path from bytes to replies
+    run/                 the table of commands, and how they run in pipelines and transactions
+    commands/            the handlers of the commands that `zephyr.redis` does not define
+    session              the state that a handler gets, with the other modules of this folder
+    cluster/, wire/      the emulation of Sentinel and Redis Cluster; parsing and encoding
 """

@@ -1,4 +1,4 @@
-"""The node's failures as error replies.
+"""Maps the node's failures to Redis error replies.
 
 Clients resend a command after TRYAGAIN, and go-redis resends its whole pipeline. So that code is only for a command
 that applied nothing, came alone, and waits for no operator. An unknown outcome is a plain ERR, which no client

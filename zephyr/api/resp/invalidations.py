@@ -1,7 +1,8 @@
-"""The way of invalidations to their *receiver*: the tracking connection itself, or the one that its REDIRECT names.
+"""Delivers the invalidations of client-side caching (CLIENT TRACKING).
 
-They wait in the core until the receiver can write them. When a connection ends, its tracking therefore lives on at the
-receiver, until that has got the names of all its copies.
+The sender is the tracking connection. The receiver is the same connection, or the one that its REDIRECT names.
+Invalidations wait in the core until the receiver can write them. When a sender ends, its tracking state therefore stays
+with the receiver, until all its cached keys have been invalidated.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from zephyr.api.resp.tracking import Tracking, encode_broken_redirect, encode_in
 
 
 def direct(sender: RedisSession, state: Tracking, redirect: int) -> None:
-    """Choose the receiver. If that is gone, the tracking connection stands in, to learn of the loss."""
+    """Choose the receiver. If the REDIRECT target is gone, the sender takes its place, to learn of the loss."""
     if sender.receiver is not None:
         del sender.receiver.senders[state]
     state.redirect = redirect
@@ -38,7 +39,7 @@ def take(receiver: RedisSession) -> bytes:
 
 def _encoded(receiver: RedisSession, sender: RedisSession, state: Tracking, names: list[bytes] | None) -> bytes:
     if state.redirect not in (0, receiver.id):
-        if sender.protocol == 2:  # Nothing else can tell it.
+        if sender.protocol == 2:  # RESP2 has no other way to tell the client.
             sender.leave("broken-redirect")
         state.is_broken = True
         return encode_broken_redirect(state.redirect) if sender.protocol == 3 else b""
@@ -70,7 +71,7 @@ def end_revoked(api: RedisServerState) -> None:
 
 
 def on_leaving(session: RedisSession) -> None:
-    """Invalidate the copies that depend on a connection which the node is about to close."""
+    """Invalidate the cached keys that depend on a connection which the node is about to close."""
     _hand_over(session)
     for state, sender in session.senders.items():
         if sender.tracking is state:
@@ -78,13 +79,16 @@ def on_leaving(session: RedisSession) -> None:
 
 
 def awaits_names(receiver: RedisSession) -> bool:
-    """Return whether such a connection has more to get. At a stop, its senders are about to end too."""
+    """Return whether a closing connection has more invalidations to get.
+
+    During a shutdown, its senders are about to end too.
+    """
     is_stop = receiver.api.listener.is_draining
     return any(is_stop or state.reader.awaits_names or state.reader.has_due() for state in receiver.senders)
 
 
 def on_closed(session: RedisSession) -> None:
-    """Part a connection that has left `RedisServerState.sessions` from its receiver and its senders."""
+    """Detach a connection that has left `RedisServerState.sessions` from its receiver and its senders."""
     _hand_over(session)
     for state, sender in [*session.senders.items()]:
         if sender.tracking is state:

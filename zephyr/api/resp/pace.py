@@ -1,7 +1,7 @@
-"""The one rule by which long work for Redis clients shares the event loop.
+"""Cooperative time slicing of long work for Redis clients.
 
-Work runs for a slice, and then queues behind all other long work of its node. So a turn of the loop has about one
-slice, however many clients have such work.
+Work runs for one time slice, and then queues behind all other long work of the node (round robin). So a turn of the
+event loop has about one slice, however many clients have such work.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ SLICE_S: Final = 0.005
 
 
 class ConnectionSlice:
-    """The slice of one connection."""
+    """Tracks one connection's time slice, and yields to the event loop when the slice is used up."""
 
     def __init__(self, queue: asyncio.Lock) -> None:
         self._queue = queue
         self._ends_s = 0.0
         self._task: asyncio.Task[Any] | None = None
-        """The last one that needed more than a slice, until it ends."""
+        """The last task that needed more than a slice, until it ends."""
 
     def begin(self, now_s: float) -> None:
         """Begin a slice, because the loop has turned."""

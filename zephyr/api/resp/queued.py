@@ -12,7 +12,7 @@ _DISCARDED: Final = "EXECABORT Transaction discarded because of"
 
 
 class WatchedKey(NamedTuple):
-    """The watched key."""
+    """The key of a WATCH, and the condition on its version that EXEC checks."""
 
     key: Key
     condition: Condition | None
@@ -28,7 +28,7 @@ class QueuedCommand(NamedTuple):
     size_bytes: int
 
     def names(self) -> list[bytes]:
-        """Return the keys that it may use, in whichever database."""
+        """Return the keys that the command may use, in whichever database."""
         first, last, step = (3, 3, 1) if self.spec.kind is CommandKind.SCRIPT else self.spec.keys
         return self.argv[first : last + 1 or None : step] if first else []
 
@@ -41,7 +41,8 @@ class Transaction:
         self.size_bytes = 0
         self.may_write = self.may_publish = False
         self.is_cached = False
-        """Whether it has a CLIENT CACHING YES. That covers all its reads, which need not run in their order."""
+        """Whether the transaction has a CLIENT CACHING YES. That covers all its reads, which need not run in their
+        order."""
         self.error = ""
         """The reply to EXEC, once the transaction is doomed."""
 

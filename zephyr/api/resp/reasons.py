@@ -11,9 +11,9 @@ from zephyr.redis.replies import Error
 from zephyr.telemetry.error_stats import UNKNOWN_COMMAND
 
 ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT"))
-"""Errors that client libraries handle by themselves, as a part of the protocol. They are no trouble."""
+"""Errors that client libraries handle by themselves, as a part of the protocol. `ErrorStats` leaves them out."""
 ROUTINE_PROBES: Final = frozenset(("CLIENT MAINT_NOTIFICATIONS", "COMMAND DOCS"))
-"""Nor are the commands that redis-py, go-redis or redis-cli try on each connection, and do without."""
+"""Commands that redis-py, go-redis or redis-cli try on each connection, and do without. They are left out too."""
 REJECTIONS: Final = frozenset(
     (UNKNOWN_COMMAND, "wrong-arity", "unauthorized", "forbidden", "overloaded", "not-ready", "deadline-passed", "moved")
 )
@@ -26,7 +26,7 @@ _BY_CODE: Final = {
     "NOSCRIPT": "no-script",
 }  # fmt: skip
 OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO", "CROSSSLOT"))
-"""A script can return others."""
+"""The error codes that the node itself uses. A script can return others."""
 _CODE: Final = re.compile(r"[A-Z][A-Z0-9_]{1,31}(?= |$)")
 
 _NAME: Final = re.compile(rb"[a-z][a-z0-9._-]*")
@@ -46,7 +46,7 @@ def reason_of(error: Error, *, is_script: bool) -> str:
 def unknown_name(word: bytes) -> tuple[str, bool]:
     """Return how to show the name of an unknown command or subcommand, and whether every role may see that.
 
-    A word that Redis does not know may be a key or a value that is out of place. One that could be a token, even a
+    A name that Redis does not know may be a key or a value that is out of place. One that could be a token, even a
     mistyped one, is not kept at all.
     """
     name = word[: 2 * SECRET_CHARACTERS_MIN].lower()

@@ -1,4 +1,4 @@
-"""The scripts that a node knows.
+"""A node's cache of Lua scripts, for EVALSHA.
 
 After NOSCRIPT, clients send SCRIPT LOAD and try once more, perhaps on a pooled connection to another node. So a node
 passes SCRIPT LOAD on to its peers, without waiting for them.
@@ -23,18 +23,18 @@ from zephyr.resources.ledger import MemoryAccount
 
 SCRIPT_OVERHEAD_BYTES: Final = 256
 CLEARING_MAX: Final = 4
-"""Limit of the scripts that clear or remove at the same time, each with an interpreter."""
+"""Limit of the split scripts that run at the same time, each with an interpreter."""
 
 
 class ClearingLimits:
-    """The limits of scripts that clear or remove (`zephyr.api.resp.run.split_scripts`)."""
+    """The limits of split scripts, which delete or remove across keys (`zephyr.api.resp.run.split_scripts`)."""
 
     def __init__(self) -> None:
         self.places = asyncio.Semaphore(CLEARING_MAX)
         self.spare: Interpreter | None = None
-        """One of their interpreters, while it is idle."""
+        """An idle interpreter, kept for the next script."""
         self.duration_max_s = 60.0
-        """Includes the wait for a place."""
+        """Includes the wait for one of the `places`."""
         self.cpu_max_s = 10.0
         """For all of a script's own instructions."""
         self.listing_bytes_max = 8 << 20
@@ -44,18 +44,18 @@ class ClearingLimits:
 
 
 class ScriptCache:
-    """The texts of scripts by their SHA. The least recently used ones make room; clients then send them again."""
+    """An LRU cache of script texts by their SHA. Clients send an evicted script again."""
 
     def __init__(self, account: MemoryAccount) -> None:
         self.texts: OrderedDict[bytes, bytes] = OrderedDict()
         self.plain: set[bytes] = set()
-        """Those of the texts that need no trial to be known as atomic."""
+        """The texts that are known to be atomic without a trial run."""
         self._account = account
         self._interpreter: Scripts | None = None
         self.share: Callable[[bytes | None], None] = lambda _text: None
 
     def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
-        """Exchange scripts with peers. `tell` sends them a request that gets no answer."""
+        """Exchange scripts with peers. `tell` sends them a request that gets no reply."""
 
         def share(text: bytes | None) -> None:
             if node.calls.has(features.REDIS_UPDATES):

@@ -31,7 +31,8 @@ from zephyr.system.clock import monotonic_s
 
 IDS_PER_PROCESS: Final = 10**10
 """Each process begins its client IDs at a random number below this, and where processes share a port, behind its own
-port. Otherwise a CLIENT KILL or a REDIRECT that reaches another process would name a stranger with the same ID."""
+port. Otherwise a CLIENT KILL or a REDIRECT that reaches another process would name an unrelated client with the same
+ID."""
 
 
 class RedisApi(RedisServerState):
@@ -81,7 +82,7 @@ class RedisApi(RedisServerState):
         self.listener.listen(bound, connection)
 
     def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
-        """Begin to talk to a node's peers. `tell` sends them a request that gets no answer."""
+        """Begin to talk to a node's peers. `tell` sends them a request that gets no reply."""
         if node.settings.runs_scripts:
             self.scripts.connect(node, tell)
         if node.settings.cluster_listener:
@@ -116,7 +117,7 @@ class RedisApi(RedisServerState):
             if self.masters.is_cut_off:
                 self._dismiss_followers("cut-off")
         change = self.spread.poll(monotonic_s())
-        if change is not None and not self.listener.is_draining:  # It is about to lose peers that are well.
+        if change is not None and not self.listener.is_draining:  # A draining node loses healthy peers.
             subscriptions.push_events(self, "sentinel", change.events)
 
     def _say_farewell(self) -> None:

@@ -36,7 +36,7 @@ from zephyr.telemetry.metrics import Value
 
 
 class RedisServerState:
-    """What all Redis connections of a node share."""
+    """The state that all Redis connections of a node share: sessions, scripts, topology, limits and statistics."""
 
     def __init__(self, listener: Listener) -> None:
         self.listener = listener
@@ -65,7 +65,7 @@ class RedisServerState:
         self._seed = secrets.randbits(60)
         self.backlogs = PushBuffers(accounts["pushes"])
         self.monitor_backlogs = PushBuffers(accounts["monitors"])
-        """Apart from those of subscribers, so that a slow monitor takes none of their room."""
+        """Separate from the subscribers' buffers, so that a slow monitor takes none of their memory."""
         self.delivered_count = 0
         self.long_work = asyncio.Lock()
         """The queue of `ConnectionSlice`."""
@@ -94,11 +94,11 @@ class RedisServerState:
 
 
 def no_connection(_argument: object) -> None:
-    """Stand in for a method of a connection that is not there."""
+    """Do nothing. This replaces a session's callbacks while it has no connection."""
 
 
 class RedisSession:
-    """What the handler of a command gets, besides the arguments."""
+    """The state of one Redis client, such as its database, transaction and subscriptions. Each handler receives it."""
 
     def __init__(self, api: RedisServerState, caller: Caller, client_id: int) -> None:
         self.api = api
@@ -107,7 +107,8 @@ class RedisSession:
         self.id = client_id
         self.pace = ConnectionSlice(api.long_work)
         self.window: Any = None
-        """The `SlidingWindow` of its connection, which also runs the blocks of barriers."""
+        """The connection's `SlidingWindow`. It also runs the command blocks of barriers
+        (`zephyr.api.resp.run.pipeline`)."""
         self.opened_s = monotonic_s()
         self.active_s = self.opened_s
         self.last_command = "NULL"
@@ -120,7 +121,7 @@ class RedisSession:
         self.is_cluster_port = False
         self.is_sentinel_port = False
         self.redirects_from_s = 0.0
-        """Until this monotonic second, the keys of other nodes are served here."""
+        """Until this monotonic time, the keys of other nodes are served here."""
         self.redirect: Callable[[RedisSession, CommandSpec, list[bytes] | PackedKeys], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
         self.push: Callable[[bytes], object] = no_connection
@@ -133,9 +134,9 @@ class RedisSession:
         """Lets the connection look for invalidations, in this turn of the event loop."""
         self.tracking: Tracking | None = None
         self.receiver: RedisSession | None = None
-        """The connection that takes its invalidations (`zephyr.api.resp.invalidations`)."""
+        """The connection that receives this client's invalidations (`zephyr.api.resp.invalidations`)."""
         self.senders: dict[Tracking, RedisSession] = {}
-        """Those whose invalidations this one takes."""
+        """The tracking clients whose invalidations this connection receives."""
         self.subscriptions: list[dict[bytes, bool]] = [{}, {}, {}]
         """By kind (`zephyr.protocol.pubsub`): name -> whether the core knows it. Others are for Sentinel's events."""
         self.subscription_count = 0
@@ -168,7 +169,7 @@ class RedisSession:
 
     @property
     def mode(self) -> str:
-        """What this connection's port says that it is."""
+        """The server mode that this connection's port reports."""
         return "sentinel" if self.is_sentinel_port else "cluster" if self.is_cluster else "standalone"
 
     @property
@@ -183,7 +184,7 @@ class RedisSession:
 
     @property
     def is_only_subscriber(self) -> bool:
-        """Whether the connection takes hardly any other commands."""
+        """Whether the connection is in RESP2's subscriber mode, which allows hardly any other commands."""
         return self.subscription_count > 0 and self.protocol == 2
 
     @property
@@ -203,7 +204,7 @@ class RedisSession:
     def owe_messages(self) -> None:
         """Note that the current barrier is about to write and then publish. Raises `RefusedError` if it must not.
 
-        It then finishes even if its connection ends, and a node that stops waits for it.
+        The command then finishes even if its connection ends, and a node that stops waits for it.
         """
         if objection := self.commands.served_node().hub.owe():
             raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
@@ -229,7 +230,7 @@ class RedisSession:
             self.tracking = self.receiver = self.window.ticket = None
 
     def stop_receiving(self, tracking: Tracking) -> None:
-        """Drop the copies and the invalidations of a sender, unless that is done."""
+        """Drop the tracked keys and the invalidations of a sender, unless that is done."""
         if self.senders.pop(tracking, None) is not None:
             self.commands.served_node().tracker.close(tracking.reader)
 
@@ -246,7 +247,7 @@ class RedisSession:
         return Sender("redis", self.caller.address, self.labels["name"])
 
     def count_refusals(self, spec: CommandSpec, refusals: tuple[Error, ...]) -> None:
-        """Show on `/debug` what this client's scripts have ignored."""
+        """Show on `/debug` the refusals that this client's scripts have ignored."""
         self.api.statistics.count_refusals(self.sender(), spec, refusals)
 
     def key(self, name: bytes) -> Key:
@@ -266,16 +267,16 @@ class RedisSession:
             self.caller.guard(done, task)
 
     async def pass_heavy_gate(self, stage: RequestStage) -> None:
-        """Wait for a turn among batches and scans. Raises `RefusedError`."""
+        """Wait at the admission gate of batches and scans. Raises `RefusedError`."""
         self.caller.gate = self.commands.admission.heavy
         await self.pass_gate(stage)
 
     async def pass_gate(self, stage: RequestStage) -> None:
-        """Wait for another turn at the gate of the current command. Raises `RefusedError`."""
+        """Wait again at the admission gate of the current command. Raises `RefusedError`."""
         gate = self.caller.gate
         if not gate.is_open(stage, monotonic_s()):
-            verdicts: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
+            refusals: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
             timeout_s = self.commands.admission.patience_s(stage, None)
-            gate.wait(stage, self.caller.waiter(lambda: verdicts.put_nowait(None), verdicts.put_nowait, timeout_s))
-            if refused := await verdicts.get():
+            gate.wait(stage, self.caller.waiter(lambda: refusals.put_nowait(None), refusals.put_nowait, timeout_s))
+            if refused := await refusals.get():
                 raise refused

@@ -41,7 +41,7 @@ class CommandCounts:
 
 
 class Statistics:
-    """The counts of all Redis connections of a node."""
+    """Counts the commands and errors of all Redis connections of a node."""
 
     def __init__(self, error_stats: ErrorStats) -> None:
         self.commands: dict[str, CommandCounts] = {}

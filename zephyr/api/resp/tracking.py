@@ -1,4 +1,4 @@
-"""What CLIENT TRACKING has set up on one connection, and how its invalidations look."""
+"""The client-side caching state of one connection (CLIENT TRACKING), and the encoding of its invalidations."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n$%d\r\n%b\r\n" % (len(CHANNEL_NAME), 
 
 
 class Tracking:
-    """It exists from ON until OFF."""
+    """The tracking options of one connection, from CLIENT TRACKING ON until OFF."""
 
     def __init__(self, reader: TrackingReader) -> None:
         self.reader = reader
@@ -22,7 +22,7 @@ class Tracking:
         self.redirect = 0
         """The ID of the client that gets the invalidations; 0 for this one."""
         self.is_broken = False
-        """Whether that client was gone when one was due."""
+        """Whether that client was gone when an invalidation was due."""
         self.is_chosen = False
         """Whether CLIENT CACHING applies to the next command or transaction."""
 

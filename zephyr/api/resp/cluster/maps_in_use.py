@@ -2,8 +2,8 @@
 
 Such a client asks each node of its map, and no node can know which map that is. So a node lists its slots in every map
 that is *in use*: one that some node has given to a client, until `OLD_MAP_S` after it was last current. Nodes pass the
-digests of those on to each other. A node that has not had one of them itself, or may not have heard of all, lists all
-slots. Listing a key twice is the safe side.
+digests of those maps on to each other. A node that has not had one of them itself, or may not have heard of all, lists
+all slots. Listing a key twice is safer than missing it.
 
 A map must stay covered until the scan ends, so a cursor carries the time at which its scan began.
 """
@@ -27,7 +27,8 @@ ALL_SLOTS: Final[int] = pow(2, SLOTS) - 1  # mypyc would fold a shift, and canno
 """A set of slots is a number with a bit for each."""
 STAMP_MS: Final = 20 * 60_000
 STAMPS: Final = 125
-"""Stamps count from 1, and repeat after this many. A cursor with one stays below 2 ** 53, as JavaScript needs."""
+"""A stamp is a scan's start time in units of `STAMP_MS`. Stamps count from 1, and repeat after this many. A cursor with
+one stays below 2 ** 53, as JavaScript needs."""
 LONG_AGO: Final = STAMPS + 1
 """The stamp of a scan that began before `KEPT_S`."""
 _MANY: Final = b""
@@ -38,7 +39,7 @@ assert STAMPS * STAMP_MS > 1500 * KEPT_S, "a scan has half a day to get from its
 
 
 class MapsInUse:
-    """What one node knows of them."""
+    """Tracks the slot maps that clients may still use, and this node's slots in each."""
 
     def __init__(self, now_s: float) -> None:
         self.is_first = False
@@ -88,7 +89,7 @@ class MapsInUse:
                 self._add(digest, now_s - age_s)
 
     def covered(self, began_s: float, now_s: float) -> int:
-        """Return the slots for a scan that began at this second."""
+        """Return the slots for a scan that began at this time."""
         since_s = began_s - OLD_MAP_S - ECHO_S
         if since_s < now_s - KEPT_S or (since_s < self._known_since_s and not self.is_first):
             return ALL_SLOTS

@@ -1,4 +1,4 @@
-"""The node that Sentinel's clients are sent to at `--redis` (`zephyr.api.resp.commands.sentinel`)."""
+"""Chooses the node that Sentinel's clients are sent to at `--redis` (`zephyr.api.resp.commands.sentinel`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ UNANSWERED_HOSTS_MAX: Final = 1024
 
 
 class MasterCandidate:
-    """A member at one of its ports."""
+    """A member and the address of one of its ports, as Sentinel reports them."""
 
     def __init__(self, node_id: NodeId, address: Address) -> None:
         self.id = node_id
@@ -29,7 +29,7 @@ class MasterCandidate:
 
 
 class Masters:
-    """Knows the members that can be a master, and the names under which clients look for one."""
+    """Chooses the master that this node reports at `--redis`, and generates Sentinel's failover events."""
 
     def __init__(self, node: Node, bound_address: Address) -> None:
         self._node = node
@@ -42,9 +42,10 @@ class Masters:
         self._lost: MasterCandidate | None = None
         """The peer that has gone last."""
         self.is_cut_off = False
-        """As of the last `events`. A node that stops loses peers that are well, so it does not count."""
+        """As of the last `events`. A node that stops loses healthy peers, so it does not count."""
         self.unanswered_hosts: dict[str, None] = {}
-        """Those that have asked for a master since this node last knew one. The most recent one comes last."""
+        """The client hosts that have asked for a master since this node last knew one. The most recent one comes
+        last."""
         self._successor: MasterCandidate | None = None
         """The peer for the `farewell`. A node that has left the cluster may know none by then."""
 
@@ -86,7 +87,7 @@ class Masters:
         if self.unanswered_hosts and self.master() is not None:
             self.unanswered_hosts.clear()
         if self.is_cut_off and not was_cut_off:
-            # While it lost its peers one by one, this node may have called Jedis to itself after their last call.
+            # While it lost its peers one by one, this node may have been the last to announce itself to Jedis.
             downs = [(b"+sdown", b"master %b %b" % (name, self._own.place)) for name in self._names()]
             return downs if self._lost is None else downs + self._switch(self._own, self._lost)
         return [] if gone is None or node.readiness() else self._switch(gone, self._own)

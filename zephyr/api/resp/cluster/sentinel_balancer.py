@@ -1,4 +1,4 @@
-"""The node that each client of `--redis-sentinel-port` is sent to.
+"""Spreads the clients of `--redis-sentinel-port` over the ready nodes, by rendezvous hashing.
 
 Each client address ranks the nodes by a hash, and gets the first that is ready. So all sentinels agree, and a node that
 comes or goes moves only its own clients.
@@ -8,7 +8,7 @@ that is younger than this one counts as not ready. Before cluster version 4 ther
 once it is in the ring.
 
 A sentinel that is cut off names no master. While it lost its peers one by one, it may have sent subscribers to itself,
-and they would stay there. So it tells them at last what the other sentinels think: that only this node is gone.
+and they would stay there. So it tells them finally what the other sentinels think: that only this node is gone.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SENTINEL_PORT: Final = "sentinel_port"
 LOOK_S: Final = 0.25
 """A node's readiness can change without a new view."""
 REPEAT_S: Final = 1.0
-"""Reports get no answer, and are lost while a link is down. So they are repeated."""
+"""Reports get no reply, and are lost while a link is down. So they are repeated."""
 
 
 def chosen(client_host: str, peers: list[MasterCandidate]) -> MasterCandidate | None:
@@ -44,7 +44,7 @@ def _rank(client_host: str, node_id: NodeId) -> bytes:
 
 
 class MasterChange:
-    """The masters before and after, as subscribers hear of it."""
+    """A change in the set of masters, which yields the Sentinel events for each client."""
 
     def __init__(self, before: list[MasterCandidate], after: list[MasterCandidate], names: list[bytes]) -> None:
         self._before, self._after, self._names = before, after, names
@@ -54,8 +54,9 @@ class MasterChange:
     def events(self, client_host: str) -> list[tuple[bytes, bytes]]:
         """Return (channel, message) for one client.
 
-        Only one that has to move gets `+switch-master`, because ioredis reconnects after each. node-redis ignores that
-        event and asks again after any `+sdown`. It can be at any node, so all clients hear of one that has gone.
+        Only a client that has to move gets `+switch-master`, because ioredis reconnects after each. node-redis ignores
+        that event and asks again after any `+sdown`. It can be at any node, so all clients hear of a node that has
+        gone.
         """
         old, new = chosen(client_host, self._before), chosen(client_host, self._after)
         events: list[tuple[bytes, bytes]] = []
@@ -72,7 +73,7 @@ class MasterChange:
 
 
 class SentinelBalancer:
-    """Knows the nodes that are ready for Sentinel's clients, and tells the other sentinels whether this one is."""
+    """Tracks the nodes that are ready for Sentinel's clients, and tells the other sentinels whether this one is."""
 
     def __init__(
         self,
@@ -81,13 +82,13 @@ class SentinelBalancer:
         wake: Callable[[], object],
         names: list[bytes],
     ) -> None:
-        """`tell` sends peers a request that gets no answer, and `wake` asks for a `poll`."""
+        """`tell` sends peers a request that gets no reply, and `wake` asks for a `poll`."""
         self._node = node
         self._tell = tell
         self._wake = wake
         self.names = names
         self.masters: list[MasterCandidate] = []
-        """Only `poll` changes them, so each answer is followed by the events that outdate it."""
+        """Only `poll` changes this list, so each reply is followed by the events that outdate it."""
         self._announced: list[MasterCandidate] = []
         """The masters of the last `MasterChange`. Never empty again, because subscribers stay where they are."""
         self._reports: dict[NodeId, tuple[int, bool]] = {}

@@ -1,9 +1,9 @@
-"""Which member a cluster client should ask for each slot: the first of its owners that takes such clients.
+"""Derives a Redis Cluster slot map from the ring: each slot goes to its first owner that takes cluster clients.
 
-A member takes them if it has a port for them, can be reached, and is not about to stop. So one that restarts has no
-slots, although it keeps its place in the ring.
+A member takes such clients if it has a port for them, can be reached, and is not about to stop. So a member that
+restarts has no slots, although it keeps its place in the ring.
 
-That map has thousands of ranges. A *compact* one ignores the owners, and divides the slots equally among those members.
+That map has thousands of ranges. A `compact` map ignores the owners, and divides the slots equally among those members.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Shard:
 
 
 class SlotMap:
-    """The shards at one moment. Computing them takes many milliseconds."""
+    """The assignment of slots to shards at one moment. Computing it takes many milliseconds."""
 
     def __init__(
         self,
@@ -67,12 +67,14 @@ class SlotMap:
             shard.ranges.append((first, end - 1))
             first = end
         self.own_slots = sum([(2 << last - first) - 1 << first for first, last in self.own.ranges])
-        """A bit for each."""
+        """This node's slots, as a bit mask."""
         self.failed = owners.count(())
         """The number of slots without a live owner."""
         self.shards = [shard for shard in (shards | {own.id: self.own}).values() if shard.ranges or shard is self.own]
-        lives = [(shard.node_id, primaries.get(shard.node_id), shard.ranges) for shard in self.shards if shard.ranges]
-        self.digest = sha1(repr(lives).encode(), usedforsecurity=False).digest()
+        assignments = [
+            (shard.node_id, primaries.get(shard.node_id), shard.ranges) for shard in self.shards if shard.ranges
+        ]
+        self.digest = sha1(repr(assignments).encode(), usedforsecurity=False).digest()
         """The same at all members that give each slot to the same process."""
         self._slots: EncodedReply | None = None
 
@@ -102,7 +104,10 @@ def serving_members(node: Node, extension: str) -> Primaries:
 
 
 def want_compact_map(node: Node, primaries: Primaries) -> bool:
-    """Return whether all primaries ask for it. With two kinds of maps, the scans of all nodes would miss keys."""
+    """Return whether all primaries ask for a compact map.
+
+    With two kinds of maps, the scans of all nodes would miss keys.
+    """
     wishes = {row.member.extension(SLOT_MAP) for row in node.view.members if row.member.id in primaries}
     return wishes == {"compact"}
 

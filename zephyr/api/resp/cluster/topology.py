@@ -1,6 +1,7 @@
-"""This node's slot map over time, and the peers that have the same.
+"""Keeps this node's slot map current, and decides when a MOVED cannot cause a redirect loop.
 
-Any node can serve any key, so a redirection is never needed. A node sends one only where it cannot come back:
+Any node can serve any key, so a redirection is never needed. A node sends one only where the client cannot be sent
+back:
 
 - It redirects only to a peer that has reported the same map. In that map, the slot is the peer's own.
 - When its map changes, it withdraws its report. For `HOLD_S` it then neither reports nor redirects, so that its peers
@@ -8,9 +9,9 @@ Any node can serve any key, so a redirection is never needed. A node sends one o
 
 While nodes disagree about the ring or about who is alive, each therefore serves whatever it is asked.
 
-A node that is cut off can serve nothing. Some clients fetch a new map only after a MOVED, so it names a member that it
-does not reach, once no peer trusts its last report. That member may be cut off too, so it names one only once a second
-for each slot.
+A node that is cut off can serve nothing. Some clients fetch a new map only after a MOVED, so the node names a member
+that it does not reach, once no peer trusts its last report. That member may be cut off too, so the node redirects only
+once a second for each slot.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from zephyr.protocol.operations import Done, Fields, ReportSlotMap, call_of
 CUT_OFF: Final = "CLUSTERDOWN this node reaches too few of the others"
 HOLD_S: Final = 0.5
 REPEAT_S: Final = 1.0
-"""Reports get no answer, and are lost while a link is down. So they are repeated."""
+"""Reports get no reply, and are lost while a link is down. So they are repeated."""
 TRUST_S: Final = 3 * REPEAT_S
 
 
@@ -48,19 +49,19 @@ class Topology:
     def __init__(
         self, node: Node, tell: Callable[[list[NodeId], int, Fields], None], now_s: float, started_unix_ms: int = 0
     ) -> None:
-        """`tell` sends peers a request that gets no answer."""
+        """`tell` sends peers a request that gets no reply."""
         self._node = node
         self._tell = tell
         self._generation = -1
         self._primaries: Primaries = {}
         self._reports: dict[NodeId, tuple[bytes, float]] = {}
-        """Peer -> (the digest of its map, the end of the trust in that)."""
+        """Peer -> (the digest of its map, when that report expires)."""
         self._held_until_s = inf
         self.map = SlotMap(node.member, {}, node.live_owners)
         self._cut_off_s = inf
         """Since when this node has been cut off."""
         self._sent_off_s: dict[int, float] = {}
-        """Slot -> when a client was last sent off with it."""
+        """Slot -> when `way_out` last redirected a client for it."""
         self.maps = MapsInUse(now_s)
         self._started_unix_ms = started_unix_ms
         self._reported = b""
@@ -105,7 +106,7 @@ class Topology:
             self._report(b"", now_s)
 
     def _report(self, digest: bytes, now_s: float) -> None:
-        """Only a node with a cluster port takes redirected clients."""
+        """Send the map's digest to the peers. Only a node with a cluster port takes redirected clients."""
         node, self._reported = self._node, digest
         report = ReportSlotMap(node.member.id, digest if node.settings.redis_cluster_port else b"")
         if node.calls.has(features.MAPS_IN_USE):

@@ -1,7 +1,7 @@
-"""The ring as a Redis Cluster, for `--redis-cluster-port` and `--redis-cluster`.
+"""The CLUSTER commands, which present the ring as a Redis Cluster, for `--redis-cluster-port` and `--redis-cluster`.
 
-Each member appears as a primary without replicas (`zephyr.api.resp.cluster.slot_map`). In CLUSTER NODES, one
-that is away has failed, and has no slots. `--redis` describes the same map, unless `--redis-standalone` is on.
+Each member appears as a primary without replicas (`zephyr.api.resp.cluster.slot_map`). In CLUSTER NODES, an unavailable
+member is shown as failed, and has no slots. `--redis` describes the same map, unless `--redis-standalone` is on.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ async def _settled_map(session: RedisSession) -> SlotMap:
     await asyncio.sleep(SETTLE_S)
     slot_map, topology = _slot_map(session), session.api.topology
     if topology is not None and topology.hand_out(monotonic_s()):
-        await asyncio.sleep(SETTLE_S)  # The peers hear of it before the client can scan them.
+        await asyncio.sleep(SETTLE_S)  # The peers hear of the map before the client can scan them.
     return slot_map
 
 
@@ -66,7 +66,7 @@ def _away(session: RedisSession, slot_map: SlotMap) -> list[Shard]:
 
 
 def own_share(session: RedisSession, selection: Selection, began_s: float | None) -> Selection:
-    """Limit a scan that began at this second to the slots for which a cluster client asks this node.
+    """Limit a scan that began at this time to the slots for which a cluster client asks this node.
 
     Without a beginning, those are the slots of the current map alone.
     """
@@ -97,7 +97,7 @@ async def slots(session: RedisSession) -> object:
 
 
 async def shards(session: RedisSession) -> object:
-    """CLUSTER SHARDS. It has no members that are away, because go-redis would send them its scans and flushes."""
+    """CLUSTER SHARDS. It omits unavailable members, because go-redis would send them its scans and flushes."""
     return [_described(session, shard) for shard in (await _settled_map(session)).shards]
 
 

@@ -56,7 +56,7 @@ async def select_keys(
     began_s: float | None = None,
     is_script: bool = False,
 ) -> Selection:
-    """Describe the keys of a scan, and wait for its turn. That of a script covers the whole cluster at any port.
+    """Describe the keys of a scan, and wait for admission. A script's scan covers the whole cluster at any port.
 
     For `began_s`, see `own_share`.
     """
@@ -121,7 +121,7 @@ class _KeysReply:
         self._session = session
 
     async def add(self, names: list[bytes]) -> None:
-        """Encode a page, and take room for it. Raises `RefusedError`."""
+        """Encode a page, and reserve memory for it. Raises `RefusedError`."""
         session, admission = self._session, self._session.commands.admission
         piece = b"".join([b"$%d\r\n%b\r\n" % (len(name), name) for name in names])
         self._size_bytes += len(piece)

@@ -64,7 +64,7 @@ def _hello_options(argv: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
         option = argv[at].lower()
         count = {b"auth": 2, b"setname": 1}.get(option, len(argv))
         if at + count >= len(argv):
-            raise CommandError("ERR Syntax error in HELLO option")  # The word could be a misplaced password.
+            raise CommandError("ERR Syntax error in HELLO option")  # The argument could be a misplaced password.
         given[option] = argv[at + 1 : at + 1 + count]
         at += 1 + count
     return given

@@ -130,7 +130,10 @@ def _memory(session: RedisSession, store: StoreStatus) -> Fields:
 
 
 def _persistence(session: RedisSession, _store: StoreStatus) -> Fields:
-    """Ioredis holds its commands back while a server is loading. It sends nothing that could get it sent away."""
+    """Report `loading` until there is a ring, and disconnect the client if the node is also cut off.
+
+    ioredis holds its commands back while a server is loading, so no failed command would disconnect it.
+    """
     is_loading = not session.commands.served_node().view.owners
     if is_loading and session.commands.is_cut_off():
         session.has_quit = True

@@ -1,6 +1,6 @@
 """MONITOR, and what it shows of a Redis command (`zephyr.api.monitors`).
 
-As in Redis, a command must be known, have a valid number of words, and be allowed. Any other could be a password in
+As in Redis, a command must be known, have a valid number of arguments, and be allowed. Any other could be a password in
 the wrong place.
 """
 

@@ -1,4 +1,4 @@
-"""MEMORY USAGE and OBJECT. Each returns the command for its key's block (`zephyr.redis.objects`)."""
+"""MEMORY USAGE and OBJECT. Each returns the command for its key's command block (`zephyr.redis.objects`)."""
 
 from __future__ import annotations
 

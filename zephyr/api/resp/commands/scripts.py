@@ -17,11 +17,11 @@ from zephyr.redis.lua.scripts import declared_keys
 from zephyr.redis.replies import OK, CommandError, Error, reply_bytes
 
 EVIDENT_WORDS_MAX: Final = 20_000
-"""Loading more arguments takes much of a script's time, so its trial gets a turn of its own."""
+"""Loading more arguments takes much of a script's time, so its trial run gets a turn of its own."""
 
 
 class NoRoom:
-    """Stands for a reply that was dropped."""
+    """Replaces a reply that was dropped for lack of memory."""
 
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes = size_bytes
@@ -83,7 +83,10 @@ def run_here(session: RedisSession, spec: CommandSpec, argv: list[bytes], *, has
 
 
 async def run_with_room(session: RedisSession, spec: CommandSpec, argv: list[bytes], dropped: NoRoom) -> object:
-    """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
+    """Run a script without a key again, with memory reserved.
+
+    That is safe, because the script changes nothing. Raises `RefusedError`.
+    """
     await session.commands.admission.reserve(session.caller, dropped.size_bytes)
     return run_here(session, spec, argv, has_room=True)
 

@@ -1,12 +1,12 @@
-"""Sentinel's discovery, for clients that offer no other failover.
+"""Emulates the discovery commands of Redis Sentinel, for clients that offer no other failover.
 
 Each node is a sentinel. `--redis-sentinel-port` serves nothing else, and spreads its clients over the nodes
 (`zephyr.api.resp.cluster.sentinel_balancer`).
 
-At `--redis`, a node is for any name its own master. One that is not ready names a peer. Most clients ask again when
-their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself there whenever a peer goes
-away. One that stops announces a peer, but only after its last reply: on that event go-redis closes the connections
-that are in use, and repeats their commands.
+At `--redis`, a node reports itself as the master of any name. A node that is not ready names a peer. Most clients ask
+again when their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself there whenever a
+peer goes away. A node that stops announces a peer, but only after its last reply: on that event go-redis closes the
+connections that are in use, and repeats their commands.
 
 A node that is cut off must get rid of its clients. It says `+sdown` for node-redis, and announces a peer for Jedis.
 Then it disconnects them, because it will not see the next failure. Lettuce keeps asking it, unless its HELLO fails.
@@ -66,22 +66,22 @@ def _masters(session: RedisSession) -> Masters:
     return session.api.masters
 
 
-def _spread(session: RedisSession) -> SentinelBalancer:
+def _balancer(session: RedisSession) -> SentinelBalancer:
     if session.api.spread is None:
         raise CommandError(_STARTING)
     return session.api.spread
 
 
 def _names(session: RedisSession) -> list[bytes]:
-    return _spread(session).names if session.is_sentinel_port else _masters(session).listed_names
+    return _balancer(session).names if session.is_sentinel_port else _masters(session).listed_names
 
 
 def _others(session: RedisSession) -> list[MasterCandidate]:
-    return _spread(session).sentinels() if session.is_sentinel_port else _masters(session).peers()
+    return _balancer(session).sentinels() if session.is_sentinel_port else _masters(session).peers()
 
 
 def _found(session: RedisSession) -> MasterCandidate | None:
-    return chosen(session.host, _spread(session).masters) if session.is_sentinel_port else _masters(session).master()
+    return chosen(session.host, _balancer(session).masters) if session.is_sentinel_port else _masters(session).master()
 
 
 def _check_name(session: RedisSession, name: bytes) -> None:

@@ -1,4 +1,4 @@
-"""SUBSCRIBE, its relatives and PUBSUB, and the way of a message to this node's connections.
+"""SUBSCRIBE, its relatives and PUBSUB, and the delivery of messages to this node's connections.
 
 Sentinel's events are not messages of the cluster: each node tells its own clients, also while it is cut off. Their
 names are therefore kept out of the core (`zephyr.pubsub.hub`). Patterns such as `*` and `+*` get both, or only
@@ -36,7 +36,7 @@ SUBSCRIPTIONS_MAX: Final = 20_000
 SLICE_NAMES_MAX: Final = 1000
 """Limit of the subscriptions that one turn of the event loop adds."""
 EVENTS_MAX: Final = 64
-"""Limit of those to Sentinel's events."""
+"""Limit of one connection's subscriptions to Sentinel's events."""
 EVENT_PATTERN_BYTES_MAX: Final = 64
 """Limit of a pattern at the Sentinel port, where no budget of the core pays for matching it."""
 ATTEMPTS_MAX: Final = 3
@@ -46,15 +46,15 @@ _EVENT_CHANNEL: Final = re.compile(rb"[-+]%b[-a-z]{0,32}|switch-master|failover-
 _EVENT_PATTERN: Final = re.compile(rb"%b%b[-a-z*]{0,32}|switch-master|failover-end" % (_SIGN, _EVENT_NAME))
 """The patterns that name one of Sentinel's events."""
 _OPEN_PATTERN: Final = re.compile(rb"\*|%b\*[-a-z*]{0,32}" % _SIGN)
-"""Those that name none, but that clients use for all of them."""
+"""Open patterns: they name no event, but clients use them to get all events."""
 _EVENT_STARTS: Final = frozenset(b"+-[*sf")
-"""Their first bytes. Most names need no other test."""
+"""The first bytes of these channels and patterns. Most names need no other test."""
 _KEYSPACE_EVENT: Final = re.compile(rb"\*?__key(?:space@|event@|(?:space|event)?[*?\[])")
 """The start of the channels on which Redis announces changes of keys, and of the patterns for them."""
 _NO_KEYSPACE_EVENTS: Final = "ZephyrCache sends no keyspace events, so this subscriber hears of no change or expiry"
 _PREFIXES: Final = {CHANNEL: b"", SHARD_CHANNEL: b"s", PATTERN: b"p"}
 _WHILE_SUBSCRIBED: Final = ("subscribe", "ping", "quit", "reset")
-"""The ends of the names of commands."""
+"""Suffixes of the commands that a RESP2 subscriber may send."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -216,13 +216,16 @@ def _encoded(items: list[object], protocol: int) -> bytes:
 # --- PUBSUB -------------------------------------------------------------------------------------------
 
 
-async def _census(
+async def _subscriber_counts(
     session: RedisSession, kind: int, pattern: bytes | None, names: tuple[bytes, ...]
 ) -> dict[bytes, int]:
-    """Cluster clients ask each node, and add up the replies, or they ask the node of a shard channel's slot.
+    """Return the subscriber count of each channel or pattern.
 
-    Subscribers stay where they are when a slot moves. So that node counts those of all nodes, and the others none.
-    That holds only at the cluster port: `--redis-cluster` also has standalone clients, which ask their own node.
+    Cluster clients ask each node, and add up the replies, or they ask the node of a shard channel's slot.
+
+    Subscribers stay where they are when a slot moves. So that node counts the subscribers of all nodes, and the other
+    nodes count none. That holds only at the cluster port: `--redis-cluster` also has standalone clients, which ask
+    their own node.
     """
     topology = session.api.topology if session.is_cluster_port and kind == SHARD_CHANNEL else None
     request = SubscriberCountRequest(kind, pattern, names, is_local=session.is_cluster and topology is None)
@@ -240,7 +243,7 @@ async def channels(kind: int, session: RedisSession, *patterns: bytes) -> object
         raise CommandError(
             f"ERR unknown subcommand or wrong number of arguments for '{name.upper()}'. Try PUBSUB HELP."
         )
-    return [*await _census(session, kind, checked_name(patterns[0]) if patterns else b"*", ())]
+    return [*await _subscriber_counts(session, kind, checked_name(patterns[0]) if patterns else b"*", ())]
 
 
 async def numsub(kind: int, session: RedisSession, *names: bytes) -> object:
@@ -248,9 +251,11 @@ async def numsub(kind: int, session: RedisSession, *names: bytes) -> object:
     pieces = [b"*%d\r\n" % (2 * len(names))]
     for start in range(0, len(names), COUNTED_NAMES_MAX):
         if start:
-            await session.pace.turn()  # A node that asks no peer has its answer at once.
+            await session.pace.turn()  # A node that asks no peer has its result at once.
         some = names[start : start + COUNTED_NAMES_MAX]
-        counts = await _census(session, kind, None, tuple([name for name in some if len(name) <= NAME_BYTES_MAX]))
+        counts = await _subscriber_counts(
+            session, kind, None, tuple([name for name in some if len(name) <= NAME_BYTES_MAX])
+        )
         pieces.append(b"".join([b"$%d\r\n%b\r\n:%d\r\n" % (len(name), name, counts.get(name, 0)) for name in some]))
     data = b"".join(pieces)
     return EncodedReply(data, data)
@@ -258,7 +263,7 @@ async def numsub(kind: int, session: RedisSession, *names: bytes) -> object:
 
 async def numpat(session: RedisSession) -> object:
     """PUBSUB NUMPAT."""
-    return len(await _census(session, PATTERN, b"*", ()))
+    return len(await _subscriber_counts(session, PATTERN, b"*", ()))
 
 
 # --- messages -----------------------------------------------------------------------------------------

@@ -78,7 +78,7 @@ def _receiver_id(session: RedisSession, text: bytes) -> int:
 
 
 def _new_prefixes(held: list[bytes], given: list[bytes]) -> list[bytes]:
-    """Return those to add. Raises `CommandError`."""
+    """Return the prefixes to add. Raises `CommandError`."""
     if not given:
         return [] if b"" in held else [b""]
     if len(held) + len(given) > PREFIXES_MAX:
@@ -93,7 +93,10 @@ def _new_prefixes(held: list[bytes], given: list[bytes]) -> list[bytes]:
 
 
 def _check_version(session: RedisSession, subcommand: str) -> None:
-    """Clients that fall back to no caching look for the error of an older Redis."""
+    """Refuse tracking at an old cluster version.
+
+    Clients that fall back to no caching look for the error of an older Redis.
+    """
     node = session.commands.served_node()
     if node.view.owners and not node.calls.has(features.TRACKING):
         reason = needs_version(features.TRACKING, "Client-side caching")

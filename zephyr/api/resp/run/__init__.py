@@ -1,8 +1,12 @@
-"""How a command runs, from its place in a pipeline or a transaction to its reply and its metrics.
+"""How a Redis command runs, from its place in a pipeline or a transaction to its reply. Start with `pipeline`.
 
-pipeline     takes the commands of a connection in order; `transactions` takes those of an EXEC
-plan         says for both what a command has to do
-_gathering   makes one block for each key of a transaction, or of a command on several keys
-window       runs all blocks, each as soon as its key is free
-replies      encodes and counts what has ended
+table      all commands, and how to add one
+pipeline   takes the commands of a connection in order; `transactions` takes those of an EXEC
+plan       decides for both how a command runs
+fan_out    makes one command block for each key of a transaction, or of a command on several keys
+window     runs all command blocks, each as soon as its key is free
+replies    encodes the replies in order; `command_stats` counts them
+
+A *command block* is the commands on one key that apply atomically. A *barrier* is a command that runs alone: after all
+earlier commands of its connection, and before all later ones.
 """

@@ -1,7 +1,7 @@
-"""The commands with which a near cache fills itself slide through the window, although each is a barrier otherwise.
+"""A fast path that pipelines the commands which fill a client-side cache, although each is otherwise a barrier.
 
 rueidis and valkey-go send `CLIENT CACHING YES`, `MULTI`, `PTTL key`, a read of that key, and `EXEC` for each miss, and
-all their callers share a connection. Anything that differs from that, or that would fail, takes the usual way.
+all their callers share a connection. Anything that differs from that, or that would fail, takes the usual path.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ _PTTL: Final = TABLE[b"pttl"]
 _EXEC: Final = TABLE[b"exec"]
 _OK: Final = EncodedReply(b"+OK\r\n", b"+OK\r\n")
 _QUEUED: Final = EncodedReply(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n", b"+OK\r\n+QUEUED\r\n+QUEUED\r\n")
-"""The replies before that to EXEC."""
+"""The replies to MULTI and to the two queued commands."""
 _NO_REQUEST: Final = ReadRequest(b"")
 
 
 class _ReadWithTtl(FanOut):
-    """The transaction."""
+    """Runs the transaction of a PTTL and a read as one pipelined command block."""
 
     def __init__(self, session: RedisSession, share: KeyShare, specs: list[CommandSpec]) -> None:
         super().__init__(session)
@@ -59,16 +59,18 @@ class _ReadWithTtl(FanOut):
 
 
 def slide(session: RedisSession, argv: list[bytes], later: deque[Parsed], now: Instant) -> int:
-    """Put a command into the window, with those that belong to it. Return their number, or 0 if it is none of these."""
+    """Pipeline a CLIENT CACHING or a whole cache fill. Return the number of commands taken, or 0 if neither matches."""
     spec = BY_SPELLING.get(argv[0])
     if (spec is not _CLIENT and spec is not _MULTI) or session.transaction is not None or session.is_only_subscriber:
         return 0
     if session.caller.token.role < Role.READ or session.commands.monitors.watchers:
         return 0
-    return _slide_caching(session, argv, now) if spec is _CLIENT else _slide_transaction(session, argv, later, now)
+    return (
+        _pipeline_caching(session, argv, now) if spec is _CLIENT else _pipeline_transaction(session, argv, later, now)
+    )
 
 
-def _slide_caching(session: RedisSession, argv: list[bytes], now: Instant) -> int:
+def _pipeline_caching(session: RedisSession, argv: list[bytes], now: Instant) -> int:
     if len(argv) != 3 or argv[1].lower() != b"caching":
         return 0
     session.last_command = _CACHING.name
@@ -80,7 +82,7 @@ def _slide_caching(session: RedisSession, argv: list[bytes], now: Instant) -> in
     return 1
 
 
-def _slide_transaction(session: RedisSession, multi: list[bytes], later: deque[Parsed], now: Instant) -> int:
+def _pipeline_transaction(session: RedisSession, multi: list[bytes], later: deque[Parsed], now: Instant) -> int:
     if len(multi) != 1 or len(later) < 3 or session.watch is not None:
         return 0
     ttl, read, last = later[0], later[1], later[2]

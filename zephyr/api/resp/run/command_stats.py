@@ -21,11 +21,11 @@ from zephyr.redis.replies import Error
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.slow_log import WORD_BYTES_MAX, SlowRequest, shortened
 
-_NO_WORDS: Final[list[bytes]] = []
+_NO_ARGV: Final[list[bytes]] = []
 
 
 class CommandStats:
-    """The bookkeeping of one connection."""
+    """Records one connection's commands in the command statistics, the metrics and the slow log."""
 
     def __init__(self, session: RedisSession) -> None:
         self._session = session
@@ -34,8 +34,8 @@ class CommandStats:
         self._slow_log = session.commands.slow_log
         self.large_bytes = self._slow_log.size_bytes
         """Calls of this size must be counted one by one."""
-        self._words: Parsed = _NO_WORDS
-        """The barrier in progress, like the next three."""
+        self._argv: Parsed = _NO_ARGV
+        """The barrier in progress. The next three attributes describe it too."""
         self._began_s = self._queued_s = 0.0
         self._transaction_bytes = 0
 
@@ -73,17 +73,17 @@ class CommandStats:
     def begin_barrier(self, argv: Parsed, began_s: float, queued_s: float) -> None:
         """Note a command that runs outside the window. `queued_s` is its wait at the gate."""
         session = self._session
-        self._words, self._began_s, self._queued_s = argv, began_s, queued_s
+        self._argv, self._began_s, self._queued_s = argv, began_s, queued_s
         self._transaction_bytes = 0 if session.transaction is None else session.transaction.size_bytes
         session.largest_key, session.largest_bytes = None, 0
 
     def end_barrier(self) -> None:
-        """Free its words."""
-        self._words = _NO_WORDS
+        """Free the barrier's arguments."""
+        self._argv = _NO_ARGV
 
     def count_barrier(self, spec: CommandSpec, status: int, reply_bytes: int, count: int) -> None:
-        """Count that command. `count` is 0 for a part of a reply that more will follow."""
-        now_s, argv = monotonic_s(), self._words
+        """Count the barrier. `count` is 0 for a part of a reply that more will follow."""
+        now_s, argv = monotonic_s(), self._argv
         took_s = now_s - self._began_s
         self._count(spec, status, took_s, count)
         request_bytes = self._transaction_bytes if spec.name == "exec" else _size_bytes(argv)
@@ -107,10 +107,10 @@ class CommandStats:
 
     def count_rejected(self, operation: int, status: int, error: Error) -> None:
         """Count a barrier that was refused before it could run or wait for EXEC. It may be unknown."""
-        argv, sender, statistics = self._words, self._session.sender(), self._statistics
+        argv, sender, statistics = self._argv, self._session.sender(), self._statistics
         self.end_barrier()
         self._counts.observe(operation, status, monotonic_s() - self._began_s)
-        names = _first_words(argv)
+        names = _name_arguments(argv)
         spec, prefix = TABLE.get(names[0].lower()) if names else None, ""
         full_name = names[0] if names else b""
         if spec is not None and spec.subcommands and len(names) > 1:
@@ -128,8 +128,8 @@ class CommandStats:
             statistics.count_unknown(sender, prefix + name, why_missing(full_name).strip("()"), is_public=is_public)
 
 
-def _first_words(argv: Parsed) -> list[bytes]:
-    """Return the beginnings of the two words that can name a command."""
+def _name_arguments(argv: Parsed) -> list[bytes]:
+    """Return the beginnings of the two arguments that can name a command."""
     if isinstance(argv, Error):
         return list(argv.skipped)
     return [argv.name] if isinstance(argv, PackedKeys) else [word[:WORD_BYTES_MAX] for word in argv[:2]]

@@ -1,4 +1,4 @@
-"""The messages of a transaction or a script. They leave together, after all its writes.
+"""Defers the publications of a transaction or a script, and sends them together after all its writes.
 
     its writes                      its messages                  PUBLISH replies
     all ran                         are sent                      the number of receivers
@@ -25,7 +25,7 @@ _NOT_SENT: Final = Error("ERR the message was not sent, because a write of its t
 
 
 class DeferredPublish:
-    """Ends a transaction, one of its parts, or a command that has run alone."""
+    """Completes the replies of a transaction, of one of its parts or of a barrier, and then sends the publications."""
 
     def __init__(self, session: RedisSession) -> None:
         self.fates: set[Fate] = set()
@@ -36,7 +36,7 @@ class DeferredPublish:
         self._pace = session.pace
 
     async def finish(self, replies: list[object]) -> None:
-        """Put the final reply or failure in the place of each that is `PendingReply` or `Publishing`."""
+        """Replace each `PendingReply` and `Publishing` in `replies` with the final reply or failure."""
         has_publications = False
         for place, reply in enumerate(replies):
             if type(reply) is PendingReply:

@@ -1,6 +1,7 @@
-"""Gathers commands into one block for each key, and gives the blocks to the window.
+"""Fans a multi-key command or a transaction out into one command block for each key (scatter-gather).
 
-A read of a few keys gives them all at once, and slides. A barrier gives them in *waves*, each of which passes its gate.
+A *share* (`KeyShare`) holds the commands for one key, and their result. A read of a few keys is pipelined, and gives
+all its blocks to the sliding window at once. A barrier starts its blocks in waves, each of which passes admission.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from zephyr.resources.slices import Work, at_once
 from zephyr.system.clock import monotonic_s
 
 LIGHT_KEYS_MAX: Final = 32
-"""More keys pass the gate of batches."""
+"""A fan-out to more keys passes the heavy admission gate."""
 KEYS_AT_ONCE_MAX: Final = 1024
 """A command has shares for this many keys at a time, beside those that its transaction uses again."""
 SHARE_BYTES: Final = 600
@@ -48,7 +49,7 @@ _SETS: Final = ("sunion", "sinter", "sdiff")
 
 
 class FanOut(BlockGroup):
-    """The blocks of a transaction, of one of its parts, or of one command."""
+    """Groups the commands of a transaction, of one of its parts or of one command by key, and runs each key's block."""
 
     def __init__(
         self, session: RedisSession, stage: RequestStage = RequestStage.NEW, alone: PerKeyCommand | None = None
@@ -56,7 +57,7 @@ class FanOut(BlockGroup):
         """`alone` is the command, if no other will join it."""
         super().__init__()
         self.shares: dict[Key, KeyShare] = {}
-        """Those that have not run."""
+        """The shares that have not run."""
         self.steps = 0
         """The number of atomic steps so far."""
         self.reused: Container[bytes] | None = None if alone is None else ()
@@ -84,10 +85,10 @@ class FanOut(BlockGroup):
         self._kept_bytes += size_bytes
         return self._kept_bytes <= self._kept_bytes_max
 
-    # --- a read that slides -------------------------------------------------------------------------
+    # --- a pipelined read ---------------------------------------------------------------------------
 
     def slide(self, command: PerKeyCommand, now: Instant) -> None:
-        """Put a read into the window. A key that it repeats is read again, so that each reply has its room."""
+        """Put a read into the window. A key that it repeats is read again, so that each reply has its own memory."""
         session, window = self._session, self._window
         call = self._call = CommandBlock(window, command.spec, command.argv, ReadRequest(b""))
         pending = self._pending = PendingReply(command, self.bytes_max)
@@ -105,14 +106,17 @@ class FanOut(BlockGroup):
         self._start([share], [self._request(share)], now)
 
     def replying(self) -> Generator[None, None, object]:
-        """Return the reply to that read."""
+        """Return the reply to the pipelined read."""
         assert self._pending is not None
         return self._pending.replying()
 
     # --- a barrier ----------------------------------------------------------------------------------
 
     async def add(self, command: PerKeyCommand) -> PendingReply:
-        """Add a command to the share of each of its keys. Of a wide command, complete shares run at once."""
+        """Add a command to the share of each of its keys.
+
+        If the command has more than `KEYS_AT_ONCE_MAX` keys, the shares that no other command uses run at once.
+        """
         session, pending = self._session, PendingReply(command, self.bytes_max)
         reused = self.reused if command.count > KEYS_AT_ONCE_MAX else None
         complete: dict[Key, KeyShare] = {}
@@ -146,7 +150,7 @@ class FanOut(BlockGroup):
         return pending
 
     def run(self) -> Coroutine[Any, Any, None]:
-        """Give each share its result. Those with a script go last, as an unlock does in a pipeline."""
+        """Run all shares. Shares with a script go last, as an unlock does in a pipeline."""
         shares, self.shares = [*self.shares.values()], {}
         return self._run(shares)
 
@@ -274,7 +278,7 @@ class FanOut(BlockGroup):
         yield
 
     def _keep(self, share: KeyShare, block: CommandBlock, replies: list[Reply]) -> None:
-        """Keep replies within the limit, and let them hold no more room than they need."""
+        """Keep replies within the limit, and let them hold no more memory than they need."""
         outcome, size_bytes, held_bytes = block.outcome, reply_bytes(replies), block.room_bytes()
         assert type(outcome) is Outcome
         share.is_discarded = type(outcome.replies) is Error

@@ -1,8 +1,8 @@
-"""The parts in which a long transaction runs.
+"""Splits a long transaction into parts that run and reply one after another.
 
 redis-py wraps each pipeline in MULTI, so bulk loads arrive as transactions. In one piece, such a transaction would need
 several times its size in memory, and its client would time out before the first reply. All commands on a key are in the
-same part, so they are still one atomic block.
+same part, so they are still one atomic command block.
 """
 
 from __future__ import annotations
@@ -43,7 +43,10 @@ async def split(commands: list[QueuedCommand], pace: ConnectionSlice) -> list[li
 
 
 def reused_names(part: list[QueuedCommand], narrow_max: int) -> Generator[None, None, tuple[set[bytes], int]]:
-    """Return the keys that a part names twice, and how many shares it needs for those and for its narrow commands."""
+    """Return the keys that a part names twice, and how many shares it needs for those and for its narrow commands.
+
+    A narrow command has at most `narrow_max` keys.
+    """
     seen: set[bytes] = set()
     reused: set[bytes] = set()
     of_narrow: set[bytes] = set()

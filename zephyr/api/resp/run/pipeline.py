@@ -1,8 +1,9 @@
-"""Takes the commands of one connection in order.
+"""Redis pipelining: takes a connection's commands in order, and runs those on different keys concurrently.
 
-Commands on one key, scripts on a key, reads of a few keys, and the reads that fill near caches enter the sliding
-window (`zephyr.api.resp.run.window`). Any other command is a *barrier*: it waits until the window is empty, and all
-later commands wait for it.
+Redis runs one command at a time. Here a command may wait for peers, so commands overlap. Commands on one key, scripts
+on a key, reads of a few keys, and the reads that fill client-side caches enter the sliding window
+(`zephyr.api.resp.run.window`). Any other command is a *barrier*: it waits until the window is empty, and all later
+commands wait for it.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ TAKEN_AT_ONCE_MAX: Final = 32
 
 
 class Pipeline:
-    """Runs the commands of one connection."""
+    """Dispatches each command of a connection: into the sliding window, into the open transaction, or as a barrier."""
 
     def __init__(
         self,
@@ -55,7 +56,7 @@ class Pipeline:
         """`notify` is called when something ends that had to wait. `has_input` tells of data beyond the queue."""
         self.window = session.window = SlidingWindow(session.commands, session.caller, notify)
         self.replies = ReplyWriter(session, self.window, self._is_lone)
-        """They come before those of the window."""
+        """The encoded replies. They precede those of the commands that are still in the window."""
         self.taken = 0
         """The number of commands since the connection last had nothing to do."""
         self._pushes = pushes
@@ -131,7 +132,7 @@ class Pipeline:
     def take(self, now: Instant, refusal: RefusedError | None, queued_s: float) -> bool:
         """Start the next commands, which have waited `queued_s` at the gate. Return whether a reply is due.
 
-        With a `refusal`, those on data fail.
+        With a `refusal`, the commands on data fail.
         """
         queue, prepared, window = self._queue, self._prepared, self.window
         session, watchers = self._session, self._commands.monitors.watchers
@@ -142,7 +143,7 @@ class Pipeline:
                 self.prepare()
             argv = queue.popleft()
             self.taken += 1
-            if session.tracking is not None and self._slides_tracked(session.tracking, argv, refusal):
+            if session.tracking is not None and self._take_tracked(session.tracking, argv, refusal):
                 pass
             elif prepared:
                 call = prepared.pop()
@@ -160,8 +161,8 @@ class Pipeline:
             window.advance()
         return len(self.replies.ready) > 0 or (len(window.calls) > 0 and window.calls[0].outcome is not None)
 
-    def _slides_tracked(self, tracking: Tracking, argv: Parsed, refusal: RefusedError | None) -> bool:
-        """Give the next command its ticket. Return whether it was one of a near cache, and has entered the window."""
+    def _take_tracked(self, tracking: Tracking, argv: Parsed, refusal: RefusedError | None) -> bool:
+        """Give the next command its tracking ticket. Return whether `cached_reads` has pipelined the command."""
         session, window = self._session, self.window
         if self._unfinished is not None:
             return False
@@ -197,7 +198,7 @@ class Pipeline:
             and not session.transaction
             and can_pipeline(session, spec, argv, window.open_ended_max)
         ):
-            self._slide(spec, argv, refusal)
+            self._take_pipelined(spec, argv, refusal)
         else:
             if window.calls and not window.order.lines:
                 replies.collect()
@@ -245,7 +246,7 @@ class Pipeline:
         except CommandError as error:
             return CommandBlock(self.window, spec, argv, ReadRequest(key), error.with_traceback(None))
 
-    def _slide(self, spec: CommandSpec, argv: list[bytes], refusal: RefusedError | None) -> None:
+    def _take_pipelined(self, spec: CommandSpec, argv: list[bytes], refusal: RefusedError | None) -> None:
         session, window = self._session, self.window
         try:
             self._checked(argv)
@@ -328,7 +329,7 @@ class Pipeline:
             reply = task.result()
         except Exception as error:  # noqa: BLE001  # every command gets a reply
             reply = self.replies.failure(error)
-            error.__traceback__ = None  # It forms a cycle with the task, and holds all words of the command.
+            error.__traceback__ = None  # It forms a cycle with the task, and holds all arguments of the command.
         if self._notify is None:
             return
         self._is_in_parts = type(reply) is UnfinishedReply

@@ -1,4 +1,4 @@
-"""How a command runs. Pipelines and transactions both ask here, when the command's turn has come.
+"""Decides how a command runs. Pipelines and transactions both ask here, when the command's turn has come.
 
     command                                 plan
     on keys, or an atomic script on a key   `PerKeyCommand`
@@ -6,7 +6,7 @@
     PUBLISH                                 `Publishing`, with `RECEIVERS` as its reply
     any other                               its reply. That of a script without a key may be `Publishing`
 
-A plan either *slides* through the window with other commands, or is a *barrier* of its pipeline.
+A plan is either pipelined with other commands in the sliding window, or runs alone as a barrier.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ _HMGET: Final = "hmget"
 
 
 def plan(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
-    """Return the plan of a command whose number of words fits. Raises `CommandError` or `RefusedError`."""
-    session.commands.access.require(session.caller, spec.role)  # It may have changed since MULTI.
+    """Return the plan of a command whose arity is valid. Raises `CommandError` or `RefusedError`."""
+    session.commands.access.require(session.caller, spec.role)  # The role may have changed since MULTI.
     match spec.kind:
         case CommandKind.KEYS:
             argv = argv if spec.handler is None else spec.call(session, argv)
@@ -57,12 +57,12 @@ def plan_deletion(spec: CommandSpec, keys: PackedKeys) -> MassDeletion:
 
 
 def refuse(_session: RedisSession | None = None, *_arguments: bytes) -> NoReturn:
-    """RENAMENX, and MSETNX of several keys."""
+    """Refuse RENAMENX, and MSETNX of several keys."""
     raise AcrossKeysError(f"ERR this command lets one key decide about another, and {NOT_ACROSS_KEYS}")
 
 
 def _on_several(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> PerKeyCommand:
-    """If one key or value is invalid, the command runs on none."""
+    """Plan a multi-key command. If one key or value is invalid, the command runs on none."""
     step = spec.keys[2]
     if (len(argv) - 1) % step:
         raise ArityError(wrong_arity(spec.name))
@@ -81,9 +81,9 @@ def _script(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> obje
 
 
 def is_plain(spec: CommandSpec, argv: list[bytes]) -> bool:
-    """Return whether a command is its own plan, as most are: it is valid, has one key, and slides.
+    """Return whether a command needs no plan, like most: it is valid, has one key, and can be pipelined.
 
-    One whose reply can far exceed the record does not, because only a barrier waits for room for that.
+    A command whose reply can far exceed the stored record cannot, because only a barrier waits for that memory.
     """
     fewest, most = spec.one_key
     if not fewest <= len(argv) <= most:
@@ -94,7 +94,10 @@ def is_plain(spec: CommandSpec, argv: list[bytes]) -> bool:
 
 
 def can_pipeline(session: RedisSession, spec: CommandSpec, argv: list[bytes], keys_max: int) -> bool:
-    """Return whether another command slides too: a script on a key that cannot publish, or a read of a few keys."""
+    """Return whether a script or a multi-key command may enter the sliding window.
+
+    True for an atomic script on a key that cannot PUBLISH, and for a read of 2 to `keys_max` keys.
+    """
     if spec.kind is CommandKind.SCRIPT:
         has_key = len(argv) > 3 and argv[2] != b"0"
         return (
@@ -105,7 +108,11 @@ def can_pipeline(session: RedisSession, spec: CommandSpec, argv: list[bytes], ke
 
 
 def _is_atomic(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> bool:
-    """A script that is unknown gets its error in the window. No Lua runs for a client that lacks the role."""
+    """Return whether a script is evidently atomic on one key.
+
+    Also true if the script is unknown or the client lacks the role: no Lua runs, and the error takes the script's place
+    in the window.
+    """
     text = session.api.scripts.text_of(argv)
     if text is None or session.caller.token.role < spec.role:
         return True

@@ -28,7 +28,7 @@ AT_ONCE_MAX: Final = 256
 
 
 def take_publications(first: Publication, name: bytes, queue: deque[Parsed], value_max: int) -> list[Publication]:
-    """Return the message of a PUBLISH, and take those of the valid ones behind it."""
+    """Return the publication of a PUBLISH, and take those of the valid PUBLISH commands that directly follow it."""
     publications, size_bytes = [first], len(first[2])
     while queue and len(publications) < AT_ONCE_MAX and size_bytes < BATCH_BYTES_MAX:
         following = queue[0]
@@ -44,7 +44,7 @@ def take_publications(first: Publication, name: bytes, queue: deque[Parsed], val
 
 
 async def publish(session: RedisSession, spec: CommandSpec, publications: list[Publication]) -> object:
-    """Return the replies to a row of PUBLISH commands. The pipeline counts only the first."""
+    """Return the replies to consecutive PUBLISH commands. The pipeline counts only the first."""
     session.api.statistics.of(spec.name).replies += len(publications) - 1
     try:
         outcome = await session.commands.ask(session.caller, Role.WRITE, PublishRequest(publications))

@@ -1,6 +1,6 @@
 """MOVED, on the port of `--redis-cluster-port`. It is how cluster clients learn that the slot map has changed.
 
-`zephyr.api.resp.cluster.topology` says when a redirection is safe from circles. This module keeps the order of a key's
+`zephyr.api.resp.cluster.topology` says when a redirection is safe from loops. This module keeps the order of a key's
 commands. The client repeats a redirected command elsewhere, so none that it sent behind that one may run here. A slot
 therefore stays redirected until the connection has been idle and `STICKY_S` has passed, even if the map changes.
 
@@ -38,7 +38,7 @@ class _Moved:
 
 
 class Redirects:
-    """The redirections of one connection."""
+    """Decides which commands of one connection get a MOVED."""
 
     def __init__(self) -> None:
         self._moved: _Moved | None = None

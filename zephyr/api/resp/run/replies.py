@@ -1,4 +1,4 @@
-"""Turns the ended commands of one connection into encoded replies, in their order, and counts them.
+"""Turns the finished commands of one connection into encoded replies, in their order, and counts them.
 
 Most replies are encoded at once. A long one takes several turns of the event loop, and those behind it wait.
 """
@@ -25,13 +25,13 @@ from zephyr.system.clock import monotonic_s
 
 
 class ReplyWriter:
-    """Add replies only while `task` is None."""
+    """Encodes one connection's replies in command order. Add replies only while `task` is None."""
 
     def __init__(self, session: RedisSession, window: SlidingWindow, is_lone: Callable[[], bool]) -> None:
         """`is_lone` tells whether a client may repeat what has failed."""
         self.ready: list[bytes] = []
         self.freed_bytes = 0
-        """The room of the replies that have left the window while it was busy. The connection resets it."""
+        """The memory of the replies that have left the window while it was busy. The connection resets it."""
         self.task: asyncio.Task[None] | None = None
         """Encodes what one slice could not."""
         self.has_unserved = False
@@ -88,7 +88,7 @@ class ReplyWriter:
             del calls[:done]
 
     def _result(self, call: CommandBlock) -> object:
-        """Return the reply of a command, or its failure. That of a group is yet to be made."""
+        """Return the reply of a command, or its failure. A `BlockGroup` builds its reply later."""
         outcome = call.outcome
         if type(outcome) is not Outcome or call.group is not None:
             return outcome

@@ -1,4 +1,4 @@
-"""From the outcomes of blocks to the reply of a command. A command on several keys is not atomic as a whole."""
+"""Combines the outcomes of command blocks into a reply. A command on several keys is not atomic as a whole."""
 
 from __future__ import annotations
 
@@ -20,26 +20,27 @@ _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 
 
 class KeyShare:
-    """The commands on one key, and what has become of them."""
+    """One key's share of a fan-out: the commands on that key, and their result."""
 
     def __init__(self, key: Key, spec: CommandSpec, commands: list[list[bytes]]) -> None:
         self.key = key
         self.spec = spec
-        """That of its first command."""
+        """The spec of the first command."""
         self.commands = commands
         self.watched: Condition | None = None
         self.has_script = False
         self.result: list[Reply] | Exception | None = None
         self.more_bytes = 0
-        """A read has room for its record. Replies that repeat the value take this much more, once they are encoded."""
+        """A read has reserved memory for its record. Replies that repeat the value take this much more, once they are
+        encoded."""
         self.is_discarded = False
         """Whether the block has exceeded a limit, and so has changed nothing."""
         self.has_lost_replies = False
-        """Whether the block has run, but its replies have found no room."""
+        """Whether the block has run, but its replies exceeded the size limit."""
 
 
 class PendingReply:
-    """A command whose reply is spread over shares."""
+    """Collects a command's results from the shares of its keys, and combines them into one reply."""
 
     def __init__(self, command: PerKeyCommand, bytes_max: int) -> None:
         self.command = command
@@ -47,11 +48,11 @@ class PendingReply:
         self.places: list[int] = []
         """The position of the command in each of the shares."""
         self.replies: list[Any] = []
-        """Those of the shares that are gone."""
+        """The replies from the shares that `collect` has released."""
         self.served = 0
         """The number of keys that have a reply."""
         self.failure: Exception | None = None
-        """The gravest of the others."""
+        """The most severe failure among the keys without a reply."""
         self.fates: tuple[Fate, ...] = ()
         self._late: list[tuple[int, KeyShare, int]] | None = None
         """The shares that had not run at their turn, each with its positions in `replies` and in the share."""
@@ -82,7 +83,7 @@ class PendingReply:
             fate = "failed" if share.is_discarded else "unknown" if is_unsure else "ran"
         else:
             fate = fate_of(result)
-            self.failure = result if self.failure is None else max(self.failure, result, key=_gravity)
+            self.failure = result if self.failure is None else max(self.failure, result, key=_severity)
         if fate not in self.fates:
             self.fates += (fate,)
         self.is_discarded |= share.is_discarded
@@ -112,11 +113,11 @@ class PendingReply:
 
 def fate_of(error: Exception) -> Fate:
     """Return what has become of a write that has failed."""
-    return "unknown" if _gravity(error) else "failed"
+    return "unknown" if _severity(error) else "failed"
 
 
-def _gravity(error: Exception) -> int:
-    """A bug must reach the log, and an unknown outcome the client."""
+def _severity(error: Exception) -> int:
+    """Rank a failure. A bug must reach the log, and an unknown outcome must reach the client."""
     return int(status_of(error) == UNKNOWN_STATUS) if isinstance(error, CommandError | RefusedError) else 2
 
 

@@ -1,4 +1,4 @@
-"""The runner of split scripts (`zephyr.redis.lua.kinds`): at the node that was asked, command by command.
+"""Runs split scripts (`zephyr.redis.lua.kinds`): not atomically, but command by command at the client's node.
 
 Such a script waits for the cluster between two commands, so it needs an interpreter of its own. The usual limits of a
 script apply from one command to the next. A failure of the cluster ends it even inside `pcall`. Otherwise it could
@@ -80,12 +80,12 @@ def atomic_plan(session: RedisSession, spec: CommandSpec, script: kinds.Atomic) 
 
 
 class SplitScript:
-    """One valid EVAL or EVAL_RO that is not evidently atomic."""
+    """Classifies and runs one valid EVAL or EVAL_RO that is not evidently atomic."""
 
     def __init__(self, session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> None:
         self._session = session
         self._spec = spec
-        self._words = argv
+        self._argv = argv
         self._limits = session.api.clearing
         self._deadline_s = monotonic_s() + self._limits.duration_max_s
         self._cpu_s = 0.0
@@ -94,14 +94,14 @@ class SplitScript:
         self._removals: list[int] | None = []
         """See `Split.removals`."""
         self._done = 0
-        """How many of those it has sent, or how many keys it has deleted after a listing."""
+        """How many of the removals the script has sent, or how many keys it has deleted after a listing."""
         self._has_written = self._has_listed = False
         self._listed: set[Reply] = set()
-        self._doomed: list[bytes] = []
+        self._pending_deletions: list[bytes] = []
         self._late: RefusedError | None = None
         """Why a deletion was too late. The other keys must still go, so this is reported at the end."""
         self._listed_bytes = 0
-        """What it has reserved for its longest list of keys, which exists here and in Lua."""
+        """The memory reserved for the script's longest list of keys, which exists here and in Lua."""
 
     async def classify(self) -> object:
         """Return the script's plan, or its error. Raises `CommandError` or `RefusedError`."""
@@ -110,7 +110,7 @@ class SplitScript:
     async def _classify(self) -> object:
         if self._session.pace.is_over():
             await self._session.pace.turn()
-        work = kinds.classifying(self._interpreter, self._words, self._draft(), self._limits.removals_max)
+        work = kinds.classifying(self._interpreter, self._argv, self._draft(), self._limits.removals_max)
         try:
             while True:
                 next(work)
@@ -125,7 +125,7 @@ class SplitScript:
         return CommandTask(partial(self._in_place, self._run, RequestStage.RUNNING), splits=kind.removals != [])
 
     async def _in_place(self, work: Callable[[], Awaitable[object]], stage: RequestStage) -> object:
-        """Do work with one of the node's few interpreters for it. An error says what the script has done."""
+        """Do work with one of the node's few interpreters for split scripts. An error says what the script has done."""
         try:
             async with asyncio.timeout(self._deadline_s - monotonic_s()):
                 await self._limits.places.acquire()
@@ -162,7 +162,7 @@ class SplitScript:
         session, interpreter, room = self._session, self._interpreter, self._session.caller.room
         session.api.splits["eval"] += self._removals != []
         more_bytes = self._limits.listing_bytes_max if self._removals is None else 0
-        interpreter.start(self._words, self._allowance + more_bytes, self._draft().cluster_version)
+        interpreter.start(self._argv, self._allowance + more_bytes, self._draft().cluster_version)
         while (call := interpreter.next_call(self._copier())) is not None:
             await self._take_turn()
             before_bytes = room.size_bytes - self._listed_bytes
@@ -173,7 +173,7 @@ class SplitScript:
         if not interpreter.has_failed:
             self._expect(None)
         session.count_refusals(self._spec, interpreter.refusals)
-        await self._delete_doomed()
+        await self._flush_deletions()
         if self._late is not None:
             raise RefusedError(self._late.problem, self._late.detail)
         size_bytes = reply_bytes(interpreter.reply)
@@ -226,13 +226,13 @@ class SplitScript:
 
     async def _reply_to(self, call: list[bytes]) -> Reply:
         name = call[0].lower()
-        if name in _DELETIONS and len(call) == 2 and call[1] in self._listed and self._words[0] != EVAL_RO:
+        if name in _DELETIONS and len(call) == 2 and call[1] in self._listed and self._argv[0] != EVAL_RO:
             self._listed.remove(call[1])
-            self._doomed.append(call[1])
-            if len(self._doomed) >= KEYS_AT_ONCE_MAX:
-                await self._delete_doomed()
+            self._pending_deletions.append(call[1])
+            if len(self._pending_deletions) >= KEYS_AT_ONCE_MAX:
+                await self._flush_deletions()
             return 1
-        await self._delete_doomed()
+        await self._flush_deletions()
         if not kinds.is_malformed_removal(call):
             self._expect(call)
         if name in LISTINGS:
@@ -255,10 +255,14 @@ class SplitScript:
             return None if is_valid else Error("ERR a key has at least one byte, and at most 1024", TOO_LARGE)
         if self._removals is None and call[0].lower() not in _DELETIONS:
             return _not_allowed(call)
-        return Error(READ_ONLY) if self._words[0] == EVAL_RO else None
+        return Error(READ_ONLY) if self._argv[0] == EVAL_RO else None
 
     async def _send(self, command: Command, call: list[bytes]) -> Reply:
-        """A name that no key can have is absent. As an error, one in an index would stop each removal of the others."""
+        """Run one command of the script on the cluster.
+
+        An invalid key name counts as absent. If it were an error, one such name in an index would block the removal of
+        all other keys in that index.
+        """
         if command.is_read:
             return await self._run_command(command, call)
         names = kinds.removal_keys(call)
@@ -303,9 +307,9 @@ class SplitScript:
             self._listed_bytes += more_bytes
         await self._pass_gate()
 
-    async def _delete_doomed(self) -> None:
-        if self._doomed:
-            names, self._doomed = self._doomed, []
+    async def _flush_deletions(self) -> None:
+        if self._pending_deletions:
+            names, self._pending_deletions = self._pending_deletions, []
             await self._delete(names)
 
     async def _delete(self, names: list[bytes]) -> int:

@@ -1,4 +1,9 @@
-"""All commands of the Redis listener, and COMMAND, which describes them to clients."""
+"""The table of all Redis commands, and COMMAND, which describes them to clients.
+
+To add a command on a key's value, see `zephyr.redis.declaration`: this table includes all of
+`zephyr.redis.commands.COMMANDS`. For any other command, write a handler in `zephyr.api.resp.commands`, and add a `_row`
+to `_ROWS`.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,7 @@ _TIPS: Final = {
     "keys": (_ALL_SHARDS,),
     "scan": (b"request_policy:special", b"response_policy:special"),
 }
-"""They tell cluster clients which commands need every node."""
+"""Command tips, which tell cluster clients which commands need every node."""
 
 
 def find(argv: list[bytes]) -> CommandSpec:
@@ -263,7 +268,7 @@ _ROWS: Final = (
     _group("acl", _row("acl|whoami", 2, clients.whoami)),
     # The server
     _row("monitor", 1, monitor.monitor, "admin", is_queued=False),
-    _group(  # As a Redis answers whose latency monitor is off. Exporters ask at each scrape.
+    _group(  # Like a Redis whose latency monitor is off. Exporters ask at each scrape.
         "latency",
         _row("latency|latest", 2, lambda _session: []),
         _row("latency|history", 3, lambda _session, _event: []),

@@ -1,8 +1,9 @@
-"""MULTI, EXEC and WATCH.
+"""MULTI, EXEC and WATCH. Unlike in Redis, a transaction is atomic for each key, and not across keys.
 
-EXEC gathers the queued commands of each key into one atomic block. Only a command that `CommandSpec.splits` ends the blocks
-before it. WATCH is a condition on the version of one key, so it can guard only that key's block. A long transaction
-runs and replies in `zephyr.api.resp.run.parts`, unless it both writes and publishes.
+EXEC groups the queued commands of each key into one atomic command block. Only a command with `CommandSpec.splits` ends
+the blocks before it. WATCH is a condition on the version of one key, so it can guard only that key's block. A long
+transaction runs and replies in parts (`zephyr.api.resp.run.parts`), unless it has a WATCH, or both writes and
+publishes.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ from zephyr.redis.requests import watch_condition
 TRANSACTION_BYTES_MAX: Final = 32 << 20
 """Limit of the queued commands, unless that of one command is higher."""
 COMMAND_BYTES: Final = 400
-"""The memory of a running command beside its words and shares."""
+"""The memory of a running command beside its arguments and shares."""
 SHORT_BYTES_MAX: Final = KEYS_AT_ONCE_MAX * WORD_OVERHEAD_BYTES
-"""A shorter transaction has no wide command, and reserves nothing."""
+"""A shorter transaction has no command with more than `KEYS_AT_ONCE_MAX` keys, and reserves nothing."""
 _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
 _NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}")
 
@@ -54,7 +55,7 @@ def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, 
     transaction.may_write |= spec.may_write
     transaction.may_publish |= spec.kind is CommandKind.PUBLISH
     transaction.is_cached |= spec.handler is caching and argv[2].lower() == b"yes"
-    if spec.kind is CommandKind.SCRIPT:  # One that is unknown may be loaded before it runs.
+    if spec.kind is CommandKind.SCRIPT:  # An unknown script may be loaded before it runs.
         transaction.may_publish |= session.api.scripts.may_publish(argv, if_unknown=True)
     if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
         error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
@@ -147,7 +148,7 @@ async def exec_(session: RedisSession) -> object:
 
 
 def _before_parts(session: RedisSession) -> bytes:
-    """No invalidation can be written until a reply in parts has ended, so its client drops all copies first."""
+    """Invalidate the client's whole cache, because no invalidation can be written until a reply in parts has ended."""
     return encode_invalidations(None, session.protocol) if session.senders and session.protocol == 3 else b""
 
 
@@ -178,11 +179,11 @@ def _shapes_blocks(spec: CommandSpec) -> bool:
 
 
 class _ExecRun:
-    """One EXEC, or one part of it."""
+    """Runs the commands of one EXEC, or of one of its parts, and collects their replies."""
 
     def __init__(self, session: RedisSession, commands: list[QueuedCommand], stage: RequestStage) -> None:
         self.fan_out = FanOut(session, stage)
-        self._announcement = DeferredPublish(session)
+        self._deferred_publish = DeferredPublish(session)
         self.status = 200
         self._session = session
         self._commands = commands
@@ -205,7 +206,7 @@ class _ExecRun:
                 session.commands.begin_write(session.caller, session.caller.arrival_s, session.commands.now())
 
     async def add_all(self, is_due: Callable[[CommandSpec], bool] = lambda _spec: True) -> None:
-        """Add the commands on keys to their blocks, and run the others."""
+        """Add the commands on keys to their blocks, and run all other commands."""
         session = self._session
         for place, (spec, argv, _) in enumerate(self._commands):
             if not is_due(spec):
@@ -220,7 +221,7 @@ class _ExecRun:
             except (CommandError, RefusedError) as error:
                 reply = self.failed(error)
                 if spec.may_write and isinstance(error, RefusedError):
-                    self._announcement.fates.add(fate_of(error))
+                    self._deferred_publish.fates.add(fate_of(error))
             self._replies[place] = reply if type(reply) is PendingReply else await self._kept(reply)
             if session.pace.is_over():
                 await session.pace.turn()
@@ -236,7 +237,7 @@ class _ExecRun:
         self.fan_out.steps += 1
         reply = await planned.start()
         if spec.may_write:
-            self._announcement.fates.add("ran")
+            self._deferred_publish.fates.add("ran")
         return reply
 
     def _stays_apart(self, command: PerKeyCommand) -> bool:
@@ -260,8 +261,8 @@ class _ExecRun:
         if type(reply) is Publishing:
             if reply.reply is RECEIVERS or fan_out.keeps(reply_bytes(reply)):
                 return reply
-            self._announcement.fates.add("unknown")
-            self._announcement.may_have_more = True
+            self._deferred_publish.fates.add("unknown")
+            self._deferred_publish.may_have_more = True
             return too_large(fan_out.bytes_max)
         pieces: list[bytes] = []
         await self._session.pace.run(encode_into(pieces, reply, self._session.protocol))
@@ -270,7 +271,7 @@ class _ExecRun:
         return reply if type(reply) is Error else ChunkedReply(pieces)
 
     async def passes(self, watched: WatchedKey) -> bool:
-        """Run a transaction on the watched key. Return False if that has changed."""
+        """Run a transaction on the watched key. Return False if the key has changed."""
         if watched.condition is None:
             return False
         if watched.has_other_keys or any(command.spec.splits for command in self._commands):
@@ -295,7 +296,7 @@ class _ExecRun:
     async def replies(self) -> list[object]:
         """Run the blocks that are left, and return the reply to each command."""
         await self.fan_out.run()
-        await self._announcement.finish(self._replies)
+        await self._deferred_publish.finish(self._replies)
         return await self.counted(self._replies)
 
     async def counted(self, replies: list[object]) -> list[object]:

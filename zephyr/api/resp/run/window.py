@@ -1,16 +1,18 @@
-"""The sliding window of a connection. It runs all of its *blocks*: commands on one key that take effect together.
+"""The sliding window of a connection: runs its commands concurrently, but in order for each key.
 
-A single command is a block of one. A `BlockGroup` makes the blocks of anything wider.
+The unit is the command block: commands on one key that apply atomically. A single command is a block of one. A
+`BlockGroup` makes the blocks of a multi-key command or a transaction.
 
     a block    waits for earlier blocks on its key only
     a script   also waits for all earlier commands, so that an unlock cannot pass the write that it guards, except for
                calls of the same script. It holds up only its own key
 
-Blocks that have waited for a key in a row share one request if they can: reads share a read, and brief updates a round.
-A limit that the request meets is nobody's outcome: nothing has changed, so they run again, one by one.
+Consecutive blocks that have waited for a key are coalesced into one request if they can: reads share a read, and
+updates with short replies share a Paxos round. If a shared update exceeds a limit, nothing has changed, so its blocks
+run again, one by one.
 
-Only one read at a time may build a long reply, and only if that is due next. Any other is *postponed* when its reply
-turns out to be long, so that it never holds the memory for which an earlier one waits.
+Only one read at a time may build a long reply, and only if that reply is due next. Any other read is postponed when its
+reply turns out to be long, so that it never holds the memory for which an earlier one waits.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ REPLIES_BYTES_MAX: Final = 32 << 20
 
 
 class BlockGroup:
-    """Blocks whose outcomes make one reply."""
+    """The base class for command blocks whose outcomes combine into one reply."""
 
     def __init__(self) -> None:
         self.room_bytes = 0
@@ -60,7 +62,10 @@ class BlockGroup:
 
 
 class CommandBlock:
-    """A command of the pipeline, or a part of a `BlockGroup`. A command that has a group only holds its place."""
+    """Commands on one key that apply atomically: a single pipelined command, or one key's part of a `BlockGroup`.
+
+    An entry of `SlidingWindow.calls` that has a group sends no request, and only holds the place of the group's reply.
+    """
 
     def __init__(
         self,
@@ -73,29 +78,30 @@ class CommandBlock:
         self.window = window
         self.spec = spec
         self.argv = argv
-        """Its first command."""
+        """The block's first command."""
         self.request = request
         self.outcome = outcome
         """A command that needs no request has its reply here."""
         self.ticket: Ticket | None = None
         self.is_brief_update = type(request) is UpdateRequest and has_brief_replies(request.commands)
-        """Whether it is an update whose reply needs no room."""
+        """Whether the block is an update whose reply needs no reservation."""
         self.began: Instant
         self.queued_s = 0.0
-        """Its wait at the gate, before it began."""
+        """The wait at the admission gate, before `began`."""
         self.started: Instant | None = None
-        """None unless it had to wait for its turn."""
+        """None unless the block had to wait for its turn."""
         self.ended: Instant | None = None
-        """None unless it is a read that had to wait."""
+        """None unless the block is a read that had to wait."""
         self.input_at = window.input_at
         self.arrival_s = window.arrival_s
         self.group: BlockGroup | None = None
         self.place = 0
-        """Its number within its group."""
+        """The block's index within its group."""
         self.sharing: list[CommandBlock] | None = None
         """The later blocks that its request serves too."""
         self.is_alone = False
-        """Whether it has shared a request that met a limit."""
+        """Whether the block must not share a request: it has several commands, or its shared request exceeded a
+        limit."""
         self.script: bytes | None = None
         self.is_cleared = True
         """False while a script waits for earlier commands on other keys."""
@@ -107,7 +113,7 @@ class CommandBlock:
         self.window.on_outcome(self, outcome)
 
     def can_share(self, *, is_read: bool) -> bool:
-        """Return whether it can be part of a shared read, or else of a shared update."""
+        """Return whether the block can be part of a shared read, or else of a shared update."""
         if self.is_alone or not (type(self.request) is ReadRequest if is_read else self.is_brief_update):
             return False
         if is_read and self.ticket is not None and self.ticket.is_cached:  # Each reply needs its own invalidation.
@@ -120,7 +126,7 @@ class CommandBlock:
         return type(request) is ReadRequest or (type(request) is UpdateRequest and not self.is_brief_update)
 
     def room_bytes(self) -> int:
-        """Return the part of `Caller.room` that it took with its outcome."""
+        """Return the part of `Caller.room` that the block took with its outcome."""
         outcome = self.outcome
         if type(outcome) is not Outcome or not self.is_open_ended():
             return 0
@@ -128,7 +134,7 @@ class CommandBlock:
 
 
 class SlidingWindow:
-    """The blocks of one connection that have not ended, and its commands that have no encoded reply."""
+    """Schedules a connection's command blocks, and keeps its commands in order until their replies are encoded."""
 
     def __init__(self, commands: CommandLayer, caller: Caller, notify: Callable[[], object]) -> None:
         self.calls: list[CommandBlock] = []
@@ -141,11 +147,11 @@ class SlidingWindow:
         self.input_at = self.input_end = 0
         """Positions in the client's data between which the commands lie that are parsed now."""
         self.arrival_s = 0.0
-        """The date of their last data (`zephyr.api.arrivals`)."""
+        """The arrival time of those commands' last data (`zephyr.api.arrivals`)."""
         self.queued_s = 0.0
         """The wait at the gate of the commands that enter now."""
         self.ticket: Ticket | None = None
-        """That of the command that enters now, or of the barrier, if the client keeps copies."""
+        """The tracking ticket of the command that enters now, or of the barrier, if CLIENT TRACKING is on."""
         self._commands = commands
         self._caller = caller
         self._has_dropped = False
@@ -204,7 +210,7 @@ class SlidingWindow:
                 order.hold(key)
 
     def add_part(self, block: CommandBlock, now: Instant) -> None:
-        """Add a block of the last command, or of a barrier. Those of the first command need no room."""
+        """Add a block of the last command, or of a barrier. The first command's blocks start even without capacity."""
         block.began, block.ticket, key = now, self.ticket, block.request.key
         if key in self.order.lines or (len(self.calls) > 1 and not self._may_start()):
             self.order.add(key, block)
@@ -240,7 +246,7 @@ class SlidingWindow:
                 self._start(block)
 
     def _postpone(self, block: CommandBlock) -> None:
-        """The block keeps its key meanwhile."""
+        """Put a read aside until its reply is due. The block holds its key meanwhile."""
         if block.sharing is not None:
             self.order.lines[block.request.key][:0] = block.sharing
             block.sharing = None
@@ -261,7 +267,10 @@ class SlidingWindow:
                         self.order.ready.append(call)
 
     def _take_ready(self) -> CommandBlock | None:
-        """Without room, only the first command starts. Nothing else could make room, since its reply goes first."""
+        """Return the next block to start.
+
+        Without capacity, only the first command starts: its reply goes first, so nothing else could free memory.
+        """
         ready = self.order.ready
         if self._may_start():
             return ready.popleft()
@@ -389,7 +398,7 @@ def _has_met_limit(outcome: Outcome) -> bool:
 
 
 def sent_bytes(argv: list[bytes]) -> int:
-    """Return the size of a command. Its largest word can be any of them, as in `SET key value EX 60`."""
+    """Return the size of a command. Its largest argument can be any of them, as in `SET key value EX 60`."""
     size_bytes = 0
     for word in argv:
         size_bytes += len(word)

@@ -1,4 +1,4 @@
-"""What a command has left to do after `zephyr.api.resp.run.plan` has looked at it."""
+"""The kinds of work that `zephyr.api.resp.run.plan` returns, and wrappers for their replies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class PerKeyCommand:
         self.spec = spec
         self.argv = argv
         self.name = name
-        """Its key. None if it may have several, which `CommandSpec.keys` describes."""
+        """The command's key. None if it may have several, which `CommandSpec.keys` describes."""
         self.may_publish = may_publish
         self.count = 1 if name is not None else (len(argv) - 1) // spec.keys[2]
 

@@ -1,1 +1,1 @@
-"""RESP as bytes: parsing commands, encoding replies, and the messages that wait for a connection."""
+"""RESP as bytes: `parser` and `packed_keys` read commands, `encoding` writes replies, `pushes` buffers messages."""

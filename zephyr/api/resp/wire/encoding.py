@@ -19,13 +19,13 @@ class EncodedReply:
 
 @dataclass(frozen=True, slots=True)
 class ChunkedReply:
-    """An encoded reply that is too long to be copied, and has its room among the responses."""
+    """An encoded reply that is too long to be copied, and whose memory is reserved in the account `responses`."""
 
     pieces: list[bytes]
 
 
 PIECE_ITEMS_MAX: Final = 1024
-"""A reply with more items is *long*, and is encoded piece by piece. The number is even, for pairs."""
+"""A reply with more items counts as long, and is encoded piece by piece. The number is even, for pairs."""
 COPIED_BYTES_MAX: Final = 4 << 10
 """A longer string in a long reply is a piece of its own, and so is not copied."""
 _BYTES_PER_ITEM: Final = 256

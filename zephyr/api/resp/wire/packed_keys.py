@@ -1,4 +1,7 @@
-"""The keys of a long DEL or UNLINK. A packed key takes 2 or 3 bytes beyond its length, and a word takes 48."""
+"""Compact storage for the keys of a long DEL or UNLINK.
+
+A packed key takes 2 or 3 bytes beyond its length, and an argument takes 48.
+"""
 
 from __future__ import annotations
 

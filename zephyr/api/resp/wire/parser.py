@@ -28,14 +28,14 @@ BULK_BYTES_MAX: Final = 512 << 20
 WORDS_MAX: Final = (1 << 31) - 1
 """As in Redis, larger lengths are protocol errors."""
 WORD_OVERHEAD_BYTES: Final = 48
-"""Memory of a word beyond its length."""
+"""Memory of an argument beyond its length."""
 STRANGER_WORDS_MAX: Final = 10
 STRANGER_WORD_BYTES_MAX: Final = 16 << 10
 """As in Redis, a client that has not logged in may announce no more."""
 NAME_BYTES_MAX: Final = 32
 """What remains of the name of a skipped command or subcommand. No name is that long."""
 OPTIONS_MAX: Final = 3
-"""The words that usually follow a value, as in `NX EX 60`."""
+"""The arguments that usually follow a value, as in `NX EX 60`."""
 COMMANDS_MAX: Final = 128
 """Limit of parsed commands that wait. They take many times the memory of their bytes."""
 
@@ -78,7 +78,7 @@ class RespParser:
         self.size_bytes = 0
         """Memory of the unfinished command, including `missing_bytes`. It is 0 only between commands."""
         self.missing_bytes = 0
-        """The rest of the word that is arriving, with its CR LF."""
+        """The rest of the argument that is arriving, with its CR LF."""
         self._bytes_max = command_bytes_max
         self._packed_bytes_max = packed_bytes_max
         self._value_max = value_max
@@ -87,11 +87,11 @@ class RespParser:
         self._line = b""
         """The start of a header or an inline command."""
         self._pieces = bytearray()
-        """The start of a word."""
+        """The start of an argument."""
         self._words: list[bytes] = []
         self._words_left = 0
         self._word_bytes_max = 0
-        """The longest word of the unfinished command that did not arrive at once."""
+        """The longest argument of the unfinished command that did not arrive at once."""
         self._refusal: Error | None = None
 
     def feed(self, data: bytes) -> bytes:
@@ -137,7 +137,7 @@ class RespParser:
         return max(0, min(WORD_OVERHEAD_BYTES * self._packed.count, self._bytes_max - self.size_bytes))
 
     def is_at_only_value(self) -> bool:
-        """Return whether the unfinished command looks like a SET: one word makes its size, and few can follow."""
+        """Return whether the unfinished command looks like a SET: one argument makes its size, and few can follow."""
         return self._words_left <= 1 + OPTIONS_MAX and self.size_bytes < 2 * self._word_bytes_max
 
     def distrust(self) -> None:
@@ -148,7 +148,7 @@ class RespParser:
             self.failure = _protocol_error("unauthenticated bulk length")
 
     def _whole_array(self, data: bytes, at: i64) -> int:
-        """Take a complete command of up to nine words, which needs no state. Return the position after it, or 0.
+        """Take a complete command of up to nine arguments, which needs no state. Return the position after it, or 0.
 
         `_array` gets all that is unusual or wrong. Compiled, a regular expression takes three times as long.
         """
@@ -283,7 +283,7 @@ def words_bytes(argv: list[bytes]) -> int:
 
 
 def unpacked(keys: PackedKeys, bytes_max: int) -> list[bytes]:
-    """Return the words of a long deletion. Raises `CommandError` if they need more memory than `bytes_max`."""
+    """Return the arguments of a long deletion. Raises `CommandError` if they need more memory than `bytes_max`."""
     argv, size_bytes = [keys.name], 0
     for part in keys.parts():
         argv += part
@@ -310,7 +310,7 @@ def _size(header: bytes) -> int:
 
 
 def _inline_words(line: bytes) -> list[bytes]:
-    """Split a line at white space. A word may end with a part in quotes, as in redis-cli."""
+    """Split a line at white space. An argument may end with a part in quotes, as in redis-cli."""
     argv, at = [], 0
     while at < len(line):
         found = _INLINE_WORD.match(line, at)

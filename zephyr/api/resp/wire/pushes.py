@@ -1,4 +1,4 @@
-"""The messages that wait for subscribers and monitors to read them."""
+"""The output buffers of subscribers and monitors. As in Redis, a client that reads too slowly is disconnected."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ BEHIND_S: Final = 1.0
 
 
 class PushBuffers:
-    """The queues of all subscribers, or monitors. One alone never exceeds the ceiling, and all together not for long.
+    """Limits the memory of the queues of all subscribers, or of all monitors.
 
-    So a burst ends only those that fall behind, unless the total of the ledger is used up too.
+    A single queue never exceeds the account's limit, and all together do so only briefly. So a burst disconnects only
+    the clients that fall behind, unless the ledger's total is used up too.
     """
 
     def __init__(self, account: MemoryAccount) -> None:
@@ -27,7 +28,7 @@ class PushBuffers:
         self.size_bytes = 0
         """The sum of the queues. The account counts a message once, however many subscribers share it."""
         self.since_s: dict[PushBuffer, float] = {}
-        """The queues that are not empty."""
+        """Each queue that is not empty -> since when."""
         self._receivers: dict[int, int] = {}
         """The identity of a message -> the number of queues that hold it."""
         self._is_check_due = False
@@ -43,7 +44,7 @@ class PushBuffers:
         self.size_bytes += size_bytes
 
     def review(self) -> None:
-        """Give up on subscribers, now or soon, if the queues are too long."""
+        """Disconnect subscribers, now or soon, if the queues are too long."""
         account = self.account
         while must_drop_pushes(account):
             max(self.since_s, key=lambda queue: queue.size_bytes).overflow()
@@ -61,23 +62,23 @@ class PushBuffers:
 
 
 class PushBuffer:
-    """The encoded messages for one connection."""
+    """Queues the encoded messages for one connection until its socket can take them."""
 
     def __init__(self, backlogs: PushBuffers, on_overflow: Callable[[], None]) -> None:
         self.size_bytes = 0
         self.waiting: deque[bytes] = deque()
         self._taken: list[bytes] = []
         """The messages from `take_all`. They count until the next `take`."""
-        self._backlogs = backlogs
+        self._buffers = backlogs
         self._on_overflow: Callable[[], None] | None = on_overflow
 
     def draw_on(self, backlogs: PushBuffers) -> None:
         """Count against this limit from now on."""
-        if backlogs is not self._backlogs:
+        if backlogs is not self._buffers:
             messages = [*self._taken, *self.waiting]
             for data in messages:
                 self._count(data, -1)
-            self._backlogs = backlogs
+            self._buffers = backlogs
             for data in messages:
                 self._count(data, 1)
 
@@ -87,10 +88,10 @@ class PushBuffer:
             return
         self.waiting.append(data)
         self._count(data, 1)
-        if self.size_bytes > self._backlogs.account.bytes_max:
+        if self.size_bytes > self._buffers.account.bytes_max:
             self.overflow()
         else:
-            self._backlogs.review()
+            self._buffers.review()
 
     def take(self) -> bytes:
         """Return the next message, or nothing. The socket must have taken all earlier ones."""
@@ -109,7 +110,7 @@ class PushBuffer:
         return messages
 
     def overflow(self) -> None:
-        """Give up on the subscriber."""
+        """Drop the queue, and disconnect the subscriber."""
         on_overflow = self._on_overflow
         self.close()
         if on_overflow is not None:
@@ -122,7 +123,7 @@ class PushBuffer:
         self.take()
 
     def _count(self, data: bytes, change: int) -> None:
-        backlogs = self._backlogs
+        backlogs = self._buffers
         if not self.size_bytes:
             backlogs.since_s[self] = monotonic_s()
         self.size_bytes += change * (len(data) + PUSH_OVERHEAD_BYTES)
