@@ -1,4 +1,8 @@
-"""What members say about themselves: that they are alive, or that they leave."""
+"""Handles SWIM's alive messages, and the left messages that announce a graceful leave.
+
+Unlike in SWIM, messages are ordered by epoch before incarnation, so a restarted process overrides its predecessor
+without knowing that predecessor's incarnation.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from zephyr.protocol.model import Address, Instant, Member
 
 
 class AliveHandler:
-    """Orders such statements by boot epoch and incarnation, and applies the new ones."""
+    """Applies alive and left messages to the member table, unless they are out of date."""
 
     def __init__(self, context: GossipContext, suspicion_handler: SuspicionHandler, id_conflicts: IdConflicts) -> None:
         self._own = context.own
@@ -30,10 +34,10 @@ class AliveHandler:
         self._id_conflicts = id_conflicts
 
     def on_alive(self, message: Alive, now: Instant, packet: Packet | None = None, source: Address = "") -> None:
-        """Handle the statement that a member is alive.
+        """Handle an alive message: add or update the member, or correct a sender that is out of date.
 
-        `packet` and `source` are the packet with the statement and its address. An entry of a push-pull comes without
-        them, because a push-pull gets an answer anyway.
+        `packet` and `source` are the packet with the message and its address. An entry of a push-pull comes without
+        them, because a push-pull gets a reply anyway.
         """
         member = message.member
         if member.version_max < self._own.identity.version_min:
@@ -56,9 +60,9 @@ class AliveHandler:
             self._table.change_count += 1
             news = record.alive() if record.state == "alive" else record.accusation(self._own.member.id)
             self._outbox.spread(member.id, news, now)
-        order = (member.epoch, message.incarnation)
+        received = (member.epoch, message.incarnation)
         known = (record.member.epoch, record.incarnation)
-        if order <= known or (record.state == "left" and member.epoch == record.member.epoch):
+        if received <= known or (record.state == "left" and member.epoch == record.member.epoch):
             if packet is not None and packet.sender == member.id:
                 self._answer_stale(record, member.epoch, packet, source, now)
             return
@@ -76,7 +80,7 @@ class AliveHandler:
         self._outbox.note(now, "member-alive", member.id, f"at {member.gossip}")
 
     def _accept_alive(self, record: MemberEntry, message: Alive, now: Instant) -> None:
-        """Accept a member's statement about itself that is newer than the known one."""
+        """Apply an alive message that is newer than the member's entry."""
         member = message.member
         is_new_generation = member.epoch > record.member.epoch
         before, known = record.state, record.member
@@ -99,10 +103,11 @@ class AliveHandler:
             self._outbox.note(now, "member-refuted", member.id, f"incarnation {message.incarnation}")
 
     def _answer_stale(self, record: MemberEntry, epoch: int, packet: Packet, source: Address, now: Instant) -> None:
-        """Answer a member whose statement about itself is out of date.
+        """Reply to a member whose own alive message is out of date.
 
-        The answer contains the later life of its id, or the accusation against this life. Without it, a process would
-        stay dead after it missed an accusation, or restarted with its clock set back.
+        The reply contains the later generation of the member's id, or the message that marks this generation as
+        suspect, dead or left. Without the reply, a process would stay dead after it missed that message, or restarted
+        with its clock set back.
         """
         if epoch < record.member.epoch and record.state != "left":
             self._id_conflicts.report(packet, source or record.member.gossip, now)
@@ -111,9 +116,9 @@ class AliveHandler:
             self._outbox.answer(packet, source, [record.accusation(self._own.member.id)], with_broadcasts=True)
 
     def _on_alive_about_self(self, message: Alive, now: Instant) -> None:
-        """Handle a statement about this node's id.
+        """Handle an alive message that has this node's id.
 
-        The statement is an echo, a memory of an earlier life, or about another process with the same id.
+        The message is an echo, or describes an earlier generation, or another process with the same id.
         """
         other, mine = message.member, self._own.member
         if other.gossip != mine.gossip:
@@ -121,34 +126,34 @@ class AliveHandler:
         elif other.epoch > mine.epoch:  # No other process can answer at this socket.
             self._own.outlive(other.epoch, now)
         elif other.epoch == mine.epoch and self._hides_own(message):
-            self._own.renew(mine, message.incarnation + 1, now)  # An earlier life had the same epoch.
+            self._own.renew(mine, message.incarnation + 1, now)  # A predecessor had the same epoch.
 
     def _hides_own(self, message: Alive) -> bool:
-        """Return whether members that hold a statement with this node's epoch would ignore what it says itself."""
+        """Return whether `message`, which has this node's epoch, would make members ignore this node's announcement."""
         if message.incarnation != self._own.incarnation:
             return message.incarnation > self._own.incarnation
         other, mine = message.member, self._own.member
         return replace(other, extensions=other.extensions or mine.extensions) != mine
 
     def on_left(self, message: Left, now: Instant) -> None:
-        """Handle the graceful leave of the known life of a member, or of a later one."""
+        """Handle the graceful leave of the known generation of a member, or of a later one."""
         if message.id == self._own.member.id:
             if (
                 message.epoch >= self._own.member.epoch and not self._own.is_leaving
-            ):  # An earlier process with this id said it.
+            ):  # An earlier process with this id sent the message.
                 self._own.outlive(message.epoch, now)
             return
         record = self._table.members.get(message.id)
         if record is None or message.epoch < record.member.epoch:
             return
-        # A later life came and left before this node heard of it.
+        # A later generation came and left before this node heard of it.
         if message.epoch > record.member.epoch and record.live_index >= 0:
             self._id_conflicts.ask_known_generation(record, "", partial(self._end_generation, record, message), now)
         elif message.epoch > record.member.epoch or record.state != "left":
             self._end_generation(record, message, now)
 
     def _end_generation(self, record: MemberEntry, message: Left, now: Instant) -> None:
-        """Accept the goodbye of the known life or of a later one."""
+        """Accept the graceful leave of the known generation or of a later one."""
         if message.epoch > record.member.epoch:
             record.member, record.incarnation = replace(record.member, epoch=message.epoch), message.incarnation
             record.phi_estimate, record.alive_message, record.generation_since_s = None, None, now.monotonic_s

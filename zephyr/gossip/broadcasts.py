@@ -1,7 +1,7 @@
-"""The queue of gossip messages that this node still has to spread.
+"""SWIM's dissemination component: the queue of messages that this node still has to spread.
 
-Messages ride on the packets that a node sends to other members. Each message rides on a limited number of packets,
-because every member that receives it spreads it too (SWIM, Das et al. 2002, section 4.1).
+Messages are piggybacked on the packets that a node sends to other members. Each message is sent in a limited number of
+packets, because every member that receives it spreads it too (SWIM, Das et al. 2002, section 4.1).
 
 - A new message about a member replaces the earlier one.
 - The messages that were sent least often go first.
@@ -18,7 +18,7 @@ BROADCASTS_MAX = 4096
 """Limit of queued messages: four for each member of the largest simulated cluster. A full queue drops the message that
 was sent most often."""
 RETRANSMIT_MULTIPLIER = 4
-"""Sends of each message, for each decimal digit of the cluster's size."""
+"""Transmissions of each message, for each decimal digit of the cluster's size."""
 MISFITS_MAX = 3
 """A packet counts as full after this many messages did not fit into the rest of it."""
 
@@ -33,7 +33,7 @@ def retransmits(members: int) -> int:
 
 
 class BroadcastQueue:
-    """Queue of encoded messages. The subject of a message is a member id, or any other text."""
+    """Chooses the messages to piggyback, and keeps one for each subject: a member id, or any other text."""
 
     __slots__ = ("_latest", "_queue", "_serial", "dropped_count")
 

@@ -7,9 +7,9 @@
 Readers skip unknown types, and unknown fields at the end of any array. A member is a binary value, so a known member
 costs one lookup, and its length is checked before it is decoded.
 
-Version 1 cannot grow. Its members end before the extensions, the payload of its ack has a fixed length, and its sync is
-flat: [11, is_join, member, incarnation, state, ...]. The state machine always encodes the newest form, and the envelope
-calls `as_version_1` where the cluster needs it.
+Version 1 is not extensible. Its members end before the extensions, the payload of its ack has a fixed length, and its
+sync is flat: [11, is_join, member, incarnation, state, ...]. The state machine always encodes the newest form, and the
+envelope calls `as_version_1` where the cluster needs it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from zephyr.protocol.member import (
 from zephyr.protocol.model import RING_VERSION_BYTES, Member, NodeId
 
 METADATA_BYTES_MAX = 920
-"""Limit of an encoded member. It fits into one packet beside a ping and an accusation."""
+"""Limit of an encoded member. It fits into one packet beside a ping and a suspect message."""
 _MEMBER_OVERHEAD_BYTES = 40 + 4 * EXTENSIONS_MAX
 """Size of a member without its texts: headers and numbers."""
 assert MEMBER_CHARACTERS_MAX + EXTENSION_BYTES_MAX + _MEMBER_OVERHEAD_BYTES <= METADATA_BYTES_MAX

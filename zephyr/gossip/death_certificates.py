@@ -1,20 +1,20 @@
-"""Death certificates: the evidence on which this node called a member dead, kept for people to read.
+"""Death certificates: diagnostic records of the evidence on which this node declared a member dead.
 
-While this node suspects a member, an open *case* collects the accusations and the failed probes. The case ends in one
-of three ways:
+While this node suspects a member, an open case collects the suspect messages and the failed probes. The case ends in
+one of three ways:
 
-- This node's own timer ends the suspicion. The case becomes a *certificate*.
+- This node's own timer ends the suspicion. The case becomes a `DeathCertificate`.
 - The member refutes. The case is dropped.
-- Another node declares the death. This node keeps only a *stub* with the name of the accuser, which has the
+- Another node declares the death. This node keeps only a `ReportedDeath` that names the accuser, which has the death
   certificate.
 
-Certificates have no influence on gossip: without them, every verdict would be the same. Times are unix ms and durations
-are seconds. Both come from the `Instant`s that the callers pass in.
+Death certificates have no influence on failure detection. Times are unix ms and durations are seconds. Both come from
+the `Instant`s that the callers pass in.
 
 Invariants:
 
 - Only a suspected member has an open case (`zephyr.gossip.swim` checks it).
-- The constants here and the number of members limit the memory of cases, certificates and stubs.
+- The constants here and the number of members limit the memory of cases, death certificates and reported deaths.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from typing import Literal, TypeAlias
 from zephyr.protocol.model import Address, Instant, Member, NodeId
 
 CERTIFICATES_MAX = 64
-"""Limit of certificates and stubs, at most one for each member. The newest ones stay, because people may still ask
-about them."""
+"""Limit of death certificates and reported deaths, at most one for each member. The newest ones stay, because operators
+may still ask about them."""
 PROBES_MAX = 16
 """Limit of failed probes in one case; the newest ones stay. The longest suspicion in a small cluster has fewer."""
 TIMEOUTS_MAX = 16
@@ -36,11 +36,11 @@ TIMEOUTS_MAX = 16
 
 @dataclass(frozen=True, slots=True)
 class FailedProbe:
-    """One probe that the member did not answer. Its page shows these names."""
+    """One probe that the member did not answer. The admin API shows these field names."""
 
     at_unix_ms: int
     direct_timeout_s: float | None
-    """Time without an answer after which this node asked the helpers. None: the probe ended before."""
+    """Time without a reply after which this node asked the helpers. None: the probe ended before."""
     helpers: tuple[NodeId, ...]
     """Members that were asked to ping the suspect."""
     nacks: tuple[NodeId, ...]
@@ -50,7 +50,7 @@ class FailedProbe:
 
 @dataclass(frozen=True, slots=True)
 class TimeoutStep:
-    """The time to refute after one accusation, counted from the start of the suspicion. Its page shows these names."""
+    """The time-out after one suspect message, from the start of the suspicion. The admin API shows these names."""
 
     at_unix_ms: int
     accuser: NodeId
@@ -59,7 +59,7 @@ class TimeoutStep:
 
 @dataclass(frozen=True, slots=True)
 class ExitEvidence:
-    """The signs that the member's process ended. Their page shows these names."""
+    """The signs that the member's process exited. The admin API shows these field names."""
 
     refused: bool
     """Whether a connection from this node ended and the next one was refused."""
@@ -68,14 +68,14 @@ class ExitEvidence:
     observers: tuple[NodeId, ...]
     """Members that saw both signs, in the order in which this node heard of them."""
     timeout_s: float | None
-    """Time from the start of the suspicion to the end that the evidence set. None: the evidence set no end."""
+    """Time from the start of the suspicion to the deadline that the evidence set. None: the evidence set none."""
 
 
 @dataclass(frozen=True, slots=True)
 class DetectorSnapshot:
-    """The condition of this node, and its view of the member, when it called the member dead.
+    """The condition of this node, and its view of the member, when it declared the member dead.
 
-    The page shows these names.
+    The admin API shows these field names.
     """
 
     phi: float
@@ -91,10 +91,10 @@ class DetectorSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class DeathCertificate:
-    """The reasons why this node called a member dead."""
+    """The reasons why this node declared a member dead."""
 
     member: Member
-    """The life that ended."""
+    """The generation that was declared dead."""
     incarnation: int
     accuser: NodeId
     """Id of this node."""
@@ -113,9 +113,9 @@ class DeathCertificate:
     accusers: tuple[NodeId, ...]
     """Members that suspected it, in the order in which this node heard of them. All but the first are confirmations."""
     timeouts: tuple[TimeoutStep, ...]
-    """Each accusation that changed the time-out, and the new time-out."""
+    """Each suspect message that changed the time-out, and the new time-out."""
     probes: tuple[FailedProbe, ...]
-    """Failed probes of this node. Empty: this node relied on the accusations of other members."""
+    """Failed probes of this node. Empty: this node relied on the suspect messages of other members."""
     exit: ExitEvidence
     verdict: DetectorSnapshot
 
@@ -154,7 +154,7 @@ class _SuspicionEvidence:
 
 
 class DeathCertificates:
-    """The open cases, and the certificates and stubs of the last deaths."""
+    """Collects evidence during each suspicion, and keeps the records of the latest deaths."""
 
     __slots__ = ("_cases", "_held")
 
@@ -169,7 +169,7 @@ class DeathCertificates:
         return tuple(self._cases)
 
     def of(self, node_id: NodeId) -> Held | None:
-        """Return the certificate or stub of a member's last death."""
+        """Return the record of a member's last death."""
         return self._held.get(node_id)
 
     def probe_failed(self, node_id: NodeId, probe: FailedProbe) -> None:
@@ -190,7 +190,7 @@ class DeathCertificates:
         self.shortened(node_id, accuser, timeout_s, now)
 
     def shortened(self, node_id: NodeId, accuser: NodeId, timeout_s: float, now: Instant) -> None:
-        """Record the time-out that another accusation changed."""
+        """Record the time-out that another suspect message changed."""
         case = self._cases.get(node_id)
         if case is not None and len(case.timeouts) < TIMEOUTS_MAX:
             case.timeouts = (*case.timeouts, TimeoutStep(now.unix_ms, accuser, timeout_s))
@@ -203,7 +203,7 @@ class DeathCertificates:
         self, member: Member, incarnation: int, accuser: Member, *, timeout_s: float, pause_s: float,
         accusers: tuple[NodeId, ...], evidence: ExitEvidence, verdict: DetectorSnapshot, now: Instant,
     ) -> None:  # fmt: skip
-        """Turn a case into a certificate, because this node's own timer ended the suspicion.
+        """Turn a case into a death certificate, because this node's own timer ended the suspicion.
 
         `accuser` is this node.
         """
@@ -231,7 +231,7 @@ class DeathCertificates:
         self._keep(certificate)
 
     def heard(self, member: Member, accuser: NodeId, accuser_http: Address, now: Instant) -> None:
-        """Keep a stub of a death that another node declared, or an earlier life of this node.
+        """Record a death that was declared by another node, or by an earlier generation of this node.
 
         This node has no evidence of such a death.
         """

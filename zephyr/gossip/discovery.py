@@ -1,11 +1,11 @@
-"""How a node finds members that it does not know, and members that it has lost.
+"""Discovery: joins through seeds, schedules the periodic push-pull, and reconnects after a partition.
 
 Probes and broadcasts reach only members that a node knows to be alive. For as long as it runs, a node also contacts:
 
 - its seeds, to join, and to find the other half of a cluster after a partition;
-- members that another source names, such as etcd;
-- dead members, which may live after all;
-- one live member from time to time, for all that broadcasts have missed.
+- members that another membership source names, such as etcd;
+- dead members, which may be alive after all;
+- one live member from time to time, to learn what broadcasts have missed.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from zephyr.protocol.model import Address, Instant, Member
 SYNC_SCALE_MEMBERS = 32
 """Up to this many members, the profile's push-pull interval applies. Each doubling of the cluster adds one interval."""
 DEAD_PING_INTERVAL_S = 5.0
-"""Interval at which a node pings one of its dead members with the accusation. A member that lives refutes it, so the
-cluster mends after a partition."""
+"""Interval at which a node pings one of its dead members with the dead message. A member that is running refutes the
+message, so the cluster heals after a partition."""
 LEFT_PING_SHARE = 0.2
-"""Share of these pings that go to members that left. They are not expected to live, but a new life may use their
-address."""
+"""Share of these pings that go to members that left. They are not expected to be running, but a new generation may use
+their address."""
 LOST_SEED_PING_INTERVAL_S = 1.0
 """Interval at which a node without etcd pings the seeds that are dead or have left. A seed often has no seeds itself,
 and must hear of its cluster after a restart before it founds an empty one."""
@@ -40,13 +40,13 @@ time."""
 SEED_REVISIT_S = 30.0
 """Interval at which a node that has joined contacts the seeds that belong to no live member."""
 JOIN_ADDRESSES_MAX = 8
-"""Limit of addresses that a node contacts in one attempt. One answer is enough, and the next attempt takes the rest."""
+"""Limit of addresses that a node contacts in one attempt. One reply is enough, and the next attempt takes the rest."""
 INTRODUCE_RETRY_S = 2.0
 """Pause between two attempts to reach members that etcd names and gossip does not know."""
 
 
 class Discovery:
-    """The attempts to reach other members, and the members that another source named last."""
+    """Contacts seeds, dead members and the members that etcd names, each on a timer of its own."""
 
     def __init__(self, context: GossipContext, id_conflicts: IdConflicts, rng: random.Random) -> None:
         self._own = context.own
@@ -81,9 +81,9 @@ class Discovery:
             self._outbox.sync_with(record.member.gossip)
 
     def _ping_a_dead(self, now: Instant) -> None:
-        """Ping one dead member with the accusation, so that it can refute if it lives.
+        """Ping one dead member with the dead message, so that the member can refute if it is running.
 
-        Some of these pings go to a member that left, because this node may have missed its next life.
+        Some of these pings go to a member that left, because this node may have missed its next generation.
         """
         self._timers.at(now.monotonic_s + DEAD_PING_INTERVAL_S, self._ping_a_dead)
         if len(self._table.members) == len(self._table.live) or self._own.is_leaving:
@@ -149,7 +149,7 @@ class Discovery:
             self._introduce(now)
 
     def _introduce(self, now: Instant) -> None:
-        """Make a push-pull with each introduced member that is unknown, or known only in an earlier life.
+        """Make a push-pull with each introduced member that is unknown, or known only in an earlier generation.
 
         The method repeats itself until no such member is left.
         """
@@ -169,16 +169,16 @@ class Discovery:
     def on_connected(self, member: Member) -> None:
         """Make a push-pull with an unknown member that has connected: it may have started without knowing any other.
 
-        A node that starts meets all members in this way, and a few of their answers name the rest.
+        A node that starts meets all members in this way, and a few of their replies name the rest.
         """
         if self.is_stranger(member) and not self._own.is_leaving and len(self._outbox.streams) < JOIN_ADDRESSES_MAX:
             self._outbox.sync_with(member.gossip)
 
     def is_stranger(self, member: Member) -> bool:
-        """Return whether gossip does not know this life of a member."""
+        """Return whether gossip does not know this generation of a member."""
         if member.id == self._own.member.id:
             known = (self._own.member.epoch, *self._id_conflicts.silent_generations)
             return member.gossip != self._own.member.gossip and member.epoch not in known
         record = self._table.members.get(member.id)
-        # The known earlier life may die. No node would contact the later life then.
+        # The known earlier generation may die. No node would contact the later generation then.
         return record is None or record.member.epoch < member.epoch

@@ -1,4 +1,4 @@
-"""What gossip's datagrams and streams share: the envelope, the way to the core, and the counters."""
+"""What gossip's datagrams and streams share: the envelope, the callbacks into the core, and the counters."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from zephyr.system.tasks import Tasks, spawn
 
 
 class GossipHost(Struct, frozen=True):
-    """Functions of the surrounding program that the transport calls. Neither may block or raise."""
+    """Callbacks from the transport into the runtime. Neither may block or raise."""
 
     dispatch: Callable[[Event], None]
     epoch: Callable[[], int]
-    """Returns the boot epoch of this node."""
+    """Returns the epoch of this node."""
 
 
 class GossipCounters(Struct):

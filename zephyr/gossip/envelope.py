@@ -8,7 +8,7 @@ A packet is a datagram of at most `PACKET_BYTES_MAX`. A stream packet is longer,
     plain    body, CRC-32 of all before (4 bytes, big-endian)
     else     nonce (12 bytes), AES-256-GCM of the body with its tag (16 bytes); additional data: bytes 0 to 2, cluster
 
-    body     msgpack: [cluster, sender, boot epoch, sequence, cluster ids, message, message, ...]
+    body     msgpack: [cluster, sender, epoch, sequence, cluster ids, message, message, ...]
 
 Schema 3 has no cluster ids. A node reads both schemas, and sends that of its cluster's version.
 
@@ -119,7 +119,7 @@ _STREAM_KINDS = frozenset(_STREAM | packing | kind for packing in (0, _COMPRESSE
 
 
 class Envelope:
-    """Encodes and protects the packets of one process, and opens those of the others.
+    """Encodes and protects the packets of one process, and opens those of other processes.
 
     Each node has one envelope, because it numbers the packets. It takes the node's epoch from the last packet that it
     sealed.
@@ -160,7 +160,7 @@ class Envelope:
         """Upper limit of the bytes that `seal` adds to its messages, with any keyring and identity."""
 
     def seal(self, messages: Sequence[bytes], epoch: int) -> bytes:
-        """Return a packet with at least one message from `encode_message`. `epoch` is this node's boot epoch.
+        """Return a packet with at least one message from `encode_message`. `epoch` is this node's epoch.
 
         Raises WireError("oversized") above `PACKET_BYTES_MAX` or `MESSAGES_MAX`.
         """

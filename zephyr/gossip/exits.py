@@ -1,14 +1,14 @@
-"""Exit evidence: the signs that the process of a member has ended.
+"""Fast detection of a process's exit, which is an addition to SWIM.
 
-An ended process does what a slow one cannot: its connections end, and its port refuses new ones. Either sign may have
+An exited process differs from a slow one: its connections close, and its port refuses new ones. Either sign may have
 another cause, so a member is suspected only after both of these:
 
 1. A connection from this node to the member ended, and the next one was refused.
 2. The member did not answer the UDP ping that this node then sent at once.
 
-A node that saw both signs is a *witness*. It reports the exit to the other members, and suspects the member. With two
-witnesses, or when no other member could be one, the suspect has only `exit_suspicion` to refute. Any packet from the
-member withdraws the evidence (`MemberEntry.clear_exit`).
+A node that saw both signs is a reporter: it sends an exit report to the other members, and suspects the member. With
+two reporters, or when no other member could be one, the suspect has only `exit_suspicion` to refute. Any packet from
+the member withdraws the evidence (`MemberEntry.clear_exit`).
 """
 
 from __future__ import annotations
@@ -30,21 +30,22 @@ EXIT_UNANSWERED_MIN_S = 0.05
 longer."""
 EXIT_ROUND_TRIPS = 4
 EXIT_REST_S = 1.0
-"""Refused connections to a member do not count for this long after it answered by UDP, because its process lives."""
+"""Refused connections to a member do not count for this long after it answered by UDP, because its process is
+running."""
 LIFE_SETTLED_S = 1.0
-"""Time that this node must have known a life before a lost connection counts as that life's. A restarted process ends
-its old connections before other members hear of its new life."""
+"""Time that this node must have known a generation before a lost connection counts as that generation's. A restarted
+process closes its old connections before other members hear of its new generation."""
 EXIT_OBSERVERS_MAX = 8
-"""Limit of witnesses counted for one exit. Two are enough."""
+"""Limit of reporters counted for one exit. Two are enough."""
 EXIT_TESTIMONY_S = 10.0
-"""Time for which the testimony of other witnesses counts. An older testimony was about another fault, which the member
+"""Time for which the exit reports of other members count. An older report was about another fault, which the member
 survived."""
 EXIT_PING_REMEMBERED_S = 5.0
-"""Time for which a late answer to an exit ping still counts, because it withdraws an accusation."""
+"""Time for which a late reply to an exit ping still counts, because it withdraws the exit evidence."""
 
 
 class ExitDetector:
-    """The evidence that this node collects, and the testimony of other witnesses. Each `MemberEntry` keeps its own."""
+    """Collects exit evidence in each `MemberEntry`, and shortens the suspicion when the evidence suffices."""
 
     def __init__(self, context: GossipContext, pings: PingHandler, suspicion_handler: SuspicionHandler) -> None:
         self._pings = pings
@@ -116,7 +117,7 @@ class ExitDetector:
         me, member = self._own.member.id, record.member
         if not record.has_exited_from_here or record.live_index < 0 or self._own.is_leaving:
             return
-        self._drop_old_testimony(record, now)
+        self._drop_old_reports(record, now)
         if me not in record.exit_observers:
             record.exit_observers = (*record.exit_observers, me)
             message = Exit(member.id, member.epoch, me)
@@ -130,29 +131,29 @@ class ExitDetector:
         suspicion = record.suspicion
         if suspicion is None or suspicion.exit_deadline_s is not None:
             return
-        if len(record.exit_observers) > 1 or not self._has_other_witness(record):
+        if len(record.exit_observers) > 1 or not self._has_other_reporter(record):
             suspicion.exit_deadline_s = now.monotonic_s + self._settings.exit_suspicion * (1 + self._health.score)
             self._timers.at(suspicion.deadline_s, self._suspicion_handler.suspicion_due, record)
 
-    def _has_other_witness(self, record: MemberEntry) -> bool:
+    def _has_other_reporter(self, record: MemberEntry) -> bool:
         """Return whether another live member could have seen the exit.
 
-        A slow member still can. A member that shows both signs itself cannot, because its process has ended as well.
+        A slow member still can. A member that shows both signs itself cannot, because its process has exited as well.
         """
         return any(other is not record and not other.has_exited_from_here for other in self._table.live)
 
-    def _drop_old_testimony(self, record: MemberEntry, now: Instant) -> None:
+    def _drop_old_reports(self, record: MemberEntry, now: Instant) -> None:
         if now.monotonic_s > record.exit_testimony_s + EXIT_TESTIMONY_S:
             me = self._own.member.id
             record.exit_observers = tuple(observer for observer in record.exit_observers if observer == me)
 
     def on_testimony(self, message: Exit, now: Instant) -> None:
-        """Count the testimony of another witness, which must be alive."""
+        """Count the exit report of another member, which must be alive."""
         record = self._table.members.get(message.id)
         observer = self._table.members.get(message.observer)
         if record is None or observer is None or record.member.epoch != message.epoch or record.live_index < 0:
             return
-        self._drop_old_testimony(record, now)
+        self._drop_old_reports(record, now)
         known = record.exit_observers
         if observer.state == "alive" and message.observer not in known and len(known) < EXIT_OBSERVERS_MAX:
             record.exit_observers = (*known, message.observer)
@@ -161,6 +162,6 @@ class ExitDetector:
             self._weigh(record, now)
 
     def _pass_on(self, message: Exit, now: Instant) -> None:
-        """Spread the testimony by gossip in a cluster where not every member has a connection to every other one."""
+        """Spread the exit report by gossip in a cluster where not every member has a connection to every other one."""
         if self._table.size > FULL_MESH_MEMBERS_MAX:
             self._outbox.spread(f"exit {message.id} {message.observer}", encode_message(message), now)

@@ -1,4 +1,4 @@
-"""Other clusters that this node has met: those that it refused, and those that `--join` connected with its own."""
+"""Tracks other clusters: those whose packets this node refused, and those that `--join` connected with its own."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from zephyr.protocol.model import Instant
 NEIGHBORS_MAX = 16
 """Limit of remembered clusters of each kind."""
 NOTE_INTERVAL_S = 600.0
-"""Pause between two timeline entries about the same cluster. It pings the address of a dead member for a day."""
+"""Pause between two timeline entries about the same cluster. That cluster pings the address of a dead member for a
+day."""
 
 
 class ForeignClusters:
-    """The ids of other clusters, each with a time in monotonic seconds."""
+    """Remembers when another cluster was last joined, and rate-limits the timeline entries about refused ones."""
 
     def __init__(self, outbox: GossipOutbox) -> None:
         self.joined: dict[ClusterId, float] = {}

@@ -1,13 +1,14 @@
-"""Two processes with the same node id: which of them keeps it.
+"""Resolves conflicts between two running processes that have the same node id.
 
-A later life of an id at the same address replaces the earlier one at once, because two processes cannot share a
-socket. A later life at another address may be a second process. In that case, the known life keeps the id as long as it
-answers:
+A later generation of an id at the same address replaces the earlier one at once, because two processes cannot share a
+socket. A later generation at another address may be a second process. In that case, the known generation keeps the id
+as long as it answers:
 
-- A member that hears of the later life first asks the known one for an answer. If the known life answers, the newcomer
+- A member that hears of the later generation first pings the known one. If the known generation answers, the newcomer
   learns of it.
-- A node that hears of another life of its own id asks that life. If that life answers, this node may be the duplicate:
-  `IdConflicts._ask` has the table. Of two such lives, the earlier one keeps the id, unless it was found silent.
+- A node that hears of another generation of its own id pings that generation. If that generation answers, this node may
+  be the duplicate: `IdConflicts._ask` has the table. Of two such generations, the earlier one keeps the id, unless it
+  was found silent.
 """
 
 from __future__ import annotations
@@ -24,25 +25,25 @@ from zephyr.protocol.gossip import Packet, Ping
 from zephyr.protocol.model import Address, Instant, Member
 
 DUPLICATE_REPORT_S = 0.9
-"""Pause between two reports of another life to a duplicate, and the time that the duplicate has to answer. It is
-shorter than the pause before a TCP connect tries again."""
+"""Pause between two reports that tell a duplicate of another generation, and the time that the duplicate has to answer.
+It is shorter than the pause before a TCP connect tries again."""
 DUPLICATE_TIMEOUT_S = 2.0
-"""Time that another life of an id has to answer. After that, it counts as ended."""
+"""Time that another generation of an id has to answer. After that, it counts as exited."""
 DUPLICATE_PAUSE_S = 1.0
-"""Pause before a node asks a later life of its own id for a second answer. Only the second answer makes the node stop,
+"""Pause before a node pings a later generation of its own id a second time. Only the second reply makes the node stop,
 because a newcomer stops in the pause."""
 SILENT_GENERATIONS_MAX = 16
-"""Limit of remembered lives of this node's id that did not answer."""
+"""Limit of remembered generations of this node's id that did not answer."""
 
 
 class IdConflicts:
-    """The questions to other lives of an id, and the lives of this node's id that did not answer."""
+    """Pings the competing generation of a node id, and stops this node if it turns out to be the duplicate."""
 
     def __init__(self, context: GossipContext) -> None:
         self.silent_generations: tuple[int, ...] = ()
-        """Boot epochs of other lives of this node's id that did not answer when this node asked them."""
+        """Epochs of other generations of this node's id that did not answer when this node pinged them."""
         self.asked: Member | None = None
-        """Another life of this node's id that this node is asking for an answer."""
+        """Another generation of this node's id that this node is pinging."""
         self._own = context.own
         self._table = context.table
         self._timers = context.timers
@@ -50,20 +51,20 @@ class IdConflicts:
         self._reported_s = -inf
 
     def accepts(self, member: Member, packet: Packet) -> bool:
-        """Return whether this node accepts a statement about `member` from the sender of `packet`.
+        """Return whether this node accepts a message about `member` from the sender of `packet`.
 
-        The check concerns two processes with one id: only the newcomer accepts what the other one says. An earlier life
-        that was silent when this one started has lost its id, even if it continues after a pause.
+        The check concerns two processes with one id: only the newcomer accepts what the other one says. An earlier
+        generation that was silent when this one started has lost its id, even if it continues after a pause.
         """
         if not packet.sender == member.id == self._own.member.id:
             return True
         return member.epoch < self._own.member.epoch and member.epoch not in self.silent_generations
 
     def report(self, packet: Packet, source: Address, now: Instant) -> None:
-        """Report the later life of an id to an earlier one.
+        """Report the later generation of an id to an earlier one.
 
-        The report goes by TCP, because the address may be forged. A cluster with keys needs no report: there, the
-        answer to the earlier life has the later life's data in full.
+        The report goes by TCP, because the address may be forged. A cluster with keys needs no report: there, the reply
+        to the earlier generation has the later generation's data in full.
         """
         if now.monotonic_s >= self._reported_s + DUPLICATE_REPORT_S and not packet.is_encrypted:
             self._reported_s = now.monotonic_s
@@ -72,10 +73,10 @@ class IdConflicts:
     def ask_known_generation(
         self, record: MemberEntry, newcomer: Address, replace_it: Callable[[Instant], None], now: Instant
     ) -> None:
-        """Ask the known life of an id for an answer, because a later life of the id appeared elsewhere.
+        """Ping the known generation of an id, because a later generation of the id appeared elsewhere.
 
-        If the known life answers, the later life at the address `newcomer` learns of it. If not, `replace_it` is
-        called.
+        If the known generation answers, the later generation at the address `newcomer` learns of it. If not,
+        `replace_it` is called.
         """
         if now.monotonic_s < record.known_generation_asked_s + DUPLICATE_TIMEOUT_S:
             return
@@ -93,20 +94,20 @@ class IdConflicts:
             record.known_generation_asked_s = now.monotonic_s
 
     def on_other_generation(self, other: Member, now: Instant) -> None:
-        """Ask another life of this node's id for an answer, unless this node is already asking one."""
+        """Ping another generation of this node's id, unless this node is already pinging one."""
         if self.asked is None and not self._own.is_leaving and other.epoch != self._own.member.epoch:
             self._ask(other, 0, now)
 
     def _ask(self, other: Member, answered_epoch: int, _now: Instant) -> None:
-        """Ask another life of this node's id for an answer, at the address of that life.
+        """Ping another generation of this node's id, at the address of that generation.
 
-        `answered_epoch` is the boot epoch of the life that answered there the last time.
+        `answered_epoch` is the epoch of the generation that answered there the last time.
 
-            answer                      meaning, and what this node does
-            none                        that life has ended; this node announces itself as the later life
-            from an earlier life        this node is the newcomer; it stops
-            from a later life           that node is a newcomer and about to stop; this node asks again after a pause
-            from the same later life    the members accepted it while this node was paused or cut off; this node stops
+            reply                             meaning, and what this node does
+        none                              that process has exited; this node announces itself as the later generation
+        from an earlier generation        this node is the newcomer, and stops
+        from a later generation           that node is a newcomer and about to stop; this node pings again after a pause
+        from the same later generation    it was accepted while this node was paused or cut off; this node stops
         """
 
         def answered(packet: Packet | None, at: Instant) -> None:

@@ -1,4 +1,4 @@
-"""This node as a member of gossip: what it says about itself, and how far it trusts its own timing."""
+"""This node's own gossip state: its announcement, SWIM's refutation, and Lifeguard's local health."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ time."""
 
 
 class LocalHealth:
-    """Lifeguard's estimate of how slow this node itself may be, from 0 to `HEALTH_MAX`."""
+    """Lifeguard's local health multiplier: an estimate of how slow this node is, from 0 to `HEALTH_MAX`."""
 
     def __init__(self, pace: GossipPace) -> None:
         self.score = 0
@@ -57,7 +57,7 @@ class LocalHealth:
 
     @property
     def slowness(self) -> float:
-        """The factor by which this node spreads work that can wait. Unlike the score, it ends with the lag."""
+        """The factor by which this node slows down deferrable work. Unlike the score, it resets when the lag ends."""
         return 1 + min(HEALTH_MAX, self.lag_s // LAG_STEP_S)
 
     def change(self, delta: int) -> None:
@@ -73,7 +73,7 @@ class LocalHealth:
 
 
 class LocalMember:
-    """This node's announcement, and its refutations of what others say about it."""
+    """Announces this node, and refutes the suspect, dead and exit messages about it."""
 
     def __init__(self, member: Member, health: LocalHealth, table: MemberTable, outbox: GossipOutbox) -> None:
         self.member = member
@@ -88,7 +88,7 @@ class LocalMember:
         self._outbox = outbox
 
     def renew(self, member: Member, incarnation: int, now: Instant) -> None:
-        """Announce new data of this node, with an epoch or incarnation that overrides earlier statements."""
+        """Announce new data of this node, with an epoch or incarnation that overrides earlier messages."""
         self.member = member
         self.incarnation = incarnation
         self._table.change_count += 1
@@ -97,11 +97,11 @@ class LocalMember:
             self._outbox.spread(member.id, self.alive_message, now, at_once=True)
 
     def outlive(self, epoch: int, now: Instant) -> None:
-        """Continue as a later life than that of `epoch`."""
+        """Continue as a later generation than that of `epoch`."""
         self.renew(replace(self.member, epoch=epoch + 1), 0, now)
 
     def repeat_refutation(self, message: Suspect | Dead, packet: Packet | None, source: Address) -> bool:
-        """Answer an accusation that this node has already refuted, and return whether it was one.
+        """Reply to a suspect or dead message that this node has already refuted, and return whether it was one.
 
         The sender gets the refutation again, because the first one may have been lost.
         """
@@ -112,11 +112,11 @@ class LocalMember:
         return True
 
     def refute(self, epoch: int, incarnation: int, accusation: str, now: Instant, packet: Packet | None = None) -> None:
-        """Refute an accusation by raising the incarnation.
+        """Refute a suspect, dead or exit message by raising the incarnation.
 
-        An accusation against a later life that arrives with a ping to this socket is about this process. The process
+        A message about a later generation that arrives with a ping to this socket is about this process. The process
         restarted with its clock set back. In an encrypted cluster, the members do not even hear such a process until
-        its epoch is above that of the former life.
+        its epoch is above that of the former generation.
         """
         if self.is_leaving:
             return
@@ -132,14 +132,14 @@ class LocalMember:
         self._outbox.note(now, "refuted", self.member.id, f"was {accusation}; incarnation {self.incarnation}")
 
     def refute_exit(self, message: Exit, now: Instant) -> None:
-        """Refute the testimony that this process has exited."""
+        """Refute a report that this process has exited."""
         if now.monotonic_s >= self._exit_refuted_s + EXIT_REFUTE_REST_S:
             self._exit_refuted_s = now.monotonic_s
             self.refute(message.epoch, self.incarnation, f"seen to exit by {message.observer}", now)
 
 
 class GossipContext(NamedTuple):
-    """What all parts of the gossip machine work on."""
+    """The state that all parts of the gossip machine share."""
 
     settings: Settings
     pace: GossipPace

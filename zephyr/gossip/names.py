@@ -1,4 +1,4 @@
-"""Host names as destinations of datagrams. Sending must never wait for DNS."""
+"""A DNS cache for the destinations of datagrams, because sending must never wait for a lookup."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ time."""
 NAME_RETRY_S = 1.0
 """The same time for a name that had no address."""
 NAME_WAITING_MAX = 16
-"""Limit of datagrams that wait for one name. The first of more datagrams would be out of date."""
+"""Limit of datagrams that wait for one name. In a longer queue, the oldest would be out of date."""
 LOOKUPS_MAX = 64
 """Limit of names that are looked up at the same time."""
 
@@ -41,7 +41,7 @@ class _Name:
 
 
 class NameCache:
-    """The addresses of host names, and the lookups under way."""
+    """Resolves host names in the background, and queues the datagrams to a name that has no address yet."""
 
     def __init__(self, endpoint: Endpoint, put: Callable[[Sequence[bytes], Target], None]) -> None:
         self._endpoint = endpoint

@@ -2,10 +2,10 @@
 
 The parts of the machine put their effects here, and the machine returns them to its caller after each event.
 
-- A datagram to a member is filled up with broadcasts that wait (`zephyr.gossip.broadcasts`). While any broadcast waits,
-  a few members get a datagram in each gossip interval.
+- Queued broadcasts are piggybacked on each datagram to a member (`zephyr.gossip.broadcasts`). As in memberlist, a few
+  members also get a datagram in each gossip interval while any broadcast is queued.
 - A push-pull goes over a stream, because it is too long for a datagram.
-- Pings and streams share one sequence of numbers, so that an answer belongs to one question.
+- Pings and streams share one sequence of numbers, so that a reply belongs to one request.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ SYNC_TIMEOUT_S = 10.0
 
 
 class GossipOutbox:
-    """The effects that the caller must carry out, and the messages that wait for a packet."""
+    """Collects the effects for the caller to execute, and piggybacks queued broadcasts on outgoing packets."""
 
     def __init__(
         self, settings: Settings, me: NodeId, table: MemberTable, timers: Timers, *, sync: Callable[..., bytes],
@@ -44,12 +44,12 @@ class GossipOutbox:
     ) -> None:  # fmt: skip
         self.effects: list[Effect] = []
         self.streams: dict[int, Callable[[Packet | None, Instant], None]] = {}
-        """Open streams that this node started -> the function that gets the answer, or None."""
+        """Open streams that this node started -> the function that gets the reply, or None."""
         self.overflows: Counter[str] = Counter()
         """Items that a limit of gossip turned away, by the name of the limit."""
         self.broadcasts = BroadcastQueue()
         self.stranger_room_bytes = 0
-        """Room left for answers to the packet that is being handled, if its sender is unknown."""
+        """Bytes left for replies to the packet that is being handled, if its sender is unknown."""
         self.is_started = False
         """Broadcasts wait until the machine starts."""
         self._pace = GOSSIP_PACES[settings.gossip_profile]
@@ -80,7 +80,7 @@ class GossipOutbox:
         return self._sequence
 
     def note(self, now: Instant, kind: str, member: NodeId, detail: str) -> None:
-        """Write an entry to the timeline, for people."""
+        """Write an entry to the timeline."""
         self.effects.append(Note(TimelineEntry(now.unix_ms, kind, member, "gossip", detail)))
 
     def send(self, address: Address, messages: list[bytes], *, with_broadcasts: bool = True) -> None:
@@ -92,11 +92,11 @@ class GossipOutbox:
             self.effects.append(SendDatagram(address, tuple(messages)))
 
     def answer(self, packet: Packet, source: Address, messages: list[bytes], *, with_broadcasts: bool = False) -> None:
-        """Send an answer to the address that a packet came from, or to the sender's known address.
+        """Send a reply to the address that a packet came from, or to the sender's known address.
 
-        A packet over a peer connection has no source address, so its answer goes to the known one. An unknown sender
+        A packet over a peer connection has no source address, so its reply goes to the known one. An unknown sender
         gets no more bytes than it sent, because its address may be forged. Messages that do not fit are left out. A
-        sender is known when it has a key, or when this node knows its id with the boot epoch that it claims.
+        sender is known when it has a key, or when this node knows its id with the epoch that it claims.
         """
         record = self._table.members.get(packet.sender)
         home = record.member.gossip if record is not None else ""
@@ -112,7 +112,7 @@ class GossipOutbox:
             if size_bytes + len(message) <= self.stranger_room_bytes:
                 fitting.append(message)
                 size_bytes += len(message)
-        if fitting:  # All answers to one packet share its size.
+        if fitting:  # All replies to one packet share its size.
             self.stranger_room_bytes -= size_bytes
             self.send(source, fitting, with_broadcasts=False)
 
@@ -142,7 +142,7 @@ class GossipOutbox:
             self._timers.at(now.monotonic_s + self._pace.gossip_interval_s, self._gossip)
 
     def sync_with(self, address: Address, timeout_s: float = SYNC_TIMEOUT_S, *, by_join: bool = False) -> None:
-        """Make a push-pull: exchange all that this node and the member at this address know of the members."""
+        """Make a push-pull: exchange member tables with the node at `address`."""
         self.open_stream(address, [self._sync(by_join=by_join)], timeout_s, self._merge)
 
     def open_stream(
@@ -150,7 +150,7 @@ class GossipOutbox:
     ) -> bool:
         """Send messages over a new TCP stream, and return whether that was possible.
 
-        If so, `done` is called later with the answer, or with None.
+        If so, `done` is called later with the reply, or with None.
         """
         if timeout_s <= 0:
             return False

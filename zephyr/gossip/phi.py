@@ -5,11 +5,11 @@ and 5). After a silence of t, phi is -log10 of the probability that a silence la
 peer is gone is wrong once in 10 times at phi 1, and once in 1,000 times at phi 3.
 
 The same object estimates the round trip (RFC 6298, section 2). Its callers need both: phi says when to probe, and the
-round trip says how long to wait for the answer.
+round trip says how long to wait for the reply.
 
-Phi brings probes forward, orders helpers and is shown to people. It never declares a member dead. The estimate counts
-only the packets that its caller reports: direct, authenticated ones. All times are seconds in which this node itself
-ran. A pause of this node (`zephyr.gossip.swim`) therefore never counts as the silence of a peer.
+Phi brings probes forward, orders helpers and is shown to operators. Unlike in Cassandra, phi never declares a member
+dead. The estimate counts only the packets that its caller reports: direct, authenticated ones. All times are seconds in
+which this node itself ran. A pause of this node (`zephyr.gossip.swim`) therefore never counts as the silence of a peer.
 
 Invariants:
 
@@ -53,7 +53,7 @@ _SQRT_2 = math.sqrt(2.0)
 
 
 class PhiEstimate:
-    """The estimate of when one peer's next packet is due. A new life of the peer gets a new estimate."""
+    """The estimate of when one peer's next packet is due. A new generation of the peer gets a new estimate."""
 
     __slots__ = (
         "_burst_s",
@@ -74,8 +74,8 @@ class PhiEstimate:
         self.last_s = -math.inf
         """Time of the peer's last packet; minus infinity before the first."""
         self.rtt_s = 0.0
-        """Smoothed round trip; 0.0 before the first answer."""
-        self._rtt_variation_s = -1.0  # no answer yet
+        """Smoothed round trip; 0.0 before the first reply."""
+        self._rtt_variation_s = -1.0  # no reply yet
 
     def expect(self, interval_s: float) -> None:
         """Change the expected interval and drop all samples, for example when the cluster has grown.
@@ -143,9 +143,9 @@ class PhiEstimate:
         self.rtt_s += (rtt_s - self.rtt_s) / 8
 
     def timeout_s(self, low_s: float, high_s: float) -> float:
-        """Return how long an answer may take: the round trip plus four times its variation, within the bounds.
+        """Return how long a reply may take: the round trip plus four times its variation, within the bounds.
 
-        Before the first answer, the result is `high_s`.
+        Before the first reply, the result is `high_s`.
         """
         assert low_s <= high_s
         if self._rtt_variation_s < 0.0:

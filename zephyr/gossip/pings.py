@@ -1,4 +1,7 @@
-"""Pings and acks, and the payloads that acks carry for membership. An unanswered ping means nothing here."""
+"""Sends and answers SWIM's pings. Acks also carry an opaque payload for `zephyr.membership`.
+
+An unanswered ping has no consequence here: `probes` and `exits` act on silence.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from zephyr.protocol.model import Address, Instant, NodeId
 HELPERS = 3
 """Members that a node asks to ping a silent member on its behalf (k in the paper)."""
 PING_ALL_MAX = 200
-"""Limit of members that `ping_all` asks. The largest ring has as many."""
+"""Limit of members that `ping_all` pings. The largest ring has as many."""
 OPEN_PINGS_MAX = 4 * PING_ALL_MAX
 """Limit of unanswered pings that are kept from earlier calls of `ping_all`."""
 PING_ALL_STREAMS_MAX = 32
@@ -48,19 +51,19 @@ class PingHandler:
         return sequence
 
     def messages(self, target: MemberEntry, sequence: int) -> list[bytes]:
-        """Return the messages of a ping: the question, and the accusation against the member, if there is one."""
+        """Return a ping, followed by the suspect, dead or left message about the target, if there is one."""
         return [encode_message(Ping(sequence, target.member.id)), *self._accusations(target)]
 
     def _accusations(self, record: MemberEntry) -> list[bytes]:
-        """Return the accusation that pings and acks to a member carry, so that it can refute (the buddy system)."""
+        """Return the message that tells a member its state, so that it can refute (Lifeguard's buddy system)."""
         return [] if record.state == "alive" else [record.accusation(self._own.member.id)]
 
     def on_ping(self, message: Ping, packet: Packet, source: Address, now: Instant) -> None:
-        """Answer a ping, and add the accusation against the sender, if there is one."""
+        """Answer a ping, and add the suspect, dead or left message about the sender, if there is one."""
         if message.target != self._own.member.id or not source:
             return
         record = self._table.members.get(packet.sender)
-        if record is None or record.member.epoch != packet.epoch:  # An unknown sender: a longer answer might not fit.
+        if record is None or record.member.epoch != packet.epoch:  # An unknown sender: a longer reply might not fit.
             answer = [encode_message(Ack(message.sequence, b"", 0))]
             if record is not None and record.member.epoch > packet.epoch:
                 answer.append(record.alive())
@@ -72,14 +75,14 @@ class PingHandler:
         self._outbox.send(source, answer, with_broadcasts=source == record.member.gossip)
 
     def ack(self, sequence: int) -> bytes:
-        """Return this node's answer to a ping."""
+        """Return this node's reply to a ping."""
         return encode_message(Ack(sequence, self.payload, int(self._health.lag_s * 1000)))
 
     def ping_all(self, now: Instant, *, silent: Iterable[NodeId] = (), among: Container[NodeId] | None = None) -> None:
         """Ping up to `PING_ALL_MAX` members at once, to learn which of them answer and which ring they have.
 
-        `among` narrows them. Members with blocked UDP are pinged by TCP too. `silent` names dead members, which get one
-        more ping by UDP and TCP.
+        `among` restricts the targets. Members with blocked UDP are pinged by TCP too. `silent` names dead members,
+        which get one more ping by UDP and TCP.
         """
         for expired in list(self._pinged_all)[:-OPEN_PINGS_MAX]:
             del self._pinged_all[expired]
@@ -102,7 +105,7 @@ class PingHandler:
     def request_heartbeat(self, now: Instant) -> None:
         """Ping all members, and a few of them by TCP too, to find out whether any member answers at all.
 
-        `Table.heard_s` shows the result.
+        `MemberTable.heard_s` shows the result.
         """
         for record in self._table.some(HELPERS):
             ping = encode_message(Ping(self._outbox.next_sequence(), record.member.id))
@@ -117,7 +120,7 @@ class PingHandler:
                     self.on_ack(message, packet)
 
     def on_ack(self, message: Ack, packet: Packet) -> None:
-        """Take an ack, if it answers a ping of `ping_all`."""
+        """Handle an ack, if it answers a ping of `ping_all`."""
         node_id, sent_s = self._pinged_all.pop(message.sequence, ("", -inf))
         if node_id == packet.sender and node_id in self._table.members:
             self.record_payload(self._table.members[node_id], message, packet.epoch, sent_s)
@@ -131,7 +134,7 @@ class PingHandler:
                 record.heard_s = now.monotonic_s
 
     def record_payload(self, record: MemberEntry, message: Ack, epoch: int, sent_s: float) -> None:
-        """Record the payload of a member's ack. `epoch` is that of the answering life."""
+        """Record the payload of a member's ack. `epoch` is that of the answering generation."""
         if epoch == record.member.epoch and sent_s > record.payload_s:
             reporters, node_id = self._table.reporters, record.member.id
             has_changed = message.payload != record.payload or record.payload_s < record.generation_since_s

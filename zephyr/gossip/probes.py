@@ -1,4 +1,9 @@
-"""Failure detection: one probe in each interval, first directly, then through helpers and by TCP."""
+"""SWIM's failure detector: probes one member in each interval, first directly and then indirectly.
+
+In an indirect probe (SWIM's ping-req), other members, the helpers, ping the target. A helper that gets no ack sends a
+nack, as in Lifeguard. The prober also pings the target by TCP, as in memberlist. Unlike in SWIM, the time-out of the
+direct ping adapts to the round trip of each member.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +26,13 @@ from zephyr.protocol.gossip import (
 from zephyr.protocol.model import Address, Instant, NodeId
 
 NACK_SHARE = 0.8
-"""Share of the asker's waiting time after which a helper sends a nack, so that the nack arrives before the verdict."""
+"""Share of the prober's waiting time after which a helper sends a nack, so that the nack arrives before the probe
+ends."""
 PROBE_TIMEOUT_LOW_SHARE = 0.2
 """The probe time-out adapts to the round trip. Its lower limit is this share of the profile's time-out."""
 RELAYS_MAX = 256
 """Limit of unanswered pings that this node made for other members. Above it, this node drops such requests, and the
-asker counts a missing nack."""
+prober counts a missing nack."""
 
 
 class MemberProbe:
@@ -47,7 +53,7 @@ class MemberProbe:
     def __init__(self, target: MemberEntry, sequence: int, sent_s: float) -> None:
         self.target = target
         self.epoch = target.member.epoch
-        """Boot epoch of the life that was pinged. Its silence says nothing about the next life."""
+        """Epoch of the generation that was pinged. Its silence says nothing about the next generation."""
         self.sequence = sequence
         self.sent_s = sent_s
         self.answered = False
@@ -58,7 +64,7 @@ class MemberProbe:
 
 
 class Prober:
-    """This node's own probes. A failed one becomes a suspicion."""
+    """Runs this node's probes, and suspects a member whose probe fails."""
 
     def __init__(
         self, context: GossipContext, pings: PingHandler, suspicion_handler: SuspicionHandler, rng: random.Random
@@ -150,7 +156,7 @@ class Prober:
             return
         probe.answered = True
         if is_direct or message.payload:
-            # A helper passes on the target's own words. Two members may hear each other only in this way.
+            # A helper forwards the target's payload unchanged. Two members may hear each other only in this way.
             self._pings.record_payload(target, message, packet.epoch if is_direct else probe.epoch, probe.sent_s)
         if is_direct:
             if target.is_udp_blocked:
@@ -168,17 +174,17 @@ class Prober:
             probe.nackers[packet.sender] = None
 
     def on_ack(self, message: Ack, packet: Packet, now: Instant) -> None:
-        """Take an ack, if it answers the current probe."""
+        """Handle an ack, if it answers the current probe."""
         if self._probe is not None and self._probe.sequence == message.sequence:
             self._on_probe_answered(self._probe, message, packet, now)
 
 
 class IndirectProbes:
-    """The pings that this node makes as a helper in the probes of others."""
+    """Serves the ping requests of other members: pings the target, and returns its ack or a nack."""
 
     def __init__(self, context: GossipContext, pings: PingHandler) -> None:
         self._open: dict[int, tuple[Address, int, NodeId]] = {}
-        """Own sequence -> (asker, the asker's sequence, target)."""
+        """Own sequence -> (prober, the prober's sequence, target)."""
         self._pace = context.pace
         self._own = context.own
         self._table = context.table
@@ -199,7 +205,7 @@ class IndirectProbes:
         target = self._table.members.get(message.target.id)
         if target is not None and target.member.gossip == message.target.gossip:
             self._outbox.send(target.member.gossip, self._pings.messages(target, sequence))
-        else:  # This node does not know the address, so it sends only the ping that the asker wants.
+        else:  # This node does not know the address, so it sends only the ping that the prober wants.
             ping = encode_message(Ping(sequence, message.target.id))
             self._outbox.send(message.target.gossip, [ping], with_broadcasts=False)
         pace = self._pace
@@ -216,7 +222,7 @@ class IndirectProbes:
         self._open.pop(sequence, None)
 
     def on_ack(self, message: Ack, packet: Packet) -> None:
-        """Pass an ack on to the asker, if it answers one of these pings."""
+        """Forward an ack to the prober, if it answers a ping that this node sent as a helper."""
         source, sequence, target = self._open.get(message.sequence, ("", 0, ""))
         if packet.sender == target:
             del self._open[message.sequence]

@@ -1,4 +1,4 @@
-"""Push-pull: two members exchange their whole tables, to join and to repair what broadcasts missed."""
+"""Push-pull, as in memberlist: two members exchange their tables, to join and to repair what broadcasts missed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ entries differ in length."""
 
 
 class PushPull:
-    """Encodes this node's table, and merges those of others."""
+    """Encodes this node's member table, and merges the tables of other members."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class PushPull:
         self._suspicion_handler = suspicion_handler
         self._alive_handler = alive_handler
         self._id_conflicts = id_conflicts
-        self._neighbors = neighbors
+        self._foreign_clusters = neighbors
 
     def encoded(self, *, by_join: bool) -> bytes:
         """Return all that this node knows of the members, as an encoded `Sync`."""
@@ -61,14 +61,14 @@ class PushPull:
         return self._cache[1]
 
     def merge(self, packet: Packet | None, now: Instant) -> None:
-        """Accept all that another member knows. A member that is dead there is only suspected here, and never added."""
+        """Merge another member's table. A member that is dead there is only suspected here, and never added."""
         if packet is None:
             return
         for message in packet.messages:
             if type(message) is not Sync:
                 continue
             if message.by_join and packet.cluster_ids and set(packet.cluster_ids).isdisjoint(self._own.identity.ids):
-                self._neighbors.on_joined(packet.cluster_ids[0], now)
+                self._foreign_clusters.on_joined(packet.cluster_ids[0], now)
                 self._table.change_count += 1
             for member, incarnation, state in message.entries:
                 if not self._id_conflicts.accepts(member, packet):

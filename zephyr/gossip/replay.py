@@ -1,4 +1,4 @@
-"""Replay protection for encrypted gossip."""
+"""Replay protection for encrypted gossip: a sliding window of sequence numbers for each sender, as in IPsec."""
 
 from __future__ import annotations
 

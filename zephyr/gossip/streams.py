@@ -44,7 +44,7 @@ LENGTH_BYTES = 4
 
 
 class StreamClient:
-    """The streams that this node opens."""
+    """Opens streams to other nodes, and reports each result as an event."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
@@ -85,7 +85,7 @@ class StreamClient:
         return StreamReplied(effect.stream_id, packet)
 
     async def _ask(self, address: Address, messages: Sequence[bytes]) -> bytes:
-        """Return the sealed answer. Raises OSError, or WireError for an invalid frame."""
+        """Return the sealed reply. Raises OSError, or WireError for an invalid frame."""
         with await self._connect(address) as sock:
             self._endpoint.counters.streams["opened"] += 1
             if not await _write_frame(self._endpoint, sock, messages):
@@ -141,7 +141,7 @@ class _Served:
 
 
 class StreamServer:
-    """The listening socket, and the streams that other nodes open."""
+    """Accepts the streams of other nodes, passes each request to the core, and writes the reply."""
 
     def __init__(self, endpoint: Endpoint, listener: socket.socket) -> None:
         self._endpoint = endpoint
@@ -158,7 +158,7 @@ class StreamServer:
         self._acceptor.close()
 
     def _admit(self, sock: socket.socket) -> None:
-        """Serve a stream. When too many are open, drop the one that has owed its request for the longest time."""
+        """Serve a stream. When too many are open, drop the oldest one whose request has not arrived."""
         if len(self._served) >= STREAMS_SERVED_MAX:
             self._endpoint.counters.streams["refused"] += 1
             owing = next((key for key, served in self._served.items() if not served.is_authentic), None)
@@ -181,7 +181,7 @@ class StreamServer:
         served.task.add_done_callback(close)
 
     async def _serve(self, stream_id: int, served: _Served) -> None:
-        """Read a frame, pass it to the core, and write the core's answer."""
+        """Read a frame, pass it to the core, and write the core's reply."""
         counters = self._endpoint.counters
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):

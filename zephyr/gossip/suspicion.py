@@ -1,6 +1,6 @@
-"""The time that a suspected member has to refute: Lifeguard's shrinking time-out.
+"""Lifeguard's dynamic suspicion time-out: the time that a suspected member has to refute.
 
-A node suspects a member that does not answer, and calls it dead when it does not refute within the time-out. The
+A node suspects a member that does not answer, and declares it dead when it does not refute within the time-out. The
 time-out starts at Max, because a lone accuser may be slow itself. Each member that confirms the suspicion shortens it:
 
     Min  = multiplier * max(1, log10 n) * interval        Max = 6 * Min
@@ -8,7 +8,7 @@ time-out starts at Max, because a lone accuser may be slow itself. Each member t
 
 C is the number of independent confirmations, and K = min(multiplier - 2, n - 2) is the number of expected ones. The
 formulas are Lifeguard's (Dadgar et al., arXiv 1707.00788, section IV-B). K is 0 when the cluster has no other member
-that could confirm. The time-out is Min then, because waiting for impossible confirmations would only delay the verdict.
+that could confirm. The time-out is Min then, because waiting for impossible confirmations would only delay detection.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zephyr.protocol.model import NodeId
 SUSPICION_MAX_FACTOR = 6
 """Max / Min, as in the paper: a lone accuser, which may be slow, waits this many times as long as a confirmed one."""
 ACCUSERS_MAX = 16
-"""Limit of accusers remembered for one suspicion, for people to read. K is smaller in every profile."""
+"""Limit of accusers remembered for one suspicion, for diagnostics. K is smaller in every profile."""
 
 
 def suspicion_min_s(multiplier: int, members: int, probe_interval_s: float) -> float:
@@ -45,7 +45,7 @@ def suspicion_timeout_s(min_s: float, confirmations: int, expected: int) -> floa
 
 
 class Suspicion:
-    """One node's suspicion of one life of one member."""
+    """One node's suspicion of one generation of one member."""
 
     __slots__ = ("_min_s", "accusers", "exit_deadline_s", "expected", "started_s")
 
@@ -67,7 +67,7 @@ class Suspicion:
 
     @property
     def deadline_s(self) -> float:
-        """Monotonic seconds at which this node calls the member dead, unless the member refutes."""
+        """Monotonic seconds at which this node declares the member dead, unless the member refutes."""
         confirmations = len(self.accusers) - 1
         deadline_s = self.started_s + suspicion_timeout_s(self._min_s, confirmations, self.expected)
         return deadline_s if self.exit_deadline_s is None else min(deadline_s, self.exit_deadline_s)

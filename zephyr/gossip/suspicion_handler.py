@@ -1,4 +1,8 @@
-"""What members say about each other: suspicions and deaths. `zephyr.gossip.swim` has the table of states."""
+"""Handles SWIM's suspect and dead messages, and declares a member dead when its suspicion times out.
+
+Unlike in SWIM, death is not final: a dead member is remembered, and can still refute. `zephyr.gossip.swim` has the
+table of states, and `zephyr.gossip.suspicion` computes the time-out.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from zephyr.protocol.gossip import (
 from zephyr.protocol.model import Address, Instant, NodeId
 
 SHOW_SUSPICION_SHARES = (0.5, 0.85)
-"""Shares of the shortest time-out at which a node shows its suspicion to the suspect and a few other members. A
+"""Shares of the shortest time-out at which a node resends the suspect message to the suspect and a few other members. A
 refutation misses a member in e^-8 of cases. That is frequent enough to matter for a slow member, which is suspected
 again and again."""
 
@@ -28,7 +32,7 @@ class SuspicionHandler:
     """Takes a member from alive through suspect to dead, keeps the evidence, and finally forgets the member."""
 
     def __init__(self, context: GossipContext, pings: PingHandler) -> None:
-        self.certificates = DeathCertificates()  # For people: gossip never reads them.
+        self.certificates = DeathCertificates()  # For operators: gossip never reads them.
         self.detections, self.detections_s = 0, 0.0
         """Number of deaths that this node learned of, and the sum of the times since it last heard each of these
         members."""
@@ -88,7 +92,7 @@ class SuspicionHandler:
         return confirmations_expected(self._pace.suspicion_multiplier, self._table.size)
 
     def _show_suspicion(self, argument: tuple[MemberEntry, Suspicion], _now: Instant) -> None:
-        """Show the accusation to the suspect and a few other members.
+        """Resend the suspect message to the suspect and a few other members.
 
         A member that knows of a refutation answers with it.
         """
@@ -96,9 +100,9 @@ class SuspicionHandler:
         if record.suspicion is not suspicion or self._own.is_leaving:
             return
         self._pings.ping(record)
-        accusation = record.accusation(self._own.member.id)
+        suspect_message = record.accusation(self._own.member.id)
         for other in self._table.some(HELPERS, record.member.id):
-            self._outbox.send(other.member.gossip, [accusation])
+            self._outbox.send(other.member.gossip, [suspect_message])
 
     def _confirm(self, record: MemberEntry, message: Suspect, now: Instant) -> None:
         suspicion = record.suspicion
@@ -109,7 +113,7 @@ class SuspicionHandler:
             self._outbox.spread(message.id, encode_message(message), now)
 
     def suspicion_due(self, record: MemberEntry, now: Instant) -> None:
-        """Call a suspect dead, unless it refuted or got more time."""
+        """Declare a suspect dead, unless it refuted or got more time."""
         suspicion = record.suspicion
         if suspicion is None or self._own.is_leaving:
             return
@@ -119,7 +123,7 @@ class SuspicionHandler:
         self.on_dead(Dead(record.member.id, record.member.epoch, record.incarnation, self._own.member.id), now)
 
     def _correct_sender(self, record: MemberEntry, packet: Packet | None, source: Address) -> None:
-        """Report to the sender of an accusation that the member has refuted it, or has left in good order."""
+        """Tell the sender of a suspect or dead message that the member has refuted it, or has left gracefully."""
         if packet is None or not source:
             return
         if record.state == "alive":
@@ -153,7 +157,7 @@ class SuspicionHandler:
         self._outbox.note(now, "member-dead", message.id, f"declared by {message.accuser}; {how}{suspected}")
 
     def _certify(self, record: MemberEntry, accuser: NodeId, now: Instant) -> None:
-        """Keep the evidence for this node's own verdict, or the name of the other node that declared the death."""
+        """Keep the evidence if this node declared the death, or else the name of the node that did."""
         suspicion = record.suspicion
         if accuser != self._own.member.id or suspicion is None or suspicion.deadline_s > now.monotonic_s:
             other = self._table.members.get(accuser)

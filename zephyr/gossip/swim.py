@@ -1,4 +1,6 @@
-"""Membership by gossip: SWIM with Lifeguard and exit evidence.
+"""The gossip state machine: SWIM with the Lifeguard extensions.
+
+It adds three things to the papers: generations, fast detection of exited processes, and phi accrual to order probes.
 
 `Swim` decides which members exist, which of them answer, and which are dead. It is a state machine without socket,
 clock or task: events and the time go in, effects come out. It does not decide which members own data
@@ -7,37 +9,38 @@ clock or task: events and the time go in, effects come out. It does not decide w
 Each node keeps one state for each other member:
 
     from                    cause                                                    to
-    unknown                 it or another member says that it is alive               alive
+    unknown                 an alive message about it arrives                        alive
     alive                   it did not answer this node or another member            suspect
     suspect                 it refutes                                               alive
     alive, suspect          its time to refute is over, here or at another member    dead
-    dead                    it refutes, or a later life of it appears                alive
-    alive, suspect, dead    it says goodbye                                          left
-    left                    a later life of it appears                               alive
+    dead                    it refutes, or a later generation appears                alive
+    alive, suspect, dead    it leaves gracefully                                     left
+    left                    a later generation appears                               alive
 
-The members find a death in four steps (Das et al., "SWIM", 2002, with the Lifeguard changes of arXiv 1707.00788):
+The members detect a death in four steps (Das et al., "SWIM", 2002, with the Lifeguard changes of arXiv 1707.00788):
 
 1. In each probe interval, a node pings one member, round robin over a shuffled list.
 2. When the member does not answer in time, the node asks three other members to ping it. The node also pings it by TCP,
    because blocked UDP is not a death.
-3. A member that still does not answer becomes *suspect*. All members receive the accusation, the suspect first. The
-   suspect refutes it by raising its incarnation.
+3. A member that still does not answer becomes *suspect*. All members receive the suspect message, the suspect first.
+   The suspect refutes it by raising its incarnation.
 4. A suspect that does not refute within the time-out (`zephyr.gossip.suspicion`) becomes *dead*.
 
 Two mechanisms change the time-outs:
 
-- *Local health* (0 healthy, 8 worst) says how slow this node itself may be. A higher value stretches the node's own
-  intervals and time-outs. The value grows with missing nacks, own refutations and event-loop lag. Each answered probe
-  lowers it.
-- *Exit evidence* shortens a suspicion, when two members see that the process has ended (`zephyr.gossip.exits`).
+- Lifeguard's local health (0 healthy, 8 worst) says how slow this node itself may be. A higher value stretches the
+  node's own intervals and time-outs. The value grows with missing nacks, own refutations and event-loop lag. Each
+  answered probe lowers it.
+- Exit evidence shortens a suspicion, when two members see that the process has exited (`zephyr.gossip.exits`).
 
-A *life* is one run of a process with a node id. Statements about an id are ordered by (boot epoch, incarnation): the
-boot epoch orders the lives, and the incarnation orders the statements about one life. A later life replaces the earlier
-one, unless both are running (`zephyr.gossip.id_conflicts`).
+A *generation* is one run of a process with a node id. Messages about an id are ordered by (epoch, incarnation): the
+epoch orders the generations, and the incarnation orders the messages about one generation. A later generation replaces
+the earlier one, unless both are running (`zephyr.gossip.id_conflicts`).
 
 Invariants, checked by the simulator:
 
-- The incarnation of a life never decreases. A member that left is never suspected, and that life stays left.
+- The incarnation of a generation never decreases. A member that left is never suspected, and that generation stays
+  left.
 - Phi, a late packet or a remote `dead` in a push-pull never makes a member dead. Such a `dead` only starts a suspicion,
   and never adds a member.
 - A constant in `zephyr.gossip` limits each queue and table.
@@ -121,7 +124,7 @@ class Swim:
     """The gossip state machine of one member.
 
     The caller passes each event to `handle`, and calls `poll` at the time that `deadline` returns. Each call returns
-    the effects that the caller must carry out.
+    the effects that the caller must execute.
     """
 
     def __init__(self, settings: Settings, member: Member, rng: random.Random, variant: Variant = LIFEGUARD) -> None:
@@ -135,7 +138,7 @@ class Swim:
         context = GossipContext(settings, pace, own, self._health, table, timers, outbox)
         self.id_conflicts = IdConflicts(context)
         self._versions = VersionFilter(context)
-        self._neighbors = ForeignClusters(outbox)
+        self._foreign_clusters = ForeignClusters(outbox)
         self._pings = variant.pings(context, self.id_conflicts)
         self._relays = variant.relays(context, self._pings)
         self._suspicion_handler = variant.suspicion_handler(context, self._pings)
@@ -143,7 +146,7 @@ class Swim:
         self._exits = ExitDetector(context, self._pings, self._suspicion_handler)
         self._alive_handler = AliveHandler(context, self._suspicion_handler, self.id_conflicts)
         self._push_pull = PushPull(
-            context, self._suspicion_handler, self._alive_handler, self.id_conflicts, self._neighbors
+            context, self._suspicion_handler, self._alive_handler, self.id_conflicts, self._foreign_clusters
         )
         self._discovery = Discovery(context, self.id_conflicts, rng)
         self._handlers, self._on_message = self._table_of_events(), self._table_of_messages()
@@ -159,7 +162,7 @@ class Swim:
 
     def handle(self, event: Any, now: Instant) -> list[Effect]:
         """Handle one event of `zephyr.protocol.events` that concerns gossip."""
-        if now.monotonic_s - self._timers.next_s > PAUSE_S:  # A pause must count before the packets that waited do.
+        if now.monotonic_s - self._timers.next_s > PAUSE_S:  # Account for a pause before the queued packets.
             self._on_pause(now.monotonic_s - self._timers.next_s, now)
         self._handlers[type(event)](event, now)
         return self._outbox.flush()
@@ -200,7 +203,7 @@ class Swim:
         return self._outbox.flush()
 
     def leave(self, now: Instant) -> list[Effect]:
-        """Say goodbye. Each member that receives the goodbye accepts it at once, and it is final."""
+        """Broadcast a graceful leave. Each member accepts it at once, and it is final for this generation."""
         if not self._own.is_leaving:
             self._own.is_leaving = True
             message = encode_message(Left(self._own.member.id, self._own.member.epoch, self._own.incarnation))
@@ -219,7 +222,7 @@ class Swim:
     def ping_all(
         self, now: Instant, *, silent: Iterable[NodeId] = (), among: Container[NodeId] | None = None
     ) -> list[Effect]:
-        """Ping the live members, or those `among` them, and the dead ones in `silent`. Statuses show the answers."""
+        """Ping the live members, or those `among` them, and the dead ones in `silent`. Statuses show the replies."""
         self._pings.ping_all(now, silent=silent, among=among)
         return self._outbox.flush()
 
@@ -261,7 +264,7 @@ class Swim:
     def phi(self, node_id: NodeId, now: Instant) -> float:
         """Return how surprising the silence of a member is.
 
-        The value orders members and is shown to people. It never leads to a verdict.
+        The value orders members and is shown to operators. It never makes a member suspect or dead.
         """
         record = self.table.members.get(node_id)
         return 0.0 if record is None else record.phi(now.monotonic_s - self._health.paused_s)
@@ -292,7 +295,7 @@ class Swim:
 
     @property
     def refutation_count(self) -> int:
-        """Number of accusations that this node has refuted."""
+        """Number of suspect, dead and exit messages that this node has refuted."""
         return self._own.refutation_count
 
     @property
@@ -302,7 +305,7 @@ class Swim:
 
     @property
     def slowness(self) -> float:
-        """1, or up to 9 while the event loop lags."""
+        """The factor by which deferrable work is slowed down: 1, or up to 9 while the event loop lags."""
         return self._health.slowness
 
     @property
@@ -343,7 +346,7 @@ class Swim:
     @property
     def joined_ids(self) -> dict[ClusterId, float]:
         """The other clusters that `--join` connected with this one, each with the time of the last contact."""
-        return self._neighbors.joined
+        return self._foreign_clusters.joined
 
     @property
     def size(self) -> int:
@@ -357,7 +360,7 @@ class Swim:
 
     @property
     def is_id_contested(self) -> bool:
-        """Whether this node is asking another life of its id for an answer, because that life may run elsewhere."""
+        """Whether this node is pinging another generation of its id, which may be running elsewhere."""
         return self.id_conflicts.asked is not None
 
     def check_invariants(self) -> None:
@@ -382,7 +385,7 @@ class Swim:
             LoopLagged: self._health.on_lag,
             PeerConnected: self._on_peer_connected,
             PeerDisconnected: self._exits.on_disconnected,
-            ForeignRefused: self._neighbors.on_refused,
+            ForeignRefused: self._foreign_clusters.on_refused,
             PeerRefused: self._exits.on_refused,
         }
 
@@ -424,11 +427,11 @@ class Swim:
                 self._outbox.effects.append(ReplyStream(event.stream_id, (self._push_pull.encoded(by_join=by_join),)))
                 return
             if type(message) is Ping and message.target == self._own.member.id:
-                for told in packet.messages:
-                    if type(told) in (Suspect, Dead, Left):  # TCP carries accusations where UDP is blocked.
-                        self._on_message[type(told)](told, packet, "", now)
-                    elif type(told) is Alive and self.id_conflicts.accepts(told.member, packet):
-                        self._alive_handler.on_alive(told, now)
+                for piggybacked in packet.messages:
+                    if type(piggybacked) in (Suspect, Dead, Left):  # TCP carries these messages where UDP is blocked.
+                        self._on_message[type(piggybacked)](piggybacked, packet, "", now)
+                    elif type(piggybacked) is Alive and self.id_conflicts.accepts(piggybacked.member, packet):
+                        self._alive_handler.on_alive(piggybacked, now)
                 self._outbox.effects.append(ReplyStream(event.stream_id, (self._pings.ack(message.sequence),)))
                 return
 
@@ -443,7 +446,7 @@ class Swim:
         """Count a packet as a heartbeat of its sender, whatever the packet says."""
         ids, own_ids = packet.cluster_ids, self._own.identity.ids
         if len(ids) > 1 and ids[0] not in own_ids and not set(ids).isdisjoint(own_ids):
-            self._neighbors.on_joined(ids[0], now)  # The sender has joined this cluster with another.
+            self._foreign_clusters.on_joined(ids[0], now)  # The sender has joined this cluster with another.
             self.table.change_count += 1
         record = self.table.members.get(packet.sender)
         if record is not None and record.member.epoch == packet.epoch:
@@ -455,17 +458,17 @@ class Swim:
             self._sync_with_later_generation(record, now)
 
     def _sync_with_later_generation(self, record: MemberEntry, now: Instant) -> None:
-        """Make a push-pull with a later life of a known member.
+        """Make a push-pull with a later generation of a known member.
 
-        This node learns its data, and the new life learns of the other members. It may have started without knowing
-        any.
+        This node learns its data, and the new generation learns of the other members. It may have started without
+        knowing any.
         """
         if now.monotonic_s >= record.later_generation_asked_s + INTRODUCE_RETRY_S and not self._own.is_leaving:
             record.later_generation_asked_s = now.monotonic_s
             self._outbox.sync_with(record.member.gossip)
 
     def _on_peer_connected(self, event: PeerConnected, _now: Instant) -> None:
-        """Drop exit evidence against a member that has connected, because its process lives."""
+        """Drop exit evidence against a member that has connected, because its process is running."""
         record = self.table.members.get(event.member.id)
         if record is not None and event.member.epoch >= record.member.epoch:
             record.clear_exit()
@@ -481,9 +484,9 @@ class Swim:
         self._exits.on_ack(message.sequence, packet.sender, now)
 
     def _on_exit(self, message: Exit, packet: Packet, now: Instant) -> None:
-        """Handle the testimony that a member exited. The sender of the packet must be alive or suspected."""
-        teller = self.table.members.get(packet.sender)
-        if teller is None or teller.live_index < 0 or teller.member.epoch != packet.epoch:
+        """Handle a report that a member exited. The sender of the packet must be alive or suspected."""
+        sender = self.table.members.get(packet.sender)
+        if sender is None or sender.live_index < 0 or sender.member.epoch != packet.epoch:
             return
         if message.id != self._own.member.id:
             self._exits.on_testimony(message, now)
@@ -491,10 +494,10 @@ class Swim:
             self._own.refute_exit(message, now)
 
     def _on_pause(self, gap_s: float, now: Instant) -> None:
-        """Move all timers by a pause of this process, so that no member is judged by that time.
+        """Move all timers by a pause of this process, so that the pause does not count as any member's silence.
 
         The local health also gets worse by one. During a pause of `DUPLICATE_TIMEOUT_S` or more, another process may
-        have taken its id. This node therefore continues as a later life than that process.
+        have taken its id. This node therefore continues as a later generation than that process.
         """
         self._health.paused_s += gap_s
         self._timers.shift(gap_s)

@@ -1,11 +1,11 @@
-"""The members that this node knows, and the order in which it probes them.
+"""SWIM's membership list, and the randomized round-robin order in which this node probes the members.
 
-The table holds one record for each other member. It chooses members at random, or round robin with the silent ones
-first. `zephyr.gossip.alive_handler` and `zephyr.gossip.suspicion_handler` decide what a record says.
+The table holds one entry for each other member. It chooses members at random, or round robin with the silent ones
+first. `zephyr.gossip.alive_handler` and `zephyr.gossip.suspicion_handler` update the entries.
 
 Invariants:
 
-- A record is in `live` exactly while its member is alive or suspected.
+- An entry is in `live` exactly while its member is alive or suspected.
 - Each round of probes reaches each live member once.
 """
 
@@ -35,7 +35,7 @@ ATTEMPTS_FACTOR = 4
 
 
 class MemberStatus:
-    """The part of a record that other packages may read. Times are monotonic seconds, and -inf means never."""
+    """The part of a `MemberEntry` that other packages may read. Times are monotonic seconds, and -inf means never."""
 
     __slots__ = (
         "exit_observers",
@@ -89,17 +89,17 @@ class MemberStatus:
 
     @property
     def has_ended(self) -> bool:
-        """Whether its process is known to have exited. A member that is merely silent may still serve others."""
+        """Whether the process is known to have exited. A member that is merely silent may still be serving."""
         return self.state == "left" or (self.state == "dead" and self.is_exit_seen)
 
 
 class MemberEntry(MemberStatus):
-    """This node's knowledge of one other member."""
+    """This node's state for one other member, including the bookkeeping that only gossip uses."""
 
     __slots__ = (
         "alive_message", "ended_epoch", "exit_sequence", "exit_testimony_s", "forget_armed", "greeting", "is_in_round",
-        "is_refused", "is_silent", "known_generation_asked_s", "later_generation_asked_s", "live_index", "refusals_ignored_until_s",
-        "suspicion",
+        "is_refused", "is_silent", "known_generation_asked_s", "later_generation_asked_s", "live_index",
+        "refusals_ignored_until_s", "suspicion",
     )  # fmt: skip
 
     def __init__(self, member: Member, incarnation: int, now_s: float) -> None:
@@ -115,15 +115,15 @@ class MemberEntry(MemberStatus):
         self.alive_message: bytes | None = None
         """The member's encoded `Alive`, or None after a change."""
         self.later_generation_asked_s = -inf
-        """Monotonic seconds at which this node last asked a later life of the member for its data."""
+        """Monotonic seconds at which this node last asked a later generation of the member for its data."""
         self.known_generation_asked_s = -inf
-        """Monotonic seconds at which this node last asked the known life for an answer, because a later life appeared
-        at another address."""
+        """Monotonic seconds at which this node last pinged the known generation, because a later generation appeared at
+        another address."""
         self.greeting = member
-        """The member as its last peer hello described it. That may be a life that gossip has not heard of yet."""
+        """The member as its last peer hello described it. That may be a generation that gossip has not heard of yet."""
         self.ended_epoch = -1
-        """Boot epoch of the life that this node knew when the member's connection ended without a goodbye. -1 when
-        there was none, or when this node had only just heard of that life."""
+        """Epoch of the generation that this node knew when the member's connection ended without a goodbye. -1 when
+        there was none, or when this node had only just heard of that generation."""
         self.refusals_ignored_until_s = -inf
         """Monotonic seconds until which refused connections do not count as exit evidence."""
         self.exit_testimony_s = -inf
@@ -131,7 +131,7 @@ class MemberEntry(MemberStatus):
         self.clear_exit()
 
     def learn_extensions(self, source: Member) -> bool:
-        """Take missing extensions from another description of the same life. Return whether they were new."""
+        """Take missing extensions from another description of the same generation. Return whether they were new."""
         if self.member.extensions or not source.extensions or source.epoch != self.member.epoch:
             return False
         self.member, self.alive_message = replace(self.member, extensions=source.extensions), None
@@ -151,17 +151,17 @@ class MemberEntry(MemberStatus):
 
     @property
     def has_exited_from_here(self) -> bool:
-        """Whether this node saw both signs of an ended process: a refused connection, and silence by UDP."""
+        """Whether this node saw both signs of an exited process: a refused connection, and silence by UDP."""
         return self.is_refused and self.is_silent
 
     def alive(self) -> bytes:
-        """Return the encoded statement that the member is alive."""
+        """Return the member's encoded alive message."""
         if self.alive_message is None:
             self.alive_message = encode_message(Alive(self.member, self.incarnation))
         return self.alive_message
 
     def accusation(self, me: NodeId) -> bytes:
-        """Return the encoded accusation of the node `me` against the member, which is not alive."""
+        """Return the encoded suspect, dead or left message that the node `me` sends about this member."""
         node_id, epoch = self.member.id, self.member.epoch
         if self.state == "dead":
             return encode_message(Dead(node_id, epoch, self.incarnation, me))
@@ -179,7 +179,7 @@ class MemberEntry(MemberStatus):
 
 
 class MemberTable:
-    """Records of the other members, by id."""
+    """Holds an entry for each other member, and chooses the targets of probes and gossip."""
 
     __slots__ = (
         "_phi_size",
@@ -226,7 +226,7 @@ class MemberTable:
         self._enlist(record)
 
     def move(self, record: MemberEntry) -> None:
-        """Put a record into `live` or take it out, depending on its state."""
+        """Put an entry into `live` or take it out, depending on its state."""
         is_live = record.state in ("alive", "suspect")
         if is_live and record.live_index < 0:
             self._enlist(record)

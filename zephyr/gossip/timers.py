@@ -15,7 +15,7 @@ from zephyr.protocol.model import Instant
 
 
 class Timers:
-    """Actions, each with the time at which it is due."""
+    """A heap of callbacks, ordered by the time at which each is due."""
 
     __slots__ = ("_heap", "_serial", "next_s")
 

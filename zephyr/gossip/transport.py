@@ -4,8 +4,8 @@ The transport carries sealed packets between the network and the core. Received 
 the core's effects say what to send. The transport decides how to convert addresses, how much to read at once, and when
 a stream has taken too long. It never decides what a message means, which member to ask, or when to ask again.
 
-The transport only counts a packet that the `Envelope` refuses. A sender that cannot seal packets therefore never gets
-an answer.
+The transport only counts a packet that the `Envelope` refuses. A sender that cannot seal packets therefore never gets a
+reply.
 
 Invariants:
 
@@ -48,7 +48,7 @@ CLOSE_TIMEOUT_S = 1.0
 
 
 class GossipTransport:
-    """Gossip's datagrams and streams of one node."""
+    """Connects the gossip machine to the network: executes its effects, and turns received packets into events."""
 
     def __init__(
         self, settings: Settings, envelope: Envelope, host: GossipHost, resolver: Resolver | None = None
@@ -109,7 +109,7 @@ class GossipTransport:
         await self._endpoint.resolver.close()
 
     def execute(self, effect: GossipEffect) -> None:
-        """Start to carry out an effect. `SendBroadcasts` goes over peer connections instead: see `seal_broadcasts`."""
+        """Start to execute an effect. `SendBroadcasts` goes over peer connections instead: see `seal_broadcasts`."""
         if not self._endpoint.stopping:
             self._execute[type(effect)](effect)
 

@@ -1,4 +1,4 @@
-"""Gossip's datagrams."""
+"""The UDP side of the gossip transport."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ IPV4_MAPPED = "::ffff:"
 
 
 class Datagrams:
-    """The UDP socket, and the conversions between its addresses and text."""
+    """Sends and receives on the UDP socket, and caches the conversions between socket addresses and text."""
 
     def __init__(self, endpoint: Endpoint, sock: socket.socket) -> None:
         self.address = _format(sock.getsockname())

@@ -1,4 +1,4 @@
-"""Members whose release does not know the cluster's version."""
+"""Gossip in a mixed-version cluster: handles members whose release does not support the cluster's version."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zephyr.protocol.identity import ClusterIdentity
 
 
 class VersionFilter:
-    """Decides whether to ignore such members, or to speak their version."""
+    """Decides whether to ignore an outdated member, or to fall back to its packet format."""
 
     def __init__(self, context: GossipContext) -> None:
         self._outdated: tuple[int, list[MemberEntry]] = (-1, [])
@@ -33,13 +33,13 @@ class VersionFilter:
             outdated = [record for record in records if record.member.version_max < features.GROWING_MESSAGES]
             self._outdated = self._table.change_count, outdated
         for record in self._outdated[1]:
-            # A dead one that was heard last needs an accusation that it can read, so that it can refute.
+            # A dead member that sent the latest packet needs a dead message that it can read, so that it can refute.
             if record.live_index >= 0 or record.since_s < record.heard_s == self._table.heard_s:
                 return replace(self._own.identity, version=1)
         return self._own.identity
 
     def is_from_outdated(self, packet: Packet) -> bool:
-        """Return whether the sender cannot read this cluster's packets. It would accuse every member."""
+        """Return whether the sender cannot read this cluster's packets. Such a sender would suspect every member."""
         if packet.cluster_ids:
             return False
         record = self._table.members.get(packet.sender)
@@ -49,7 +49,8 @@ class VersionFilter:
                 described.append(message.member)
             elif type(message) is Sync and message.entries:
                 described.append(message.entries[0].member)
-        life = packet.sender, packet.epoch
+        generation = packet.sender, packet.epoch
         return any(
-            (item.id, item.epoch) == life and item.version_max < self._own.identity.version_min for item in described
+            (item.id, item.epoch) == generation and item.version_max < self._own.identity.version_min
+            for item in described
         )
