@@ -1,7 +1,7 @@
-"""Which etcd cluster a starting node joins, when `--etcd` has several addresses. The module is pure.
+"""Decides which etcd cluster a starting node joins, when `--etcd` has several addresses. The module is pure.
 
-One of the addresses may belong to a stranger's etcd by now. The node therefore asks all of them, and the order of their
-answers plays no part. The first row that fits decides:
+One of the addresses may belong to an unrelated etcd cluster by now. The node therefore asks all of them, and the order
+of their responses plays no part. The first row that fits decides:
 
     who answers                     and                                            the node
     one etcd, at all addresses                                                     joins it
@@ -24,9 +24,9 @@ from typing import NamedTuple
 from zephyr.protocol.identity import ClusterId
 
 NAMELESS = 0
-"""The cluster id of a server that tells none, such as etcd's gRPC proxy with authentication."""
+"""The cluster id of a server that reports none, such as etcd's gRPC proxy with authentication."""
 SILENT_WAIT_S = 5.0
-"""Time from the first answers in which silent addresses, and the seeds, may still answer."""
+"""Time from the first responses in which silent addresses, and the seeds, may still answer."""
 
 
 class KnownRing(NamedTuple):
@@ -38,7 +38,7 @@ class KnownRing(NamedTuple):
 
 
 class StoredRing(NamedTuple):
-    """What an etcd has under the key of this cluster's ring."""
+    """The result of reading this cluster's ring key at one etcd address."""
 
     ring: ClusterId | None = None
     failure: str = ""
@@ -46,12 +46,12 @@ class StoredRing(NamedTuple):
 
 
 def is_unanimous(found: Mapping[str, int | str]) -> bool:
-    """Return whether all addresses answer, and none contradicts another. The choice then needs no holdings."""
+    """Return whether all addresses answer, and none contradicts another. No ring key then has to be read."""
     return len(named(found)) <= 1 and all(isinstance(result, int) for result in found.values())
 
 
 def named(found: Mapping[str, int | str]) -> set[int]:
-    """Return the ids of the etcd clusters that have told one."""
+    """Return the ids of the etcd clusters that have reported one."""
     return {result for result in found.values() if isinstance(result, int)} - {NAMELESS}
 
 
@@ -60,7 +60,8 @@ def choose(
 ) -> int | str:
     """Return the id of the etcd cluster to join, or why the node joins none.
 
-    `found` has the cluster id of each address, or why it has told none. `holdings` has the addresses that told one.
+    `found` has the cluster id of each address, or why it has reported none. `holdings` has the stored ring of each
+    address that reported an id.
     """
     ids = named(found) or {NAMELESS}
     if is_unanimous(found):
@@ -85,7 +86,7 @@ def choose(
 
 
 def _best(holdings: list[StoredRing]) -> StoredRing:
-    """Return what an etcd has. One member that can read is enough."""
+    """Return the most informative result among the members of one etcd cluster. One successful read is enough."""
     return min(holdings, key=lambda holding: (bool(holding.failure), holding.ring is None))
 
 

@@ -1,7 +1,7 @@
 """The etcd client: effects go in, calls go out over grpc.aio, and their results come back as events.
 
-The client carries out single calls with the generated stubs of python3-etcd3, and reports how each of them ended. It
-makes no decisions: `zephyr.etcd.lease` decides when to call and what an answer means.
+The client executes single calls with the generated stubs of python3-etcd3, and reports how each of them ended. It makes
+no decisions: `zephyr.etcd.lease` decides when to call and what a response means.
 
 All calls and the watch share one connection to one endpoint. The client replaces a connection that has failed, except
 after a timeout at a node that lags and knows no other address. The next connection goes to the next endpoint, and looks
@@ -9,9 +9,10 @@ up its address again. The client therefore finds an etcd that has moved, and nev
 looked up by `zephyr.system.dns`, because gRPC's own resolver finds nothing while DNS is silent. A call that is safe to
 repeat gets a second try at the next endpoint, within the same deadline.
 
-`zephyr.etcd.endpoints` chooses the endpoints. A new connection first asks which cluster answers, so another one gets
-neither a password nor a write. In the background, the client reads etcd's member list and surveys the addresses. With
-several addresses, no call goes out until a survey has settled which cluster to join (`zephyr.etcd.choice`).
+`zephyr.etcd.endpoints` chooses the endpoints. A new connection first asks which cluster answers, so a foreign cluster
+gets neither a password nor a write. In the background, the client reads etcd's member list and runs identity checks,
+which ask each address for its etcd cluster id. With several addresses, no call goes out until an identity check has
+settled which cluster to join (`zephyr.etcd.choice`).
 
 Calls carry the current token. When etcd refuses it, the client repeats the call with a new token, or without one where
 etcd says that authentication is off. Changes of users, roles or authentication therefore need no rules of their own.
@@ -84,9 +85,9 @@ from zephyr.system.tasks import Tasks, spawn
 KEYS_MAX = 4096
 """Limit of listed keys: 20 times those of 200 members and their marks. With more keys, another program writes there."""
 MESSAGE_BYTES_MAX = 32 << 20
-"""Limit of an answer: `KEYS_MAX` values of 4 KiB, and some room."""
+"""Limit of a response: `KEYS_MAX` values of 4 KiB, and some margin."""
 CALLS_MAX = 64
-"""Limit of calls under way. The core makes at most one call of each kind, and three that write."""
+"""Limit of calls in flight. The core makes at most one call of each kind, and three that write."""
 assert len(get_args(EtcdEffect)) + 2 < CALLS_MAX
 CONNECT_TIME_MS = 1000
 """Time that an address has to accept a connection, because a busy machine needs some. gRPC calls it the minimum
@@ -99,10 +100,10 @@ RETRY_PAUSE_MAX_S = 0.05
 """Longest random pause before the second try at another endpoint."""
 SURVEY_PERIOD_S = 5.0
 SURVEY_PAUSE_S = 0.5
-"""Time between two surveys, and the shortest such time while connections fail."""
+"""Time between two identity checks, and the shortest such time while connections fail."""
 SURVEY_IN_USE_S = 60.0
-"""Time between two surveys of the IP address in use, and of the only one while the node lags. A new connection rarely
-leads elsewhere, and costs etcd much more than a call."""
+"""Time between two identity checks of the IP address in use, and of the only one while the node lags. A new connection
+rarely leads elsewhere, and costs etcd much more than a call."""
 WATCH_METADATA = (("hasleader", "true"),)
 """An etcd member without a leader ends the stream. Without this metadata, it would keep the stream open and silent."""
 
@@ -153,11 +154,11 @@ class _EtcdConnection:
     cluster_id: int | None = None
     """The cluster that answers. None until the connection may be used."""
     trusted_until_s: float = 0.0
-    """Until then, a survey takes that id instead of opening another connection."""
+    """Until then, an identity check takes that id instead of opening another connection."""
 
 
 class EtcdClient:
-    """The adapter to etcd. It calls `emit` in the event loop, and never from within `execute`."""
+    """Executes etcd effects as gRPC calls. It calls `emit` in the event loop, and never from within `execute`."""
 
     def __init__(
         self,
@@ -269,7 +270,7 @@ class EtcdClient:
         return grpc.aio.secure_channel(target, credentials, options=[*options.items()])
 
     async def _admitted(self, deadline_s: float) -> _EtcdConnection:
-        """Return the current connection, once it is known to lead to the right cluster. All calls get theirs here."""
+        """Return the current connection, once it is known to lead to the right cluster. All calls go through here."""
         connection = self._connection
         if connection.channel is None:
             channel = await self._open(connection.address, deadline_s)
@@ -295,7 +296,8 @@ class EtcdClient:
     def _is_patient(self) -> bool:
         """Return whether a slow connection is kept, because this node lacks CPU time and has no other address to try.
 
-        A new one would cost it and etcd several more calls, and be as slow. gRPC's pings still end a dead one.
+        A new connection would cost this node and etcd several more calls, and be as slow. gRPC's pings still close a
+        dead connection.
         """
         return len({*self.endpoints.configured, *self.endpoints.candidates}) == 1 and self._is_lagging()
 
@@ -317,7 +319,7 @@ class EtcdClient:
                     await self._survey_wanted.wait()
             self._survey_wanted.clear()
             if self._is_patient() and monotonic_s() < self._surveyed_s + SURVEY_IN_USE_S:
-                continue  # The lease needs the time more.
+                continue  # Leave the CPU time to the lease's renewal.
             self._surveyed_s = monotonic_s()
             if self._connection.cluster_id and self.endpoints.cluster_id:
                 deadline_s = monotonic_s() + self._settings.etcd_timeout
@@ -330,8 +332,8 @@ class EtcdClient:
     async def _list_members(self, deadline_s: float, metadata: _Metadata) -> None:
         stub, before = stubs.ClusterStub((await self._admitted(deadline_s)).channel), self.endpoints.learned
         options = {"timeout": deadline_s - monotonic_s(), "metadata": metadata}
-        answer = await stub.MemberList(messages.MemberListRequest(), **options)
-        self.endpoints.learn(answer.header.cluster_id, (url for item in answer.members for url in item.clientURLs))
+        response = await stub.MemberList(messages.MemberListRequest(), **options)
+        self.endpoints.learn(response.header.cluster_id, (url for item in response.members for url in item.clientURLs))
         if self.endpoints.learned != before:
             log.info("etcd-members", learned=",".join(self.endpoints.learned) or "none")
 
@@ -349,34 +351,34 @@ class EtcdClient:
             self._reconnect(endpoints.usable[0], detail)
 
     async def _decide(self) -> None:
-        """Survey the addresses of a node that has not chosen its cluster yet."""
+        """Check the identity of each address, and choose the etcd cluster if that is possible yet."""
         endpoints = self.endpoints
         found = await self._identify_all(endpoints.configured)
         asked = [] if is_unanimous(found) else [address for address in found if isinstance(found[address], int)]
-        holdings = await asyncio.gather(*(self._holding(item, is_alone=len(named(found)) <= 1) for item in asked))
+        holdings = await asyncio.gather(*(self._stored_ring(item, is_alone=len(named(found)) <= 1) for item in asked))
         endpoints.decide(found, dict(zip(asked, holdings, strict=True)), self._knowledge(), monotonic_s())
         endpoints.on_surveyed(found)
         self._connection = _EtcdConnection(endpoints.usable[0])
 
-    async def _holding(self, address: str, *, is_alone: bool) -> StoredRing:
-        """Read the ring's key at an address. Of several clusters, one is a stranger, so none gets the password."""
+    async def _stored_ring(self, address: str, *, is_alone: bool) -> StoredRing:
+        """Read the ring's key at an address. Of several clusters, one is foreign, so none gets the password."""
         deadline_s = monotonic_s() + self._settings.etcd_timeout
         request = messages.RangeRequest(key=Keyspace(self._settings.cluster).ring)
         try:
             async with await self._open(address, deadline_s) as channel:
                 token = await self._new_token(channel, deadline_s) if is_alone and self._settings.etcd_user else ""
                 options = {"timeout": deadline_s - monotonic_s(), "metadata": _metadata(token)}
-                answer = await stubs.KVStub(channel).Range(request, **options)
+                response = await stubs.KVStub(channel).Range(request, **options)
         except grpc.aio.AioRpcError as error:
             is_foreign = _is_token_refused(error) and not self._settings.etcd_user and not is_alone
             return StoredRing() if is_foreign else StoredRing(failure=_reason(address, error))
         try:
-            return StoredRing(decode_record(answer.kvs[0].value).cluster_id if answer.kvs else None)
+            return StoredRing(decode_record(response.kvs[0].value).cluster_id if response.kvs else None)
         except (ValueError, RecursionError):
             return StoredRing(failure=f"{address}: its ring record cannot be read")
 
     async def _identify_all(self, addresses: tuple[str, ...]) -> dict[str, int | str]:
-        """Return the cluster id of each address, or why it tells none. New connections show what a restart finds."""
+        """Return the cluster id of each address, or why it gives none. New connections show what a restart finds."""
 
         async def identify(address: str) -> int | str:
             connection = self._connection
@@ -418,12 +420,12 @@ class EtcdClient:
         """Return a new token, or none where authentication is off."""
         request = messages.AuthenticateRequest(name=self._settings.etcd_user, password=self._settings.etcd_password)
         try:
-            answer = await stubs.AuthStub(channel).Authenticate(request, timeout=deadline_s - monotonic_s())
+            response = await stubs.AuthStub(channel).Authenticate(request, timeout=deadline_s - monotonic_s())
         except grpc.aio.AioRpcError as error:
             if "authentication is not enabled" not in (error.details() or ""):
                 raise
             return ""
-        return str(answer.token)
+        return str(response.token)
 
     # --- single calls ---------------------------------------------------------------------------------
 
@@ -468,16 +470,16 @@ class EtcdClient:
         channel, options = connection.channel, {"timeout": deadline_s - sent_s, "metadata": metadata}
         match effect:
             case ReadSnapshot():
-                answer = await self._list(connection, options, keys_only=False)
-                pairs = tuple(KeyValue(pair.key, pair.value, pair.mod_revision, pair.lease) for pair in answer.kvs)
-                return EtcdSnapshotRead(answer.header.revision, pairs)
+                response = await self._list(connection, options, keys_only=False)
+                pairs = tuple(KeyValue(pair.key, pair.value, pair.mod_revision, pair.lease) for pair in response.kvs)
+                return EtcdSnapshotRead(response.header.revision, pairs)
             case CheckKeys():
-                answer = await self._list(connection, options, keys_only=True)
-                keys = tuple((pair.key, pair.mod_revision) for pair in answer.kvs)
-                return EtcdKeysChecked(answer.header.revision, keys)
+                response = await self._list(connection, options, keys_only=True)
+                keys = tuple((pair.key, pair.mod_revision) for pair in response.kvs)
+                return EtcdKeysChecked(response.header.revision, keys)
             case GrantLease(ttl_s):
-                answer = await stubs.LeaseStub(channel).LeaseGrant(messages.LeaseGrantRequest(TTL=ttl_s), **options)
-                return LeaseGranted(answer.ID, answer.TTL, sent_s)
+                response = await stubs.LeaseStub(channel).LeaseGrant(messages.LeaseGrantRequest(TTL=ttl_s), **options)
+                return LeaseGranted(response.ID, response.TTL, sent_s)
             case KeepLeaseAlive(lease_id):
                 return LeaseKeptAlive(lease_id, await self._keep_alive(channel, options, lease_id), sent_s)
             case RevokeLease(lease_id):
@@ -492,34 +494,34 @@ class EtcdClient:
         request = messages.RangeRequest(
             key=self._range_start, range_end=self._range_end, limit=KEYS_MAX, keys_only=keys_only
         )
-        answer = await stubs.KVStub(connection.channel).Range(request, **options)
-        if connection.cluster_id not in (NAMELESS, answer.header.cluster_id) and self.endpoints.cluster_id:
+        response = await stubs.KVStub(connection.channel).Range(request, **options)
+        if connection.cluster_id not in (NAMELESS, response.header.cluster_id) and self.endpoints.cluster_id:
             # gRPC replaces a connection that ends between two calls, and does not say so.
             raise _rpc_error(grpc.StatusCode.UNAVAILABLE, "another etcd cluster answers")
-        if answer.more:
+        if response.more:
             reason = f"more than {KEYS_MAX} keys under {self._range_start!r}: another program writes there too"
             raise EtcdError(reason, definite=True)
-        return answer
+        return response
 
     async def _keep_alive(self, channel: grpc.aio.Channel, options: dict[str, Any], lease_id: int) -> int:
         """Renew the lease once, and return its time to live: 0 for an unknown lease.
 
-        etcd has only a stream for this purpose. The client closes it after the answer, and neither sooner nor later.
-        etcd's gRPC proxy drops the answer on a half-closed stream, and renews the lease by itself on an open one.
+        etcd has only a stream for this purpose. The client closes it after the response, and neither sooner nor later.
+        etcd's gRPC proxy drops the response on a half-closed stream, and renews the lease by itself on an open one.
         """
         call = stubs.LeaseStub(channel).LeaseKeepAlive(**options)
         try:
             with contextlib.suppress(asyncio.InvalidStateError):  # The call has ended, and `read` tells why.
                 await call.write(messages.LeaseKeepAliveRequest(ID=lease_id))
-            answer = await call.read()
+            response = await call.read()
             with contextlib.suppress(grpc.aio.InternalError):  # The call has ended since, perhaps at its deadline.
                 await call.done_writing()
             await call.code()  # etcd's metrics count a cancelled stream as a failed request.
         finally:
             call.cancel()
-        if answer is grpc.aio.EOF:
+        if response is grpc.aio.EOF:
             raise EtcdError("etcd ended the keep-alive without an answer")
-        return int(answer.TTL)
+        return int(response.TTL)
 
     async def _revoke(self, channel: grpc.aio.Channel, options: dict[str, Any], lease_id: int) -> None:
         try:
@@ -537,8 +539,8 @@ class EtcdClient:
         )
         put = messages.PutRequest(key=effect.key, value=effect.value, lease=effect.lease_id)
         request = messages.TxnRequest(compare=[unchanged], success=[messages.RequestOp(request_put=put)])
-        answer = await stubs.KVStub(channel).Txn(request, **options)
-        return EtcdTransactionDone(effect.tag, answer.succeeded, answer.header.revision)
+        response = await stubs.KVStub(channel).Txn(request, **options)
+        return EtcdTransactionDone(effect.tag, response.succeeded, response.header.revision)
 
     # --- the watch ------------------------------------------------------------------------------------
 
@@ -567,22 +569,22 @@ class EtcdClient:
         call = stubs.WatchStub(channel).Watch(metadata=(*WATCH_METADATA, *metadata))
         try:
             await call.write(messages.WatchRequest(create_request=create))
-            async for answer in call:
-                if answer.canceled:
-                    if answer.compact_revision:
-                        return f"compacted at revision {answer.compact_revision}"
-                    if answer.created:
+            async for response in call:
+                if response.canceled:
+                    if response.compact_revision:
+                        return f"compacted at revision {response.compact_revision}"
+                    if response.created:
                         # etcd refused the watch. Before 3.5.5, it says "permission denied" even when the token is the
                         # cause.
-                        raise _rpc_error(grpc.StatusCode.UNAUTHENTICATED, answer.cancel_reason.rpartition(" = ")[2])
-                    return answer.cancel_reason or "etcd canceled the watch"
-                self._emit_changes(effect.watch_id, answer.events)
+                        raise _rpc_error(grpc.StatusCode.UNAUTHENTICATED, response.cancel_reason.rpartition(" = ")[2])
+                    return response.cancel_reason or "etcd canceled the watch"
+                self._emit_changes(effect.watch_id, response.events)
         finally:
             call.cancel()
         return "etcd ended the stream"
 
     def _emit_changes(self, watch_id: int, events: Any) -> None:
-        """Group the events of one answer by revision. An answer may have several revisions, each of them complete."""
+        """Group the events of a response by revision. It may have several revisions, each of them complete."""
         by_revision: dict[int, list[KeyChange]] = {}
         for event in events:
             pair = event.kv
@@ -615,14 +617,14 @@ async def _identify(channel: grpc.aio.Channel, deadline_s: float) -> int:
 async def _id_by(
     ask: Callable[[grpc.aio.Channel, float], Awaitable[Any]], channel: grpc.aio.Channel, deadline_s: float
 ) -> int | None:
-    """Return the cluster id in the answer to a question, or None if the question is refused."""
+    """Return the cluster id in the response to a request, or None if the request is refused."""
     try:
-        answer = await ask(channel, deadline_s - monotonic_s())
+        response = await ask(channel, deadline_s - monotonic_s())
     except grpc.aio.AioRpcError as error:
         if _is_endpoint_at_fault(error):
             raise
         return None
-    return NAMELESS if answer is grpc.aio.EOF else int(answer.header.cluster_id)
+    return NAMELESS if response is grpc.aio.EOF else int(response.header.cluster_id)
 
 
 async def _ask_for_members(channel: grpc.aio.Channel, timeout_s: float) -> Any:
@@ -645,12 +647,12 @@ async def _ask_for_watch(channel: grpc.aio.Channel, timeout_s: float) -> Any:
 
 
 def _is_endpoint_at_fault(error: grpc.aio.AioRpcError) -> bool:
-    return error.code() in _ELSEWHERE or any(words in (error.details() or "") for words in _CANNOT_SERVE)
+    return error.code() in _ELSEWHERE or any(fragment in (error.details() or "") for fragment in _CANNOT_SERVE)
 
 
 def _is_token_refused(error: grpc.aio.AioRpcError) -> bool:
     details = error.details() or ""
-    return error.code() is grpc.StatusCode.UNAUTHENTICATED or any(words in details for words in _TOKEN_REFUSED)
+    return error.code() is grpc.StatusCode.UNAUTHENTICATED or any(fragment in details for fragment in _TOKEN_REFUSED)
 
 
 def _rpc_error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
@@ -660,10 +662,10 @@ def _rpc_error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
 
 
 def _reason(endpoint: str, error: grpc.aio.AioRpcError) -> str:
-    """Return the reason of a failure in one short line, for people."""
+    """Return the reason of a failure in one short line, for operators."""
     code, details = error.code(), (error.details() or "").strip().removesuffix(": OK")
-    for words, explanation in _EXPLANATIONS.items():
-        if words in details:
+    for fragment, explanation in _EXPLANATIONS.items():
+        if fragment in details:
             return f"{endpoint}: {explanation}"
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return f"{endpoint}: no answer in time"

@@ -1,18 +1,18 @@
-"""Which etcd cluster a node belongs to, and at which address it asks next. The module is pure.
+"""Endpoint discovery and failover: tracks this node's etcd cluster, and the address to use next. The module is pure.
 
-*Configured* addresses come from `--etcd`, and *learned* ones from the member list of the known cluster. At the
-start, `zephyr.etcd.choice` decides which cluster is the known one. Later, an address is used by this table:
+Configured addresses come from `--etcd`, and learned ones from the member list of the known cluster. At the start,
+`zephyr.etcd.choice` decides which cluster is the known one. Later, an address is used by this table:
 
     who answers there    configured                                         learned
-    the known cluster    yes                                                after the configured ones, once surveyed
+    the known cluster    yes                                                after the configured ones, once checked
     another cluster      once no member of the known one answers any more   never
     a nameless proxy     yes                                                never
 
-A cluster that has answered beside the known one is no successor of it. If the node has had to accept one, it returns as
-soon as the earlier one answers again.
+A cluster that has answered at the same time as the known one is not its successor. If the node has had to accept such a
+cluster, it switches back as soon as the earlier one answers again.
 
-A *survey* asks addresses for the id of their cluster. Calls therefore never wait for an advertised address that this
-node cannot reach.
+An identity check (`survey` in method names) asks addresses for the id of their cluster. Calls therefore never
+wait for an advertised address that this node cannot reach.
 """
 
 from __future__ import annotations
@@ -29,13 +29,14 @@ from zephyr.text.readers import format_address
 LEARNED_MAX = 32
 """Limit of learned addresses. etcd advises at most seven members, and each may advertise several."""
 SURVEYS_BEFORE_CHANGE = 2
-"""So many surveys in a row must miss the known cluster. A single one may coincide with the end of a network fault."""
+"""So many identity checks in a row must miss the known cluster. A single one may coincide with the end of a network
+fault."""
 
 _HOST = re.compile(r"[a-z0-9._:-]{1,253}")
 
 
 class Endpoints:
-    """The addresses of etcd, and what is known about them."""
+    """Ranks etcd's addresses for failover, and rejects those at which another etcd cluster answers."""
 
     def __init__(self, settings: Settings, first: int) -> None:
         """`first` is the index of the configured address to begin with."""
@@ -53,21 +54,21 @@ class Endpoints:
         self._named: dict[str, int] = {}
         """The cluster that each configured address named when it was last asked."""
         self._spares: tuple[str, ...] = ()
-        """The learned addresses at which the last survey found the known cluster."""
+        """The learned addresses at which the last identity check found the known cluster."""
         self._failed: set[str] = set()
         """The addresses at which calls have failed since the last success."""
         self._misses = 0
         self._strangers: set[int] = set()
-        """The other clusters of the last survey that found the known one."""
+        """The other clusters of the last identity check that found the known one."""
         self._displaced: tuple[int, tuple[str, ...]] | None = None
-        """The id and the learned addresses of the cluster that one of those has replaced."""
+        """The id and the learned addresses of the cluster that one of `_strangers` has replaced."""
         self._local_ports = {address.rpartition(":")[2] for address in self.configured if _is_local(address)}
         self._is_on_this_machine = False
         """Whether a member has advertised one of those ports. Otherwise they may be a tunnel, or a container's."""
 
     @property
     def candidates(self) -> tuple[str, ...]:
-        """The addresses that a survey asks after the configured ones."""
+        """The addresses that an identity check asks after the configured ones."""
         return tuple({*self.learned, *(self._displaced[1] if self._displaced else ())})
 
     @property
@@ -84,15 +85,15 @@ class Endpoints:
         """Return a line for each configured address at which another cluster answers."""
         if self.cluster_id == NAMELESS:
             parts = ", ".join(f"{address} is {item:x}" for address, item in sorted(self._named.items()))
-            is_told = bool(self.undecided) or len(named(self._named)) <= 1
-            return [] if is_told else [f"--etcd names different etcd clusters ({parts}); correct --etcd"]
+            needs_no_warning = bool(self.undecided) or len(named(self._named)) <= 1
+            return [] if needs_no_warning else [f"--etcd names different etcd clusters ({parts}); correct --etcd"]
         objections = (self._objection(address, item) for address, item in sorted(self._named.items()))
         return [f"--etcd names {objection}; correct --etcd" for objection in objections if objection]
 
     def decide(
         self, found: Mapping[str, int | str], holdings: Mapping[str, StoredRing], knowledge: KnownRing, now_s: float
     ) -> None:
-        """Choose the known cluster by a survey of the configured addresses, if that is possible yet."""
+        """Choose the known cluster by an identity check of the configured addresses, if that is possible yet."""
         if any(isinstance(result, int) for result in found.values()):
             self._first_answer_s = min(self._first_answer_s, now_s)
         choice = choose(found, holdings, knowledge, now_s - self._first_answer_s)
@@ -127,12 +128,12 @@ class Endpoints:
         return f"{address}: another etcd cluster answers ({cluster_id:x}, not {self.cluster_id:x})"
 
     def learn(self, cluster_id: int, urls: Iterable[str]) -> None:
-        """Take the client URLs of a cluster's members."""
+        """Record the client URLs of a cluster's members."""
         if cluster_id == self.cluster_id != NAMELESS:
             addresses = {self._safe_address(url) for url in urls} - {""}
             local = {address for address in addresses if _is_local(address)}
             self._is_on_this_machine |= any(address.rpartition(":")[2] in self._local_ports for address in local)
-            if not self._is_on_this_machine:  # They mean another machine. An etcd here may even have the same id.
+            if not self._is_on_this_machine:  # They refer to another machine. A local etcd may have the same id.
                 addresses -= local
             self.learned = tuple(sorted(addresses.difference(self.configured))[:LEARNED_MAX])
 
@@ -151,11 +152,11 @@ class Endpoints:
         return "" if leaves_machine and settings.etcd_password and not settings.etcd_tls else address
 
     def needs_spares(self, found: Mapping[str, int | str]) -> bool:
-        """Return whether a survey with these results for the configured addresses must go on to `candidates`."""
+        """Return whether an identity check must go on to `candidates`, given the configured addresses' results."""
         return bool(self._failed or self._displaced) or any(result != self.cluster_id for result in found.values())
 
     def on_surveyed(self, found: Mapping[str, int | str]) -> None:
-        """Take the cluster id of each surveyed address, or the reason why it has told none."""
+        """Record the cluster id of each checked address, or the reason why it has reported none."""
         ids = {address: result for address, result in found.items() if isinstance(result, int)}
         self._named = {address: ids[address] for address in self.configured if ids.get(address, NAMELESS) != NAMELESS}
         others = list(self._named.values())

@@ -1,15 +1,15 @@
-"""This node's registration in etcd, and its copy of what etcd says about the cluster.
+"""The etcd state machine: registers this node under a lease, and mirrors the cluster's keys.
 
-Each node has a *lease* in etcd, and writes its *registration* under this lease. When a node dies, its lease ends and
-etcd deletes the registration. One more key has the ring's record. Each node reads all these keys once and then watches
-them, so it has a copy of the registrations and of the record.
+Each node has a lease in etcd, and writes its registration under this lease. When a node dies, its lease expires and
+etcd deletes the registration. One more key has the ring record. Each node reads all these keys once and then watches
+them, so it has a mirror of the registrations and of the record.
 
-`EtcdMembership` is a pure state machine that joins the two halves, `zephyr.etcd.session` and `zephyr.etcd.mirror`. It
-also writes proposed ring records, and tracks whether etcd is reachable. It does not decide which members own data
-(`zephyr.membership` does).
+`EtcdMembership` is a pure state machine that joins the two halves, `zephyr.etcd.session`, which renews the lease, and
+`zephyr.etcd.mirror`. It also writes proposed ring records, and tracks whether etcd is reachable. It does not decide
+which members own data (`zephyr.membership` does).
 
-An etcd that is out of space or read-only refuses to write, but answers all other calls. It counts as reachable.
-A node may have nothing more to write after a refusal, so it *probes* with a write that cannot take effect.
+An etcd that is out of space or read-only refuses to write, but answers all other calls. It counts as reachable. A node
+may have nothing more to write after a refusal, so it probes with a write that cannot take effect.
 """
 
 from __future__ import annotations
@@ -52,14 +52,14 @@ NO_REVISION = -1
 LEAVE_MAX_S = 1.0
 """Time that a leaving node waits for etcd. If etcd does not answer, the lease still ends after its TTL."""
 SILENCE_MIN_S = 4.0
-"""Shortest time after which gossip calls a silent member dead: one probe interval and the shortest suspicion."""
+"""Shortest time after which gossip declares a silent member dead: one probe interval and the shortest suspicion."""
 
 
 def confirmed_for_s(settings: Settings) -> float:
-    """Return for how long a comparison with etcd confirms the ring.
+    """Return for how long a comparison with etcd confirms the ring, and so extends the ownership lease.
 
-    No member is removed within this time after a comparison. Gossip first needs `SILENCE_MIN_S` to call a member dead,
-    and `evict_after` must pass after that.
+    No member is removed within this time after a comparison. Gossip first needs `SILENCE_MIN_S` to declare a member
+    dead, and `evict_after` must pass after that.
     """
     return min(settings.lease_ttl * 2 / 3, SILENCE_MIN_S + settings.evict_after)
 
@@ -67,16 +67,16 @@ def confirmed_for_s(settings: Settings) -> float:
 def absent_max_s(settings: Settings) -> float:
     """Return for how long a member keeps its place in the ring while it is neither registered nor heard.
 
-    A living member registers again within a lease, because it compares its copy with etcd more often. Gossip hears a
+    A living member registers again within a lease, because it compares its mirror with etcd more often. Gossip hears a
     living member that is cut off from etcd.
     """
     return min(settings.lease_ttl, settings.unknown_timeout)
 
 
 class EtcdMembership:
-    """This node's side of etcd: its registration, its lease, and its copy of the keys.
+    """Keeps this node registered and its mirror current, and writes the ring records that it proposes.
 
-    The caller passes in the events and carries out the effects. `deadline` returns the time of the next `poll`.
+    The caller passes in the events and executes the effects. `deadline` returns the time of the next `poll`.
     """
 
     def __init__(self, settings: Settings, member: Member, rng: random.Random, now: Instant) -> None:
@@ -114,12 +114,12 @@ class EtcdMembership:
 
     @property
     def revision(self) -> int:
-        """Revision of the copy."""
+        """Revision of the mirror."""
         return self.mirror.revision
 
     @property
     def verified_sent_s(self) -> float:
-        """Monotonic second at which this node sent the last call that confirmed its copy."""
+        """Monotonic second at which this node sent the last call that confirmed its mirror."""
         return self.mirror.verified_sent_s
 
     @property
@@ -129,17 +129,17 @@ class EtcdMembership:
 
     @property
     def lease_deadline_s(self) -> float | None:
-        """Monotonic second until which the lease certainly lives; None without a lease."""
+        """Monotonic second until which the lease is certainly valid; None without a lease."""
         return self.session.lease_deadline_s
 
     @property
     def reachable(self) -> bool:
-        """Whether etcd answered the last call and the copy is synced."""
+        """Whether etcd answered the last call and the mirror is synced."""
         return self._reason_since_s is None
 
     @property
     def is_renewing(self) -> bool:
-        """Whether a call to get or keep the lease is under way, and etcd is expected to answer it."""
+        """Whether a call to get or keep the lease is in flight, and etcd is expected to answer it."""
         session = self.session
         return self.reachable and (
             session.keep_alive.in_flight or session.grant.in_flight or session.register.in_flight
@@ -147,12 +147,12 @@ class EtcdMembership:
 
     @property
     def is_calling(self) -> bool:
-        """Whether any call is under way."""
-        return any(retried.in_flight for retried in self._duties())
+        """Whether any call is in flight."""
+        return any(retried.in_flight for retried in self._retried_calls())
 
     @property
     def ring_version(self) -> RingVersion:
-        """Version of the ring's record in etcd; `NO_RING` without a readable one."""
+        """Version of the ring record in etcd; `NO_RING` without a readable one."""
         return version_of(self.record)
 
     @property
@@ -161,7 +161,7 @@ class EtcdMembership:
         return not self.listed and self._reason == REASON_AT_START
 
     def status(self) -> EtcdStatus:
-        """Return the state of this node's contact with etcd, for views and pages."""
+        """Return the state of this node's contact with etcd, for views and admin endpoints."""
         if not self.reachable:
             return EtcdStatus("unreachable", self._reason)
         reason = f"etcd refuses to write: {self.refusal}" if self.refusal else str(self.mirror.newer or "")
@@ -169,10 +169,10 @@ class EtcdMembership:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has something to do."""
-        due_s = min((retried.due_s for retried in self._duties() if not retried.in_flight), default=inf)
+        due_s = min((retried.due_s for retried in self._retried_calls() if not retried.in_flight), default=inf)
         return min(due_s, self._leave_deadline_s)
 
-    def _duties(self) -> tuple[RetriedCall, ...]:
+    def _retried_calls(self) -> tuple[RetriedCall, ...]:
         return (
             self.mirror.snapshot,
             self.mirror.check,
@@ -194,7 +194,8 @@ class EtcdMembership:
     def announce(self, member: Member, now: Instant, silent_generations: tuple[int, ...] = ()) -> list[Effect]:
         """Register this node with its new state, address, weight, zone or epoch.
 
-        `silent_generations` has the epochs of other lives of its id that did not answer when gossip asked them.
+        `silent_generations` has the epochs of other generations of this node's id that did not answer when gossip asked
+        them.
         """
         if (
             member is self.session.member or member == self.session.member
@@ -210,9 +211,9 @@ class EtcdMembership:
         return self._plan(now)
 
     def propose(self, record: RingRecord, now: Instant) -> list[Effect]:
-        """Write the ring's next record, unless another record has been written since the last one known here.
+        """Write the next ring record, unless another record has been written since the last one known here.
 
-        The watch reports the result. While an earlier proposal is under way, this one waits for the reply, because the
+        The watch reports the result. While an earlier proposal is in flight, this one waits for the reply, because the
         watch may report the earlier record first.
         """
         if not self.mirror.is_synced or self.mirror.newer is not None:
@@ -222,12 +223,12 @@ class EtcdMembership:
         return [note(now, "ring-proposed", "", str(record)), *self.poll(now)]
 
     def verify(self, now: Instant) -> None:
-        """Renew the lease and check the copy as soon as possible, because this process was paused."""
+        """Renew the lease and check the mirror as soon as possible, because this process was paused."""
         self.session.renew(now)
         self.request_check(now)
 
     def request_check(self, now: Instant) -> None:
-        """Check the copy soon, because another member's view differs from this node's."""
+        """Check the mirror soon, because another member's view differs from this node's."""
         self.mirror.request_check(now)
 
     def leave(self, now: Instant) -> list[Effect]:
@@ -240,7 +241,7 @@ class EtcdMembership:
     # --- results of calls ---------------------------------------------------------------------------
 
     def on_snapshot(self, event: EtcdSnapshotRead, now: Instant) -> list[Effect]:
-        """Replace the copy with a full listing, and watch the keys from that revision on."""
+        """Replace the mirror with a full listing, and watch the keys from that revision on."""
         if not self.listed and (reason := self._objection_to_start(event)):
             return [Stop(1, reason)]
         effects = self.mirror.on_snapshot(event, now)
@@ -278,7 +279,7 @@ class EtcdMembership:
         return [note(now, "etcd-watch-ended", "", f"{event.reason}; listing again"), *self._plan(now)]
 
     def on_checked(self, event: EtcdKeysChecked, now: Instant) -> list[Effect]:
-        """Compare a linearizable listing of the keys with the copy."""
+        """Compare a linearizable listing of the keys with the mirror."""
         notes = self._reached(now)
         self.mirror.on_checked(event, now)
         return [*notes, *self._plan(now)]
@@ -290,14 +291,14 @@ class EtcdMembership:
         return [*self._reached(now), *self._plan(now)]
 
     def on_kept_alive(self, event: LeaseKeptAlive, now: Instant) -> list[Effect]:
-        """Record how long the lease lives, or that etcd no longer knows it."""
+        """Record the lease's new expiry, or that etcd no longer knows it."""
         self.session.keep_alive.succeed()
         if event.lease_id != self.session.lease_id or self._leaving:  # This node has given that lease up.
             return self._plan(now)
         return [*self._reached(now), *self.session.on_kept_alive(event, now), *self._plan(now)]
 
     def on_transacted(self, event: EtcdTransactionDone, now: Instant) -> list[Effect]:
-        """Handle the result of a write: of this node's registration, of the ring's record, or of a probe."""
+        """Handle the result of a write: of this node's registration, of the ring record, or of a probe."""
         notes = self._reached(now)
         self._accepted()
         if event.tag == "probe":
@@ -347,9 +348,9 @@ class EtcdMembership:
         return [*notes, *self._plan(now)]
 
     def _refused(self, retried: RetriedCall, reason: str, now: Instant) -> list[Effect]:
-        """Handle an answer in which etcd refuses to write.
+        """Handle a response in which etcd refuses to write.
 
-        The lease may have ended, or etcd may have no space left.
+        The lease may have expired, or etcd may have no space left.
         """
         if retried is self.session.register:
             self.session.on_registration_refused(now)
@@ -388,7 +389,7 @@ class EtcdMembership:
         """Decide which calls are needed now, then start those that are due."""
         at_s = now.monotonic_s
         if self.left:
-            for retried in self._duties():
+            for retried in self._retried_calls():
                 if retried is not self._propose:  # The last members that leave still take themselves out of the ring.
                     retried.cancel()
             self._leave_deadline_s = inf
@@ -429,7 +430,7 @@ class EtcdMembership:
                 return None  # A watch can end, but not fail.
 
     def _reached(self, now: Instant) -> list[Effect]:
-        """Record that etcd is reachable again, once the copy is synced."""
+        """Record that etcd is reachable again, once the mirror is synced."""
         if self._reason_since_s is None or not self.mirror.is_synced:
             return []
         away_s = now.monotonic_s - self._reason_since_s

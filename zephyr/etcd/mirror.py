@@ -1,18 +1,20 @@
-"""This node's copy of the cluster's keys in etcd: the registrations and the ring record.
+"""A local mirror of the cluster's keys in etcd: the registrations and the ring record.
+
+It uses list and watch, like a Kubernetes informer, and adds a periodic check that detects a wiped or restored etcd:
 
     snapshot      list all keys with their values, then watch them from that revision on
-    check         list all keys without values, and compare them with the copy
+    check         list all keys without values, and compare them with the mirror
 
-The copy is *synced* after a snapshot. It is no longer synced when the watch ends, a check finds a difference, the lease
+The mirror is synced after a snapshot. It is no longer synced when the watch ends, a check finds a difference, the lease
 is lost, or another process has changed the registration. The node then makes a new snapshot.
 
-The copy stays correct by these rules. All but the first follow from the behaviour of a real etcd:
+The mirror stays correct by these rules. All but the first follow from the behaviour of a real etcd:
 
-- Only an answer of etcd removes a registration. The copy stays as it is while etcd is silent.
+- Only a response of etcd removes a registration. The mirror stays as it is while etcd is silent.
 - The watch cannot notice that etcd was wiped: a watch from a future revision is accepted, and stays silent. At least
-  every third of a TTL, a check therefore compares one linearizable listing of the keys with the copy.
+  every third of a TTL, a check therefore compares one linearizable listing of the keys with the mirror.
 - A revision below one that this node knew *before it sent the call* means that etcd was wiped or restored. A revision
-  that arrived during the call proves nothing, because answers can overtake each other.
+  that arrived during the call proves nothing, because responses can overtake each other.
 """
 
 from __future__ import annotations
@@ -44,21 +46,21 @@ LEASE_ENDED = "its lease ended"
 
 
 class EtcdMirror:
-    """The copy, and the calls that keep it current."""
+    """Holds the mirrored keys, and schedules the snapshots and checks that keep them current."""
 
     def __init__(self, keyspace: Keyspace, check_interval_s: float) -> None:
         self.keyspace = keyspace
         self.registrations: dict[NodeId, Registration] = {}
         """Registrations by node id, as etcd last reported them. They stay while etcd is silent."""
         self.record: RingRecord | None = None
-        """The ring's record in etcd. None: etcd has none, or an unreadable one."""
+        """The ring record in etcd. None: etcd has none, or an unreadable one."""
         self.newer: NewerRecordError | None = None
         """Set while etcd holds a record of a newer release."""
         self.revision = 0
         self.wiped_s = -inf
         """Monotonic second at which this node saw that etcd had lost data. Members need time to register again."""
         self.verified_sent_s = -inf
-        """Monotonic seconds at which this node sent the last snapshot or check that confirmed its copy."""
+        """Monotonic seconds at which this node sent the last snapshot or check that confirmed its mirror."""
         self.is_synced = False
         self.snapshot, self.check = RetriedCall(), RetriedCall()
         self._check_interval_s = check_interval_s
@@ -73,7 +75,7 @@ class EtcdMirror:
         return self._keys.get(self.keyspace.ring, 0)
 
     def request_check(self, now: Instant) -> None:
-        """Compare the copy with etcd soon."""
+        """Compare the mirror with etcd soon."""
         if self.is_synced:
             self.check.want(max(now.monotonic_s, self.check.sent_s + CHECK_PAUSE_S))
 
@@ -97,7 +99,7 @@ class EtcdMirror:
         return watch_id == self._watch_id
 
     def on_snapshot(self, event: EtcdSnapshotRead, now: Instant) -> list[Effect]:
-        """Replace the copy with a full listing, and watch the keys from that revision on."""
+        """Replace the mirror with a full listing, and watch the keys from that revision on."""
         self.snapshot.succeed()
         self.is_synced = True
         notes: list[Effect] = []
@@ -132,7 +134,7 @@ class EtcdMirror:
         return notes
 
     def on_checked(self, event: EtcdKeysChecked, now: Instant) -> None:
-        """Compare a linearizable listing of the keys with the copy."""
+        """Compare a linearizable listing of the keys with the mirror."""
         self._plan_check(now)
         differs = self.revision <= event.revision and dict(event.keys) != self._keys
         if self.went_back(event.revision) or differs:
@@ -153,7 +155,7 @@ class EtcdMirror:
     def _take(
         self, pair: KeyValue, now: Instant, previous: Mapping[NodeId, Registration] = MappingProxyType({})
     ) -> list[Effect]:
-        """Add one key to the copy.
+        """Add one key to the mirror.
 
         `previous` has the registrations from before a snapshot, which reports all keys again.
         """
@@ -188,7 +190,7 @@ class EtcdMirror:
         return []
 
     def _drop(self, key: bytes, now: Instant) -> list[Effect]:
-        """Remove a deleted key from the copy."""
+        """Remove a deleted key from the mirror."""
         self._keys.pop(key, None)
         kind, name = self.keyspace.kind(key)
         if kind == "ring":

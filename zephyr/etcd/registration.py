@@ -31,7 +31,7 @@ class Keyspace:
         prefix = "/zephyrcache/" if cluster == CLUSTER_DEFAULT else f"/zephyrcache/{cluster}/"
         self.prefix = prefix.encode()
         self.ring = self.prefix + b"ring"
-        """Key of the ring's record (`zephyr.ring.record`)."""
+        """Key of the ring record (`zephyr.ring.record`)."""
         self.range_start = self.prefix + b"members/"
         self.range_end = self.ring + b"\x00"
 

@@ -1,4 +1,4 @@
-"""What the two halves of the etcd state machine share: calls that are retried, and timeline notes."""
+"""Retries of etcd calls with exponential back-off and jitter, and a helper for timeline entries about etcd."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RETRY_MAX_S = 1.0
 
 @dataclass(slots=True)
 class RetriedCall:
-    """One kind of call to etcd, which is needed once or repeatedly. At most one such call is under way."""
+    """Schedules one kind of call to etcd, and its retries. At most one such call is in flight."""
 
     due_s: float = inf
     in_flight: bool = False
@@ -34,7 +34,7 @@ class RetriedCall:
             self.due_s = at_s
 
     def start_if_due(self, now: Instant) -> bool:
-        """Return whether the call must be sent now. If so, it counts as under way."""
+        """Return whether the call must be sent now. If so, it counts as in flight."""
         if self.in_flight or now.monotonic_s < self.due_s:
             return False
         self.in_flight, self.due_s, self.sent_s = True, inf, now.monotonic_s

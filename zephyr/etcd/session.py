@@ -1,11 +1,11 @@
-"""This node's session with etcd: its lease, and its registration under that lease.
+"""This node's session with etcd: gets a lease, renews it every third of its TTL, and registers the node under it.
 
     grant         get a lease
     keep alive    renew the lease
     register      write the registration under the lease
     revoke        end the lease, because this node leaves
 
-A lease lives at least for its TTL, counted from the time at which its last acknowledged keep-alive was *sent*.
+A lease is valid at least for its TTL, counted from the time at which its last acknowledged keep-alive was *sent*.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ pause."""
 
 
 class EtcdSession:
-    """The lease and the registration, and the calls that maintain them."""
+    """Keeps this node's lease alive and its registration current, and replaces both if the lease is lost."""
 
     def __init__(self, settings: Settings, member: Member, mirror: EtcdMirror) -> None:
         self.member = member
@@ -61,7 +61,7 @@ class EtcdSession:
 
     @property
     def registered(self) -> bool:
-        """Whether etcd has a registration of this life of this node, as far as this node knows."""
+        """Whether etcd has a registration of this generation of this node, as far as this node knows."""
         own = self._mirror.registrations.get(self.member.id)
         return own is not None and own.member.epoch == self.member.epoch and own.lease_id == self.lease_id != 0
 
@@ -69,7 +69,7 @@ class EtcdSession:
         """Plan the calls that get this node registered. The mirror must be synced."""
         own = self._mirror.registrations.get(self.member.id)
         if self.lease_id:
-            self.grant.cancel()  # It may have been planned again while it was under way.
+            self.grant.cancel()  # It may have been planned again while it was in flight.
         if not self.lease_id:
             self.register.cancel()
             self.grant.want(at_s)
@@ -84,8 +84,8 @@ class EtcdSession:
     def _is_taken(self) -> bool:
         """Return whether another process is registered under this node's id, and gossip has not found it silent.
 
-        A registration with this node's address belongs to a life that has ended, because two processes cannot share an
-        address.
+        A registration with this node's address belongs to a process that has exited, because two processes cannot share
+        an address.
         """
         own = self._mirror.registrations.get(self.member.id)
         return (
@@ -114,7 +114,7 @@ class EtcdSession:
         return calls
 
     def renew(self, now: Instant) -> None:
-        """Ask etcd at once whether the lease still lives."""
+        """Renew the lease at once, which also shows whether it is still valid."""
         if self.lease_id:
             self.keep_alive.want(now.monotonic_s)
 
@@ -126,7 +126,7 @@ class EtcdSession:
         self.keep_alive.want(now.monotonic_s + self._period_s)
 
     def on_kept_alive(self, event: LeaseKeptAlive, now: Instant) -> list[Effect]:
-        """Record how long the current lease lives, or that etcd no longer knows it."""
+        """Record the lease's new expiry and schedule the next renewal, or start over if etcd no longer knows it."""
         if event.ttl_s > 0:
             self.lease_deadline_s = event.sent_s + event.ttl_s
             self.keep_alive.want(now.monotonic_s + self._period_s)
@@ -147,9 +147,9 @@ class EtcdSession:
         return [note(now, "registered", self.member.id, f"state {self.member.state}")]
 
     def on_registration_refused(self, now: Instant) -> None:
-        """Find out whether the lease has ended."""
-        # A keep-alive shows whether the lease lives. When keep-alives have failed lately, the next one may still
-        # wait for an etcd that was away. A new lease is quicker then.
+        """Find out whether the lease has expired."""
+        # A keep-alive shows whether the lease is valid. When keep-alives have failed lately, the next one may still
+        # wait for an etcd that was unavailable. A new lease is quicker then.
         if self.keep_alive.failures:
             self.lease_id, self.lease_deadline_s = 0, None
         else:
