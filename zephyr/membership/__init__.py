@@ -1,1 +1,11 @@
-"""The members that own data: the ring's record in etcd, and all code that reads or changes it."""
+"""Decides which members own data, by reconciling the ring record with two membership sources: etcd and gossip.
+
+Start with `reconciler`, which looks up each member in the table of `policy`, and passes the wanted changes to
+`proposals`. In this package, "record" means the ring record (`zephyr.ring.record`).
+
+- Fencing: `ownership` holds the ownership lease, and `majority` counts its confirmations.
+- Between peers: `exchange` spreads the record, `progress` tracks which ring each member uses, and `trust` keeps
+  clusters apart.
+- Operators: `admin_commands`, `replication_config`, `upgrade`.
+- Planned restarts: `restarts` has the state table, and `stopping`, `absences` and `warm_restart` the details.
+"""

@@ -1,17 +1,18 @@
-"""An absence as the other members see it: who is still away, and when the wait is over.
+"""Tracks an absence, which is a planned restart: which members are still away, and how long to wait for them.
 
 The ring does not change while its record has an absence (`zephyr.ring.absence`). The absence ends in one of two ways:
 
-- Every member has seen the record, and knows that all are back. The next record has the same ring, and no absence.
-  A member that still knew only the goodbye of an earlier life would remove it as soon as the absence is gone.
-- The wait is over. The next record removes those that are still away, as if they had died.
+- Every member has seen the record, and knows that all members are back. The next record has the same ring, and no
+  absence. A member that still knew only the graceful leave of an earlier generation would remove the restarted member
+  as soon as the absence is gone.
+- The wait is over. The next record removes the members that are still away, as if they had died.
 
 The wait is over after the grace time, or when an operator evicts a member. A single machine's absence also ends when
 any other member dies or leaves, or when an operator drains a member, because keys then have too few copies. A full stop
-outlasts these: its files are the only copies.
+outlasts these events, because its state files are the only copies.
 
-Each node counts the grace time on its own clock. It begins anew whenever one more member is back, so that ordered
-starts may take as long as they need.
+Each node counts the grace time on its own clock. The time starts again whenever one more member is back, so that
+sequential starts may take as long as they need.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ from zephyr.ring.record import RingRecord
 
 ASK_FIRST_S: Final = 0.02
 ASK_MAX_S: Final = 0.5
-"""First and longest pause between two questions whether all members are back."""
+"""First and longest pause between two ping rounds that check whether all members are back."""
 
 
 class AbsenceTracker:
-    """Follows the absence of the newest record."""
+    """Tracks which members of the newest record's absence are back, and when the grace time ends."""
 
     def __init__(self, own_id: NodeId, progress: RingProgress) -> None:
         self.away: frozenset[NodeId] = frozenset()
@@ -59,9 +60,9 @@ class AbsenceTracker:
             self.until_s, self._stop, self._fewest = now.monotonic_s + absence.grace, absence.stop, len(self.away)
 
     def are_all_back(self, record: RingRecord, now: Instant, *, rarity: float = 1.0) -> bool:
-        """Return whether every member of the ring reports this record, and misses nobody. If not, keep asking.
+        """Return whether every member reports this record, and knows that all are back. If not, keep asking.
 
-        `rarity` stretches the pauses between the questions.
+        `rarity` stretches the pauses between the ping rounds.
         """
         if record.absence is None or self.away:
             self._progress.unwatch("absence")
@@ -72,4 +73,6 @@ class AbsenceTracker:
 
     def _unaware(self, record: RingRecord) -> list[NodeId]:
         reports = {item: self._progress.report(item) for item in record.ids if item != self._own_id}
-        return [item for item, said in reports.items() if said.ring_version != record.version or said.misses_members]
+        return [
+            item for item, report in reports.items() if report.ring_version != record.version or report.misses_members
+        ]

@@ -1,15 +1,14 @@
-"""Orders of operators, until the ring's record has them and they are complete.
+"""Tracks an operator's drains and flushes until the ring record contains them and they are complete.
 
-`PendingAdminCommands` decides which change of the orders this node proposes, and when a flush is complete. Any node may
-propose such a change, even one outside the ring, because no member gains or loses a slot by it. An order waits here
-until the record shows it, because another change may come first. The proposer (`zephyr.membership.proposals`) handles
-orders before members.
+`PendingAdminCommands` decides which change of the admin commands this node proposes, and when a flush is complete. Any
+node may propose such a change, even one outside the ring, because no member gains or loses a slot by it. A command
+waits here until the record shows it, because another change may come first. The proposer
+(`zephyr.membership.proposals`) handles admin commands before membership changes.
 
-A flush is complete when no member can still answer with the removed keys. Members report in their answers to gossip
-which record they use, as they do for the steps of a change. A member that gossip calls dead may only be cut off. The
-flush waits for such a member until it can no longer act as an owner by an older record (`zephyr.membership.ownership`).
-That holds even if the member is removed from the ring in the meantime. A process that was seen to exit has no data
-left.
+A flush is complete when no member can still return the removed keys. Members report in their gossip acks which record
+they use, as they do for the steps of a change. A member that gossip calls dead may only be cut off. The flush waits for
+such a member until its ownership lease for an older record has expired (`zephyr.membership.ownership`). That holds even
+if the member is removed from the ring in the meantime. A process that was seen to exit has no data left.
 """
 
 from __future__ import annotations
@@ -27,7 +26,8 @@ from zephyr.ring.record import AdminCommands, RingRecord
 
 ASK_FIRST_S = 0.01
 ASK_MAX_S = 0.5
-"""First and longest pause between two questions to all members which record they use. The pause doubles each time."""
+"""First and longest pause between two ping rounds that check which record each member uses. The pause doubles each
+time."""
 
 
 class _PendingFlush:
@@ -39,13 +39,13 @@ class _PendingFlush:
         self.mark = mark
         self.deadline_s = deadline_s
         self.taken_s = inf
-        """Monotonic second at which this node learned that the record has the mark."""
+        """Monotonic second at which this node learned that the record has the flush mark."""
         self.owners: frozenset[NodeId] = frozenset()
         """Members that have owned data since then."""
 
 
 class PendingAdminCommands:
-    """The orders that operators gave to this node and that are not complete."""
+    """Turns the admin commands that this node received into ring records, and reports when each flush is complete."""
 
     def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: RingProgress) -> None:
         self._settings = settings
@@ -53,7 +53,7 @@ class PendingAdminCommands:
         self._swim = swim
         self._progress = progress
         self._drains: dict[NodeId, bool] = {}
-        """Members -> whether to drain them, or to end that. Only orders that the record does not show yet."""
+        """Member -> whether to start or to end its drain. Only commands that the record does not show yet."""
         self._recorded_drains: dict[NodeId, bool] = {}
         self._recorded_number = 0
         """The drains that the record with this number was the first to show."""
@@ -61,7 +61,7 @@ class PendingAdminCommands:
         """Flushes by request id."""
 
     def __bool__(self) -> bool:
-        """Return whether there is an order to propose, or one that this node may have to propose again."""
+        """Return whether there is an admin command to propose, or one that this node may have to propose again."""
         return bool(self._drains or self._flushes)
 
     @property
@@ -74,7 +74,7 @@ class PendingAdminCommands:
         return min(item.deadline_s for item in self._flushes.values()) if self._flushes else inf
 
     def drain(self, node_id: NodeId, *, is_drained: bool) -> None:
-        """Drain a member, or end that."""
+        """Drain a member, or end its drain."""
         self._drains[node_id] = is_drained
 
     def flush(self, request_id: int, request: FlushRequest, now: Instant) -> None:
@@ -95,7 +95,7 @@ class PendingAdminCommands:
     # --- the record -----------------------------------------------------------------------------------
 
     def next_record(self, record: RingRecord, now: Instant) -> RingRecord | None:
-        """Return the record that shows these orders too. None: it shows them already, or cannot do so yet."""
+        """Return the next record with the pending commands. None: `record` has them, or cannot take them yet."""
         drained = frozenset(record.admin_commands.drained)
         self._compare_drains(drained, record.number)
         if not self:
@@ -121,7 +121,7 @@ class PendingAdminCommands:
         """Find the drains that the record with this number does not show.
 
         Without etcd, another member's record with the same number can replace the one that showed a drain, which is
-        then pending again. A record with a higher number may come from a later command, and so it stands.
+        then pending again. A record with a higher number may come from a later command, and so it takes precedence.
         """
         drains = self._recorded_drains | self._drains if number == self._recorded_number else self._drains
         self._drains = {item: wanted for item, wanted in drains.items() if wanted != (item in drained)}
@@ -165,7 +165,7 @@ class PendingAdminCommands:
         return member is not None and member.has_ended
 
     def _is_awaited(self, node_id: NodeId, record: RingRecord, flush: _PendingFlush, now: Instant) -> bool:
-        """Return whether a member may still answer by an older record."""
+        """Return whether a member may still serve requests under an older record."""
         if node_id == self._settings.id:
             return self._progress.own.ring_version != record.version
         if self._swim.is_live(node_id):

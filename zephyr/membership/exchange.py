@@ -1,8 +1,8 @@
-"""The exchange of the ring's record between peers: for nodes without contact to etcd, and for clusters without etcd.
+"""Exchanges the ring record between peers, for nodes that cannot reach etcd and for clusters without etcd.
 
-`RingRecordExchange` decides which peers this node asks for a newer record. It asks each peer once after a new connection, because
-either side may have been cut off. After that, it asks a peer that shows a higher version. The peer shows its version in
-answers to gossip, or when it refuses a request because of its ring.
+`RingRecordExchange` decides which peers this node asks for a newer record. It asks each peer once after a new
+connection, because either side may have been cut off. After that, it asks a peer that shows a higher version. The peer
+shows its version in gossip acks, or when it refuses a request because of its ring.
 
 `zephyr.membership.trust` decides whether a record belongs to this cluster.
 """
@@ -23,7 +23,7 @@ CALLS_MAX = 16
 
 
 class RingRecordExchange:
-    """The peers that this node has to ask for their record, and the calls under way."""
+    """Fetches newer ring records from peers, sends out this node's records, and serves the requests of peers."""
 
     def __init__(self, calls: Calls, on_answered: OnAnswered) -> None:
         """`on_answered` must pass its event to the method of that name, and use the record."""
@@ -49,7 +49,7 @@ class RingRecordExchange:
             self._wanted[node_id] = None
 
     def poll(self, connected: dict[NodeId, bool], now: Instant) -> list[Effect]:
-        """Ask the next peers. Forget those without a connection, because a new connection causes a question anyway."""
+        """Ask the next peers. Forget those without a connection, because a new connection causes a request anyway."""
         effects: list[Effect] = []
         if self._calls:  # A silent peer does not end its call.
             self._calls = {key: call for key, call in self._calls.items() if now.monotonic_s < call[1]}
@@ -70,7 +70,7 @@ class RingRecordExchange:
         return call
 
     def on_answered(self, event: PeerAnswered) -> RingRecord | None:
-        """Return the record that a peer sent, or None. A failed call counts as none, like an answer of another form."""
+        """Return the record that a peer sent, or None. A failed call or a reply of another type gives None."""
         known = self._calls.pop(event.call_id, None) is not None
         reply = reply_of(event, RingText)
         return self._decoded(reply.text) if known and isinstance(reply, RingText) else None
@@ -78,15 +78,15 @@ class RingRecordExchange:
     def serve(
         self, request: RingText, version: RingVersion, record: RingRecord | None
     ) -> tuple[RingText | Refusal, RingRecord | None]:
-        """Answer a peer, and return (the answer, the record that the peer sent).
+        """Answer a peer, and return (the reply, the record that the peer sent).
 
         `version` is that of the peer's ring. `record` is this node's record.
         """
-        told = self._decoded(request.text)
-        if request.text and told is None:
+        received = self._decoded(request.text)
+        if request.text and received is None:
             return bad_request("a ring's record"), None
-        is_newer = record is not None and record.version > max(version, version_of(told))
-        return RingText(record.text if is_newer and record is not None else b""), told
+        is_newer = record is not None and record.version > max(version, version_of(received))
+        return RingText(record.text if is_newer and record is not None else b""), received
 
     def _decoded(self, text: bytes) -> RingRecord | None:
         if not text:

@@ -1,4 +1,4 @@
-"""Which members have confirmed a ring, and how lately. A report updates that without a look at the other members."""
+"""Tracks when a majority of the members last confirmed a ring. A new report does not rescan the other members."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zephyr.protocol.model import NodeId
 
 
 class Majority:
-    """The confirmations of one group of members. This node counts itself if it belongs to the group."""
+    """Keeps the confirmation times of one group sorted. This node counts itself if it belongs to the group."""
 
     def __init__(self, group: tuple[NodeId, ...], own_id: NodeId) -> None:
         self.others_needed = len(group) // 2 + (own_id not in group)

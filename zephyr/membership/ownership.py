@@ -1,28 +1,30 @@
-"""The permission of this node to act as an owner: until when, and whether it must refetch its data first.
+"""The ownership lease, which fences this node: it may act as an owner only until the lease expires.
 
 A node that was paused or cut off may have lost its slots without knowing it. So a node acts as an owner only while a
-witness confirms that its ring is still the newest one. There are two witnesses:
+membership source confirms that its ring is still the newest one. The node computes this lease locally; it is not the
+etcd lease of its registration. Either source can renew it:
 
-- etcd, if it has the record of the ring, and a comparison with it found nothing new. The comparison counts for
-  `zephyr.etcd.lease.confirmed_for_s`, from the time at which it was sent.
+- etcd, if it has the record of the ring, and a comparison of the local mirror with etcd found nothing new. The
+  comparison counts for `zephyr.etcd.lease.confirmed_for_s`, from the time at which it was sent.
 - More than half of the ring's members, this one included, if they reported the same ring within `confirm_max`.
 
 The states are:
 
     state          when                                                          until    must refetch
     out            the newest record has no place for this node                  -        -
-    owner          a witness confirms the ring                                   t        no
-    unconfirmed    no witness does, or another process with this id may live     past     no
-    returning      this node was removed and added again, and the others         past     yes; it is an owner again when
+    owner          a source confirms the ring                                    t        no
+    unconfirmed    no source does, or another process may have this id           past     no
+    returning      this node was removed and added again, and its peers          past     yes; it is an owner again when
                    wrote without it in between                                            the new ring is in use
 
-While it depends on the members, a node renews their confirmation when half of it is left. It asks a majority and
-`SPARE_MEMBERS` more, and all the others only if that is not enough.
+While it depends on the members, a node renews their confirmation when half of its duration is left. It asks a majority
+and `SPARE_MEMBERS` more, and the remaining members only if that is not enough.
 
-A node that saves its state *retires*: it is unconfirmed from then on, so that its file has all that it acknowledged.
+A node that saves its state retires: it is unconfirmed from then on, so that its state file has every write that it
+acknowledged.
 
-A process that was paused for more than half a lease ignores all answers to earlier questions, because they may have
-waited as long. Without etcd, both sides of a split serve, and a node in the ring is always an owner.
+A process that was paused for more than half of `lease_ttl` ignores all replies to earlier requests, because they may
+have waited as long. Without etcd, both sides of a partition serve, and a node in the ring is always an owner.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ OwnershipState: TypeAlias = Literal["out", "owner", "unconfirmed", "returning"]
 
 
 class OwnershipLease:
-    """The end of this node's time as an owner, and whether it must refetch its data first."""
+    """Computes until when this node may act as an owner, and whether it must refetch its data first."""
 
     def __init__(
         self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: RingProgress, now: Instant
@@ -65,7 +67,7 @@ class OwnershipLease:
         self._etcd_s = confirmed_for_s(settings)
         self._event_s = now.monotonic_s
         self._floor_s = -inf
-        """Answers count only if their questions were sent after this time."""
+        """Replies count only if their requests were sent after this time."""
         self._held: tuple[int, int] | None = None
         """The place for which this process holds the data: (creation of the cluster, number of the record that added
         the place)."""
@@ -76,7 +78,7 @@ class OwnershipLease:
         self._majorities: list[Majority] = []
         """The members and the voters of the ring with that version."""
         self._ask_s = inf
-        """Monotonic second at which the members must be asked, unless a witness renews the confirmation."""
+        """Monotonic second at which the members must be asked, unless a membership source renews the confirmation."""
         self._asked_s = -inf
 
     def deadline(self) -> float:
@@ -90,7 +92,7 @@ class OwnershipLease:
             majority.note(node_id, report.asked_s if report.ring_version == self._version else -inf)
 
     def state(self, now: Instant) -> OwnershipState:
-        """Return the state, for people."""
+        """Return the state, for operators."""
         if self._is_out:
             return "out"
         if self.must_refetch:
@@ -116,8 +118,8 @@ class OwnershipLease:
     def update(self, record: RingRecord | None, now: Instant, *, is_built: bool = True) -> None:
         """Compute until when this node is an owner, from the newest known record.
 
-        Until its ring `is_built`, the node asks nobody: the others are building it too, and cannot confirm it yet.
-        The method must cost next to nothing, because each event calls it.
+        Until its ring `is_built`, the node asks nobody: the other members are building that ring too, and cannot
+        confirm it yet. The method must cost next to nothing, because each event calls it.
         """
         place = record.owner_place(self._settings.id) if record is not None else None
         self._is_out, self._ask_s = place is None, inf
@@ -154,7 +156,8 @@ class OwnershipLease:
     def _by_majority(self, record: RingRecord) -> float:
         """Return the time until which more than half of the members and more than half of the voters confirm the ring.
 
-        Without the voters, the others could remove this node. Without new members, the others could end the change.
+        Without a majority of the voters, the remaining voters could remove this node. Without a majority of the new
+        ring, its remaining members could complete the change.
         """
         if record.version != self._version:
             self._version = record.version
@@ -167,7 +170,7 @@ class OwnershipLease:
         return -inf if confirmed_s < self._floor_s else confirmed_s + self._settings.confirm_max
 
     def _watch(self, record: RingRecord, until_s: float, now: Instant) -> None:
-        """Ask the members. A renewal never waits. After a lapse, the node asks again as its budget allows."""
+        """Ping the members. A renewal never waits. After the lease has lapsed, the pings are rate-limited."""
         progress, pause_s = self._progress, self._settings.confirm_max / 2
         awaited = partial(self._awaited, until_s, now)
         if now.monotonic_s < until_s:

@@ -1,17 +1,17 @@
-"""The membership policy in one table: what happens to a member, depending on what etcd and gossip say of it.
+"""The reconciler's decision table: what happens to a member, given its states in etcd and in gossip.
 
-Each rule covers some combinations of the words below. It says which change of the ring a member proposes
-(`zephyr.membership.proposals`), whether the described member gets requests, and why, in a sentence for people. The
-first rule that fits counts. The table knows no times: `zephyr.membership.reconciler` turns times into words.
+Each rule covers some combinations of the facts below. It says which change of the ring a member proposes
+(`zephyr.membership.proposals`), whether the described member gets requests, and why, in a sentence for operators. The
+first rule that matches applies. The table has no timers: `zephyr.membership.reconciler` turns elapsed times into facts.
 
-*In the ring*: whether the ring's record has a place for the member.
+*In the ring*: whether the ring record has a place for the member.
 
 *etcd*:
 
-    registered  under a living lease
-    leaving     registered, and about to leave in good order
-    drained     an operator drains the member: the ring's record says that it must own nothing
-    away        the ring's record says that it restarts, and no new process of it runs (`zephyr.membership.absences`)
+    registered  under a valid lease
+    leaving     registered, and about to leave gracefully
+    drained     an operator drains the member: the ring record says that it must own nothing
+    away        the ring record says that it restarts, and no new process of it runs (`zephyr.membership.absences`)
     absent      not registered: its lease has ended, or it never had one
     lost        not registered, but etcd lost its data less than `absent_max_s` ago, so this says nothing yet
     silent      this node cannot reach etcd
@@ -26,7 +26,7 @@ first rule that fits counts. The table knows no times: `zephyr.membership.reconc
 
     add             add the member
     remove          remove it; only a member that hears at least half of the ring may propose this
-    remove by any   remove it; any member may propose this. Both witnesses agree, so the proposer need not hear half of
+    remove by any   remove it; any member may propose this. Both sources agree, so the proposer need not hear half of
                     the ring: a majority may have died
     let go          remove it, because it said that it leaves, or because an operator drains it
 """
@@ -44,7 +44,7 @@ Proposal: TypeAlias = Literal["", "add", "remove", "remove by any", "let go"]
 
 
 class MemberFacts(NamedTuple):
-    """The facts about one member at one time."""
+    """The input of the policy: one member's states in the ring, in etcd and in gossip."""
 
     in_ring: bool
     etcd: EtcdFact
@@ -52,7 +52,7 @@ class MemberFacts(NamedTuple):
 
 
 class Rule(NamedTuple):
-    """One line of the table. An empty column fits all words, and `|` separates several words in a column."""
+    """One row of the policy. An empty column matches any fact, and `|` separates alternatives in a column."""
 
     in_ring: bool
     etcd: str
@@ -62,7 +62,7 @@ class Rule(NamedTuple):
     """Whether the member gets requests: as an owner, or to coordinate them if it owns nothing."""
     verdict: str
     sentence: str
-    """The reason, for people. `Cluster` replaces {gossip}, {evict_after} and {absent_max}. `MemberView.told`
+    """The reason, for operators. `Reconciler` replaces {gossip}, {evict_after} and {absent_max}. `MemberView.told`
     replaces {gossip_age} and {etcd_age}."""
 
     def fits(self, facts: MemberFacts) -> bool:

@@ -1,18 +1,19 @@
-"""Which ring each member uses, and whether it is still copying data.
+"""Tracks which ring each member uses, and whether it is still copying data.
 
 Members report this in the payload of their gossip acks:
 
     16 bytes   the version of the ring
     1 byte     1 while the member copies data
     4 bytes    a count that rises while its copying advances; from cluster version 2 on
+    1 byte     optional: 1 while the member waits for some member of an absence to return
 
-Probes bring in about one report a second. Code that needs them sooner *watches* the members that it waits for. They are
-pinged at once, and again after pauses that double.
+Probes bring in about one report a second. Code that needs them sooner calls `RingProgress.watch`. The members that it
+waits for are then pinged at once, and again after pauses that double.
 
-Watches share a budget of `PINGS_PER_S`, so a large cluster is asked less often than a small one. It shrinks while the
-event loop lags, so that asking does not take the time from the work that it asks about. Two kinds of rounds are outside
-it, and never wait: those that keep the ring confirmed while etcd is away, and the proposer's questions before it adds
-or removes members.
+Watches share a rate limit of `PINGS_PER_S`, so a large cluster is polled less often than a small one. This budget
+shrinks while the event loop lags, so that polling does not slow down the work that it observes. Two kinds of ping
+rounds are exempt, and never wait: those that renew the ownership lease while etcd is unavailable, and those that the
+proposer sends before it adds or removes members.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ PINGS_PER_S = 200
 BURST_S = 1.0
 """The budget of pings, and for how long a node may save it up."""
 OVERDRAFT_S = 3.0
-"""The first round after a lapse of the ring's confirmation may be this far ahead of the budget: requests wait."""
+"""The first round after the ownership lease has lapsed may exceed the budget by this long, because requests wait."""
 _COUNT_BYTES = 4
 
 Watcher: TypeAlias = Literal[
@@ -44,15 +45,15 @@ Awaited: TypeAlias = Callable[[], Iterable[NodeId]]
 
 
 class ProgressReport(NamedTuple):
-    """What a member said last. The defaults stand for one that has said nothing."""
+    """The decoded payload of a member's latest ack. The defaults describe a member that has not reported yet."""
 
     ring_version: RingVersion = NO_RING
     is_copying: bool = False
     copied: int = 0
     asked_s: float = -inf
-    """Monotonic second of the ping that it answered."""
+    """Monotonic second of the ping that the member answered."""
     misses_members: bool = False
-    """Whether it has not heard of the return of some member of the record's absence."""
+    """Whether the member has not heard of the return of some member of the record's absence."""
 
     def encode(self) -> bytes:
         """Return the payload of an ack."""
@@ -95,7 +96,7 @@ class _ProgressPoll(NamedTuple):
 
 
 class RingProgress:
-    """The reports of all members, and the timer that refreshes them."""
+    """Publishes this node's report, reads the reports of other members, and refreshes them with rate-limited pings."""
 
     def __init__(self, swim: Swim) -> None:
         self.own = ProgressReport()

@@ -1,21 +1,21 @@
-"""Proposals for the ring's next record: which change this member proposes, and when.
+"""Decides which change of the ring record this member proposes, and when.
 
 The policy (`zephyr.membership.policy`) says for each member whether it should be added or removed. The `RingProposer`
 combines these changes into the next record.
 
-**Turns.** Any member may propose a record. The one with the lowest id goes first, and each further member a little
-later. Two proposals do no harm, because etcd accepts one and refuses the other. Without etcd, a member uses its own
-proposal at once, and sends it to the others. In a large ring, most members share the last turn. They ask no questions
-before it, because the change is usually over by then.
+**Turns.** There is no elected leader: any member may propose a record. The one with the lowest id goes first, and each
+further member a little later. Two proposals do no harm, because etcd's compare-and-swap accepts one and refuses the
+other. Without etcd, a member uses its own proposal at once, and sends it to its peers. In a large ring, most members
+share the last turn. They send no pings before that turn, because the change is usually over by then.
 
-**Questions.** Before a silent member is removed, the proposer pings all members once more, the silent one included. The
-silent member keeps its place if it answers. If the policy requires half of the ring, half of its members must have
-answered this very question. Otherwise, the proposer may be the one that is cut off. The same question comes before
-members are added, so that a minority does not add members that the majority has just removed.
+**Ping rounds.** Before a silent member is removed, the proposer pings all members once more, the silent one included.
+The silent member keeps its place if it answers. If the policy requires half of the ring, half of its members must have
+answered this very round. Otherwise, the proposer may be the one that is cut off. The same round comes before members
+are added, so that a minority does not add members that the majority has just removed.
 
-**Steps.** A change of the ring has several steps (`zephyr.ring.record`). The proposer ends a step when all
-members have reached it. They report their ring, and whether they still have to copy data, in each answer to gossip. A
-new owner that dies during a change is removed before the change goes on.
+**Steps.** A change of the ring has several steps (`zephyr.ring.record`). The proposer ends a step when all members have
+reached it. They report their ring, and whether they still have to copy data, in each gossip ack. A new owner that dies
+during a change is removed before the change goes on.
 
 **Absences.** While members restart, the only change is the end of their absence (`zephyr.membership.absences`).
 
@@ -23,9 +23,10 @@ new owner that dies during a change is removed before the change goes on.
 
 - *First ring.* If no member knows a record, the present nodes make the first ring after `FIRST_RING_WAIT_S`. They also
   do so when every member has left the ring. A node whose state file has the record of a full stop proposes that one.
-  With any other file, it waits for the grace time, because a new cluster would void the files of the others.
-- *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The
-  present nodes then take over. A drained node outwaits a full stop, which may last longer than any grace.
+  With any other file, it waits for the grace time, because a new cluster would invalidate the state files of the other
+  members.
+- *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The present
+  nodes then take over. A drained node waits for the end of a full stop, which may last longer than any grace time.
 - *Lost record.* If etcd has lost the record or has an older one, it was wiped, or restored from a backup. A member that
   hears half of the ring then writes the record again.
 """
@@ -55,7 +56,7 @@ from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_recor
 FIRST_RING_WAIT_S = 2.0
 """Time that the nodes of a new cluster have to appear before the first ring is made."""
 SAVED_RING_WAIT_S = 1.5
-"""The same for a node that has saved a ring. It must come before those that have not."""
+"""The same for a node that has saved a ring. That node must propose before nodes without a saved ring do."""
 JOIN_PAUSE_S = 0.3
 """New members are added when no other one has appeared for this long, so that nodes that start together join in one
 change. Members that return do not wait, because no others are expected with them."""
@@ -65,12 +66,11 @@ JOIN_SCALE_MEMBERS = 16
 """Above this size of the cluster, both times and `FIRST_RING_WAIT_S` grow with it: a change costs each member work, and
 joining takes longer."""
 ANSWER_S = 0.2
-"""Time that members have to answer the question before a removal."""
+"""Time that members have to answer the ping round before a removal."""
 LOOK_FIRST_S = 0.005
-"""Time until the first look at the answers to a question, if no member has to be waited for. Each next look takes
-longer."""
+"""Time until the acks of a ping round are first checked, if no member has to be waited for. Later checks back off."""
 ASK_AGAIN_S = 1.0
-"""Pause between two such questions while too few members answer."""
+"""Pause between two such ping rounds while too few members answer."""
 TURN_S = 0.5
 TURN_MAX_S = 5.0
 """Delay before a member proposes the same change as the members with lower ids: `TURN_S` for each of them, at most
@@ -88,14 +88,14 @@ assert JOIN_PAUSE_S < JOIN_WAIT_MAX_S
 
 
 class RingProposer:
-    """This node's proposals.
+    """Combines the wanted changes into the next ring record, and waits for this node's turn to propose it.
 
     The caller passes in the changes that the policy wants, and publishes the record that `poll` returns.
     """
 
     def __init__(
-        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: RingProgress, rng: random.Random, *,
-        absences: AbsenceTracker | None = None,
+        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: RingProgress, rng: random.Random,
+        *, absences: AbsenceTracker | None = None,
     ) -> None:  # fmt: skip
         self.saved: RingRecord | None = None
         """The record of the full stop that this node's state file is from."""
@@ -113,16 +113,16 @@ class RingProposer:
         self._former: frozenset[NodeId] = frozenset()
         """Members that gossip knows and that already had a place in a ring."""
         self._addition_asked_s = -inf
-        """Time of the last question to all members before an addition."""
+        """Time of the last ping round to all members before an addition."""
         self._removal_asked_s = -inf
-        """Time of the last question to all members before a removal."""
+        """Time of the last ping round to all members before a removal."""
         self._asked_about: frozenset[NodeId] = frozenset()
-        """Silent members that this question was about."""
+        """Silent members that this ping round was about."""
         self._silent_s = inf
         """Time since which there are silent members to remove."""
         self._asked_by_half = False
         """Whether this node heard half of the ring when it asked. If not, a network that works again now may have lost
-        the question."""
+        the ping round."""
         self._wanted_s = inf
         """Time since which there is something to propose."""
         self._proposed_s = -inf
@@ -136,10 +136,10 @@ class RingProposer:
         """The nodes that have been present since then."""
         self._deserted_s = inf
         """Time since which no member of the ring is registered or heard."""
-        self._ordered: dict[NodeId, None] = {}
+        self._evictions: dict[NodeId, None] = {}
         """Members that an operator wants to remove."""
         self.admin_commands = PendingAdminCommands(settings, etcd, swim, progress)
-        """Other orders of operators. Call `hurry` after a new one."""
+        """Pending drains and flushes. Call `hurry` after adding one."""
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` may have something to propose."""
@@ -147,7 +147,7 @@ class RingProposer:
 
     def is_ordered(self, node_id: NodeId) -> bool:
         """Return whether an operator wants to remove this member."""
-        return node_id in self._ordered
+        return node_id in self._evictions
 
     def rest(self) -> None:
         """Propose nothing, because this node cannot reach etcd."""
@@ -157,8 +157,8 @@ class RingProposer:
         self._progress.unwatch("absence")
 
     def order_removal(self, node_id: NodeId) -> None:
-        """Remove a member whatever the witnesses say. A member that lives joins again."""
-        self._ordered[node_id] = None
+        """Remove a member whatever the membership sources say. A member that is running joins again."""
+        self._evictions[node_id] = None
         self.hurry()
 
     def hurry(self) -> None:
@@ -195,7 +195,7 @@ class RingProposer:
         self._start_from(record, now)
         self._forget_copying(record, now)
         amended = upgraded or self.admin_commands.next_record(record, now)
-        if amended is not None and self._is_my_turn((), now):  # No other member has this order.
+        if amended is not None and self._is_my_turn((), now):  # No other member has this admin command.
             return amended, []
         if record.place(self._settings.id) is None:
             return self._take_over(record, present, now), []
@@ -214,8 +214,8 @@ class RingProposer:
         removed = [item for item in removed if item not in lost]
         is_open = hears_half and not _has_sole_copies(record)
         changed = self._changed(record, present) if is_open else []
-        joined, questions = self._joined(record, proposals, present, connected, now) if is_open else ([], [])
-        effects += questions
+        joined, pings = self._joined(record, proposals, present, connected, now) if is_open else ([], [])
+        effects += pings
         config = agreed_config(record, self._etcd, present) if is_open else record.config
         is_lost = hears_half and self._etcd is not None and self._etcd.ring_version < record.version
         if not (removed or lost or joined or changed or config != record.config or is_lost):
@@ -236,11 +236,11 @@ class RingProposer:
             self._base, self._wanted_s, self._proposed_s = record.version, inf, -inf
             self._step_since_s = now.monotonic_s
             self._progress.unwatch("step")
-            self._ordered = {item: None for item in self._ordered if record.place(item) is not None}
+            self._evictions = {item: None for item in self._evictions if record.place(item) is not None}
             self._former = self._former.union(record.ids).intersection(self._swim.statuses())
 
     def _forget_copying(self, record: RingRecord, now: Instant) -> None:
-        """After a change, ask the members once that were last heard to copy. The next probe may be minutes away."""
+        """After a change, ping the members that last reported copying, once. The next probe may be minutes away."""
         if record.step == "settled":
             self._progress.watch("settled", record.version, inf, inf, now, awaited=partial(self._still_copying, record))
 
@@ -257,13 +257,13 @@ class RingProposer:
         """End the absence when it is time, and restore a record that etcd has lost."""
         absences, own, away = self._absences, self._settings.id, sorted(self._absences.away)
         is_overdue = not self._before(absences.until_s, now)
-        is_over = is_overdue or absences.is_cut_short or bool(self._ordered)
+        is_over = is_overdue or absences.is_cut_short or bool(self._evictions)
         is_over = is_over or absences.are_all_back(record, now, rarity=self._rarity(record))
         is_lost = self._etcd is not None and self._etcd.ring_version < record.version
         if not ((hears_half or is_overdue) if is_lost else is_over):
             self._wanted_s = inf
             if not away:
-                self._look_for_answers(self._progress.asked_s, now)
+                self._schedule_ack_check(self._progress.asked_s, now)
             return None
         if not self._is_my_turn([item for item in record.ids if item not in away], now):
             return None
@@ -322,7 +322,7 @@ class RingProposer:
         )  # fmt: skip
 
     def _saved_record(self) -> RingRecord | None:
-        """Return the saved record, unless members of another cluster are registered: it would replace theirs."""
+        """Return the saved record, unless members of another cluster are registered: it would replace their ring."""
         registrations = () if self._etcd is None else self._etcd.registrations.values()
         if self.saved is None or any(item.cluster_id not in ("", self.saved.cluster_id) for item in registrations):
             return None
@@ -364,7 +364,7 @@ class RingProposer:
             return False
         pause_s = STEP_ASK_S * self._rarity(record)
         progress.watch("step", record.version, pause_s, pause_s, now, awaited=awaited)
-        self._look_for_answers(progress.asked_s if self._before(progress.deadline(), now) else now.monotonic_s, now)
+        self._schedule_ack_check(progress.asked_s if self._before(progress.deadline(), now) else now.monotonic_s, now)
         return False
 
     # --- members to add and remove ----------------------------------------------------------------------
@@ -372,10 +372,10 @@ class RingProposer:
     def _removed(
         self, record: RingRecord, proposals: Mapping[NodeId, Proposal], now: Instant, *, hears_half: bool
     ) -> tuple[list[NodeId], list[NodeId], list[Effect]]:
-        """Return the members that leave, the dead ones to remove now, and the question to send before a removal."""
-        willing = [item for item in record.ids if proposals.get(item) == "let go" or item in self._ordered]
+        """Return the members that leave, the dead ones to remove now, and the ping round to send before a removal."""
+        willing = [item for item in record.ids if proposals.get(item) == "let go" or item in self._evictions]
         if not any(self._is_heard(item) for item in record.ids if item not in willing):
-            willing = [item for item in willing if self._has_ended(item)]  # Nobody stays, so each serves until its end.
+            willing = [item for item in willing if self._has_ended(item)]  # Nobody stays, so each serves until exit.
         silent = [item for item in record.ids if proposals.get(item) in ("remove", "remove by any")]
         silent += [item for item in _leaving(record) if self._is_silent(item, now)]
         if not silent:
@@ -410,7 +410,7 @@ class RingProposer:
         connected: Mapping[NodeId, bool],
         now: Instant,
     ) -> tuple[list[Member], list[Effect]]:
-        """Return the members to add now, and the question to send before an addition.
+        """Return the members to add now, and the ping round to send before an addition.
 
         New members wait while others are about to appear, and while this node tries to connect to them. An owner that
         nobody can reach would take the quorum from its keys.
@@ -427,7 +427,7 @@ class RingProposer:
         is_complete = all(item in connected for item in newcomers)
         is_complete = is_complete and not (pause_s and self._is_any_arriving(record, now.monotonic_s - wait_s))
         due_s = min(first_s + wait_s, last_s + pause_s if is_complete else inf)
-        # The longer wait of a large ring must not mean more questions, or more members that ask them.
+        # The longer wait of a large ring must not mean more ping rounds, or more members that send them.
         if self._stands_by(record.ids, first_s + wait_s - JOIN_WAIT_MAX_S, now):
             return [], []
         if self._before(due_s - JOIN_WAIT_MAX_S, now):
@@ -439,11 +439,11 @@ class RingProposer:
             return [], effects
         if self._has_half_answered(record, self._addition_asked_s) and not self._may_be_over(record, now):
             return [present[item] for item in newcomers], effects
-        self._look_for_answers(self._addition_asked_s, now)
+        self._schedule_ack_check(self._addition_asked_s, now)
         return [], effects
 
     def _may_be_over(self, record: RingRecord, now: Instant) -> bool:
-        """Return whether answers that are still on their way may end the copying. An addition would begin it again."""
+        """Return whether acks that are still in flight may end the copying. An addition would begin it again."""
         progress, asked_s = self._progress, self._addition_asked_s
         if record.step != "copy" or progress.own.is_copying:
             return False
@@ -481,13 +481,13 @@ class RingProposer:
         return node_id == self._settings.id or (record is not None and record.state == "alive")
 
     def _has_ended(self, node_id: NodeId) -> bool:
-        """Return whether a member that leaves certainly serves nobody any more. An operator can vouch for that."""
+        """Return whether a leaving member has certainly stopped serving. An operator's eviction vouches for that."""
         if node_id == self._settings.id:
             return self._swim.is_leaving
         record = self._swim.status(node_id)
         if record is None or record.is_live:
             return False
-        return record.has_ended or node_id in self._ordered
+        return record.has_ended or node_id in self._evictions
 
     def _is_silent(self, node_id: NodeId, now: Instant) -> bool:
         """Return whether a member that leaves has been dead for `evict_after`. It may still serve others."""
@@ -503,8 +503,8 @@ class RingProposer:
     def _has_half_answered(self, record: RingRecord, asked_s: float) -> bool:
         return 2 * sum(self._has_answered(item, asked_s) for item in record.voters) >= len(record.voters)
 
-    def _look_for_answers(self, asked_s: float, now: Instant) -> None:
-        """Look again when twice as much time has passed since the question, as most answers take less than 1 ms."""
+    def _schedule_ack_check(self, asked_s: float, now: Instant) -> None:
+        """Check for acks again when the time since the ping round has doubled. Most acks take less than 1 ms."""
         self._before(now.monotonic_s + max(LOOK_FIRST_S, now.monotonic_s - asked_s), now)
 
     def _members_ahead(self, ids: Iterable[NodeId]) -> int:
@@ -512,22 +512,22 @@ class RingProposer:
         return sum(item < self._settings.id and self._is_heard(item) for item in ids)
 
     def _rarity(self, record: RingRecord) -> int:
-        """Return how many times more rarely this member asks the others than the first one in turn."""
+        """Return the factor by which this member pings less often than the first member in turn."""
         return 1 + 4 * self._members_ahead(record.ids)
 
     def _stands_by(self, ids: Iterable[NodeId], since_s: float, now: Instant) -> bool:
-        """Return whether this member leaves the questions about a change to those ahead of it, for now."""
-        is_last = not self._is_own_affair and self._members_ahead(ids) * TURN_S >= TURN_MAX_S
+        """Return whether this member leaves the ping rounds about a change to members with earlier turns, for now."""
+        is_last = not self._is_initiator and self._members_ahead(ids) * TURN_S >= TURN_MAX_S
         return is_last and self._before(since_s + TURN_MAX_S, now)
 
     @property
-    def _is_own_affair(self) -> bool:
-        return bool(self._ordered or self.admin_commands or self._swim.member.state == "leaving")
+    def _is_initiator(self) -> bool:
+        return bool(self._evictions or self.admin_commands or self._swim.member.state == "leaving")
 
     def _is_my_turn(self, ids: Iterable[NodeId], now: Instant) -> bool:
         """Return whether it is this member's turn to propose the wanted change."""
         self._wanted_s = min(self._wanted_s, now.monotonic_s)
-        before = 0 if self._is_own_affair else self._members_ahead(ids)
+        before = 0 if self._is_initiator else self._members_ahead(ids)
         turn_s = self._wanted_s + min(before * TURN_S, TURN_MAX_S)
         if self._before(max(turn_s, self._proposed_s + RETRY_S), now):
             return False
@@ -568,8 +568,8 @@ def _leaving(record: RingRecord) -> list[NodeId]:
 def _has_sole_copies(record: RingRecord) -> bool:
     """Return whether all former owners of a key may be lost during this change.
 
-    The new owners then have the only copies of what was written since. If others took their place before the change is
-    over, nobody would copy these records from them.
+    The new owners then have the only copies of what was written since. If further members took their place before the
+    change is over, nobody would copy that data from them.
     """
     if record.former is None:
         return False
@@ -580,7 +580,7 @@ def _has_sole_copies(record: RingRecord) -> bool:
 def _reasons(
     record: RingRecord, gone: list[NodeId], joined: list[Member], changed: list[NodeId], after: ReplicationConfig
 ) -> str:
-    """Describe the changes in one sentence for people."""
+    """Describe the changes in one sentence for operators."""
     removed = [item for item in gone if record.place(item) is not None]
     ended = [item for item in gone if record.place(item) is None]
     parts = [f"{', '.join(removed)} removed"] if removed else []

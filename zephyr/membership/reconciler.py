@@ -1,13 +1,15 @@
-"""This node's view of the cluster: the newest record of the ring, and what etcd and gossip say of each member.
+"""The reconciler: compares the ring record with etcd and gossip, and decides what should happen to each member.
+
+Like a Kubernetes controller, it is level-triggered: each pass starts from the current state, not from an event.
 
 The ring is always that of the newest record that this node knows, whether the record came from etcd or from a peer.
-`Reconciler.reconcile` compares the ring with the two witnesses, etcd and gossip:
+`Reconciler.reconcile` compares the ring with the two membership sources, etcd and gossip:
 
-1. For each member, it finds one word for what etcd says and one for what gossip says. This step needs the time.
-2. The table of `zephyr.membership.policy` has a rule for each combination of these words. The rule says whether the
+1. For each member, it derives one `EtcdFact` and one `GossipFact`. Time-outs are applied in this step.
+2. The table of `zephyr.membership.policy` has a rule for each combination of these facts. The rule says whether the
    member gets requests, whether the ring should change, and why.
 3. All results together make one `ClusterView`. The wanted changes go to `zephyr.membership.proposals`, which may return
-   the ring's next record.
+   the next ring record.
 
 Invariants, checked by the simulator after each step:
 
@@ -56,13 +58,13 @@ ISOLATED_AFTER_S = 5.0
 """Silence of all other members, by UDP and TCP, after which a node is isolated. Each of them probes a member every
 second."""
 ISOLATED_ASK_S = 2.5
-"""Silence after which the node asks all members by UDP, and a few of them by TCP."""
+"""Silence after which the node pings all members by UDP, and a few of them by TCP."""
 ISOLATED_ASK_AGAIN_S = 0.5
-"""Pause between two such questions."""
+"""Pause between two such ping rounds."""
 
 
 class Reconciler:
-    """Combines the two witnesses with the ring's record."""
+    """Holds the newest ring record, and derives the cluster view and this node's proposals from etcd and gossip."""
 
     def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, rng: random.Random) -> None:
         """Combine these sources. `etcd` is None for a cluster that uses gossip alone."""
@@ -84,12 +86,12 @@ class Reconciler:
         self._asked_s = -inf
         self._authority: Authority = "none"
         self._authority_since_s = 0.0
-        self._witness: dict[NodeId, tuple[EtcdMemberState, float]] = {}
+        self._etcd_states: dict[NodeId, tuple[EtcdMemberState, float]] = {}
         self._drained: frozenset[NodeId] = frozenset()
         """Members that must own nothing at present."""
         self._saved_unix_ms = 0
         self._expected_until_s = -inf
-        """When this node saved its file, and until when it waits for members that may have saved since."""
+        """When this node saved its state file, and until when it waits for members that may have saved since."""
 
     def deadline(self) -> float:
         """Return the time of the next change without an event, or of the next proposal, in monotonic seconds."""
@@ -98,12 +100,13 @@ class Reconciler:
     def expect_others(self, saved_unix_ms: int, now: Instant) -> None:
         """Give the members that this node has not heard `restart_grace` to start, until it hears one that stayed up.
 
-        They went on when this node saved. They may have made a full stop since, of which etcd knows nothing.
+        Those members kept running when this node saved. They may have made a full stop since, of which etcd knows
+        nothing.
         """
         self._saved_unix_ms, self._expected_until_s = saved_unix_ms, now.monotonic_s + self.settings.restart_grace
 
     def order_removal(self, node_id: NodeId) -> None:
-        """Follow an operator's eviction. It also ends the wait for other members that may have saved."""
+        """Handle an operator's eviction. It also ends the wait for other members that may have saved."""
         self._expected_until_s = -inf
         self.proposer.order_removal(node_id)
 
@@ -150,11 +153,11 @@ class Reconciler:
         if not self.objection() and self.settings.id not in self.absences.away:
             self.absences.is_cut_short = self._is_absence_cut_short(rows, rules)
             proposals = {node_id: rule.proposal for node_id, rule in rules.items() if rule.proposal}
-            proposed, questions = self.proposer.poll(
+            proposed, pings = self.proposer.poll(
                 self.record, proposals, self._present(listed, connected), connected, now, is_asking=is_asking,
                 upgraded=self._upgraded(rows, now),
             )  # fmt: skip
-            effects += questions
+            effects += pings
         else:
             self.proposer.rest()
         self._watch_upgrade(now)
@@ -174,9 +177,10 @@ class Reconciler:
     # --- members ----------------------------------------------------------------------------------------
 
     def _listed(self) -> dict[NodeId, Member]:
-        """Return all members that any source knows, sorted by id, with the data of their newest life.
+        """Return all members that any source knows, sorted by id, with the data of their newest generation.
 
-        A life that gossip hears counts before a later one in etcd, which may be a second process with the same id.
+        A generation that gossip hears takes precedence over a later one in etcd, which may be a second process with the
+        same id.
         """
         listed: dict[NodeId, Member] = {}
         for place in self.record.places if self.record is not None else ():
@@ -209,7 +213,7 @@ class Reconciler:
     def _drained_of(self, listed: dict[NodeId, Member]) -> frozenset[NodeId]:
         """Return the members that must own nothing, because an operator drains them.
 
-        The order has no effect while no other member of the ring serves.
+        A drain has no effect while no other member of the ring serves.
         """
         if self.record is None or not self.record.admin_commands.drained:
             return frozenset()
@@ -223,13 +227,13 @@ class Reconciler:
         """Find the members of the record's absence of which a new process is heard or registered."""
         absence = None if self.record is None else self.record.absence
         back, is_held = set(), False
-        for life in () if absence is None else absence.lives:
-            member = listed[life.id]
-            gossip = self._gossip_state(life.id, member)
-            is_registered = self.etcd is not None and life.id in self.etcd.registrations
+        for generation in () if absence is None else absence.lives:
+            member = listed[generation.id]
+            gossip = self._gossip_state(generation.id, member)
+            is_registered = self.etcd is not None and generation.id in self.etcd.registrations
             if gossip in ("alive", "suspect") or (gossip == "unknown" and is_registered):
-                if member.epoch != life.epoch:
-                    back.add(life.id)
+                if member.epoch != generation.epoch:
+                    back.add(generation.id)
                 else:
                     is_held = is_held or (absence is not None and absence.hold)
         self.absences.follow(self.record, back, now, is_held=is_held)
@@ -302,15 +306,15 @@ class Reconciler:
                 return self.record.upgrade(self.settings.id, status.target_version)
         return self.upgrade.above_rival(self.record) if self.etcd is None else None
 
-    # --- words for the policy ---------------------------------------------------------------------------
+    # --- facts for the policy ---------------------------------------------------------------------------
 
     def _rule(self, node_id: NodeId, member: Member, now: Instant) -> Rule:
         in_ring = self.record is not None and self.record.place(node_id) is not None
         return rule_for(
-            MemberFacts(in_ring, self._etcd_word(node_id, member, now), self._gossip_word(node_id, member, now))
+            MemberFacts(in_ring, self._etcd_fact(node_id, member, now), self._gossip_fact(node_id, member, now))
         )
 
-    def _etcd_word(self, node_id: NodeId, member: Member, now: Instant) -> EtcdFact:
+    def _etcd_fact(self, node_id: NodeId, member: Member, now: Instant) -> EtcdFact:
         if node_id in self.absences.away:
             return "away"
         if self.etcd is not None and not self.etcd.reachable:
@@ -326,19 +330,20 @@ class Reconciler:
         return "lost" if self._before(self.etcd.mirror.wiped_s + absent_max_s(self.settings), now) else "absent"
 
     def _is_leaving(self, node_id: NodeId, member: Member) -> bool:
-        """Return whether the newest life has announced that it leaves, to etcd or by gossip.
+        """Return whether the newest generation has announced that it leaves, to etcd or by gossip.
 
-        A node that hears nobody still knows an earlier life by gossip. If that one left, its place must stay.
+        A node that hears nobody still knows an earlier generation by gossip. If that generation left, the member's
+        place must stay.
         """
         registration = self.etcd.registrations.get(node_id) if self.etcd is not None else None
-        told = (member, registration.member if registration is not None else member)
-        newest = max(life.epoch for life in told)
-        return any(life.epoch == newest and life.state == "leaving" for life in told)
+        announced = (member, registration.member if registration is not None else member)
+        newest = max(generation.epoch for generation in announced)
+        return any(generation.epoch == newest and generation.state == "leaving" for generation in announced)
 
     def _gossip_state(self, node_id: NodeId, member: Member) -> GossipMemberState:
-        """Return what gossip says of a life.
+        """Return what gossip says of a generation.
 
-        A life that gossip has not met is unknown, whatever happened to the earlier life.
+        A generation that gossip has not met is unknown, whatever happened to the earlier generation.
         """
         if node_id == self.settings.id:
             return "left" if self.swim.is_leaving else "alive"
@@ -362,19 +367,19 @@ class Reconciler:
             and node_id not in self.absences.away
         }
 
-    def _gossip_word(self, node_id: NodeId, member: Member, now: Instant) -> GossipFact:
-        said = self._gossip_state(node_id, member)
-        if said == "unknown" and node_id in self._unknown_s:
+    def _gossip_fact(self, node_id: NodeId, member: Member, now: Instant) -> GossipFact:
+        state = self._gossip_state(node_id, member)
+        if state == "unknown" and node_id in self._unknown_s:
             is_absent = self.etcd is not None and node_id not in self.etcd.registrations
             wait_s = absent_max_s(self.settings) if is_absent else self.settings.unknown_timeout
             is_early = self._before(max(self._unknown_s[node_id] + wait_s, self._expected_until_s), now)
             return "unknown" if is_early else "overdue"
-        if said == "dead" and (record := self.swim.status(node_id)) is not None:
+        if state == "dead" and (record := self.swim.status(node_id)) is not None:
             is_copying = self.record is not None and node_id not in self.record.voters  # Nobody reads from it yet.
             is_urgent = is_copying or (record.is_exit_seen and self._is_quorum_lost())
             wait_s = 0.0 if is_urgent else self.settings.evict_after - ANSWER_S
             return "dead" if self._before(record.since_s + wait_s, now) else "gone"
-        return said
+        return state
 
     def _is_quorum_lost(self) -> bool:
         """Return whether so many members are gone that a key may lack its quorum.
@@ -396,7 +401,7 @@ class Reconciler:
     def _check_isolation(self, now: Instant) -> list[Effect]:
         """Find out whether this node is isolated: it reaches etcd, but hears no other member.
 
-        After some silence, the node asks all members. Members with a bad local health probe rarely, so their silence
+        After some silence, the node pings all members. Members with a bad local health probe rarely, so their silence
         alone does not show an isolation.
         """
         self.is_isolated = False
@@ -418,7 +423,7 @@ class Reconciler:
         return self.swim.request_heartbeat(now)
 
     def _named_authority(self) -> Authority:
-        """Return the witnesses that this node can rely on."""
+        """Return the membership sources that this node can rely on."""
         if self.record is None or self.is_isolated:
             return "none"
         if self.etcd is None:
@@ -445,7 +450,7 @@ class Reconciler:
         return "" if is_member else "this node is not in the ring: ask a member of the ring"
 
     def drain_objection(self, node_id: NodeId, *, is_drained: bool) -> str:
-        """Return the reason why this node cannot propose to drain a member, or to end that; empty if it can."""
+        """Return the reason why this node cannot propose to drain a member, or to end a drain; empty if it can."""
         if self.record is None or not self.record.places:
             return self.no_ring_detail()
         drained = self.record.admin_commands.drained
@@ -473,7 +478,7 @@ class Reconciler:
     # --- the view -------------------------------------------------------------------------------------------
 
     def _view(self, rows: tuple[MemberView, ...]) -> ClusterView:
-        self._witness = {row.member.id: (row.etcd, row.etcd_since_s) for row in rows}
+        self._etcd_states = {row.member.id: (row.etcd, row.etcd_since_s) for row in rows}
         return ClusterView(
             authority=self._authority,
             authority_since_s=self._authority_since_s,
@@ -504,16 +509,16 @@ class Reconciler:
         if is_cut:
             verdict = "unreachable" if verdict == "agree" else verdict
             reason += f"; it cannot be reached from here at {member.peer}"
-        witness, revision = self._etcd_state(node_id)
-        known_witness, since_s = self._witness.get(node_id, (None, now.monotonic_s))
+        etcd_state, revision = self._etcd_state(node_id)
+        known_state, since_s = self._etcd_states.get(node_id, (None, now.monotonic_s))
         return MemberView(
             member=member,
             gossip=gossip,
             gossip_since_s=0.0 if is_self else record.since_s if record is not None and gossip != "unknown" else None,
             incarnation=self.swim.incarnation if is_self else record.incarnation if record is not None else 0,
-            etcd=witness,
+            etcd=etcd_state,
             etcd_revision=revision,
-            etcd_since_s=since_s if witness == known_witness else now.monotonic_s,
+            etcd_since_s=since_s if etcd_state == known_state else now.monotonic_s,
             in_ring=self.record is not None and self.record.place(node_id) is not None,
             routable=rule.routed and not is_cut,
             verdict=verdict,

@@ -1,6 +1,6 @@
 """How members agree on `--replicas` and `--virtual-nodes`: the ring changes once they all announce the same values.
 
-They announce them in their registrations. Without etcd they use gossip, which needs cluster version 2.
+Members announce the values in their registrations. Without etcd they use gossip, which needs cluster version 2.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from zephyr.ring.record import ReplicationConfig, RingRecord
 
 
 def with_shape(member: Member, settings: Settings) -> Member:
-    """Return this node's member as gossip announces it."""
+    """Return this node's member for gossip. Without etcd, it carries the replication config as an extension."""
     return member if settings.etcd else member.extended(config=f"{settings.replicas}/{settings.virtual_nodes}")
 
 
 def agreed_config(
     record: RingRecord, etcd: EtcdMembership | None, present: Mapping[NodeId, Member]
 ) -> ReplicationConfig:
-    """Return the shape of the next ring."""
+    """Return the replication config of the next ring."""
     if etcd is not None:
         registrations = etcd.registrations
         wanted = {

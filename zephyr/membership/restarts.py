@@ -1,11 +1,12 @@
-"""Stopping and restoring in one table: what a node does, depending on its state and on what has happened.
+"""The state machines of shutdown and warm restart, as one transition table.
 
-A node has two states at a time: one of its process, which begins as *running*, and one of the state file that it has
-started with, which begins as *loaded*. The first row of a state whose event holds counts.
+A node has two states at a time: one of its process, which begins as `running`, and one of the state file that it has
+started with, which begins as `loaded`. Of a state's rows, the first whose event holds applies. In the state
+`testifying`, the node has checked its own file, and keeps the file's versions for the checks of other owners.
 
 The table knows no times and no members. `zephyr.node.shutdown` and `zephyr.node.saved_state` say which events hold, and
-carry out the decisions. `zephyr.membership.stopping` finds out whether a node may keep its place, and
-`zephyr.membership.warm_restart` what a file is worth.
+execute the decisions. `zephyr.membership.stopping` finds out whether a node may keep its place, and
+`zephyr.membership.warm_restart` whether a state file is valid.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ Decision: TypeAlias = Literal[
 
 
 class RestartRule(NamedTuple):
-    """One line of the table."""
+    """One transition: if `event` holds in `state`, the node executes `decision` and enters `following`."""
 
     state: State
     event: Event
@@ -39,33 +40,34 @@ class RestartRule(NamedTuple):
 
 
 RESTARTS = (
-    # The ring record has the last word: a process that its absence names stops, with or without a signal.
+    # The ring record takes precedence: a process that its absence names stops, with or without a signal.
     RestartRule("running", "stop recorded", "finish writes", "finishing"),
     RestartRule("running", "signal, no place to keep", "announce leave", "handing off"),
     RestartRule("running", "signal", "announce stop", "deciding"),
     RestartRule("running", "stop ordered", "propose", "running"),
-    # The node serves until its shutdown delay is over. It then sees which others have got a signal too.
+    # The node serves until its shutdown delay is over. It then sees which other members have received a signal too.
     RestartRule("deciding", "stop recorded", "finish writes", "finishing"),
     RestartRule("deciding", "may keep place", "propose", "deciding"),
     RestartRule("deciding", "must hand off", "announce leave", "handing off"),
     RestartRule("deciding", "nobody to hand off to", "retire", "retiring"),
-    # Those who copy the node's data may stop as well. It then keeps its place after all.
+    # The members that copy the node's data may stop as well. The node then keeps its place after all.
     RestartRule("handing off", "stop recorded", "finish writes", "finishing"),
     RestartRule("handing off", "may keep place", "propose", "handing off"),
     RestartRule("handing off", "nobody to hand off to", "retire", "retiring"),
     RestartRule("handing off", "handed off", "leave", "deregistering"),
-    # A node acknowledges nothing from its retirement on, so that its file has all that it has acknowledged.
+    # A node acknowledges nothing from its retirement on, so that its file has every write that it has acknowledged.
     RestartRule("finishing", "writes finished", "retire", "retiring"),
     RestartRule("retiring", "ring in use", "save", "holding"),
     RestartRule("holding", "not held", "leave", "deregistering"),
     RestartRule("deregistering", "lease ended", "linger", "lingering"),
     RestartRule("lingering", "saved", "exit", "stopped"),
 
-    # A loaded file stays on the disk until it is checked or dropped. The node acknowledges nothing before it is gone.
+    # A loaded file stays on the disk until it is checked or dropped. The node acknowledges nothing before the file is
+    # gone.
     RestartRule("loaded", "node has left", "", "used"),
     RestartRule("loaded", "refused", "drop", "used"),
     RestartRule("loaded", "has a place", "check", "checking"),
-    # What is unchecked when the node stops is saved again.
+    # Entries that are unchecked when the node stops are saved again.
     RestartRule("checking", "node saves", "", "used"),
     RestartRule("checking", "refused", "drop", "used"),
     RestartRule("checking", "values wait", "report", "waiting"),
@@ -73,7 +75,8 @@ RESTARTS = (
     RestartRule("waiting", "node saves", "", "used"),
     RestartRule("waiting", "refused", "drop", "used"),
     RestartRule("waiting", "owner back or gone", "", "checking"),
-    # Other owners may check their files later. They need this one's versions until the store is a witness itself.
+    # Other owners may check their files later. They need this file's versions until this node's store can serve as a
+    # confirming replica.
     RestartRule("testifying", "refused", "drop", "used"),
     RestartRule("testifying", "in sync", "drop", "used"),
 )  # fmt: skip

@@ -1,18 +1,18 @@
-"""Whether a node that stops may keep its place in the ring.
+"""Decides whether a stopping node keeps its place in the ring for a warm restart, or hands its data off.
 
-A node with a state folder announces the state *stopping* at its signal, and decides when its shutdown delay is over.
-It looks at all members that *go* by then, because they stop, leave or are away:
+A node with a state folder announces the state `stopping` at its signal, and decides when its shutdown delay is over. It
+looks at all members that are going by then, because they stop, leave or are away:
 
-    they are                                    and                                      the node
-    all members, but for ended processes                                                 proposes a full stop
-    some of them                                others are away since a full stop        joins that stop
-    most of them                                the others are silent                    proposes a full stop at last
+    the going members are                       and                                      the node
+    all members that have not exited                                                     proposes a full stop
+    some members                                others are away since a full stop        joins that stop
+    most members                                the others are silent                    proposes a full stop at last
     of one machine                              the others are alive and hold their      proposes their absence
                                                 data, and each slot keeps its quorums
     anything else                                                                        hands its data off
 
-It waits while the middle column may still come true. etcd accepts only one next record, so two machines cannot both
-go away.
+The node waits while the middle column may still come true. etcd accepts only one next record, so two machines cannot
+both go away.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ LAST_CHANCE_SHARE: Final = 0.6
 
 
 class StopPlan(NamedTuple):
-    """What a node should do."""
+    """How a node should stop: the ring record to propose, or the obstacle and how long to wait for it to pass."""
 
     record: RingRecord | None = None
     """The record that lets it keep its place, if there can be one now."""
     obstacle: str = ""
-    """What is in the way. With a record, it is only a reason to wait."""
+    """What prevents the node from keeping its place. If `record` is set, this is only a reason to wait."""
     patience: float = 0.0
     """For which share of its time the node waits for the obstacle to pass."""
     needs_etcd: bool = True
@@ -57,7 +57,7 @@ def with_machine(member: Member, settings: Settings) -> Member:
 
 
 def machine_of(member: Member) -> str:
-    """Return what the members of one machine have in common. Empty for a member without a state folder."""
+    """Return the hash that identifies a member's machine. Empty for a member without a state folder."""
     return member.extension("saves")
 
 
@@ -100,7 +100,7 @@ def plan_stop(reconciler: Reconciler, view: ClusterView, ring: Ring, since_s: fl
         return StopPlan(full_stop(reconciler, view, going, f"{_ids(going)} stopped again"))
     if all(row.gossip == "dead" for row in living) and 2 * len(living) < len(rows):
         stop = full_stop(reconciler, view, going, f"{_ids(living)} silent, and the others got their signal")
-        return StopPlan(stop, _unwell(living), LAST_CHANCE_SHARE, needs_etcd=False)
+        return StopPlan(stop, _unhealthy(living), LAST_CHANCE_SHARE, needs_etcd=False)
     return _plan_absence(reconciler, view, ring, going, staying, since_s=since_s, patience=patience)
 
 
@@ -117,7 +117,7 @@ def _plan_absence(
         return StopPlan(obstacle="the last full stop is not over", patience=patience)
     if record.step != "settled":
         return StopPlan(obstacle="the ring is changing", patience=patience)
-    if obstacle := _unwell([*staying, *[row for row in going if row.member.state == "leaving"]]):
+    if obstacle := _unhealthy([*staying, *[row for row in going if row.member.state == "leaving"]]):
         return StopPlan(obstacle=obstacle, patience=patience)
     if all(reconciler.progress.report(row.member.id).asked_s < since_s for row in staying):
         return StopPlan(obstacle="no member that stays has answered", patience=patience)  # This may yet be a full stop.
@@ -130,18 +130,21 @@ def _plan_absence(
         return StopPlan(obstacle="some keys would lack a quorum")
     if obstacle := reconciler.objection() or _copying(reconciler, view, staying, since_s):
         return StopPlan(obstacle=obstacle, patience=patience)
-    absence = Absence(_lives(reconciler, view, sorted(ids), going), settings.restart_grace, machine)
+    absence = Absence(_generations(reconciler, view, sorted(ids), going), settings.restart_grace, machine)
     return StopPlan(record.with_absence(settings.id, f"restart of {', '.join(absence.ids)}", absence))
 
 
 def full_stop(
     reconciler: Reconciler, view: ClusterView, going: list[MemberView], why: str, *, hold: bool | None = None
 ) -> RingRecord:
-    """Return the record in which these members stop, and all keep their places. Without `hold`, held ones stay so."""
+    """Return the record of a full stop by the members in `going`, in which all members keep their places.
+
+    If `hold` is None, the setting of the current absence is kept.
+    """
     record, settings = reconciler.record, reconciler.settings
     assert record is not None
     hold = record.absence is not None and record.absence.hold if hold is None else hold
-    absence = Absence(_lives(reconciler, view, record.holder_ids, going), settings.restart_grace, hold=hold)
+    absence = Absence(_generations(reconciler, view, record.holder_ids, going), settings.restart_grace, hold=hold)
     return record.with_absence(settings.id, f"full stop: {why}", absence)
 
 
@@ -174,7 +177,7 @@ def stop_objection(reconciler: Reconciler, view: ClusterView, *, force: bool = F
     if not is_plain and any(row.member.version_max < features.STOPS_AT_ANY_STEP for row in rows):
         what = "the ring is changing" if record.full_stop is None else "the last full stop is not over"
         return f"{what}: try again when zephyr health --cluster passes"
-    if obstacle := reconciler.objection() or _unwell([row for row in rows if row.member.state != "leaving"]):
+    if obstacle := reconciler.objection() or _unhealthy([row for row in rows if row.member.state != "leaving"]):
         return obstacle
     if force:
         return ""
@@ -187,7 +190,7 @@ def _why_stop_stands(reconciler: Reconciler) -> str:
     """Return why the record of the last full stop must stay as it is. A node that stops then saves with that one.
 
     Release 0.3 uses its file only in the very same stop. And without etcd, the members that are away may have gone on
-    without these, whose further records would overtake that ring.
+    without the members that are back, whose further records would overtake that ring.
     """
     record, away = reconciler.record, reconciler.absences.away
     if record is None or record.full_stop is None or not away:
@@ -213,7 +216,7 @@ def _ids(rows: Iterable[MemberView]) -> str:
     return ", ".join(row.member.id for row in rows)
 
 
-def _lives(
+def _generations(
     reconciler: Reconciler, view: ClusterView, node_ids: Collection[NodeId], going: list[MemberView]
 ) -> tuple[MemberGeneration, ...]:
     """Return the processes that an absence names: those that stop, and for other members none that may be running.
@@ -224,7 +227,7 @@ def _lives(
     epochs = {row.member.id: row.member.epoch for row in view.members}
     for node_id, epoch in epochs.items():
         epochs[node_id] = epoch if reconciler.proposer.admin_commands.has_exited(node_id) else max(0, epoch - 1)
-    epochs.update({life.id: life.epoch for life in (() if earlier is None else earlier.lives)})
+    epochs.update({generation.id: generation.epoch for generation in (() if earlier is None else earlier.lives)})
     epochs.update({row.member.id: row.member.epoch for row in going})
     return tuple(MemberGeneration(node_id, epochs.get(node_id, 0)) for node_id in node_ids)
 
@@ -240,7 +243,7 @@ def _data_at_stake(record: RingRecord, going: list[MemberView]) -> str:
 
 
 def _unsettled(reconciler: Reconciler, view: ClusterView, going: list[MemberView]) -> str:
-    """Return why more members would have all their data a little later."""
+    """Return a reason to delay a full stop: a ring change or copying is still in progress."""
     record = reconciler.record
     if record is None or reconciler.absences.away:
         return ""
@@ -249,7 +252,7 @@ def _unsettled(reconciler: Reconciler, view: ClusterView, going: list[MemberView
     return _copying(reconciler, view, going, None)
 
 
-def _unwell(rows: Iterable[MemberView]) -> str:
+def _unhealthy(rows: Iterable[MemberView]) -> str:
     """Name a member that cannot be relied on to stay."""
     for row in rows:
         if row.member.state == "leaving":
@@ -260,7 +263,10 @@ def _unwell(rows: Iterable[MemberView]) -> str:
 
 
 def _copying(reconciler: Reconciler, view: ClusterView, rows: Iterable[MemberView], since_s: float | None) -> str:
-    """Name a member that copies data. With `since_s`, a member must have denied it since then, for this ring."""
+    """Name a member that may be copying data.
+
+    With `since_s`, that includes a member that has not reported this ring since that time.
+    """
     progress = reconciler.progress
     for row in rows:
         node_id = row.member.id

@@ -1,4 +1,4 @@
-"""Whom this node believes: the cluster ids that it accepts in packets, connections and ring records.
+"""Keeps clusters apart: decides which cluster ids this node accepts in packets, connections and ring records.
 
 A node has the id of its ring record. It accepts another id only where an operator has joined two clusters:
 
@@ -8,9 +8,9 @@ A node has the id of its ring record. It accepts another id only where an operat
 Records are then exchanged as usual, and the older cluster wins. A node that changes its id keeps the former one for
 `MERGE_S`, so that the rest of its cluster still hears it and follows.
 
-A node without any id believes strangers only if it has no etcd or cannot reach it, and its seeds had time to respond.
-If etcd later contradicts what the node believed, the node exits before it registers. Its registration would otherwise
-join two clusters that merely share a network.
+A node without any id trusts strangers, which are nodes with an unknown cluster id, only if it has no etcd or cannot
+reach it, and its seeds had time to respond. If etcd later contradicts the id that the node adopted, the node exits
+before it registers. Its registration would otherwise join two clusters that merely share a network.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from zephyr.ring.record import RingRecord
 MERGE_S = 60.0
 """Time for which a former id, or one met through `--join`, is accepted."""
 SEEDS_FIRST_S = 1.0
-"""Time after the start in which a node believes no stranger, unless a seed has responded."""
+"""Time after the start in which a node trusts no stranger, unless a seed has responded."""
 FOUNDING_S = 5.0
 """Without etcd, nodes that start together may found several rings. Founders accept any id for this long."""
 assert max(SEEDS_FIRST_S, LOST_SEED_PING_INTERVAL_S) < FIRST_RING_WAIT_S
@@ -50,7 +50,7 @@ class ClusterTrust:
         self._founding_until_s = -inf
         self._former_ids: dict[ClusterId, float] = {}
         """Id -> monotonic second at which this node gave it up."""
-        self._hearsay_unix_ms: int | None = None
+        self._unverified_unix_ms: int | None = None
         """When this node took its id from a peer, as long as it has never read etcd."""
         self._stranger_s: float | None = None
         """When this node, still without an id, first refused a node that has one."""
@@ -68,7 +68,7 @@ class ClusterTrust:
         version = 1 if record is None else record.cluster_version
         relies_on_peers = etcd is None or (record is None and not etcd.reachable and not etcd.is_awaited)
         ids = [] if record is None else [record.cluster_id]
-        if etcd is not None and self._hearsay_unix_ms is None:
+        if etcd is not None and self._unverified_unix_ms is None:
             ids += _ids_in(etcd)
         recent = {**self._former_ids, **(self._swim.joined_ids if relies_on_peers else {})}
         newest_first = sorted(recent, key=lambda item: -recent[item])
@@ -116,7 +116,7 @@ class ClusterTrust:
         """Take note that this node has replaced its record."""
         if previous is None:
             if self._etcd is not None and not self._etcd.listed:
-                self._hearsay_unix_ms = now.unix_ms
+                self._unverified_unix_ms = now.unix_ms
             if record.number == 1 and record.created_unix_ms >= self._started_unix_ms:
                 self._founding_until_s = now.monotonic_s + FOUNDING_S
         elif previous.cluster_id != record.cluster_id:
@@ -124,14 +124,14 @@ class ClusterTrust:
             self._former_ids = dict(former[-CLUSTER_IDS_MAX:])
 
     def contradiction(self, record: RingRecord | None) -> Stop | None:
-        """Return the exit of a node that believed a stranger, once it has read etcd."""
+        """Return `Stop` if this node adopted a stranger's cluster id, and etcd turns out to contradict that id."""
         etcd = self._etcd
-        if self._hearsay_unix_ms is None or etcd is None or record is None or not etcd.listed:
+        if self._unverified_unix_ms is None or etcd is None or record is None or not etcd.listed:
             return None
         stored = etcd.record
         # A ring that was founded later comes from a wiped etcd, and yields to the older cluster.
-        if stored is None or record.cluster_id in _ids_in(etcd) or stored.created_unix_ms > self._hearsay_unix_ms:
-            self._hearsay_unix_ms = None
+        if stored is None or record.cluster_id in _ids_in(etcd) or stored.created_unix_ms > self._unverified_unix_ms:
+            self._unverified_unix_ms = None
             return None
         return Stop(
             1,

@@ -1,4 +1,4 @@
-"""When the cluster version may rise, and how far an upgrade has come.
+"""Rolling upgrades: decides when the cluster version may rise, and reports the progress.
 
 state        meaning
 blocked      some member knows a higher version, but another one does not, or is not alive
@@ -18,7 +18,8 @@ from zephyr.protocol.model import Instant, MemberView, NodeId, Registration
 from zephyr.ring.record import RingRecord
 
 ORDER_S = 10.0
-"""Time after which an order to finish lapses. It must not take effect long after the operator saw it fail."""
+"""Time after which a command to finish the upgrade lapses. It must not take effect long after the operator saw it
+fail."""
 FALSE_START_MS = 60_000
 """Longest time that restarted nodes need to find their cluster again."""
 
@@ -85,11 +86,11 @@ def _obstacle(row: MemberView, registration: Registration | None, target: int) -
 
 
 class Upgrade:
-    """This node's reasons to write the cluster version into the ring record."""
+    """Tracks why this node should write a cluster version: an admin command, or a conflict between ring records."""
 
     def __init__(self, node_id: NodeId) -> None:
         self.ordered_version = 0
-        """The aim of the order in force; 0 for the highest version that a member knows."""
+        """The target of the admin command in force; 0 for the highest version that a member knows."""
         self._id = node_id
         self._ordered_until_s = -inf
         self._rival: RingRecord | None = None
@@ -102,11 +103,11 @@ class Upgrade:
         self._ordered_until_s = now.monotonic_s + ORDER_S
 
     def is_ordered(self, now: Instant) -> bool:
-        """Return whether an order to finish is in force."""
+        """Return whether an admin command to finish the upgrade is in force."""
         return now.monotonic_s < self._ordered_until_s
 
     def on_conflict(self, winner: RingRecord, loser: RingRecord, now: Instant) -> None:
-        """Keep the higher cluster version of two records that have met. Only an operator goes beyond it."""
+        """Keep the higher cluster version of two conflicting records. Only an operator goes beyond it."""
         if loser.cluster_version > winner.cluster_version and not _is_false_start(loser, winner, now):
             self.order(now, loser.cluster_version)
         elif (
@@ -118,7 +119,7 @@ class Upgrade:
     def above_rival(self, record: RingRecord) -> RingRecord | None:
         """Return a record that stops the nodes of release 0.1 which were cut off during the upgrade, if there are any.
 
-        They order records by number alone. With etcd, the rule for a lost record has the same effect.
+        Those nodes order records by number alone. With etcd, the rule for a lost record has the same effect.
         """
         rival = self._rival
         if rival is None or rival.cluster_id != record.cluster_id or rival.number < record.number:

@@ -1,4 +1,4 @@
-"""What a state file is worth, judged by the stop that it comes from and by the ring records that this life sees.
+"""Warm restart: decides whether a state file is valid, from its stop and the ring records that this process sees.
 
 A file is *current* if the first record shows that its node has kept its place, and has not run since. Such a file has
 every write that the node has acknowledged.
@@ -10,8 +10,8 @@ every write that the node has acknowledged.
     full      the file is current, and all may have stopped with it    the files of their last owners
     single    otherwise                                                owners that stayed up
 
-The record keeps an absence until every member that is back has seen it. So a node that misses it has come too late,
-and the others have gone on without it.
+The record keeps an absence until every member that is back has seen it. So a node that misses it has come too late, and
+the other members have gone on without it.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ AHEAD_MAX_MS: Final = 60_000
 
 
 class StateFileValidity(NamedTuple):
-    """A row of the table above. Only *unknown* changes, and a current file, when this node loses its place."""
+    """A row of the table above. It changes only from `unknown`, or when a node with a current file loses its place."""
 
     kind: Literal["none", "unknown", "refused", "single", "full"]
     reason: str = ""
     """Why the file is refused."""
     stop: str = ""
-    """Identity of the stop. Empty unless the file votes."""
+    """Identity of the stop. Empty unless the file takes part in the owners' comparison of their files (kind `full`)."""
     last: RingRecord | None = None
     """The record by which the file is current. It gives the last owners."""
 
 
 class WarmRestart:
-    """Keeps the `StateFileValidity` of this life."""
+    """Updates the validity of the state file as this process learns ring records."""
 
     def __init__(self, settings: Settings) -> None:
         self.validity = StateFileValidity("none")
@@ -63,7 +63,7 @@ class WarmRestart:
 
     @property
     def expects_others(self) -> bool:
-        """Whether the file shows other members that went on when this node stopped. They may have saved since."""
+        """Whether the file shows other members that kept running when this node stopped. They may have saved since."""
         saved = self._saved
         return self.validity.kind == "unknown" and saved is not None and saved.full_stop is None and len(saved.ids) > 1
 
@@ -84,7 +84,7 @@ class WarmRestart:
                 self._refuse(f"its ring record cannot be read: {error}")
 
     def newest(self, record: RingRecord) -> RingRecord:
-        """Return the file's record of a full stop if this one lacks nothing but that stop. Otherwise return this one.
+        """Return the file's record of a full stop if `record` lacks nothing but that stop. Otherwise return `record`.
 
         etcd has such a record if it was down at the stop, or if it comes from a backup. An earlier full stop may also
         come from the file of a member that did not return from it in time.
@@ -107,7 +107,7 @@ class WarmRestart:
             self._refuse(f"it is from cluster version {saved.cluster_version}, and this is {record.cluster_version}")
         elif validity.kind == "full" and not is_kept:
             self._refuse("the cluster has gone on without this node")
-        elif not is_kept or (validity.kind == "unknown" and not _is_of_last_life(departure, saved, record)):
+        elif not is_kept or (validity.kind == "unknown" and not _is_of_last_generation(departure, saved, record)):
             self.validity = StateFileValidity("single")
         elif validity.kind == "unknown" and may_vote(departure, saved):
             self.validity = StateFileValidity(
@@ -131,7 +131,7 @@ def majority(record: RingRecord) -> int:
     return min(config.replicas, len(places) + len(lost)) // 2 + 1
 
 
-def _is_of_last_life(departure: Departure, saved: RingRecord, record: RingRecord) -> bool:
+def _is_of_last_generation(departure: Departure, saved: RingRecord, record: RingRecord) -> bool:
     """Return whether a record knows of no later process than the one that saved a file.
 
     A process that serves removes the file first, so this only guards against files that were put back.
