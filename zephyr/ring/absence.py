@@ -13,12 +13,12 @@ from zephyr.protocol.member import EPOCH_MAX, Id, Zone
 from zephyr.protocol.model import Member, NodeId
 
 UNRECORDED: Final = "unrecorded"
-"""Stands for the identity of a stop that no record shows."""
+"""The placeholder identity of a stop that no ring record shows."""
 _GRACE_MAX_S: Final = 30 * 86400
 
 
 class MemberGeneration(Struct, frozen=True):
-    """One process of a member."""
+    """Identifies one run of a member's process."""
 
     id: Id
     epoch: Annotated[int, Meta(ge=0, le=EPOCH_MAX)]
@@ -27,13 +27,13 @@ class MemberGeneration(Struct, frozen=True):
 class Absence(Struct, frozen=True, omit_defaults=True):
     """The processes that stop and save. A member is back when another process of its id runs.
 
-    A full stop lists every member of the ring. For one that goes on running, it names an earlier process.
+    A full stop lists every member of the ring. For a member that goes on running, it names an earlier process.
     """
 
     lives: Annotated[tuple[MemberGeneration, ...], Meta(min_length=1, max_length=MEMBERS_MAX)]
     """Sorted by id."""
     grace: Annotated[float, Meta(ge=0, le=_GRACE_MAX_S)]
-    """Seconds for which the others wait."""
+    """Seconds for which the remaining members wait."""
     machine: Zone = ""
     """The one machine that these members run on. Empty in a full stop, which has all members of the ring."""
     hold: bool = False
@@ -47,7 +47,7 @@ class Absence(Struct, frozen=True, omit_defaults=True):
     @property
     def ids(self) -> tuple[NodeId, ...]:
         """The ids of the members, sorted."""
-        return tuple(life.id for life in self.lives)
+        return tuple(generation.id for generation in self.lives)
 
     @property
     def stop(self) -> str:
@@ -55,9 +55,9 @@ class Absence(Struct, frozen=True, omit_defaults=True):
         return blake2b(msgspec.json.encode(self.lives), digest_size=8).hexdigest()
 
     def epoch_of(self, node_id: NodeId) -> int | None:
-        """Return the epoch of the process that stands for a member, if it is listed."""
-        return next((life.epoch for life in self.lives if life.id == node_id), None)
+        """Return the epoch that the absence lists for a member, or None."""
+        return next((generation.epoch for generation in self.lives if generation.id == node_id), None)
 
     def stops(self, member: Member) -> bool:
-        """Return whether this very process is one of those that stop."""
+        """Return whether the absence names this generation of the member."""
         return MemberGeneration(member.id, member.epoch) in self.lives

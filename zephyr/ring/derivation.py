@@ -1,9 +1,9 @@
-"""Derives the owners of a ring from those of a similar one, so that a change costs what moves.
+"""Computes a ring's owners incrementally from a similar ring, at a cost proportional to the slots that move.
 
 Two facts of the walk (`zephyr.ring.ring`) allow that, if both rings want as many owners and zones for a slot:
 
 - A member that does not own a slot has no effect on it. So only the slots of a departing member need a whole walk.
-- A newcomer affects a slot only if it stands before the slot's last owner. The next owners are then among the
+- A newcomer affects a slot only if the walk meets it before the slot's last owner. The next owners are then among the
   previous ones and such newcomers.
 
 A member whose weight or zone has changed is both a departing member and a newcomer.

@@ -1,7 +1,8 @@
 """A preview of a ring change: the slots that each member would gain and lose.
 
-A `RebalancePlan` builds the ring that would follow, and compares it with the present one, slot by slot. A slot counts once for
-each member that owns it, as the primary or as another replica. The plan does not judge the change. The module is pure.
+A `RebalancePlan` builds the ring that would follow, and compares it with the present one, slot by slot. A slot counts
+once for each member that owns it, as the primary or as another replica. The plan does not judge the change. The module
+is pure.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class SlotMove(NamedTuple):
 
 
 class RebalancePlan:
-    """A comparison of two rings, made in steps."""
+    """Counts the slots that a ring change would move, one time slice at a time."""
 
     def __init__(self, before: Ring, members: Iterable[RingMember]) -> None:
         """Compare the ring `before` with the ring of `members`. Raises ConfigError as `RingBuilder` does."""

@@ -1,4 +1,4 @@
-"""The ring's record: the members that own data, as one value.
+"""The ring record: the versioned cluster configuration, which lists the members that own data.
 
 The record is the value of one key in etcd. Nodes change it only by compare-and-swap, and each change increases its
 number. A node uses the highest record that it knows, from etcd or from a peer.
@@ -20,20 +20,20 @@ a record outranks all records of its cluster with a lower cluster version, so a 
     step      writes go to                     reads come from       it ends when
     copy      the previous and the new owners  the previous owners   every new owner holds all data of its slots
     switch    the previous and the new owners  the new owners        every live member knows this step
-    settled   the new owners                   the new owners        -; each member drops its departed slots
+    settled   the new owners                   the new owners        -; each member drops slots it no longer owns
 
 The middle step exists because nodes that are one step apart must work together correctly. If another change comes
 during *copy*, it replaces the new ring, and keeps the previous one. A change that comes during *switch* waits for its
 end.
 
-**Orders** of operators are in the record, too. All nodes therefore agree on them, and they survive every restart. An
-order changes the number of the record, but not the ring or its step.
+**Admin commands** (drains and flushes) are in the record, too. All nodes therefore agree on them, and they survive
+every restart. An admin command changes the number of the record, but not the ring or its step.
 
 **An absence** (`zephyr.ring.absence`) exists only in a settled ring. Any change of the ring ends it. A full stop
 settles the ring at once, with the members that have the data.
 
-The text is JSON, so that people can read it with `etcdctl`. A node keeps the fields that a newer release added
-when it writes the next record. Release 0.1 erases them and knows no cluster version, but exits if `hash_version` is not
+The text is JSON, so that people can read it with `etcdctl`. A node keeps the fields that a newer release added when it
+writes the next record. Release 0.1 erases them and knows no cluster version, but exits on any `hash_version` other than
 1. From cluster version 2 on, the text therefore shows a hash version that is one higher than the real one.
 """
 
@@ -121,19 +121,19 @@ class PreviousRing(NamedTuple):
     places: tuple[Place, ...]
     config: ReplicationConfig
     lost: tuple[NodeId, ...]
-    """Its members that ended during the change. No node waits for them, or copies from them."""
+    """Members of this ring that died or exited during the change. No node waits for them, or copies from them."""
 
 
 class AdminCommands(NamedTuple):
-    """The orders of operators. Changes of the ring keep them."""
+    """The drains and flushes that operators have requested. They survive changes of the ring."""
 
     drained: tuple[NodeId, ...] = ()
     """Members that must own nothing, sorted. They need not be known members."""
     flushes: tuple[FlushMark, ...] = ()
-    """Flush marks, sorted by prefix, one for each. Some may have ended."""
+    """Flush marks (prefix tombstones), sorted by prefix, one for each. Some may have expired."""
 
     def with_flush(self, mark: FlushMark, now_unix_ms: int) -> AdminCommands:
-        """Add a flush mark. It replaces marks that have ended, and older marks of prefixes that it covers."""
+        """Add a flush mark. It replaces marks that have expired, and older marks of prefixes that it covers."""
         if self.has_flushed(mark):
             return self
         kept = [
@@ -172,7 +172,7 @@ class RingRecord:
     by: NodeId
     """The member that proposed the record."""
     why: str
-    """The change in one sentence for people."""
+    """The change in one sentence for operators."""
     text: bytes
     """The JSON in etcd."""
     admin_commands: AdminCommands = NO_ADMIN_COMMANDS
@@ -216,7 +216,7 @@ class RingRecord:
 
     @cached_property
     def holder_ids(self) -> tuple[NodeId, ...]:
-        """The ids of its members, sorted."""
+        """The ids of the members of `holders`, sorted."""
         return tuple(place.id for place in self.holders.places)
 
     @property
@@ -229,7 +229,7 @@ class RingRecord:
         return {place.id: place for place in self.places}
 
     def __str__(self) -> str:
-        """Describe the record for people."""
+        """Describe the record for operators."""
         return f"number {self.number} by {self.by}: {self.why} ({self.step})"
 
     def place(self, node_id: NodeId) -> Place | None:
@@ -263,12 +263,13 @@ class RingRecord:
     ) -> RingRecord:
         """Return the next record after members join, leave or change.
 
-        During *switch*, this is allowed only if no member of the ring stays, or if all members of the previous ring
-        have ended.
+        During *switch*, this is allowed only if no member of the ring stays, or if all members of the previous ring are
+        lost.
 
         `put` contains members that join (with `since` 0), and members with a new weight or zone. `remove` contains
-        members that leave, but whose data can still be copied. `lost` contains members that have ended, even if they
-        left with this change. `above` is the number of another record in etcd, which the new number must exceed.
+        members that leave, but whose data can still be copied. `lost` contains members that have died or exited, even
+        if they left with this change. `above` is the number of another record in etcd, which the new number must
+        exceed.
         """
         number, config, lost = max(self.number, above) + 1, config or self.config, tuple(lost)
         places = {place.id: place for place in self.places}
@@ -306,7 +307,7 @@ class RingRecord:
         return self.cluster_version >= features.DATABASES or not mark.database
 
     def amend(self, by: NodeId, why: str, admin_commands: AdminCommands) -> RingRecord:
-        """Return the record of the same ring and step with other orders."""
+        """Return the record of the same ring and step with other admin commands."""
         return _written(
             dataclasses.replace(self, number=self.number + 1, by=by, why=why, admin_commands=admin_commands)
         )
@@ -379,8 +380,8 @@ def decode_record(text: bytes) -> RingRecord:
         raise ValueError("too many flush marks")
     config = replace(found.config(), hash_version=found.hash_version - _fence(found.cluster_version))
     return RingRecord(
-        found.created, found.number, found.members, config, found.step, former, found.by, found.why, text, admin_commands,
-        found.cluster_version, found.cluster_id or _derived_id(found.created), found.away,
+        found.created, found.number, found.members, config, found.step, former, found.by, found.why, text,
+        admin_commands, found.cluster_version, found.cluster_id or _derived_id(found.created), found.away,
     )  # fmt: skip
 
 
@@ -446,7 +447,7 @@ def _written(draft: RingRecord) -> RingRecord:
 
 
 class _RingJson(Struct, frozen=True, kw_only=True):
-    """A ring: its members, and the settings that all nodes share."""
+    """The JSON form of a ring: its members and its replication config."""
 
     replicas: Count
     virtual_nodes: VirtualNodes
@@ -469,7 +470,7 @@ class _PreviousRingJson(_RingJson, frozen=True, kw_only=True):
 
 
 class _FlushJson(Struct, frozen=True, omit_defaults=True):
-    """A flush mark."""
+    """The JSON form of a flush mark."""
 
     prefix: Annotated[str, Meta(pattern=r"\A[!-~]*\Z")]
     """Percent-encoded."""
@@ -489,7 +490,7 @@ class _FlushJson(Struct, frozen=True, omit_defaults=True):
 
 
 class _RecordJson(_RingJson, frozen=True, kw_only=True, omit_defaults=True):
-    """A record."""
+    """The JSON form of a ring record."""
 
     created: Annotated[int, Meta(ge=0, le=_CREATED_MAX)]
     number: Annotated[int, Meta(ge=1, le=_NUMBER_MAX)]

@@ -1,12 +1,15 @@
-"""The consistent-hash ring: the members that own a key.
+"""Consistent hashing with virtual nodes: maps each slot to its owners, which Dynamo calls the preference list.
+
+The ring places 16,384 fixed slots instead of single keys, and spreads the owners of each slot over zones.
 
 A key has a slot, and a slot has owners in order of preference. The ring does not decide which nodes are members, which
 of them can be reached, or when data moves. It is pure: the same members give the same owners, whatever their order and
 whatever was built or cached before.
 
-A key has a *slot* (`zephyr.ring.slots`), and a slot's owners are found on a circle of 2^64 places:
+A key has a slot (`zephyr.ring.slots`), and a slot's owners are found on a circle of 2^64 positions:
 
-- Each member has `virtual_nodes x weight` *tokens*, rounded, at least one. A token is a place where the member stands.
+- Each member has `virtual_nodes x weight` tokens, rounded, at least one. A token is a position of the member on the
+  circle.
 - A slot walks clockwise from its fixed midpoint, and meets the members in the order of their next tokens.
 - The walk takes one member of each new zone, until min(N, zones) zones are used.
 - While owners are still missing, the walk takes the members that it skipped, in the order in which it met them.
@@ -67,7 +70,7 @@ FILL_LOOKUPS_MAX: Final = 2048
 """Limit of lookups in a segment of a derived table, on average. Such a segment is a slice, of 1 to 2 ms."""
 LOOKUPS_PER_SLOT: Final = 2
 LOOKUPS_PER_TOKEN: Final = 1
-"""What a table costs that is not derived, in the time of so many lookups."""
+"""The cost of building a table from scratch, expressed in lookups."""
 RUNS_CACHED_MAX: Final = 1024
 """Limit of runs cached for the next ring: five rings of 200 members at the defaults (8 MiB), or 64 MiB at worst."""
 TABLES_CACHED_MAX: Final = 8
@@ -92,7 +95,7 @@ class RingMember(Struct, frozen=True):
 
 
 class _RingInputs(NamedTuple):
-    """All inputs that determine the owners: equal placements have equal tables."""
+    """A placement: all inputs that determine the owners. Equal placements have equal tables."""
 
     members: tuple[RingMember, ...]
     """Members sorted by id. A member's index here is its rank."""
@@ -164,7 +167,7 @@ class _OwnerTable:
 
 
 class Ring:
-    """The owners of each slot. A ring never changes: other members make another ring."""
+    """An immutable map from each slot to its owners. A change of the members makes a new ring."""
 
     __slots__ = (
         "_cursor", "_owners", "_slice_slots", "_table", "members", "owners_per_slot", "replicas", "virtual_nodes",
@@ -311,7 +314,7 @@ class RingBuilder:
         tokens = 0
         while self._cursor < len(self._parts):
             rank, member_id, start, stop = self._parts[self._cursor]
-            if self._change is None or member_id in self._change.newcomers:  # The others have made theirs lately.
+            if self._change is None or member_id in self._change.newcomers:  # Other members' tokens are cached.
                 if tokens and tokens + stop - start > STEP_TOKENS_MAX:
                     return None
                 tokens += stop - start
@@ -404,7 +407,7 @@ def _slice_slots(segment_slots: int, runs: int) -> int:
 
 
 def _change_from(previous: Ring, placement: _RingInputs) -> _RingChange | None:
-    """Return how a placement differs from a ring. None if its table cannot be derived, or is made sooner without."""
+    """Return how a placement differs from a ring. None if derivation is impossible, or slower than a full build."""
     members, owners_per_slot, virtual_nodes = placement
     zones_wanted = {min(owners_per_slot, len({item.zone for item in side})) for side in (members, previous.members)}
     if (previous.owners_per_slot, previous.virtual_nodes) != placement[1:] or len(zones_wanted) > 1 or not members:

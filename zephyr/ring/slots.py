@@ -1,4 +1,4 @@
-"""The slot of a key.
+"""Maps a key to its hash slot: CRC16 modulo 16,384, with hash tags.
 
 The slots are those of Redis Cluster, so every Redis Cluster client can route requests to the owners without changes.
 

@@ -18,7 +18,7 @@ _read_list = msgspec.json.Decoder(list[Fields]).decode
 
 
 class Layout(NamedTuple):
-    """What this release knows of an object."""
+    """The fields of a JSON object that this release knows."""
 
     fields: tuple[str, ...]
     nested: Mapping[str, Layout]

@@ -29,7 +29,7 @@ class TokenRun(NamedTuple):
 
 
 def midpoint(slot: int) -> int:
-    """Return the place on the circle where a slot starts its walk."""
+    """Return the position on the circle where a slot starts its walk."""
     return (slot << SLOT_SHIFT) + (1 << (SLOT_SHIFT - 1))
 
 
