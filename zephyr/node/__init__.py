@@ -1,4 +1,12 @@
-"""The pure core of one node, composed of membership, replication and the store."""
+"""The core of one node: membership, replication and the store, composed into a state machine without I/O.
+
+Start with `node`, whose `Node` routes events and requests to the other parts:
+
+- Membership: `control` drives gossip, etcd and the reconciler, `ring_installer` builds rings, and `links` tracks peers.
+- Background work: `repair`, `expiry`.
+- Start and stop: `readiness`, `saved_state`, `shutdown`.
+- Observability: `status`, `timeline`.
+"""
 
 from zephyr.node.node import Node
 

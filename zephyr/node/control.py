@@ -61,11 +61,11 @@ from zephyr.protocol.operations import Refusal, RingText
 from zephyr.ring.record import RingRecord, version_of
 
 VIEW_PAUSE_PER_MEMBER_S: Final = 0.002
-"""A view takes work for each member, and a node that joins causes several events at each other one. So after a view,
-further news waits this long for each member, and shares the next. A node whose event loop lags waits longer. A
-departure, a new record and a change of this node never wait."""
+"""Debounces reconciliation. Computing a view takes work for each member, and a join causes several events at every
+node. After a view, further changes therefore wait this long for each member, and share the next view. A node whose
+event loop lags waits longer. A departure, a new ring record and a change of this node never wait."""
 VIEW_PAUSE_MAX_S: Final = ASK_AGAIN_S / 2
-"""The proposer must see the answers to its question before it repeats it."""
+"""The proposer must see the acks of a ping round before it repeats the round."""
 
 Handler: TypeAlias = Callable[[Any, Instant], list[Effect]]
 
@@ -88,7 +88,7 @@ class ControlPlane:
         self.reconciler = Reconciler(settings, self.etcd, self.swim, rng)
         self.trust = ClusterTrust(settings, self.etcd, self.swim, now)
         self._cluster_version = 1
-        """That of the identity. Each update reads it several times, and gossip is not compiled."""
+        """A cache of the identity's version, because each update reads it several times, and gossip is not compiled."""
         self._trust(None, now)
         self.calls = Calls(lambda: self._cluster_version)
         self.exchange = RingRecordExchange(self.calls, self.on_answered)
@@ -99,14 +99,14 @@ class ControlPlane:
         self._changes_seen = (-1, -1, -1)
         """The change counts of gossip, etcd and the links at the last reconciliation."""
         self._urgent_seen: tuple[object, ...] = ()
-        """The news that never waits, at the last reconciliation."""
+        """The state whose changes bypass the debouncing, as of the last reconciliation."""
         self._paused_until_s = -inf
         self._polled_count = -1
         """The change count of gossip at the last `poll`."""
         self._has_new_reports = False
         """Whether a member has reported something new since the last `poll`."""
         self._received_records: list[RingRecord] = []
-        """Records that peers have sent since the last event."""
+        """Ring records that peers have sent since the last event."""
 
     def handlers(self) -> dict[type, Handler]:
         """Return the handlers of the events that concern only the control plane."""
@@ -181,7 +181,7 @@ class ControlPlane:
         return was_paused
 
     def take_reports(self) -> None:
-        """Follow the acks that have arrived. One that only repeats a member's report leaves `poll` no work."""
+        """Process the acks that have arrived. An ack that only repeats a member's report leaves `poll` no work."""
         for node_id, has_changed in self.swim.take_reporters().items():
             self.ownership.on_report(node_id)
             is_ahead = self.reconciler.progress.report(node_id).ring_version > version_of(self.reconciler.record)
@@ -190,7 +190,7 @@ class ControlPlane:
             self._has_new_reports = self._has_new_reports or has_changed or is_ahead
 
     def has_news_of_members(self, effects: list[Effect]) -> bool:
-        """Return whether gossip has done more than to answer a packet with these effects."""
+        """Return whether a member has changed since the last `poll`, or `effects` has more than datagrams."""
         if self.swim.change_count != self._polled_count:
             return True
         return any(type(effect) is not SendDatagram for effect in effects)
@@ -232,7 +232,7 @@ class ControlPlane:
         return []
 
     def on_peer_connected(self, event: PeerConnected, now: Instant) -> list[Effect]:
-        """Tell gossip of a new connection, and ask the peer for its record."""
+        """Tell gossip of a new connection, and ask the peer for its ring record."""
         effects = self.swim.handle(event, now)
         self.exchange.ask(event.member.id)
         return effects + self.links.observe(event.member.id, f"epoch {event.member.epoch}", now, is_up=True)
@@ -241,24 +241,24 @@ class ControlPlane:
         return self.swim.handle(event, now) + self.links.observe(event.node_id, event.reason, now, is_up=False)
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
-        """Handle a peer's response in an exchange of records."""
+        """Handle a peer's reply in an exchange of ring records."""
         return self._learn_from_peer(self.exchange.on_answered(event), now)
 
     def serve_ring(self, request: RingText, version: RingVersion, _now: Instant) -> RingText | Refusal:
-        """Serve a peer that asks for this node's record, or sends its own."""
-        answer, told = self.exchange.serve(request, version, self.reconciler.record)
-        if told is not None:
-            self._received_records.append(told)
-        return answer
+        """Serve a peer that asks for this node's ring record, or sends its own."""
+        reply, received = self.exchange.serve(request, version, self.reconciler.record)
+        if received is not None:
+            self._received_records.append(received)
+        return reply
 
     def poll(self, now: Instant) -> list[Effect]:
-        """Adopt the records that have arrived, ask peers that show a newer one, and keep the registration current."""
+        """Adopt received ring records, ask peers that show a newer one, and keep the registration current."""
         self._has_new_reports, self._polled_count = False, self.swim.change_count
         if (stop := self._reason_to_exit()) is not None:
             return [stop]
         effects = self._learn(self.etcd.record, now) if self.etcd is not None else []
-        for told in self._received_records:
-            effects += self._learn_from_peer(told, now)
+        for received in self._received_records:
+            effects += self._learn_from_peer(received, now)
         self._received_records.clear()
         effects += self.exchange.poll(self.links.connected, now)
         if self.etcd is not None:
@@ -267,7 +267,7 @@ class ControlPlane:
         return effects
 
     def reconcile(self, now: Instant) -> tuple[ClusterView | None, list[Effect]]:
-        """Compute a new view after a witness reported a change, or when a deadline of a member has passed."""
+        """Compute a new view after gossip or etcd reported a change, or when a deadline of a member has passed."""
         if now.monotonic_s < self._view_due_s() or self._reason_to_exit() is not None:
             return None, []
         changes = self._changes()
@@ -286,10 +286,10 @@ class ControlPlane:
         return view, effects + self.links.follow(view)
 
     def _reason_to_exit(self) -> Stop | None:
-        """Return the exit of a node that cannot be a member of its cluster.
+        """Return `Stop` if this node cannot be a member of its cluster.
 
-        An unreadable record in etcd stops no node that has a ring, because one bad write must not empty the cache. It
-        freezes the ring instead, until a peer turns out to use it.
+        An unreadable record in etcd stops no node that has a ring, because one bad write must not empty the cache. Such
+        a record freezes the ring instead, until a peer turns out to use it.
         """
         record, newer = self.reconciler.record, self.exchange.newer
         if record is None and self.etcd is not None:
@@ -307,7 +307,7 @@ class ControlPlane:
         return self._learn(record, now)
 
     def _learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
-        """Use a newer record, and find out soon whether etcd has it."""
+        """Use a newer ring record, and find out soon whether etcd has it."""
         previous = self.reconciler.record
         record = None if record is None else self.warm_restart.newest(record)
         effects = self.reconciler.learn(record, now)
@@ -330,12 +330,12 @@ class ControlPlane:
         return self.impose(record, now) if self.etcd is None else self.etcd.propose(record, now)
 
     def amend(self, record: RingRecord, now: Instant) -> list[Effect]:
-        """Propose the record that follows the known one, unless etcd has yet to get that."""
+        """Propose the ring record that follows the known one, unless etcd does not have the known one yet."""
         is_current = self.etcd is None or self.etcd.ring_version == version_of(self.reconciler.record)
         return self._propose(record, now) if is_current else []
 
     def impose(self, record: RingRecord, now: Instant) -> list[Effect]:
-        """Use a record that etcd has not accepted, and send it to the peers."""
+        """Use a ring record that etcd has not accepted, and send it to the peers."""
         peers = [node_id for node_id, is_up in self.links.connected.items() if is_up]
         return [*self._learn(record, now), *self.exchange.tell(record, peers, now)]
 

@@ -1,4 +1,4 @@
-"""Active expiry: frees the memory of expired and flushed entries, in slices."""
+"""Active expiry: frees the memory of expired and flushed entries, in time slices."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ActiveExpiry:
         self._grace_ms = round(grace_s * 1000)
         self._started = now
         self._mark_ends_ms: dict[FlushMark, int] = {}
-        """The marks of the ring record -> their end at this node, by `_steady_unix_ms`."""
+        """The flush marks of the ring record -> their expiry at this node, by `_steady_unix_ms`."""
         self._due_s = now.monotonic_s + EXPIRY_PERIOD_S
 
     def deadline(self) -> float:
@@ -36,10 +36,10 @@ class ActiveExpiry:
         return self._due_s
 
     def apply_flushes(self, record: RingRecord, now: Instant) -> None:
-        """Hide the entries that the flush marks of a new record remove, and give later writes higher versions.
+        """Hide the entries that the flush marks of a new ring record remove, and give later writes higher versions.
 
-        This cannot wait for the new ring, because the record already confirms this node as an owner. The same holds
-        for the values that its cluster version lacks.
+        This cannot wait for the new ring, because the record already confirms this node as an owner. The same holds for
+        compressed values, if the record's cluster version does not support them.
 
         A mark's grace time begins when this node learns of it. By a wall clock that is far ahead, the mark would seem
         to have ended already, and the node would keep the flushed entries.

@@ -1,4 +1,4 @@
-"""Which peers a node keeps connections to, and which of them it can use."""
+"""Decides which peers a node keeps connections to, and which of them it can use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zephyr.protocol.model import (
 
 
 class Links:
-    """The state of the peer connections, as the core sees it."""
+    """Tracks which peers are connected, live and routable, and tells the transport which ones to connect to."""
 
     def __init__(self, own_id: NodeId) -> None:
         self._own_id = own_id

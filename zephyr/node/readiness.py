@@ -5,13 +5,14 @@ death all other nodes copy, and some of them must serve clients meanwhile.
 
 A stricter rule holds for a node that has just started, or that was removed and joined again. It becomes ready when it
 has its place in the ring, and every member holds its data. A rolling restart that waits for readiness therefore never
-loses a key. The node waits while any member's copying advances, and `STALLED_MAX_S` without progress. It has no
-limit for the place in the ring, because each node that restarts without one takes its copies away. Only a node that
-cannot get a place for now is ready without one: while etcd is away or refuses to write, or while the node is drained.
+loses a key. The node waits while any member's copying advances, and `STALLED_MAX_S` without progress. It waits without
+a limit for its place in the ring, because each node that restarts without one takes its copies away. Only a node that
+cannot get a place for now is ready without one: while etcd is unavailable or refuses to write, or while the node is
+drained.
 
-A node that is back from a restart also waits until the record shows no absence, so that the next machine may stop.
-After a full stop, nodes count as ready while others are still away. The first can serve nothing, but an orchestrator
-that starts one node after the other would otherwise never start the rest.
+A node that is back from a restart also waits until the ring record shows no absence, so that the next machine may stop.
+After a full stop, nodes count as ready while others are still away. The first node can serve nothing, but an
+orchestrator that starts one node after the other would otherwise never start the rest.
 """
 
 from __future__ import annotations
@@ -32,8 +33,9 @@ from zephyr.replication.repair.restore import Restore
 
 LOOK_AROUND_FIRST_S: Final = 0.05
 LOOK_AROUND_MAX_S: Final = 0.5
-"""A new node asks the others whether they have copied their data. The pauses double from the first value to this one,
-because copying may take a moment or many minutes. In a large ring, they go on doubling in proportion to its size."""
+"""A new node asks the other members whether they have copied their data. The pauses double from the first value to this
+one, because copying may take a moment or many minutes. In a large ring, they go on doubling in proportion to its
+size."""
 STALLED_MAX_S: Final = 30.0
 """A new node waits at most this long while no data is copied anywhere."""
 SLOTS_SAMPLED: Final = 64
@@ -42,7 +44,7 @@ _ADVICE: Final = "check --gossip-keyring, and the gossip ports of all nodes"
 
 
 class Readiness:
-    """The conditions that a node must meet before clients are sent to it."""
+    """Evaluates the conditions that a node must meet before clients are sent to it."""
 
     def __init__(
         self,
@@ -144,7 +146,7 @@ class Readiness:
         return record is not None and record.full_stop is not None and bool(self._reconciler.absences.away)
 
     def _awaits_return(self, view: ClusterView) -> bool:
-        """Return whether the record has an absence, and etcd is able to end it."""
+        """Return whether the ring record has an absence, and etcd is able to end it."""
         record = self._reconciler.record
         return record is not None and record.absence is not None and not view.etcd.reason
 

@@ -1,4 +1,7 @@
-"""Runs a node's background repair: fetches the slots that it gains, compares the others, and drops those it lost."""
+"""Drives a node's background repair: rebalancing, anti-entropy, and the cleanup of slots that it no longer owns.
+
+It also runs the check of a loaded state file, and the audit for lost data.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import SurvivingRing
 
 SLICES_WORK: Final = SLICE_WORK // 4
-"""What a slice of the scan, of the audit or of the departed slots costs."""
+"""The cost of one time slice of the scan, the audit or the slot cleanup."""
 
 
 class BackgroundRepair:
@@ -49,7 +52,7 @@ class BackgroundRepair:
 
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
-        self._share = transfers.store.scheduler.shares[WorkClass.RING_CHANGES]
+        self._run_queue = transfers.store.scheduler.shares[WorkClass.RING_CHANGES]
         self._saves = bool(settings.state_dir)
         write_quorum = partial(settings.quorum, settings.write_quorum)
         self.rebalancing = Rebalancing(
@@ -93,7 +96,10 @@ class BackgroundRepair:
 
     @property
     def _checks_file(self) -> bool:
-        """Whether fetching must wait. The next ring must not, because it may remove an owner that does not answer."""
+        """Whether fetching must wait for the check of the state file.
+
+        The next ring must not wait for that check, because it may remove an owner that does not answer.
+        """
         return self.restore.is_checking and not self.rebalancing.holds_up_next_ring
 
     @property
@@ -125,15 +131,15 @@ class BackgroundRepair:
         self.rebalancing.ring_changed(ring, record.version, now, before)
 
     def reconnected(self, node_id: NodeId, now: Instant) -> None:
-        """Follow the return of a lost connection. Both sides may have missed writes, or the member has restarted."""
+        """Handle a reconnection. Both sides may have missed writes, or the member has restarted."""
         self.anti_entropy.hurry([node_id], now)
-        if not self.rebalancing.surplus_scan.is_running:  # Otherwise, a flapping connection would never let it end.
+        if not self.rebalancing.surplus_scan.is_running:  # A flapping link must not restart the scan forever.
             self.rebalancing.holders.doubt()
 
     def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant, *, has_time: bool) -> list[Effect]:
         """Send the calls that are due. With `has_time`, also do one slice of each kind of work."""
         if has_time and self.has_slices:
-            self._share.spend(SLICES_WORK)
+            self._run_queue.spend(SLICES_WORK)
             self.audit.copies.forget(self.departed.poll(ring))
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []

@@ -1,7 +1,7 @@
-"""Turns ring records into rings.
+"""Builds the ring of each new ring record in the background, and then switches to it in one step.
 
-A ring is built in slices, and takes effect when it is complete. Until then, requests use the previous ring, and the
-admin endpoints show the previous view.
+A ring is built in time slices, and takes effect when it is complete. Until then, requests use the previous ring, and
+the admin endpoints show the previous view.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class _Next(NamedTuple):
 
 
 class RingInstaller:
-    """The ring in use, and the next one. `record`, `ring` and `view` always belong together."""
+    """Holds the ring in use while it builds the next one. `record`, `ring` and `view` always belong together."""
 
     def __init__(self, settings: Settings, view: ClusterView) -> None:
         self.record: RingRecord | None = None

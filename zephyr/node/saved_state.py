@@ -1,7 +1,7 @@
-"""Connects the state file to a node: what is saved, and when and how the loaded pages are checked.
+"""The state file in a warm restart: decides what is saved, and when and how the loaded pages are checked.
 
 `zephyr.membership.restarts` has the table of states. This module says which of its events hold for the file, and
-carries out the decisions.
+executes the decisions.
 """
 
 from __future__ import annotations
@@ -38,12 +38,13 @@ from zephyr.store.state_file import StateReader, StateWriter
 
 
 class SavedState:
-    """The state file of one life, from its loading to the end of its use."""
+    """Takes a loaded state file through its checks, and selects the contents of the next file at a stop."""
 
     def __init__(self, settings: Settings, control: ControlPlane, rebalancing: Rebalancing, restore: Restore) -> None:
         self.state: State = "used"
         self.is_on_disk = False
-        """Whether a later life could load the file. It would not know what this one acknowledges as an owner."""
+        """Whether a later process could load the file. The file lacks the writes that this process acknowledges as an
+        owner."""
         self._settings = settings
         self._control = control
         self._rebalancing = rebalancing
@@ -51,16 +52,19 @@ class SavedState:
         self._reader: StateReader | None = None
         self._is_saving = False
         self.is_ring_in_doubt = False
-        """Whether the others may have gone on without the members that are back. Only their own files gave the ring."""
+        """Whether the absent members may have a newer ring. The restarted members know theirs only from their state
+        files."""
         self._dropped = ""
-        """Why unchecked pages were dropped, for people."""
+        """Why unchecked pages were dropped, for operators."""
         self._ends_s = inf
         """Monotonic second at which the file becomes older than `--tombstone-grace`."""
 
     # --- saving -----------------------------------------------------------------------------------------
 
     def writer(self, departure: Departure, record: RingRecord | None, ring: AnyRing) -> StateWriter:
-        """Return the writer of all that this node can vouch for. `record` is in use, and `ring` is that of its reads.
+        """Return the writer of all entries that are safe to save.
+
+        `record` is the ring record in use, and `ring` is the ring that reads use.
 
         A value in a file says that its node has acknowledged no later deletion. That is known of the slots that are
         whole, and of the unchecked pages of a current file. Of any other slot, this node may have fetched a value whose
@@ -110,7 +114,10 @@ class SavedState:
             self._restore.pages.list_versions()
 
     def on_spent(self, _event: StateSpent, _now: Instant) -> list[Effect]:
-        """Go on, also after a failure, which the runtime reports: no disk may keep a node from serving."""
+        """Continue after the file's removal, even if it failed: no disk may keep a node from serving.
+
+        The runtime reports such a failure.
+        """
         self.is_on_disk = False
         return []
 
@@ -147,7 +154,7 @@ class SavedState:
     # --- the table --------------------------------------------------------------------------------------
 
     def poll(self, record: RingRecord | None, now: Instant) -> list[Effect]:
-        """Follow the table. `record` is that of the ring in use."""
+        """Apply the transitions that are due. `record` is that of the ring in use."""
         departure = None if self._reader is None else self._reader.departure
         if self.state == "used" or departure is None or self._control.warm_restart.validity.kind == "none":
             return []
@@ -159,14 +166,14 @@ class SavedState:
         while row := next((item for item in rows_of(self.state) if self._holds(item.event, record, refusal)), None):
             if self.state == "loaded" and row.decision:
                 effects.append(SpendState())
-            effects += self._carry_out(row.decision, refusal, now)
+            effects += self._execute(row.decision, refusal, now)
             self.state = row.following
         if self.is_ring_in_doubt:
             self._ask_for_ring(record, now)
         return effects
 
     def _ask_for_ring(self, record: RingRecord | None, now: Instant) -> None:
-        """End the doubt when most members use this ring. One of them would have known of a later one."""
+        """Clear `is_ring_in_doubt` once a majority uses this ring. One of its members would know of a later ring."""
         progress, subject = self._control.reconciler.progress, len(self._control.links.living)
         if (
             record is not None
@@ -219,7 +226,7 @@ class SavedState:
         assert event == "in sync"
         return restore.pages.keys.versions is None or self._rebalancing.is_done
 
-    def _carry_out(self, decision: Decision, refusal: str, now: Instant) -> list[Effect]:
+    def _execute(self, decision: Decision, refusal: str, now: Instant) -> list[Effect]:
         restore, text = self._restore, ""
         if decision == "check":
             self._begin_check()
@@ -238,7 +245,7 @@ class SavedState:
     def _recall_losses(self, now: Instant) -> None:
         departure = None if self._reader is None else self._reader.departure
         assert departure is not None
-        with suppress(ValidationError):  # The data is of use without them.
+        with suppress(ValidationError):  # The data is usable without the loss reports.
             self._rebalancing.audit.log.add(unpack_reports(departure.loss_reports), now)
 
     def _begin_check(self) -> None:
@@ -246,7 +253,7 @@ class SavedState:
         assert reader is not None
         if validity.last is not None:
             # Release 0.3 listed no slots. Its files vote only if nothing was acknowledged since their full stop, and
-            # all that can be fetched after one has witnesses.
+            # all that can be fetched after such a stop has confirming replicas.
             is_unlisted = bool(validity.stop) and reader.departure is not None and not reader.departure.epoch
             self._rebalancing.resumed.update(range(SLOTS) if is_unlisted else reader.whole_slots)
         reader.whole_slots = set()

@@ -1,7 +1,7 @@
-"""A graceful stop: the node hands its data off, or saves it and keeps its place.
+"""Graceful shutdown: the node hands its data off, or saves it and keeps its place for a warm restart.
 
 `zephyr.membership.restarts` has the table of states. This module says which of its events hold for the process, and
-carries out the decisions. Before a node broadcasts its leave, it delivers the messages that it owes
+executes the decisions. Before a node broadcasts its leave, it delivers its pending pub/sub messages
 (`zephyr.pubsub.shutdown`).
 """
 
@@ -45,30 +45,30 @@ from zephyr.ring.record import RingRecord
 from zephyr.store.store import Store
 
 HAND_OVER_LOOK_S: Final = 0.05
-"""Interval at which a node checks whether the others have copied its data, or whether it may keep its place."""
+"""Interval at which a node checks whether other members have copied its data, or whether it may keep its place."""
 GOODBYE_S: Final = 1.5
 """Time reserved for leaving: to end the lease, and to inform the other nodes."""
 LEAVE_LINGER_S: Final = 0.5
 """Time for which a node still serves peers after it has left, until they have learned of it."""
 GATHER_S: Final = 0.3
-"""Least time before a decision, in which the node hears of others that got their signal at the same moment."""
+"""Least time before a decision, in which the node hears of other members that got their signal at the same moment."""
 ETCD_SHARE: Final = 0.15
 """Share of the time after the shutdown delay for which a node tries to get a record into etcd."""
 SAVED_BYTES_PER_S: Final = 50 << 20
 """Pace of a slow disk. A node that could save at once does not wait in the time that it would need at this pace."""
 PROPOSE_AGAIN_S: Final = 0.25
 ASK_MAX_S: Final = 0.25
-"""Longest pause between two questions whether the other members hold their data."""
+"""Longest pause between two ping rounds that check whether the other members hold their data."""
 FINISH_S: Final = 0.25
 """Time in which all members learn of an absence, and the writes that they began before reach their owners."""
 ORDER_KEPT_S: Final = 5.0
-"""Time for which a node tries to get an operator's full stop into the record."""
-_LOOKING: Final = ("running", "deciding", "handing off")
+"""Time for which a node tries to get an operator's full stop into the ring record."""
+_PLANNING: Final = ("running", "deciding", "handing off")
 """The states whose events depend on the other members."""
 
 
 class _Times:
-    """The monotonic seconds that follow from the signal."""
+    """The deadlines of a shutdown, in monotonic seconds, derived from the time of the signal."""
 
     def __init__(self, signal_s: float, serve_s: float, settings: Settings) -> None:
         self.signal_s = signal_s
@@ -86,7 +86,7 @@ class _Times:
 
 
 class Shutdown:
-    """Takes the process from *running* to *stopped*."""
+    """Drives the shutdown state machine from `running` to `stopped`."""
 
     def __init__(
         self, settings: Settings, control: ControlPlane, rings: RingInstaller, parting: PubSubShutdown, store: Store
@@ -99,19 +99,19 @@ class Shutdown:
         self._store = store
         self._due_s = inf
         self._state_ends_s = -inf
-        """The earliest end of *finishing* and *lingering*."""
+        """The earliest end of the states `finishing` and `lingering`."""
         self._times: _Times | None = None
         """None before the signal."""
-        self._order: StopRequested | None = None
-        self._order_until_s = -inf
+        self._command: StopRequested | None = None
+        self._command_until_s = -inf
         self._plan: StopPlan | None = None
-        """The plan of this very look. None between looks."""
+        """The plan that the current `poll` has computed. None between polls."""
         self._proposing_s = inf
         self._proposed_s = -inf
         """When this node first and last proposed the record of its plan."""
         self._record: RingRecord | None = None
         self._is_dropped = False
-        """Whether a full stop has taken back the place that this node was getting. It stops with the members."""
+        """Whether a full stop has taken back the place that this node was getting. The node stops with the members."""
         self._is_recorded = self._is_saving = False
 
     @property
@@ -131,7 +131,8 @@ class Shutdown:
     def unreadiness(self) -> str | None:
         """Return why the stop makes this node unready, or an empty text if it counts as ready. None while it runs.
 
-        A node that holds is ready, because Kubernetes does not scale a set down while its pods are unready.
+        A node that is held, and so waits for its signal after saving, is ready, because Kubernetes does not scale a set
+        down while its pods are unready.
         """
         if self.state == "running":
             return None
@@ -153,7 +154,7 @@ class Shutdown:
     def order_stop(self, event: StopRequested, now: Instant) -> list[Effect]:
         """Begin to propose a full stop."""
         if self.state == "running":
-            self._order, self._order_until_s, self._due_s = event, now.monotonic_s + ORDER_KEPT_S, now.monotonic_s
+            self._command, self._command_until_s, self._due_s = event, now.monotonic_s + ORDER_KEPT_S, now.monotonic_s
         return []
 
     def on_saved(self, event: StateSaved, now: Instant) -> list[Effect]:
@@ -162,16 +163,16 @@ class Shutdown:
         return [note(now, "state-saved", self._settings.id, event.error or "complete")]
 
     def poll(self, now: Instant) -> list[Effect]:
-        """Look at the cluster if that is due, and follow the table."""
+        """Compute a new stop plan if that is due, and apply the transitions whose events hold."""
         known, record, own = self._record, self._control.reconciler.record, self._settings.id
         if record is not None and record is not known:
             had_place, self._record = known is not None and known.place(own) is not None, record
             self._is_dropped |= had_place and record.place(own) is None and self._is_stopping_now(record.full_stop)
-        elif self.state == "running" and self._order is None:
+        elif self.state == "running" and self._command is None:
             return []
-        if now.monotonic_s >= self._due_s and self.state in _LOOKING:
+        if now.monotonic_s >= self._due_s and self.state in _PLANNING:
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S
-            self._plan = self._look(now)
+            self._plan = self._make_plan(now)
         return self._follow_table(now)
 
     def _is_stopping_now(self, stop: Absence | None) -> bool:
@@ -179,26 +180,26 @@ class Shutdown:
         others = self._control.swim.statuses().values()
         return stop is not None and any(item.is_live and stop.stops(item.member) for item in others)
 
-    def _look(self, now: Instant) -> StopPlan | None:
-        reconciler, view, order = self._control.reconciler, self._rings.view, self._order
+    def _make_plan(self, now: Instant) -> StopPlan | None:
+        reconciler, view, command = self._control.reconciler, self._rings.view, self._command
         if self._times is not None:
             plan = (
                 plan_stop(reconciler, view, self._rings.ring, self._times.signal_s) if self._can_save() else StopPlan()
             )
             self._proposing_s = self._proposing_s if plan.record is not None else inf
             return plan
-        if order is None or now.monotonic_s >= self._order_until_s or are_all_stopping(reconciler, view):
-            self._order, self._due_s = None, inf
-        elif not stop_objection(reconciler, view, force=order.force):
+        if command is None or now.monotonic_s >= self._command_until_s or are_all_stopping(reconciler, view):
+            self._command, self._due_s = None, inf
+        elif not stop_objection(reconciler, view, force=command.force):
             return StopPlan(
-                full_stop(reconciler, view, running_members(reconciler, view), "by an operator", hold=order.hold)
+                full_stop(reconciler, view, running_members(reconciler, view), "by an operator", hold=command.hold)
             )
         return None
 
     def _follow_table(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         while (row := next((item for item in rows_of(self.state) if self._holds(item.event, now)), None)) is not None:
-            effects += self._carry_out(row.decision, now)
+            effects += self._execute(row.decision, now)
             self.state, self._plan = row.following, None
         self._plan = None
         if self.state == "deciding":
@@ -207,7 +208,7 @@ class Shutdown:
             )
         else:
             self._control.reconciler.progress.unwatch("stop")
-        if self.state not in _LOOKING:
+        if self.state not in _PLANNING:
             is_waiting = self.state == "finishing" or (self.state == "holding" and not self._is_held())
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S if is_waiting else inf
             self._due_s = self._state_ends_s if now.monotonic_s < self._state_ends_s else self._due_s
@@ -236,28 +237,28 @@ class Shutdown:
             case "stop ordered":
                 return plan is not None
             case "writes finished":
-                # A script needs this node as an owner to end well. In a full stop, no owner is left for it anyway.
-                return now.monotonic_s >= self._state_ends_s and (self.is_finishing_writes or self._has_parted(now))
+                # A script needs this node as an owner to complete. In a full stop, no owner is left for it anyway.
+                return now.monotonic_s >= self._state_ends_s and (self.is_finishing_writes or self._finish_pubsub(now))
             case "ring in use":
                 return self._rings.record is control.reconciler.record
             case "not held":
-                return not self._is_held() and self._has_parted(now)
+                return not self._is_held() and self._finish_pubsub(now)
             case "lease ended":
                 return control.etcd is None or control.etcd.left
             case "saved":
                 return not self._is_saving and now.monotonic_s >= self._state_ends_s
         is_way_out = plan is not None and times is not None and event == self._way_out(plan, times, now)
-        return is_way_out and (event in ("may keep place", "must hand off") or self._has_parted(now))
+        return is_way_out and (event in ("may keep place", "must hand off") or self._finish_pubsub(now))
 
-    def _has_parted(self, now: Instant) -> bool:
-        """Have the hub say farewell. Return whether it is done, or has run out of time."""
+    def _finish_pubsub(self, now: Instant) -> bool:
+        """Advance the pub/sub shutdown. Return whether it is done, or has run out of time."""
         times = self._times
         exit_s = (now.monotonic_s if times is None else times.signal_s) + self._settings.drain_timeout
         served_until_s = -inf if times is None else times.served_until_s
         return self._parting.finish(served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
 
     def _way_out(self, plan: StopPlan, times: _Times, now: Instant) -> Event | None:
-        """Return how a node that has got its signal can stop. None while it waits."""
+        """Return how a node that has received its signal can stop. None while it waits."""
         reconciler, is_over = self._control.reconciler, times.is_past(1.0, now)
         saving_s = 0.0 if plan.record is None else self._store.bytes_used / SAVED_BYTES_PER_S
         is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now, saving_s)
@@ -278,7 +279,10 @@ class Shutdown:
         return bool(self._settings.state_dir)
 
     def _lasting_obstacle(self) -> str:
-        """Return why a node with a state folder hands off from its signal on. One with a file may yet get a ring."""
+        """Return why a node with a state folder hands its data off from the signal on.
+
+        A node with a state file does not do so merely for lack of a ring, because it may yet learn one.
+        """
         record, own = self._control.reconciler.record, self._settings.id
         if record is None and self._control.warm_restart.validity.kind == "unknown":
             return ""
@@ -313,7 +317,7 @@ class Shutdown:
 
     # --- decisions --------------------------------------------------------------------------------------
 
-    def _carry_out(self, decision: Decision, now: Instant) -> list[Effect]:
+    def _execute(self, decision: Decision, now: Instant) -> list[Effect]:
         control = self._control
         match decision:
             case "announce stop":

@@ -29,17 +29,17 @@ from zephyr.tracking.tracker import TrackingStatus
 
 
 class StoreStatus(NamedTuple):
-    """The entries and their memory."""
+    """Counts of the store's entries and of their memory."""
 
     items: int
     items_by_database: dict[int, tuple[int, int]]
-    """All values, and those with a TTL."""
+    """For each database, the number of values and the number of values with a TTL."""
     bytes_used: int
     bytes_max: int
     withheld_bytes: int
     """By how much `bytes_max` is lowered, because the process is short of memory."""
     saved_bytes: int
-    """By compression."""
+    """Bytes saved by compression."""
     tombstones: int
     tombstone_bytes: int
     hint_bytes: int
@@ -70,7 +70,7 @@ def of_store(store: Store) -> StoreStatus:
 
 
 class RequestsStatus(NamedTuple):
-    """The node as coordinator and as replica."""
+    """Counters of the node's work as a coordinator and as a replica."""
 
     in_flight: int
     hedged_reads: int
@@ -80,7 +80,7 @@ class RequestsStatus(NamedTuple):
     unfit_owners: int
     read_repairs: int
     catch_ups: Mapping[str, int]
-    """Of large collections."""
+    """Catch-ups of large collections, by result."""
     unconfirmed: int
     other_ring: int
     refused_stamps: int
@@ -112,7 +112,7 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
 
 
 class RepairStatus(NamedTuple):
-    """Rebalancing, anti-entropy and hinted handoff."""
+    """The progress of rebalancing, anti-entropy and hinted handoff."""
 
     pending_slots: int
     left_s: float | None
@@ -142,7 +142,7 @@ def of_repair(repair: BackgroundRepair, hints: HintedHandoff, now: Instant) -> R
 
 
 class GossipStatus(NamedTuple):
-    """Failure detection."""
+    """The state and the counters of failure detection."""
 
     states: Mapping[GossipState, int]
     """The number of members in each state, this node included."""
@@ -151,7 +151,7 @@ class GossipStatus(NamedTuple):
     health: int
     probe_interval_s: float
     detections: tuple[int, float]
-    """The number of deaths that this node declared, and the sum of their detection times."""
+    """The number of deaths that this node learned of, and the sum of their detection times."""
     refutations: int
     overflows: Mapping[str, int]
     other_rings: int
@@ -178,7 +178,7 @@ def of_gossip(swim: Swim, progress: RingProgress, now: Instant) -> GossipStatus:
 
 
 class LeaseStatus(NamedTuple):
-    """The session with etcd."""
+    """The state of the session with etcd, and of its lease."""
 
     summary: EtcdStatus
     is_reachable: bool
@@ -204,10 +204,10 @@ class StateFileStatus(NamedTuple):
     """What became of the state file with which this node has started."""
 
     losses: tuple[str, ...] = ()
-    """What it has lost and why, for people."""
+    """Which of the file's data was lost and why, for operators."""
     waiting_values: int = 0
     waiting_for: tuple[NodeId, ...] = ()
-    """The absent owners without which so many of its values cannot be checked."""
+    """The absent owners without which the `waiting_values` cannot be checked."""
 
 
 class DataLossStatus(NamedTuple):
@@ -232,7 +232,7 @@ def of_data_loss(repair: BackgroundRepair, reconciler: Reconciler, view: Cluster
 
 
 class NodeStatus(NamedTuple):
-    """What `Node.status` returns."""
+    """The complete snapshot that `Node.status` returns."""
 
     settings: Settings
     member: Member
