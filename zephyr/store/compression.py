@@ -1,4 +1,4 @@
-"""Compression of string values with Zstandard (RFC 8878). It is behind the accessors of records and entries.
+"""Compression of string values with Zstandard (RFC 8878), hidden behind the accessors of records and entries.
 
 A value is compressed once, where its record is made, and all copies have those bytes. So nodes need not agree on a
 release of the library, or on `--compression`. A frame states the length of its content, and ends with a checksum of it.
@@ -18,10 +18,10 @@ VALUE_BYTES_MIN: Final = 513
 VALUE_BYTES_MAX: Final = 1 << 20
 """A longer value would hold up the event loop for more than a few ms. This also bounds what any frame expands to."""
 SAVED_PARTS_MIN: Final = 4
-"""A frame must be shorter than its value by this part, because each read pays for it. Random base64 just is not."""
+"""Compression must save a quarter, because each read pays for it. The base64 of random bytes saves just less."""
 COMPRESS_WORK: Final = 8
 EXPAND_WORK: Final = 3
-"""For each byte of a value, in the unit of `zephyr.resources.slices`."""
+"""The work for each byte of a value, in the unit of `zephyr.resources.slices`."""
 FRAME_HEADER_BYTES_MAX: Final = 18
 _PARAMETERS: Final[Any] = zstandard.ZstdCompressionParameters(
     compression_level=1, hash_log=12, min_match=6, write_checksum=1
@@ -44,7 +44,7 @@ class DamagedValueError(ValueError):
 
 
 class _Contexts:
-    """Making them takes longer than a small value does."""
+    """A reusable compressor and decompressor. Creating them takes longer than compressing a small value."""
 
     def __init__(self) -> None:
         self.compress: Any = zstandard.ZstdCompressor(compression_params=_PARAMETERS).compress
@@ -52,7 +52,7 @@ class _Contexts:
 
 
 _idle: Final[list[_Contexts]] = []
-"""They keep nothing from one value to the next. But nodes in several threads must not use the same ones at once."""
+"""A pool of contexts. They keep no state between values, but nodes in different threads must not use one at once."""
 
 
 def _borrow() -> _Contexts:
@@ -74,11 +74,11 @@ def compress(value: bytes) -> bytes | None:
 
 
 def _looks_random(value: bytes) -> bool:
-    """Recognise images, ciphertext and what a client has compressed, also in base64, for less than an attempt."""
+    """Detect images, ciphertext and compressed data, also in base64. Sampling is cheaper than trying to compress."""
     step: i64 = len(value) // _SAMPLES
     repeats: i64 = 0
     repeats_max: i64 = _ENCODED_REPEATS_MAX
-    first: i64 = 0  # These four are a set of bytes. A real one would take four times as long, compiled.
+    first: i64 = 0  # These four form a bitmap of the bytes seen. Compiled, a `set` would take four times as long.
     second: i64 = 0
     third: i64 = 0
     fourth: i64 = 0
@@ -104,7 +104,7 @@ def _looks_random(value: bytes) -> bool:
 
 
 def states_size(frame: bytes, size_bytes: int) -> bool:
-    """Return whether the header of a frame states this length, and that is allowed."""
+    """Return whether the header of a frame declares this content length, and the length is within the limit."""
     try:
         return 0 < size_bytes <= VALUE_BYTES_MAX and bool(zstandard.frame_content_size(frame) == size_bytes)
     except zstandard.ZstdError:

@@ -1,17 +1,17 @@
-"""Compaction: move the store's small objects together, so that CPython can return their arenas to the system.
+"""Active defragmentation, as in Redis: reallocates the store's small objects so that CPython can free arenas.
 
 CPython keeps objects of up to 512 bytes in *pools* of 16 KiB, and pools in *arenas* of 1 MiB. It frees only empty
 arenas, and larger objects cannot use them. When a cache of small values fills up with large ones, the few small values
 that stay in use therefore pin all of their former memory.
 
-A new object takes a gap in a pool that is in use, or else a new pool in the fullest arena. Compaction replaces each
-small object by an equal one, in three passes:
+A new object takes a gap in a pool that is in use, or else a new pool in the fullest arena. Defragmentation replaces
+each small object by an equal one, in three passes:
 
 1. The copies fill the gaps of some pools, and the other pools become empty.
 2. The originals are kept as *ballast*, so the copies use up the remaining gaps.
 3. The same again. Without gaps, the copies go to the fullest arenas. Then the ballast is released.
 
-Only addresses change. With another allocator, compaction is useless but harmless.
+Only addresses change. With another allocator, defragmentation is useless but harmless.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Digests of entries. Owners with equal digests of a range have equal entries in it.
+"""Digests for anti-entropy. Owners with equal digests of a range have equal entries in it.
 
 A version belongs to one write of one key, so `record_digest` needs no key. The digest of a range is the sum of its
 records' digests, and a write updates it without reading any other entry (`zephyr.store.tree`).

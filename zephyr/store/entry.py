@@ -1,4 +1,4 @@
-"""The unpacked form of a live record, on which updates work. None stands for an absent or deleted key."""
+"""The unpacked form of a live record, for updates (atomic read-modify-writes). None is an absent or deleted key."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from zephyr.store.record import (
 
 
 class UnpackedEntry(Plain):
-    """A value and its attributes. It never changes."""
+    """An immutable value with its content type, expiry and Redis type."""
 
     FIELDS: ClassVar[tuple[str, ...]] = ("value", "content_type", "expires_unix_ms", "value_type", "extensions")
 
@@ -38,7 +38,7 @@ class UnpackedEntry(Plain):
         body: Body | None = None,
     ) -> None:
         self.value = value
-        """As it is stored. So an update that keeps a compressed string need not expand it."""
+        """The stored bytes, so that an update that keeps a compressed string need not expand it."""
         self.content_type = content_type
         """Empty for application/octet-stream."""
         self.expires_unix_ms = expires_unix_ms
@@ -47,7 +47,7 @@ class UnpackedEntry(Plain):
         self.extensions = extensions
         """As `record_extensions` returns them. They encode the type, and whatever a later release adds."""
         self.body = body
-        """That of a large collection, whose value is a step (`zephyr.store.large.head`)."""
+        """The members of a large collection, whose `value` is then a delta (`zephyr.store.large.head`)."""
 
     @property
     def is_head(self) -> bool:

@@ -1,9 +1,9 @@
-"""When to look for expired values, without memory for each expiry.
+"""Active expiry: finds expired values by scanning the leaves of the store's tree, without an index entry per key.
 
 The store knows the earliest expiry of each leaf of its tree. After it has passed, the store examines the leaf, and
 removes values that have expired. This would take long if a large leaf were examined for each single value. So the store
-waits longer after examinations that found few expired values, and less after others. Expired values therefore take
-little memory, and little time.
+waits longer after examinations that found few expired values, and less after those that found many. Expired values
+therefore take little memory, and little time.
 
 A write hardly ever changes the earliest expiry, because a new expiry is nearly always later than the others.
 """
@@ -31,10 +31,10 @@ _NEVER: Final = b"\xff" * 6
 
 
 class Expiries:
-    """The earliest expiry of each leaf. Expiries are compared in the form that records have: six bytes."""
+    """Schedules the scan of each leaf by its earliest expiry. Expiries are compared as packed in records: six bytes."""
 
     def __init__(self) -> None:
-        """Make an empty object."""
+        """Start without any expiries."""
         self._first: dict[int, bytes] = {}
         """Leaf -> a time that is not later than any of its expiries."""
         self._wait_ms = 0
@@ -114,7 +114,7 @@ class Expiries:
         return bool(self._keys or self._leaves)
 
     def relocate(self, move: Move) -> Iterator[None]:
-        """Move the expiries for compaction."""
+        """Move the expiries for defragmentation."""
         for leaf in list(self._first):
             if leaf in self._first:
                 self._first[move(leaf)] = move(self._first.pop(leaf))

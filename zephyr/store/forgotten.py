@@ -1,9 +1,9 @@
-"""What a store has forgotten lately, for copies that were on their way meanwhile.
+"""Recently forgotten ghosts, kept so that a copy in flight cannot resurrect a deleted key.
 
 A copy is only as current as the moment at which it was read. If its key is deleted afterwards, the tombstone and then
-the ghost keep the copy out. But a mass deletion can push out both before a slow copy arrives. So whoever asks for
-copies notes `count`, and passes the answer through `zephyr.store.pages.current_parts`. Whoever holds a copy back asks
-`may_hide`.
+the ghost keep the copy out. But a mass deletion can push out both before a slow copy arrives. A caller that requests
+copies therefore notes `count` first, and passes the reply through `zephyr.store.pages.current_parts`. A caller that
+holds a copy back checks `may_hide`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _HASH_BYTES: Final = _GHOST_BYTES - VERSION_BYTES
 
 
 class ForgottenGhosts:
-    """The last ghosts that found no room."""
+    """A bounded log of the ghosts that `Ghosts` has dropped, and the highest versions among all of them."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -35,7 +35,7 @@ class ForgottenGhosts:
         """Slot -> the highest version that was forgotten because that slot was full. It says nothing of other slots."""
 
     def add(self, ghost: bytes, full_slot: int = -1) -> None:
-        """Note a packed ghost. `full_slot` is its slot, if the limit of that has pushed it out."""
+        """Log a packed ghost. `full_slot` is its slot if the per-slot limit has pushed it out."""
         self.count += 1
         self._listed += ghost
         if self.count > LISTED_MAX:
@@ -52,7 +52,7 @@ class ForgottenGhosts:
         return max(self._newest.not_signed_by(signature), of_slot.not_signed_by(signature))
 
     def is_all_before(self, slot: int, removal: bytes) -> bool:
-        """Return whether no write after an ending has been forgotten."""
+        """Return whether no write after a removal has been forgotten."""
         return not self.count or self._newest_of(slot) < removal[:TIME_BYTES]
 
     def may_hide(self, slot: int, record: bytes) -> bool:

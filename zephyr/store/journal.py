@@ -1,12 +1,13 @@
-"""The journal: the keys for which this store was lately offered a record (`zephyr.tracking`).
+"""The journal: a log of recently written keys, from which `zephyr.tracking` invalidates client-side caches.
 
-It is open only while some node reads it. It knows nothing of its readers, and no write waits for them. A *line* is
+The journal is open only while some node reads it. It keeps no state about readers, and no write waits for them. A
+record that is offered to the store adds a line:
 
     0..16   the version of the record; `VERSION_ZERO` if a value with a TTL has expired or was evicted
     16..18  1 bit for a tombstone, 4 bits of database, and 11 bits of the name's length
     18..    the name
 
-Lines are joined into numbered *chunks*. Each page ends a chunk, so a reader's position is the number of one.
+Lines are joined into numbered chunks. A page consists of whole chunks, so a reader's position is a chunk number.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ OBJECT_BYTES: Final = 56
 """The memory of a line or a chunk beyond its length."""
 CHUNK_BYTES_USUAL: Final = 64 << 10
 PAGE_BYTES_USUAL: Final = 64 << 10
-"""Each ends with the line, or the chunk, that reaches this size."""
+"""A chunk ends with the line that reaches its size, and a page with the chunk that does."""
 
 assert KEY_BYTES_MAX < 1 << LENGTH_BITS
 assert DATABASES << LENGTH_BITS <= TOMBSTONE_BIT
@@ -37,7 +38,7 @@ assert PAGE_BYTES_USUAL + CHUNK_BYTES_USUAL + NAME_AT + KEY_BYTES_MAX <= SHARED_
 
 
 class Journal:
-    """The latest lines. Without room, the oldest chunks go, and their readers see a gap."""
+    """Buffers the latest lines. When memory is short, it drops the oldest chunks, and their readers see a gap."""
 
     def __init__(self, account: MemoryAccount) -> None:
         self.is_open = False
@@ -46,7 +47,7 @@ class Journal:
         self._account = account
         self._chunks: deque[bytes] = deque()
         self._lines: list[bytes] = []
-        """Those after the last chunk, and their memory."""
+        """The lines that are not in a chunk yet."""
         self._lines_bytes = 0
 
     def add(self, key: Key, version: Version, *, is_tombstone: bool = False) -> None:

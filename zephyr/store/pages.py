@@ -1,4 +1,4 @@
-"""Fills packed pages (`zephyr.protocol.pages`) from a store, and applies them in one step.
+"""Bulk transfer of entries: fills pages (`zephyr.protocol.pages`) from a store, and stores received pages.
 
 A range that needs several pages is sent in the order of its keys' positions. The *cursor* is the place of the next key
 in that order, so the sender keeps no state between pages.
@@ -43,7 +43,7 @@ _END: Final = b"\xff" * (_POSITION_BYTES + 1)
 
 
 class PageWriter:
-    """A page that is being filled. It accepts entries up to its limits, and a first one of any size."""
+    """Fills one page from a store, up to the page's limits. The first entry may have any size."""
 
     def __init__(self, store: Store, keys_max: int = PAGE_KEYS_MAX) -> None:
         self.parts: list[SlotPart] = []
@@ -153,7 +153,7 @@ def page_share(parts: list[SlotPart]) -> float:
 
 
 def current_parts(store: Store, parts: list[SlotPart], forgotten_count: int) -> list[SlotPart]:
-    """Return the parts without what is older than the store knows, or has known since this `Forgotten.count`.
+    """Filter out entries older than what the store knows, or has known since this `ForgottenGhosts.count`.
 
     Call this before any of a page is stored: its first entries may push out the ghost that refuses a later one.
     """
@@ -168,10 +168,10 @@ def _without_outdated(store: Store, part: SlotPart) -> SlotPart:
 
 
 class PageApplier:
-    """Stores the values of a page for which `Store.apply` would have nothing to decide.
+    """The fast path for a received page: stores in bulk the values for which `Store.apply` has nothing to decide.
 
-    Those are values whose keys have no entry and no later mark here, while there is free memory. They enter the dict of
-    their slot together, and the eviction order as one run.
+    Those are values whose keys have no entry and no later version floor here, while there is free memory. They enter
+    the dict of their slot together, and the eviction order as one run.
     """
 
     def __init__(self, store: Store, before_ms: int) -> None:
@@ -185,7 +185,7 @@ class PageApplier:
         self._stamps: list[int] = []
 
     def add(self, part: SlotPart) -> SlotPart | None:
-        """Store such values of a checked part, and return the other entries, if there are any."""
+        """Store the eligible values of a checked part, and return the other entries, if there are any."""
         store, slot, entries = self._store, part.slot, part.entries
         values, memory = store.values, store.memory
         if not isinstance(values.policy, SegmentedLru) or store.bars_compressed:

@@ -1,8 +1,8 @@
-"""The used entries of the default eviction policy (`zephyr.store.slru`), and for how long each is protected.
+"""The protected segment of segmented LRU (`zephyr.store.slru`): the used entries, each with a grace period.
 
-An entry's *span* is the time from its first known write to its last use. After that use, it has a *grace* of two to
-four times its span, within fixed limits. So a page that was read once, just after it was written, soon counts for no
-more than an unread one. A key that is used every minute is used again long before its grace ends.
+An entry's *span* is the time from its first known write to its last use. After that use, it has a grace period of two
+to four times its span, within fixed limits. So a cached web page that was read once, just after it was written, soon
+counts for no more than an unread one. A key that is used every minute is used again long before its grace ends.
 
 There is one queue for each length of grace, a *tier*, in order of the last use. The least recently used entry is then
 at one of the fronts, and so is the one whose grace ends first. The tier also remembers the span of an entry that is
@@ -41,18 +41,18 @@ def grace_ms(tier: int) -> int:
 
 
 class ProtectionTier(TimedQueue):
-    """The entries with one length of grace. Their sizes are not counted."""
+    """The LRU queue of the entries with one length of grace. Their sizes are not counted."""
 
     def __init__(self, number: int) -> None:
         super().__init__()
         self.number = number
         self.grace_ms = grace_ms(number)
         self.used_ms = NEVER_MS
-        """The time of the front."""
+        """The last use of the entry at the front."""
 
 
 class ProtectedSegment:
-    """All tiers. Each method keeps `coldest` and `lapsing` up to date. They are empty only if all tiers are."""
+    """Orders used entries in tiers. `coldest` and `lapsing` are always current, and empty only if all tiers are."""
 
     def __init__(self) -> None:
         self._tiers = [ProtectionTier(number) for number in range(TIERS)]
@@ -103,7 +103,7 @@ class ProtectedSegment:
             self._see_front(tier)
 
     def relocate(self, move: Move, move_key: Move) -> Iterator[None]:
-        """Move the tiers for compaction, upwards as their entries do."""
+        """Move the tiers for defragmentation, upwards as their entries do."""
         for tier in self._tiers:
             yield from tier.relocate(move, move_key)
 

@@ -1,4 +1,4 @@
-"""Queues of keys in order of time, of which the eviction order consists."""
+"""Queues of keys sorted by time, from which segmented LRU and the list of surplus copies are built."""
 
 from __future__ import annotations
 
@@ -168,7 +168,7 @@ class TimedQueue:
 
 
 class Runs:
-    """Keys that belong into a queue, but wait beside it: one sorted run for each page of copies.
+    """Merges pages of copies into a queue lazily: a k-way merge with one sorted run for each page.
 
     The times in a page lie anywhere in the past, so inserting its keys would touch as many segments. A key enters the
     queue only when it is the oldest of all (`lift`). In a cache that never fills up, that does not happen.
@@ -191,7 +191,7 @@ class Runs:
         run, order = TimedQueue(), sorted(range(len(keys)), key=stamps.__getitem__)
         for first in range(0, len(order), SEGMENT_KEYS):
             segment = order[first : first + SEGMENT_KEYS]
-            run.keys.append([keys[at] for at in segment].copy())  # The copy has no spare room to grow.
+            run.keys.append([keys[at] for at in segment].copy())  # The copy has no spare capacity.
             run.stamps.append(array("Q", [stamps[at] for at in segment]))
         for stamp in stamps:
             run.units += stamp & _SIZE_MASK
@@ -252,6 +252,6 @@ class Runs:
         self._heap = sorted([(run.front_ms(), number, run) for _, number, run in self._heap])
 
     def relocate(self, move: Move, move_key: Move) -> Iterator[None]:
-        """Move the runs for compaction."""
+        """Move the runs for defragmentation."""
         for _, _, run in self._heap.copy():
             yield from run.relocate(move, move_key)

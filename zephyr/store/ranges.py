@@ -1,4 +1,4 @@
-"""Ranges: the parts into which every node divides the keys of a slot in the same way.
+"""Hash ranges, which subdivide a slot in the same way on every node. They are the nodes of its Merkle tree.
 
 A key has a *position* in its slot: 32 bits of its hash. A *range* is a number for a slot and an interval of positions.
 The number of a slot is also the range of all its keys. Each range has 16 children, by the next four bits of the

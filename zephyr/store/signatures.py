@@ -1,4 +1,4 @@
-"""Signed versions, by which a connection tells its own writes from those of others.
+"""Signed versions, by which a connection recognises its own writes. A signature is a tag, and not cryptographic.
 
 A signature is four random bytes of a client's connection. It replaces the second half of the writer's tag
 (`zephyr.store.record`), and so stays with the version in records, tombstones, ghosts and promises. Only writes near or
@@ -32,17 +32,17 @@ def is_stamped_by(version: Version, node_id: NodeId) -> bool:
 
 
 class NewestVersions:
-    """The newest of some versions, and the newest with another signature."""
+    """Tracks the newest version seen, and the newest one whose signature differs from it."""
 
     def __init__(self) -> None:
         self.first = self.second = VERSION_ZERO
 
     def add(self, version: Version) -> None:
-        """Take a further version."""
+        """Record a version."""
         if version > self.second and not self.first.endswith(signature_of(version)):
             self.second = min(self.first, version)
         self.first = max(self.first, version)
 
     def not_signed_by(self, signature: bytes) -> Version:
-        """Return the newest version that lacks a signature."""
+        """Return the newest version that lacks this signature."""
         return self.second if signature_of(self.first) == signature else self.first

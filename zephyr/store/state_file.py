@@ -1,30 +1,30 @@
-"""The state file: what a node saves when it stops, as a stream of bytes. The runtime reads and writes the file.
+"""The format of the state file, which a stopping node saves for a warm restart. The runtime does the I/O.
 
     8 bytes   `MAGIC`
     2 bytes   the format version
     blocks    a header, any number of pages, snapshots and lists of slots, and an end mark
 
-A block is a *head* of 17 bytes and a body. All numbers are big-endian.
+A block is a prefix of 17 bytes and a payload. All numbers are big-endian. The prefix is:
 
     1 byte    the kind. A reader skips kinds that it does not know
-    4 bytes   the length of the body
+    4 bytes   the length of the payload
     4 bytes   the number of entries and ghosts in it
-    4 bytes   CRC-32 of the body
-    4 bytes   CRC-32 of these 13 bytes, continued from the header's body. So no block of another file passes
+    4 bytes   CRC-32 of the payload
+    4 bytes   CRC-32 of these 13 bytes, continued from the header's payload. So no block of another file passes
 
 The header is a `Departure` in msgpack, and a page is one of `zephyr.protocol.pages`. Flush marks are not saved: pages
 have no flushed entries, and the marks of later flushes outlast the file in the ring record.
 
 A snapshot is the body of a large collection (`zephyr.store.large`), in blocks that follow each other. Each has the
-state, whether the body is ranked, its start in four bytes, whether it is the last, and a page of the body.
-Only a head with its body is saved. One whose snapshot is lost gets its body from another owner.
+revision, whether the body is ranked, its start in four bytes, whether it is the last, and a page of the body. Only a
+head with its body is saved. A head whose snapshot is lost gets its body from another owner.
 
-A list of slots names those that the pages since the last list have in full, blank ones included: the number of the
+A list of slots names the slots that the pages since the last list have in full, blank ones included: the number of the
 first in two bytes, and then a bit for each slot from there on. Release 0.3 wrote none.
 
-Each page stands alone. A damaged body costs its page, and a damaged head the rest of the file. That is safe, because
-the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.restore_evidence`). Snapshots count
-towards the size of their page, so a file that lacks its end has few bodies without a head.
+Pages are independent. A damaged payload costs its page, and a damaged prefix the rest of the file. That is safe,
+because the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.restore_evidence`).
+Snapshots count towards the size of their page, so a file that lacks its end has few bodies without a head.
 """
 
 from __future__ import annotations
@@ -58,15 +58,15 @@ ENTRY_BYTES_MIN: Final = 256
 """Size for which a small entry counts in such a page."""
 
 _START: Final = MAGIC + FORMAT_VERSION.to_bytes(2)
-_HEAD: Final = struct.Struct(">BIII")
-_HEAD_BYTES: Final = _HEAD.size + 4
+_PREFIX: Final = struct.Struct(">BIII")
+_PREFIX_BYTES: Final = _PREFIX.size + 4
 _HEADER: Final = 1
 _PAGE: Final = 2
 _END: Final = 3
 _SNAPSHOT: Final = 4
 _SLOTS: Final = 5
 _SLOTS_BYTES_MAX: Final = 2 + SLOTS // 8
-_SNAPSHOT_HEAD: Final = struct.Struct(">16s?I?")
+_SNAPSHOT_PREFIX: Final = struct.Struct(">16s?I?")
 
 
 class StateWriter:
@@ -131,7 +131,7 @@ class StateWriter:
             alone = SlotPart(part.slot, {key: head}, part.used_ms[at : at + 1])
             yield from self._add_to_page(alone, revision_of(head), body)
 
-    def _add_to_page(self, part: SlotPart, state: bytes, body: Body | None) -> Iterator[bytes]:
+    def _add_to_page(self, part: SlotPart, revision: bytes, body: Body | None) -> Iterator[bytes]:
         count, size_bytes = _count(part), _size_bytes(part) + (0 if body is None else body.entries.size_bytes)
         if not count:
             yield b""
@@ -142,7 +142,9 @@ class StateWriter:
         start = 0
         while body is not None:
             leaves, following = body.page(start)
-            yield self._block(_SNAPSHOT, _SNAPSHOT_HEAD.pack(state, body.is_ranked, start, not following) + leaves, 0)
+            yield self._block(
+                _SNAPSHOT, _SNAPSHOT_PREFIX.pack(revision, body.is_ranked, start, not following) + leaves, 0
+            )
             body, start = body if following else None, following
         self._parts.append(part)
         self._count += count
@@ -171,16 +173,16 @@ class StateWriter:
         return self._block(_PAGE, pack_page(parts), count) if parts else b""
 
     def _list(self) -> bytes:
-        """Return a list of slots. Even an empty one matters, because a lost page spoils only the next list."""
+        """Return a list of slots. Even an empty one matters, because a lost page invalidates only the next list."""
         slots, self._unlisted = self._unlisted, []
         first, bits = slots[0] if slots else 0, 0
         for slot in slots:
             bits |= 1 << slot - first
         return self._block(_SLOTS, first.to_bytes(2) + bits.to_bytes((bits.bit_length() + 7) // 8, "little"), 0)
 
-    def _block(self, kind: int, body: bytes, count: int) -> bytes:
-        head = _HEAD.pack(kind, len(body), count, crc32(body))
-        return head + crc32(head, self._seed).to_bytes(4) + body
+    def _block(self, kind: int, payload: bytes, count: int) -> bytes:
+        prefix = _PREFIX.pack(kind, len(payload), count, crc32(payload))
+        return prefix + crc32(prefix, self._seed).to_bytes(4) + payload
 
 
 def _count(part: SlotPart) -> int:
@@ -192,7 +194,7 @@ def _size_bytes(part: SlotPart) -> int:
 
 
 class Loaded(NamedTuple):
-    """What a file had."""
+    """The result of reading a state file."""
 
     departure: Departure | None
     """None if nothing of the file can be used."""
@@ -211,13 +213,13 @@ class StateReader:
         has_room: Callable[[int, int], bool],
         keep: Callable[[bytes, int], None],
         on_header: Callable[[Departure], None] = lambda _departure: None,
-        keep_body: Callable[[bytes, Body], None] = lambda _state, _body: None,
+        keep_body: Callable[[bytes, Body], None] = lambda _revision, _body: None,
     ) -> None:
         """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries."""
         self.is_over = False
         """Whether further bytes would be ignored."""
         self.whole_slots: set[int] = set()
-        """The slots of which the kept pages have all that the node had."""
+        """The slots that were loaded in full."""
         self._has_gap = False
         """Whether a page was lost since the last list of slots."""
         self._has_room = has_room
@@ -235,9 +237,9 @@ class StateReader:
         self._kind = self._count = self._checksum = self._seed = 0
         self.departure: Departure | None = None
         self._entries = self._size_bytes = self._damaged = self._left_out = 0
-        self._removal = "the file is cut short"
+        self._end_problem = "the file is cut short"
         self._other_losses: dict[str, None] = {}
-        """Those that cannot be counted in entries."""
+        """Descriptions of the losses that cannot be counted in entries."""
 
     def feed(self, data: bytes) -> None:
         """Read the next bytes. The reader buffers one block at most."""
@@ -256,9 +258,9 @@ class StateReader:
             self._take(piece)
 
     def finish(self) -> Loaded:
-        """End the file."""
+        """Stop reading, and report what was loaded and lost."""
         self.is_over, self._buffer = True, bytearray()
-        problems = [self._removal] if self._removal else []
+        problems = [self._end_problem] if self._end_problem else []
         if self._damaged:
             problems.append(f"{self._damaged} entries are in damaged pages")
         if self._left_out:
@@ -267,25 +269,25 @@ class StateReader:
         return Loaded(self.departure, self._entries, self._size_bytes, "; ".join(problems))
 
     def _end(self, problem: str) -> None:
-        self.is_over, self._removal = True, problem
+        self.is_over, self._end_problem = True, problem
 
     def _take_start(self, start: bytes) -> None:
         if not start.startswith(MAGIC):
             self._end("it is not a state file")
         elif start != _START:
             self._end(f"the file has format {int.from_bytes(start[len(MAGIC) :])}, which this release does not know")
-        self._wanted, self._take = _HEAD_BYTES, self._take_head
+        self._wanted, self._take = _PREFIX_BYTES, self._take_prefix
 
-    def _take_head(self, head: bytes) -> None:
-        self._kind, length, self._count, self._checksum = _HEAD.unpack_from(head)
+    def _take_prefix(self, prefix: bytes) -> None:
+        self._kind, length, self._count, self._checksum = _PREFIX.unpack_from(prefix)
         is_header = self.departure is None
-        is_valid = crc32(head[: _HEAD.size], self._seed) == int.from_bytes(head[_HEAD.size :])
+        is_valid = crc32(prefix[: _PREFIX.size], self._seed) == int.from_bytes(prefix[_PREFIX.size :])
         if not is_valid or is_header != (self._kind == _HEADER) or (is_header and length > SHARED_BYTES_MAX):
             self._end("the header is damaged" if is_header else "the rest of the file is damaged")
         elif self._kind == _END:
             self._end("")
         elif is_header or self._wants(length):
-            self._wanted, self._take = length, self._take_body
+            self._wanted, self._take = length, self._take_payload
         else:
             self._snapshot, self._snapshot_bytes, self._skipped = None, 0, length
             self._left_out += self._count if self._kind == _PAGE else 0
@@ -298,23 +300,23 @@ class StateReader:
             return length <= _SLOTS_BYTES_MAX
         return self._kind in (_PAGE, _SNAPSHOT) and self._has_room(length + self._snapshot_bytes, self._count)
 
-    def _take_body(self, body: bytes) -> None:
-        self._wanted, self._take = _HEAD_BYTES, self._take_head
-        is_valid = crc32(body) == self._checksum
+    def _take_payload(self, payload: bytes) -> None:
+        self._wanted, self._take = _PREFIX_BYTES, self._take_prefix
+        is_valid = crc32(payload) == self._checksum
         if self._kind == _HEADER:
-            self.departure, self._seed = _read_header(body) if is_valid else None, self._checksum
+            self.departure, self._seed = _read_header(payload) if is_valid else None, self._checksum
             if self.departure is None:
                 self._end("the header is damaged")
             else:
                 self._on_header(self.departure)
         elif self._kind == _SNAPSHOT:
-            self._take_snapshot(body if is_valid else b"")
+            self._take_snapshot(payload if is_valid else b"")
         elif self._kind == _SLOTS:
-            self._take_slots(body if is_valid else b"")
+            self._take_slots(payload if is_valid else b"")
         elif is_valid:
-            self._keep(body, self._count)
+            self._keep(payload, self._count)
             self._entries += self._count
-            self._size_bytes += len(body)
+            self._size_bytes += len(payload)
         else:
             self._damaged += self._count
             self._has_gap = True
@@ -332,18 +334,18 @@ class StateReader:
         """Add a block to its snapshot. After a block that is damaged or left out, the rest of it is ignored."""
         snapshot, self._snapshot = self._snapshot, None
         size_bytes, self._snapshot_bytes = self._snapshot_bytes, 0
-        if len(block) < _SNAPSHOT_HEAD.size:
+        if len(block) < _SNAPSHOT_PREFIX.size:
             self._other_losses["large collections are damaged"] = None
             return
-        state, is_ranked, start, is_last = _SNAPSHOT_HEAD.unpack_from(block)
+        revision, is_ranked, start, is_last = _SNAPSHOT_PREFIX.unpack_from(block)
         if not start:
-            snapshot, size_bytes = Snapshot(state, is_ranked=is_ranked), 0
-        if snapshot is None or (snapshot.revision, snapshot.start) != (state, start):
+            snapshot, size_bytes = Snapshot(revision, is_ranked=is_ranked), 0
+        if snapshot is None or (snapshot.revision, snapshot.start) != (revision, start):
             return
-        if not snapshot.takes(block[_SNAPSHOT_HEAD.size :], 0):
+        if not snapshot.takes(block[_SNAPSHOT_PREFIX.size :], 0):
             return
         if is_last:
-            self._keep_body(state, snapshot.body())
+            self._keep_body(revision, snapshot.body())
             self._size_bytes += size_bytes + len(block)
         else:
             self._snapshot, self._snapshot_bytes = snapshot, size_bytes + len(block)

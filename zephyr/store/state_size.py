@@ -1,6 +1,6 @@
 """An upper bound of the size of a state file (`zephyr.store.state_file`), found without writing it.
 
-The store's own account would be several times too high for small entries, so this adds up their lengths.
+The store's memory accounting would be several times too high for small entries, so this adds up their lengths.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from zephyr.store.store import Store
 ENTRY_BYTES: Final = 15
 """What msgpack adds to a short entry, with its database and its time of use."""
 RANGE_BYTES: Final = 24
-"""The same for the entries and ghosts of a range."""
+"""What msgpack adds around the entries and ghosts of a range."""
 MARGIN_SHARE: Final = 1 / 32
 FIXED_BYTES: Final = 16 << 10
-"""These two cover the longer lengths of long entries, the heads of blocks, and the writes until the stop."""
+"""These two cover the longer lengths of long entries, the prefixes of blocks, and the writes until the stop."""
 SLICE_WORK: Final = 8192
 """Number of entries that are measured in about a millisecond."""
 RANGE_WORK: Final = 16
 
 
 class StateSize:
-    """Measures a store, which may change between the slices."""
+    """Computes the bound in time slices, between which the store may change."""
 
     def __init__(self, store: Store, header_bytes: int) -> None:
         self._store = store
@@ -40,7 +40,7 @@ class StateSize:
         return int(self._bytes * (1 + MARGIN_SHARE)) + FIXED_BYTES
 
     def slices(self) -> Iterator[None]:
-        """Do the work."""
+        """Measure the store, and yield after each time slice."""
         store, work = self._store, 0
         for slot in range(SLOTS):
             position = POSITIONS if store.is_blank(slot) else 0

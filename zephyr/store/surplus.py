@@ -1,14 +1,15 @@
-"""Surplus copies: the entries of this node that another owner has too, and keeps.
+"""The eviction order of surplus copies: the entries of this node that another owner also has, and keeps.
 
-`zephyr.replication.repair.retention.holders` finds them, when a full node needs room for copies. Any other entry may
+`zephyr.replication.repair.retention.holders` finds them, when a full node needs memory for copies. Any other entry may
 be the last copy of its key. The list makes no entry larger: it takes 16 bytes for each surplus copy, and shrinks as
-they go.
+they are evicted.
 
-Unused copies go before used ones. Of either kind, the *third* copies of cold keys go first, so that a small shortage
-leaves each key two copies. The others follow, the coldest first. A third copy is one with two or more owners before it.
+Unused copies are evicted before used ones. Within either kind, the third copies of cold keys come first, so that a
+small shortage leaves each key two copies. The remaining copies follow, the coldest first. A third copy is one with two
+or more owners before it.
 
-An entry is looked at again only at a front. It leaves the list if it was written since, because the other owner was
-seen with an older version. It also leaves if it is still being used.
+An entry is checked again only at the front of its queue. It leaves the list if it was written since, because the other
+owner was seen with an older version. It also leaves if it is still being used.
 """
 
 from __future__ import annotations
@@ -43,11 +44,11 @@ class _SurplusQueue:
         """Keys up to this time are cold."""
 
     def queue(self, *, is_third: bool) -> TimedQueue:
-        """Return one of the two queues."""
+        """Return the queue of third copies, or that of second copies."""
         return self.thirds if is_third else self.seconds
 
     def next_queue(self, fresh_bytes: int) -> TimedQueue | None:
-        """Return the queue whose front goes next; None if only fresh copies are left."""
+        """Return the queue that has the next victim; None if only fresh copies are left."""
         seconds, thirds = self.seconds, self.thirds
         is_third = bool(thirds.keys) and (
             not seconds.keys or thirds.front_ms() <= max(self.cold_ms, seconds.front_ms())
@@ -58,7 +59,7 @@ class _SurplusQueue:
 
 
 class SurplusCopies:
-    """The surplus copies of one store."""
+    """Lists the surplus copies that a scan has found, and chooses which one to evict next."""
 
     def __init__(self, values: Values, memory_bytes: int) -> None:
         self._values = values
@@ -95,7 +96,7 @@ class SurplusCopies:
             kind.cold_ms = min(max(idle_ms, queue.quantile_ms(COLD_SHARE_MIN)), queue.quantile_ms(COLD_SHARE_MAX))
 
     def is_cold(self, written_ms: int, used_ms: int) -> bool:
-        """Return whether a third copy with this recency goes before all second ones."""
+        """Return whether a third copy with this recency is evicted before all second ones."""
         return max(written_ms, used_ms) <= self._kind(used_ms).cold_ms
 
     def prepare(self) -> bool:
@@ -118,7 +119,7 @@ class SurplusCopies:
         return False
 
     def front(self) -> Key | None:
-        """Return the copy that goes next, after `prepare` is done. `prepare` also notices that it has gone."""
+        """Return the copy to evict next, after `prepare` is done. The next `prepare` notices its eviction."""
         queue = self._next_queue()
         return None if queue is None else queue.keys[0][0]
 
@@ -134,7 +135,7 @@ class SurplusCopies:
         return self._unused.next_queue(self._fresh_bytes) or self._used.next_queue(self._fresh_bytes)
 
     def relocate(self, move: Move) -> Iterator[None]:
-        """Move the list for compaction. Its keys are no longer shared with the store then."""
+        """Move the list for defragmentation. Its keys are no longer shared with the store then."""
         for kind in (self._unused, self._used):
             yield from kind.seconds.relocate(move, move)
             yield from kind.thirds.relocate(move, move)

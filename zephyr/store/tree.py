@@ -1,14 +1,15 @@
-"""The store's tree: the dicts of values and tombstones by range, and the digests of each range.
+"""The store's index: a hash trie for each slot, with dicts of records as leaves, and digests for anti-entropy.
 
-A slot is one *leaf* until it has more than `LEAF_ENTRIES_MAX` entries. It then splits into its children, and so may
-they (`zephyr.store.ranges`). No dict is therefore so large that growing, copying or listing it blocks the node.
+A slot is one *leaf* until it has more than `LEAF_ENTRIES_MAX` entries. It then splits into its children, which may
+split in turn (`zephyr.store.ranges`). No dict is therefore so large that growing, copying or listing it blocks the
+node.
 
 Each node of the tree has two sums of `record_digest`, which every change keeps up to date:
 
     held    of the entries that the range has now
     seen    of all records that it has accepted. Eviction and expiry, which each owner decides alone, do not change it.
 
-These are the lower levels of the Merkle tree by which owners compare (`zephyr.replication.repair.merkle`).
+These are the lower levels of the Merkle tree by which owners compare their data (`zephyr.replication.repair.merkle`).
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _COUNT_BITS: Final = 40
 
 
 class TreeNode:
-    """One range of the store."""
+    """One hash range with its digests and counts: either a leaf with records, or the parent of 16 ranges."""
 
     __slots__ = ("children", "counts", "held", "key_range", "seen", "size", "tombstones", "values")
 
@@ -61,7 +62,7 @@ class TreeNode:
         """Number of values by database, as a sum of `one_value`. A list would triple the memory of a node."""
 
     def __copy__(self) -> TreeNode:
-        """Return an equal node with new numbers, for compaction."""
+        """Return an equal node with new numbers, for defragmentation."""
         node = TreeNode(self.key_range + 0)
         node.children, node.values, node.tombstones = self.children, self.values, self.tombstones
         node.held, node.seen, node.size, node.counts = self.held + 0, self.seen + 0, self.size + 0, self.counts + 0
@@ -113,7 +114,7 @@ class TreeNode:
                 child.tombstones[key] = record
                 child.account(record_digest(record), 0, 1, 0)
         for child in children:
-            child.seen = self.seen  # Nobody knows any longer in which of them the earlier writes were.
+            child.seen = self.seen  # It is not known to which child the earlier writes belonged.
         return children
 
     def is_too_large(self) -> bool:
@@ -146,7 +147,7 @@ def one_value(key: Key) -> int:
 
 
 class Tree:
-    """The ranges of one store. `Values` and `Tombstones` change the dicts, and tell the tree with `account`."""
+    """Finds the node of a key or range. `Values` and `Tombstones` change the dicts, and report that with `account`."""
 
     def __init__(self) -> None:
         self.slots = [_UNUSED] * SLOTS
@@ -237,7 +238,7 @@ class Tree:
         return None
 
     def relocate(self, move: Move) -> Iterator[int]:
-        """Move the nodes for compaction, and yield the range of each. The tree may change meanwhile."""
+        """Move the nodes for defragmentation, and yield the range of each. The tree may change meanwhile."""
         waiting = [slot for slot in range(SLOTS) if self.slots[slot] is not _UNUSED]
         while waiting:
             key_range = waiting.pop()

@@ -1,17 +1,17 @@
-"""The bodies of one store. Each stored head has a *holding* here, which comes and goes with it.
+"""Keeps the body of each large collection up to date with its stored head.
 
-A holding is *complete* if it has the body in the state that its head names. A new head usually brings the step from the
-state before, and completes it at once. Otherwise the key is *lacking*: until a long step has had its slices, or until
-`zephyr.replication.large.fetcher` has found the missing steps or a snapshot. A body is replaced as a whole, so no
-replica ever holds half a change.
+Each stored head has a `HeldCollection`, its holding. A holding is *complete* if it has the body of the revision that
+its head names. A new head usually carries the delta from the previous revision, which is applied at once. Otherwise the
+key is *lacking*, until a long delta has been applied in time slices, or until `zephyr.replication.large.fetcher` has
+fetched the missing deltas or a snapshot. A body is replaced as a whole, so no replica ever holds half a change.
 
-The head counts its body. All else counts here, by its real bytes:
+The store charges the memory of a body to its head. Everything else is counted here, by its actual size:
 
-    kept states   recent, pinned and lent ones (`zephyr.store.large.revisions`)
-    the log       the steps of all heads that came by, for replicas that have missed them, and for this one
-    backlogs      the steps that lacking keys have yet to take
-    new leaves    those of a step that is being taken, or of a round whose head this node has not stored
-    loans         `zephyr.store.large.loans`
+    kept revisions   recent, pinned and lent ones (`zephyr.store.large.revisions`)
+    the log          the deltas of all heads received, for replicas that have missed them, and for this one
+    backlogs         the deltas that lacking keys have yet to apply
+    new leaves       made by a delta that is being applied, or by a Paxos round whose head this node has not stored
+    loans            `zephyr.store.large.loans`
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from zephyr.store.record import record_value
 
 
 class _Build:
-    """A step that is being taken, by a body or by the snapshot of one."""
+    """The progress of applying one delta to a body, or to a partial snapshot."""
 
     def __init__(self, delta: bytes, base: Body, snapshot: Snapshot | None) -> None:
         self.delta = delta
@@ -54,29 +54,29 @@ class _Build:
         self.work = Sliced(applying(delta, base, self.meter, is_prefix=snapshot is not None))
         self.size_bytes = 0
         self.decoded_bytes = 0
-        """What it has in the account `work`. A replica must follow its head, so it never waits for that."""
+        """Memory charged to the account `work`. A replica must follow its head, so it never waits for this memory."""
 
 
 class Bodies:
-    """The holdings by key."""
+    """Holds the bodies of a store's large collections, applies deltas to them, and accounts for their memory."""
 
     def __init__(self, memory_bytes: int, share: RunQueue) -> None:
-        self._share = share
+        self._run_queue = share
         self.holdings: dict[Key, HeldCollection] = {}
         self.lacking: dict[Key, MissingBody] = {}
         """The keys that are not complete."""
         self.awaited: dict[Key, bytes] = {}
-        """The keys that lacked their bodies at `await_lacking`, until they have that state or a later one."""
+        """The keys that lacked their bodies at `await_lacking`, until they have that revision or a later one."""
         self.kept_bytes = 0
-        """Memory beside what the heads count. It is negative if they count a body twice."""
+        """Memory beyond what is charged to heads. It is negative if a shared body is charged twice."""
         self.owed_bytes = 0
-        """Memory for which the store may make room in slices: it is not in use yet, or only for a short time."""
+        """Memory for which the store may evict in slices: it is not in use yet, or only for a short time."""
         self.offered: dict[bytes, Body] = {}
-        """State -> a body whose head may arrive soon: from a round of this node, or from its state file."""
+        """Revision -> a body whose head may arrive soon: from a Paxos round of this node, or from its state file."""
         self.changed: dict[Key, None] = {}
         """The keys that have begun or ceased to be lacking, or may have got nearer to their bodies."""
         self.has_news = False
-        """Whether there are such keys, or new work for `work_slice`. The fetcher resets both."""
+        """Whether `changed` has new keys, or `work_slice` new work. The fetcher resets this flag and `changed`."""
         self.loans = Loans(memory_bytes, self._count)
         self.unfreed = LazyFree(self._note_work)
         self._revisions = RevisionCache(memory_bytes, self.unfreed)
@@ -84,14 +84,14 @@ class Bodies:
         self._log = DeltaLog(memory_bytes)
         self._backlogs = DeltaBacklogs(memory_bytes)
         self._new_bytes = self._unused_bytes = 0
-        """Memory of leaves that no head counts, and what heads count for leaves that have yet to come."""
+        """Memory of leaves that are charged to no head, and memory charged to heads for leaves yet to arrive."""
         self._builds: dict[Key, _Build] = {}
-        """The long steps. They take turns, so that only the first has decoded changes and new leaves."""
+        """The long deltas. They run one after another, so that only the first has decoded changes and new leaves."""
         self._draft_bytes: dict[Key, int] = {}
         self._offered_bytes: dict[bytes, int] = {}
 
     def find(self, key: Key, revision: bytes) -> Body | None:
-        """Return the body of a key in a state. It is the same at each node that has it, under whichever key."""
+        """Return the body of a revision, if it is here. A revision has the same content on any node, under any key."""
         holding = self.holdings.get(key)
         link = None if holding is None else holding.latest
         if link is None or link.revision != revision:
@@ -99,26 +99,26 @@ class Bodies:
         return self.offered.get(revision) if link is None else link.body
 
     def pin(self, revision: bytes) -> None:
-        """Keep a state that `find` has returned, because its next page will be asked for."""
+        """Keep a revision that `find` has returned, because its next page will be asked for."""
         self._revisions.pin(revision)
         self._count()
 
     def lend(self, revision: bytes) -> None:
-        """Keep such a state for RENAME or COPY."""
+        """Like `pin`, for a revision that RENAME or COPY will fetch."""
         self._revisions.pin(revision, is_lent=True)
         self._count()
 
     def count_draft(self, key: Key, size_bytes: int) -> None:
-        """Count the new leaves of a round that runs in slices. `offer` or a size of 0 ends that."""
+        """Count the new leaves of a Paxos round that runs in slices. `offer` or a size of 0 ends that."""
         self._new_bytes += size_bytes - self._draft_bytes.pop(key, 0)
         if size_bytes:
             self._draft_bytes[key] = size_bytes
         self._count()
 
     def offer(self, key: Key, revision: bytes, body: Body, replaced_bytes: int) -> None:
-        """Keep the body that a round has made, for this node's replica and for the owners that cannot make it.
+        """Keep the body that a Paxos round has made, for this node's replica and for the owners that cannot make it.
 
-        `replaced_bytes` is the memory of what the round has made again of the key's latest body.
+        `replaced_bytes` is the memory of the parts of the key's latest body that the round has rewritten.
         """
         holding, size_bytes = self.holdings.get(key), body.entries.size_bytes
         if self.loans.of(body) is not None:
@@ -140,13 +140,13 @@ class Bodies:
             self._count()
 
     def await_lacking(self) -> None:
-        """Note the states that are missing now. A busy key may never be complete, but gets there."""
+        """Note the revisions that are missing now. A busy key may never be complete, but it does reach these."""
         self.awaited = {key: self.holdings[key].wanted for key in self.lacking}
 
     # --- what the store reports -----------------------------------------------------------------------
 
     def attach(self, key: Key, head: bytes, replaced: bytes, now_ms: int, *, is_copy: bool) -> None:
-        """Follow a head that was stored. The step of a copy has to wait, because a page may bring hundreds."""
+        """Follow a newly stored head. The delta of a copy is deferred, because a page may bring hundreds."""
         holding = self.holdings.get(key)
         if holding is None:
             holding = self.holdings[key] = HeldCollection()
@@ -154,13 +154,13 @@ class Bodies:
         delta, lack = record_value(head), holding.lack
         if lack is not None:
             lack.has_gap = lack.has_gap or base_of(delta) != holding.wanted
-            self._put_off(key, lack, lack.head)
+            self._defer(key, lack, lack.head)
             lack.head = head
         revision = holding.wanted = revision_of(delta)
         self._log.add(holding, delta)
         if (body := self.find(key, revision)) is not None:
             self.install(key, revision, body)
-        elif not is_copy and self._share.has_time():
+        elif not is_copy and self._run_queue.has_time():
             self.apply(key, delta)
         if holding.latest is None or holding.latest.revision != revision:
             if lack is None:
@@ -173,10 +173,10 @@ class Bodies:
         self._count()
 
     def overhear(self, key: Key, head: bytes) -> None:
-        """Keep the step of a head that came too late to be stored. It may be the one that is missing."""
+        """Keep the delta of a head that came too late to be stored. It may be the one that is missing."""
         if (lack := self.lacking.get(key)) is not None:
             self._log.add(self.holdings[key], record_value(head))
-            self._put_off(key, lack, head)
+            self._defer(key, lack, head)
             self._count()
             self._note_change(key)
 
@@ -194,30 +194,30 @@ class Bodies:
         self._count()
 
     def give_way(self, excess_bytes: int) -> int:
-        """Drop the states that are worth less than values, because the store is too full. Return their memory."""
+        """Drop pinned revisions that are worth less than values in a full store. Return the memory freed."""
         before_bytes = self.kept_bytes
         if self._revisions.pinned_bytes:
             self._revisions.give_way(excess_bytes)
             self._count()
         return before_bytes - self.kept_bytes
 
-    # --- from state to state --------------------------------------------------------------------------
+    # --- applying deltas ------------------------------------------------------------------------------
 
     def is_building(self, key: Key) -> bool:
-        """Return whether a long step of a key has begun. Its end puts the key into `changed`."""
+        """Return whether a long delta is being applied to a key. When it is done, the key enters `changed`."""
         return key in self._builds
 
     def has_builds(self) -> bool:
-        """Return whether any long step has begun."""
+        """Return whether any long delta is being applied."""
         return len(self._builds) > 0
 
     def has_work(self) -> bool:
-        """Return whether `work_slice` has any."""
+        """Return whether `work_slice` has anything to do."""
         return self.has_builds() or len(self.unfreed.nodes) > 0
 
     def work_slice(self) -> None:
-        """Continue the first long step, and free some memory."""
-        self._share.spend(self.unfreed.free_slice())
+        """Continue the first long delta, and free some memory."""
+        self._run_queue.spend(self.unfreed.free_slice())
         if self._builds:
             key = next(iter(self._builds))
             if self._advances(key, self._builds[key]):
@@ -225,13 +225,13 @@ class Bodies:
             self._count()
 
     def next_delta(self, key: Key, goal: bytes) -> bytes:
-        """Return a step from a state that is here towards another. It is empty without a path."""
+        """Return the next delta from a local revision towards `goal`, or empty bytes if there is no path."""
         holding = self.holdings[key]
         path = holding.path(goal, lambda revision: revision == NO_REVISION or self.find(key, revision) is not None)
         return holding.first_delta(path) if path else b""
 
     def bridge(self, key: Key, goal: bytes, starts: Container[bytes]) -> bytes:
-        """Like `next_delta`, from the states of a peer. It is also empty if a snapshot is smaller."""
+        """Like `next_delta`, from the revisions of a peer. It is also empty if a snapshot is smaller."""
         holding = self.holdings[key]
         path = holding.path(goal, lambda revision: revision in starts)
         if not path or sum([len(delta) for delta in path]) > max(BRIDGE_BYTES_MAX, body_bytes(path[0])):
@@ -239,7 +239,7 @@ class Bodies:
         return holding.first_delta(path)
 
     def apply(self, key: Key, delta: bytes, snapshot: Snapshot | None = None) -> None:
-        """Take a step if its base is here, or let a snapshot take it. A long one goes on in `work_slice`."""
+        """Apply a delta to its base, if that is here, or to a snapshot. A long delta continues in `work_slice`."""
         if snapshot is not None:
             base: Body | None = snapshot.body()
         else:
@@ -259,7 +259,7 @@ class Bodies:
         self._count()
 
     def _advances(self, key: Key, build: _Build) -> bool:
-        """Run a slice of a step. Return whether the step has ended."""
+        """Apply a delta for one time slice. Return whether it has finished or failed."""
         revision, work_before = revision_of(build.delta), build.meter.work
         try:
             is_done = build.work.advance()
@@ -271,7 +271,7 @@ class Bodies:
                 self.begin_snapshot(key, None)
             return True
         finally:
-            self._share.spend(build.meter.work - work_before)
+            self._run_queue.spend(build.meter.work - work_before)
         if not is_done:
             if key in self._builds:
                 self._weigh(build)
@@ -328,23 +328,23 @@ class Bodies:
         self.count_snapshot(key)
 
     def count_snapshot(self, key: Key) -> None:
-        """Follow the size of a snapshot."""
+        """Update the memory accounting after a snapshot has changed in size."""
         self._owe(self.holdings[key])
         self._count()
 
     def add_to_backlog(self, key: Key, delta: bytes) -> None:
-        """Keep a step that was fetched."""
+        """Keep a delta that was fetched."""
         self._backlogs.add(self.lacking[key], delta)
         self._count()
 
     def drop_backlog(self, key: Key) -> None:
-        """Give up the steps of a key, because one between them is lost."""
+        """Discard the backlog of a key, because a delta in the middle is lost."""
         self._backlogs.clear(self.lacking[key])
         self.lacking[key].is_fetching = False
         self._count()
 
-    def _put_off(self, key: Key, lack: MissingBody, head: bytes) -> None:
-        """Keep the step of a head that is not stored, if it continues what is here or on its way."""
+    def _defer(self, key: Key, lack: MissingBody, head: bytes) -> None:
+        """Add the delta of a head that is not stored to the backlog, if its base is here or is being fetched."""
         base = base_of(head)
         if base == revision_of(head) or revision_of(head) in lack.backlog or not self._backlogs.has_room():
             return
@@ -395,7 +395,7 @@ class Bodies:
             self._revisions.end(holding.latest)
             holding.latest = None
 
-    # --- the account ----------------------------------------------------------------------------------
+    # --- memory accounting ----------------------------------------------------------------------------
 
     def _set_clock(self, now_ms: int) -> None:
         self._revisions.expire(now_ms)

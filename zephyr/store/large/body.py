@@ -1,4 +1,4 @@
-"""A body: the members of a large collection in one state, each with a value. It never changes.
+"""The body of a large collection: the members of one revision, each with a value. A body is immutable.
 
 One ordered map holds up to two entries for each member:
 
@@ -28,7 +28,7 @@ PAGE_LEAVES_MAX: Final = 256
 """Limits of a page of a snapshot, unless one leaf is larger. The receiver checks a page in about 1 ms."""
 CUT_MEMBERS_MAX: Final = 4096
 CUT_BYTES_MAX: Final = 1 << 20
-"""Limits of the members that a cut finds at once."""
+"""Limits of the members that a range removal (`Body.cutting`) looks up at once."""
 SWEEP_SHARE: Final = 24
 """To remove more than one in this many members, a pass through all leaves is cheaper than finding each."""
 _BY_HASH: Final = b"\0"
@@ -52,7 +52,7 @@ class Span:
 
 
 class Body:
-    """The members in one state."""
+    """Looks up, scans and ranks the members of one revision. A change returns a new body."""
 
     def __init__(self, entries: OrderedMap, *, is_ranked: bool) -> None:
         self.entries = entries
@@ -172,7 +172,7 @@ class Body:
 
 
 class Snapshot:
-    """A body whose pages are arriving. So far it has a *prefix*: the first entries of its state."""
+    """Assembles a body from pages. Until the last page, it holds a prefix of the revision's entries."""
 
     def __init__(self, revision: bytes, *, is_ranked: bool) -> None:
         self.revision = revision
@@ -198,7 +198,7 @@ class Snapshot:
         return Body(self._loader.tree, is_ranked=self._is_ranked)
 
     def move(self, revision: bytes, changed: Body) -> None:
-        """Become the prefix of a later state. `changed` is `body` after the steps to that state."""
+        """Become the prefix of a later revision. `changed` is `body` after the deltas to that revision."""
         self.revision = revision
         self._loader.replace(changed.entries)
 

@@ -1,4 +1,4 @@
-"""The steps that a store keeps: a log of all that came by, and the backlogs of those that lacking keys must take."""
+"""Retains deltas: a log from which replicas catch up, and backlogs that keys without their body have yet to apply."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ LOG_MS: Final = 60_000
 
 
 class DeltaLog:
-    """The limits of age and memory that the logs of all holdings share. The oldest step goes first."""
+    """Bounds the age and the total memory of all collections' delta logs. The oldest delta is dropped first."""
 
     def __init__(self, memory_bytes: int) -> None:
         self.bytes_used = 0
         self._bytes_max = STORE_PARTS["deltas"].of(memory_bytes)
         self._now_ms = 0
         self._queue: deque[tuple[HeldCollection, bytes, int, int]] = deque()
-        """(holding, state, size, unix ms) for each step."""
+        """(holding, revision, size, unix ms) for each delta."""
 
     def add(self, holding: HeldCollection, delta: bytes) -> None:
-        """Keep a step, if it tells anything new and fits."""
+        """Log a delta, unless it changes nothing, is already logged, or is too large."""
         revision, size_bytes = revision_of(delta), len(delta) + KEPT_BYTES
         if revision != base_of(delta) and revision not in holding.log and size_bytes <= self._bytes_max:
             holding.log[revision] = delta
@@ -42,34 +42,34 @@ class DeltaLog:
 
 
 class DeltaBacklogs:
-    """The memory of all backlogs."""
+    """Adds deltas to the backlogs and removes them, and accounts for their total memory."""
 
     def __init__(self, memory_bytes: int) -> None:
         self.bytes_used = 0
         self._bytes_max = STORE_PARTS["backlogs"].of(memory_bytes)
 
     def has_room(self) -> bool:
-        """Return whether the step of another head may wait."""
+        """Return whether the backlogs are below their memory limit."""
         return self.bytes_used < self._bytes_max
 
     def add(self, lack: MissingBody, delta: bytes) -> None:
-        """Keep a step, in place of any other to the same state."""
+        """Keep a delta, in place of any other to the same revision."""
         self.remove(lack, revision_of(delta))
         lack.backlog[revision_of(delta)] = delta
         self._count(lack, len(delta) + KEPT_BYTES)
 
     def remove(self, lack: MissingBody, revision: bytes) -> None:
-        """Forget the step to a state."""
+        """Forget the delta to a revision."""
         if (delta := lack.backlog.pop(revision, None)) is not None:
             self._count(lack, -len(delta) - KEPT_BYTES)
 
     def remove_up_to(self, lack: MissingBody, reached: bytes) -> None:
-        """Forget the steps that lead to a state. Later states have higher names."""
+        """Forget the deltas up to the revision `reached`. Later revisions compare higher."""
         for revision in [revision for revision in lack.backlog if revision <= reached]:
             self.remove(lack, revision)
 
     def clear(self, lack: MissingBody) -> None:
-        """Forget all steps of a key."""
+        """Forget all deltas of a key."""
         lack.backlog = {}
         self._count(lack, -lack.backlog_bytes)
 

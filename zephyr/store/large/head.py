@@ -1,18 +1,19 @@
-"""Heads: the records of large collections. They have `FLAG_LARGE`, and need cluster version 3.
+"""The format of heads, the records of large collections. They have `FLAG_LARGE`, and need cluster version 3.
 
-The value of a head is a *step*: the change that leads from one state to another. Its fixed part comes last, so the
-functions here take a step or a whole head alike.
+The value of a head is a *delta*: the change that leads from one revision to another. Its fixed part comes last, so the
+functions here take a delta or a whole head alike.
 
     any        pairs of a member and its new value or nil, as msgpack values without a header
     4 bytes    the number of pairs
-    16 bytes   the base: the state that the change applies to. `NO_REVISION` stands for an empty collection
-    16 bytes   the state: the version of the round that made it. A step with the same base and state tells nothing
+    16 bytes   the base: the revision that the change applies to. `NO_REVISION` stands for an empty collection
+    16 bytes   the new revision: the version of the Paxos round that made it. If it equals the base, nothing changes
     1 byte     1 if the body is ranked
-    6 bytes    the memory of the body. The store counts it for the head, so the body has its room before it arrives
+    6 bytes    the memory of the body. The store charges it to the head, so it is reserved before the body arrives
 
-From cluster version 4 on, a pair may also be a *cut*: nil, and two ranks of 4 bytes. It removes the members from the
-first rank to before the second, as the pairs before it have left them. A snapshot that is still arriving has no ranks.
-For its sake, the ranks are followed by their `Span` unless that is long: the length of `low` in 2 bytes, `low`, `high`.
+From cluster version 4 on, a pair may also be a *cut*, which is a range removal: nil, and two ranks of 4 bytes. It
+removes the members from the first rank to before the second, as the pairs before it have left them. A snapshot that is
+still arriving has no ranks. The ranks are therefore followed by their `Span` unless that is long: the length of `low`
+in 2 bytes, `low`, `high`.
 """
 
 from __future__ import annotations
@@ -43,10 +44,10 @@ _BASE_AT: Final = -39
 _PAIRS_AT: Final = -43
 assert _PAIRS_AT == -DELTA_BYTES_MIN
 CHANGES_MAX: Final = 100_000
-"""Limit of the pairs that are held decoded while a step is applied."""
+"""Limit of the pairs that are held decoded while a delta is applied."""
 CHANGE_BYTES: Final = 220
 CHANGE_COPIES: Final = 5
-"""A changed member is in several dicts, and its bytes are in keys of the map, in a step and in a head."""
+"""A changed member is in several dicts, and its bytes are in keys of the map, in a delta and in a head."""
 _NIL: Final = 0xC0
 _BIN_8: Final = 0xC4
 _BIN_32: Final = 0xC6
@@ -57,17 +58,17 @@ SPAN_BYTES_MAX: Final = 4096
 
 
 def is_head(record: bytes | None) -> bool:
-    """Return whether a record is a head. A version or an empty entry is none."""
+    """Return whether a record is a head. False for a bare version or an empty entry."""
     return record is not None and len(record) >= HEADER_BYTES and record[FLAGS_AT] & FLAG_LARGE != 0
 
 
 def revision_of(delta: bytes) -> bytes:
-    """Return the state after a step."""
+    """Return the revision after a delta."""
     return delta[_REVISION_AT:_RANKED_AT]
 
 
 def base_of(delta: bytes) -> bytes:
-    """Return the state before a step."""
+    """Return the revision before a delta."""
     return delta[_BASE_AT:_REVISION_AT]
 
 
@@ -77,7 +78,7 @@ def is_ranked(delta: bytes) -> bool:
 
 
 def body_bytes(delta: bytes) -> int:
-    """Return the memory of the body after a step."""
+    """Return the memory of the body after a delta."""
     return int.from_bytes(delta[_SIZE_AT:], "big")
 
 
@@ -87,7 +88,7 @@ def value_bytes(record: bytes) -> int:
 
 
 def pairs_in(delta: bytes) -> int:
-    """Return how many pairs a step has. Each changes one member, except for a cut."""
+    """Return how many pairs a delta has. Each changes one member, except for a cut."""
     return int.from_bytes(delta[_PAIRS_AT:_BASE_AT], "big")
 
 
@@ -110,10 +111,10 @@ def pack_cut(start: int, stop: int, span: Span | None = None) -> bytes:
 
 
 def delta_of(base: bytes, revision: bytes, pairs: list[bytes], body: Body) -> bytes:
-    """Return the step whose packed pairs have led to a body."""
+    """Return the delta whose packed pairs have led to a body."""
     size_bytes = body.entries.size_bytes + BODY_OVERHEAD_BYTES
-    removal = (b"\1" if body.is_ranked else b"\0") + size_bytes.to_bytes(-_SIZE_AT, "big")
-    return b"".join(pairs) + (len(pairs).to_bytes(4, "big") + base + revision + removal)
+    trailer = (b"\1" if body.is_ranked else b"\0") + size_bytes.to_bytes(-_SIZE_AT, "big")
+    return b"".join(pairs) + (len(pairs).to_bytes(4, "big") + base + revision + trailer)
 
 
 def pack_delta(base: bytes, revision: bytes, changes: Changes, body: Body) -> bytes:
@@ -122,24 +123,24 @@ def pack_delta(base: bytes, revision: bytes, changes: Changes, body: Body) -> by
 
 
 def join_deltas(deltas: list[bytes]) -> bytes:
-    """Return one step for several that follow each other."""
+    """Return one delta for several that follow each other."""
     count = min(sum([pairs_in(delta) for delta in deltas]), 0xFFFFFFFF)
     pairs = b"".join([delta[:_PAIRS_AT] for delta in deltas])
     return pairs + count.to_bytes(4, "big") + base_of(deltas[0]) + deltas[-1][_REVISION_AT:]
 
 
 def standstill(delta: bytes) -> bytes:
-    """Return the step that only names the state after another one."""
+    """Return an empty delta that only names the revision to which `delta` leads."""
     return bytes(4) + revision_of(delta) + delta[_REVISION_AT:]
 
 
 def without_change(head: bytes) -> bytes:
-    """Return a head that names the same state, for those who need not make it."""
+    """Return the head with an empty delta, for callers that need not build its revision."""
     return head[: record_value_at(head)] + standstill(head)
 
 
 def applying(delta: bytes, base: Body, meter: Meter, *, is_prefix: bool = False) -> Work[Body]:
-    """Make the body after a step, which is not a whole head. Raises `ValueError` if it is malformed.
+    """Apply a bare delta, not a whole head, and return the new body. Raises `ValueError` if it is malformed.
 
     The base may be the prefix of a snapshot. Then a cut without its span counts as malformed too.
     """
@@ -163,7 +164,7 @@ def _cutting(cut: bytes, body: Body, meter: Meter, *, is_prefix: bool) -> Work[B
 
 
 def changes_in(delta: bytes) -> Changes:
-    """Return the change of a short step without cuts. Raises `ValueError` for any other."""
+    """Return the change of a short delta without cuts. Raises `ValueError` for any other."""
     pairs = _Pairs(delta)
     changes = at_once(pairs.changes(Meter()))
     if pairs.cut or not pairs.is_done():
@@ -172,7 +173,7 @@ def changes_in(delta: bytes) -> Changes:
 
 
 class _Pairs:
-    """Reads the pairs of a step. msgspec could only decode them all at once."""
+    """Reads the pairs of a delta. msgspec could only decode them all at once."""
 
     def __init__(self, delta: bytes) -> None:
         self.cut = b""

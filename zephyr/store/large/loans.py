@@ -1,4 +1,4 @@
-"""Loans: memory for the bodies that COPY and RENAME bring to a node, before a head counts them."""
+"""Loans: memory reservations for the bodies that COPY and RENAME fetch, until a stored head is charged for them."""
 
 from __future__ import annotations
 
@@ -9,27 +9,27 @@ from zephyr.store.large.body import Body
 
 
 class Loan:
-    """The memory of one body."""
+    """A memory reservation for one body."""
 
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes = size_bytes
         self.body: Body | None = None
-        """None until it has arrived."""
+        """None until the body has arrived."""
 
 
 class Loans:
-    """The loans of one store. They are granted in the order of their requests."""
+    """Grants loans in FIFO order, within a share of the store's memory."""
 
     def __init__(self, memory_bytes: int, on_change: Callable[[], None]) -> None:
         self.bytes_used = 0
         self._bytes_max = STORE_PARTS["copies"].of(memory_bytes)
-        """A larger loan runs alone."""
+        """A loan above this limit is granted only while no other holds memory."""
         self._on_change = on_change
         self._waiting: dict[Loan, None] = {}
         self._granted: dict[Loan, None] = {}
 
     def grants(self, loan: Loan) -> bool:
-        """Ask for a loan, or ask again. `close` must follow in any case."""
+        """Request a loan, or retry, and return whether it is granted. `close` must follow in any case."""
         if loan in self._granted:
             return True
         if loan.size_bytes:

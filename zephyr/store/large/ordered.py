@@ -1,4 +1,4 @@
-"""An immutable map from bytes to bytes, in the order of its keys: a B+ tree with packed leaves and counts.
+"""An immutable sorted map from bytes to bytes: a copy-on-write B+ tree, with subtree counts for access by rank.
 
 A change copies only the path to each leaf that it touches, so an earlier version costs little and stays readable. A
 leaf is one `bytes` object. 200,000 entries are therefore some 20,000 objects, which are freed within a millisecond, and
@@ -20,18 +20,18 @@ LEAF_BYTES_MAX: Final = 4096
 """A leaf with a single entry may be larger."""
 CHILDREN_MAX: Final = 48
 SPARSE: Final = 4
-"""What has shrunk to this fraction of its limits joins its neighbor."""
+"""A leaf or node that has shrunk to a quarter of its limit is merged with its neighbor."""
 CHILD_BYTES: Final = 112
 """Memory of a child beside the lengths of its leaf and its bound: two object headers, and its places in three lists."""
 PLACES_BYTES: Final = 24
-"""The part of that which each parent of a shared child has for itself."""
+"""The part of `CHILD_BYTES` that each parent of a shared child has for itself."""
 NODE_BYTES: Final = 288
 LEAF_WORK: Final = 16 * ITEM_WORK
 """The work of decoding or encoding a leaf, beside its bytes."""
 RUN_KEYS_MAX: Final = 8192
 """Limit of the changed keys that are sorted at once."""
 SAMPLED_KEYS: Final = 61
-"""One in this many tells where runs begin."""
+"""One in this many changed keys is sampled to choose the boundaries of the runs."""
 PASS_KEYS_MAX: Final = 2048
 PASS_BYTES_MAX: Final = 1 << 20
 """Limits of the changes in one pass through the tree. They may all go to one leaf, so the pass cannot end earlier."""
@@ -41,7 +41,7 @@ _unpack: Final[Callable[[bytes], tuple[list[bytes], list[bytes]]]] = Decoder(tup
 
 
 class SiblingRow:
-    """Neighboring children of one height, while they are collected."""
+    """Collects neighboring children of one height, from which new parent nodes are built."""
 
     def __init__(self, bounds: list[bytes], children: list[Any], counts: list[int]) -> None:
         self.bounds = bounds
@@ -98,7 +98,7 @@ class SiblingRow:
 
 
 class _Edit:
-    """The changes of some keys, and how many of them have been made."""
+    """A sorted batch of changes, and the progress of applying it."""
 
     def __init__(
         self, changes: dict[bytes, bytes | None], keys: list[bytes], meter: Meter, replaced: dict[bytes, bytes] | None
@@ -240,7 +240,7 @@ class OrderedMap:
         return tree
 
     def _changed(self, edit: _Edit, end: int) -> SiblingRow:
-        """Return this node's children after the changes before `end`, or as many as the slice has room for."""
+        """Return this node's children after the changes before `end`, or as many as fit into the time slice."""
         row, done, keys = SiblingRow([], [], []), 0, edit.keys
         while edit.done < end and not (done and edit.meter.is_full()):
             at = self.child_of(keys[edit.done])
@@ -399,7 +399,7 @@ def _change_leaf(row: SiblingRow, bound: bytes, leaf: bytes, edit: _Edit, end: i
 
 
 def _add_joined(row: SiblingRow, bound: bytes, below: SiblingRow, height: int) -> None:
-    """Append the children of a changed node to a row. Few of them join the node before."""
+    """Append the children of a changed node to a row. If they are few, merge them into the previous node."""
     if row.children and 0 < len(below.children) <= CHILDREN_MAX // SPARSE:
         earlier: OrderedMap = row.children.pop()
         bounds = [*earlier.bounds, bound, *below.bounds[1:]]

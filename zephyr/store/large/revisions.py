@@ -1,11 +1,11 @@
-"""The states that a store keeps beside those that its heads name, and their memory.
+"""Keeps earlier revisions of large collections for their readers, as in MVCC, and accounts for their memory.
 
     kept as   for                                                 until
-    recent    reads that a write has overtaken; undoing a step    `PAST_MS` have passed, or its share is full
+    recent    reads that a write has overtaken; undoing a delta   `PAST_MS` have passed, or their memory share is full
     pinned    the next page of a listing or a snapshot            `PIN_MS` after the last page, or memory is short
-    lent      RENAME and COPY                                     likewise, but memory ends it only while it is idle
+    lent      RENAME and COPY                                     likewise, but a shortage drops it only if it is idle
 
-The states of one key form a chain that ends with its latest body. Each is charged for the leaves and nodes that the
+The revisions of one key form a chain that ends with its latest body. Each is charged for the leaves and nodes that the
 next one does not share, so the charges add up to what the chain keeps alive.
 
 After a RENAME or COPY, two chains end with the same map. Each is charged for all of it, and `shared_bytes` makes up for
@@ -24,18 +24,18 @@ from zephyr.store.large.sharing import LazyFree, unshared_bytes
 
 PAST_MS: Final = 3000
 PINS_MAX: Final = 256
-"""Limit of pinned states, and of lent ones."""
+"""Limit of pinned revisions, and of lent ones."""
 PIN_MS: Final = 3000
 IDLE_MS: Final = 500
 KEPT_BYTES: Final = 240
-"""Memory of a kept state or step beside its content."""
+"""Memory of a kept revision or delta beside its content."""
 DOUBTFUL_SHARE: Final = 1 / 64
-"""A state inherits the charge of the next one when that goes. Beyond this share of its size, it is measured again."""
+"""A revision inherits the charge of a dropped successor. Beyond this share of its size, it is measured again."""
 _JUST_NOW: Final = -1
 
 
 class RevisionLink:
-    """One state in the chain of a key."""
+    """One revision in the chain of a key."""
 
     def __init__(self, revision: bytes, body: Body) -> None:
         self.revision = revision
@@ -43,7 +43,7 @@ class RevisionLink:
         self.older: RevisionLink | None = None
         self.newer: RevisionLink | None = None
         self.size_bytes = 0
-        """Its charge. The latest body has none, because the store counts it for the head."""
+        """The memory charged to this revision. 0 for the latest body, which the store charges to the head."""
         self.doubtful_bytes = 0
         self.is_recent = False
         self.is_end = False
@@ -51,33 +51,33 @@ class RevisionLink:
 
 
 class RevisionCache:
-    """The kept states of one store. A state has the same body everywhere, so its name is enough to find it."""
+    """Retains and drops earlier revisions. A revision has the same body everywhere, so lookups need no key."""
 
     def __init__(self, memory_bytes: int, unfreed: LazyFree) -> None:
         self.kept: dict[bytes, RevisionLink] = {}
         self.latest: dict[bytes, RevisionLink] = {}
-        """The states that heads count."""
+        """The revisions whose memory is charged to heads."""
         self.shared_bytes = 0
         """What is charged more than once."""
         self._ends: dict[OrderedMap, int] = {}
         """Map -> the number of chains that end with it."""
         self.recent_bytes = 0
         self.pinned_bytes = 0
-        """Memory of the kept states that are not recent."""
+        """Memory of the kept revisions that are not recent."""
         self._recent_bytes_max = STORE_PARTS["revisions"].of(memory_bytes)
         self._pinned_bytes_max = STORE_PARTS["pins"].of(memory_bytes)
-        """Up to this size, pinned states that are not idle displace values."""
+        """Up to this size, pinned revisions that are not idle displace values."""
         self._unfreed = unfreed
         self._now_ms = 0
         self._recent: deque[tuple[bytes, int]] = deque()
         self._pins: dict[bytes, int] = {}
         self._lent: dict[bytes, int] = {}
-        """State -> unix ms of its last page, the oldest first. It may still be the latest of its key."""
+        """Revision -> unix ms of its last page, the oldest first. It may still be the latest of its key."""
 
     # --- chains ---------------------------------------------------------------------------------------
 
     def succeed(self, latest: RevisionLink | None, revision: bytes, body: Body) -> RevisionLink:
-        """Return the new end of a chain. The earlier one becomes a recent state."""
+        """Return the new end of a chain. The earlier one becomes a recent revision."""
         link = self.latest[revision] = RevisionLink(revision, body)
         self._count_end(link, is_end=True)
         if latest is not None:
@@ -90,7 +90,7 @@ class RevisionCache:
         return link
 
     def end(self, latest: RevisionLink) -> None:
-        """Give up a chain, except for its pinned and lent states."""
+        """Give up a chain, except for its pinned and lent revisions."""
         self._supersede(latest)
         self._count_end(latest, is_end=True)
         link = latest
@@ -117,7 +117,7 @@ class RevisionCache:
                 self.shared_bytes += (count - before) * entries.size_bytes
 
     def _keep(self, link: RevisionLink) -> None:
-        if (twin := self.kept.get(link.revision)) is not None:  # An undone step has made this state the latest again.
+        if (twin := self.kept.get(link.revision)) is not None:  # Undoing a delta has made this the latest again.
             self._drop(twin)
         self.kept[link.revision] = link
         self._charge(link, self._measure(link))
@@ -146,7 +146,7 @@ class RevisionCache:
             self.pinned_bytes += link.size_bytes
 
     def _review(self, first: RevisionLink) -> None:
-        """Drop a state that has no reason to stay. Its charge may then make the one before it too large."""
+        """Drop a revision that is neither recent nor pinned. Its predecessor inherits the charge, and may go too."""
         link: RevisionLink | None = first
         while link is not None:
             if link.size_bytes > self._recent_bytes_max:
@@ -156,7 +156,7 @@ class RevisionCache:
             link = self._drop(link)
 
     def _drop(self, link: RevisionLink) -> RevisionLink | None:
-        """Take a state out of its chain. Return the one before it."""
+        """Take a revision out of its chain. Return the one before it."""
         older, newer, size_bytes = link.older, link.newer, link.size_bytes
         del self.kept[link.revision]
         self._count_end(link, is_end=False)
@@ -177,11 +177,11 @@ class RevisionCache:
     # --- pins -----------------------------------------------------------------------------------------
 
     def is_pinned(self, revision: bytes) -> bool:
-        """Return whether a state is pinned or lent."""
+        """Return whether a revision is pinned or lent."""
         return revision in self._pins or revision in self._lent
 
     def pin(self, revision: bytes, *, is_lent: bool = False) -> None:
-        """Keep a state from now on, even if its key is changed or deleted."""
+        """Keep a revision from now on, even if its key is changed or deleted."""
         pins = self._lent if is_lent or revision in self._lent else self._pins
         pins.pop(revision, None)
         pins[revision] = _JUST_NOW
@@ -189,7 +189,7 @@ class RevisionCache:
             self._unpin(pins, next(iter(pins)))
 
     def give_way(self, excess_bytes: int) -> None:
-        """Drop pinned states, the oldest first, until that much memory is free or the others may displace values."""
+        """Drop pinned revisions, the oldest first, until that much memory is free or the rest may displace values."""
         goal_bytes = self.pinned_bytes - excess_bytes
         for pins in self._pins, self._lent:
             for revision in [revision for revision in pins if revision in self.kept]:
@@ -230,7 +230,7 @@ class RevisionCache:
                 self._age(link)
 
     def check_invariants(self) -> None:
-        """Assert that the sums are those of the states, and that each has a reason. For tests."""
+        """Assert that the sums are right, and that each kept revision is recent, pinned or lent. For tests."""
         links = self.kept.values()
         assert self.recent_bytes == sum(link.size_bytes for link in links if link.is_recent)
         assert self.pinned_bytes == sum(link.size_bytes for link in links if not link.is_recent)

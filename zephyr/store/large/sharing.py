@@ -1,4 +1,4 @@
-"""The memory of ordered maps that share leaves: how much of it one map has for itself, and freeing it in slices."""
+"""Measures the memory that a copy-on-write map does not share with another, and frees large maps incrementally."""
 
 from __future__ import annotations
 
@@ -82,20 +82,20 @@ def unshared_bytes(tree: OrderedMap, other: OrderedMap) -> int:
 
 
 class LazyFree:
-    """Maps that nobody needs any longer. Python would free a gigabyte of leaves in one step."""
+    """Frees maps lazily, like Redis's UNLINK but in time slices. Python would free a gigabyte of leaves at once."""
 
     def __init__(self, on_added: Callable[[], None]) -> None:
         self.nodes: list[OrderedMap] = []
         self._on_added = on_added
 
     def add(self, tree: OrderedMap, own_bytes: int) -> None:
-        """Take a map, of which no other shares that much."""
+        """Queue a map for freeing, if `own_bytes`, its unshared memory, is too much to free at once."""
         if own_bytes > FREED_AT_ONCE_BYTES_MAX:
             self.nodes.append(tree)
             self._on_added()
 
     def free_slice(self) -> int:
-        """Let go of some nodes. Return the work."""
+        """Free some nodes. Return the work done."""
         for count in range(FREED_NODES_MAX):
             if not self.nodes:
                 return count * FREED_NODE_WORK
