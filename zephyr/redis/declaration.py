@@ -1,6 +1,8 @@
 """How a command on one key is declared: by a decorator on the function that runs it.
 
-Routing, COMMAND, roles, metrics and the manual's list all derive from the declarations (`zephyr.redis.commands`).
+To add a command, write a function that takes a `Draft` and the arguments after the key, and decorate it with
+`CommandGroup.command` of its module. `zephyr.redis.keys` has short examples. Routing, COMMAND, roles, metrics and the
+manual's list all derive from the declarations (`zephyr.redis.commands`).
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ _Run = TypeVar("_Run", bound=Callable[..., object])
 
 EVAL: Final = b"eval"
 EVAL_RO: Final = b"eval_ro"
-"""A script that may not write. It runs as an update too, within the budget of rounds."""
+"""A script that may not write. It runs as an update too, within the budget of Paxos rounds."""
 READ: Final[tuple[str, ...]] = ("readonly",)
 WRITE: Final[tuple[str, ...]] = ("write",)
 GROW: Final[tuple[str, ...]] = ("write", "denyoom")
@@ -47,7 +49,7 @@ class Command:
     ) -> None:
         self.name = name
         self.arity = arity
-        """The number of words, including the name. If negative, their minimum."""
+        """The length of argv, which includes the name. If negative, the minimum length."""
         self.flags = flags
         self.is_read = "readonly" in flags
         self.run = run
@@ -69,10 +71,10 @@ class Command:
         """-1 if the command takes several keys. The caller splits it into one command for each."""
         self.key_step = key_step or 1
         self.combine = combine
-        """Makes one reply of those for each key. Without it, the command cannot be split and takes only one key."""
+        """Merges the per-key replies into one. Without it, the command cannot be split and takes only one key."""
 
     def accepts(self, argv: Argv) -> bool:
-        """Return whether the number of words fits the arity."""
+        """Return whether the number of arguments fits the arity."""
         return len(argv) == self.arity or len(argv) >= -self.arity > 0
 
     def has_several_keys(self, argv: Argv) -> bool:
@@ -81,7 +83,7 @@ class Command:
 
 
 class CommandGroup:
-    """The commands of one module, and of one row in the manual."""
+    """Collects the commands that one module declares. Its title names their row in the manual."""
 
     def __init__(self, title: str, kind: CollectionType | None = None) -> None:
         self.title = title

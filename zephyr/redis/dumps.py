@@ -2,9 +2,9 @@
 
 A payload is a tag of the type, the string or the packed form, and the CRC-32 of both. Redis cannot read it.
 
-COPY and RENAME pass a large collection as a *reference* to its state, which only RESTORE at the start of a block
-understands (`zephyr.replication.large.borrowing`). They get it from LEND, which no client can send: the owner that runs
-it keeps that state for a while, even if the same update deletes the key.
+COPY and RENAME pass a large collection as a *reference* to its revision, which only RESTORE at the start of a block
+understands (`zephyr.replication.large.borrowing`). They get the reference from LEND, which no client can send: the
+owner that runs LEND keeps that revision for a while, even if the same update deletes the key.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from zephyr.store.record import DELTA_BYTES_MIN, VERSION_ZERO, ValueType, record
 DUMPS: Final = CommandGroup("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."
 LEND: Final = b"lend"
-"""It begins a block, and runs before any change of its round. So its state is one that the round has read."""
+"""LEND begins a block and runs before any change of its Paxos round, so it lends a revision that the round has read."""
 _STRING_TAG: Final = b"Zs"
 _KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
 _REFERENCE_TAG: Final = b"Z@"
 _DATABASE_AT: Final = 4 + DELTA_BYTES_MIN
-"""A reference has its tag, that of the type, a step, the database in one byte, and the name of the key."""
+"""A reference has its tag, that of the type, a delta, the database in one byte, and the name of the key."""
 _UNPACKED_FACTOR_MAX: Final = 8
 """A large collection takes at most this many times the memory of its packed form."""
 
 
 class Reference:
-    """One state of a large collection."""
+    """Names the key and the revision of a large collection, in place of its members in a RESTORE payload."""
 
     def __init__(self, kind: CollectionType, key: Key, delta: bytes) -> None:
         self.kind = kind
@@ -52,7 +52,7 @@ class Reference:
 
 
 def reference_to(key: Key, head: bytes) -> bytes:
-    """Return the payload that refers to the state in a head."""
+    """Return the payload that refers to the revision in a head."""
     kind = KINDS.get(record_type(head))
     if kind is None:
         raise UnsupportedError("ERR the key holds a type of a later release")

@@ -15,7 +15,7 @@ QUOTED_BYTES_MAX: Final = 64
 
 
 class Scale(NamedTuple):
-    """The meaning of a number that gives an expiry."""
+    """The unit of an expiry argument, and whether it is relative to now."""
 
     unit_ms: int
     is_relative: bool
@@ -45,10 +45,10 @@ def _expire(command: str, scale: Scale, key: Draft, time: bytes, argv: tuple[byt
 
 
 def _options(argv: tuple[bytes, ...]) -> set[bytes]:
-    for word in argv:
-        if word.lower() not in (b"nx", b"xx", b"gt", b"lt"):
-            raise CommandError(f"ERR Unsupported option {one_line(word[:QUOTED_BYTES_MAX])}")
-    options = {word.lower() for word in argv}
+    for argument in argv:
+        if argument.lower() not in (b"nx", b"xx", b"gt", b"lt"):
+            raise CommandError(f"ERR Unsupported option {one_line(argument[:QUOTED_BYTES_MAX])}")
+    options = {argument.lower() for argument in argv}
     if b"nx" in options and len(options) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if options >= {b"gt", b"lt"}:

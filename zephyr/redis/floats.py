@@ -18,7 +18,7 @@ from zephyr.resources.slices import ITEM_WORK
 
 NOT_A_FLOAT: Final = "ERR value is not a valid float"
 TEXT_BYTES_MAX: Final = 5119
-"""As in Redis. It has room for all digits of the largest long double."""
+"""The limit of a number's text, as in Redis. All digits of the largest long double fit."""
 _NUMBER: Final = re.compile(
     rb"[-+]?(?:inf(?:inity)?"
     rb"|0x(?P<hex>[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]++)(?:p(?P<twos>[-+]?[0-9]++))?"
@@ -30,7 +30,7 @@ _PRECISION_BITS: Final = 64
 _EXPONENT_MAX: Final = 16384
 """A long double is below 2 to this power."""
 _EXPONENT_MIN: Final = -16445
-"""It is a multiple of 2 to this power."""
+"""A long double is a multiple of 2 to this power."""
 _WRITTEN_EXPONENT_MAX: Final = 40_000
 """Beyond it, no digits within `TEXT_BYTES_MAX` bring a number back into range."""
 _NUMBER_WORK: Final = 64

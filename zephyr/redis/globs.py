@@ -1,4 +1,4 @@
-"""Glob patterns as Redis reads them, with a known cost.
+"""Matches Redis's glob patterns, at a cost that is known in advance.
 
 A pattern of text and stars uses the methods of `bytes`. Any other runs as an automaton whose states are the bits of one
 integer (Shift-And), with one step for each byte of a name. A regular expression would take the product of both lengths
@@ -17,7 +17,7 @@ from zephyr.resources.slices import Meter, Work
 
 PATTERN_BYTES_MAX: Final = 1024
 TEST_WORK: Final = 256
-"""The work of any test."""
+"""The fixed work of testing one name."""
 BUILD_WORK: Final = 4096
 """The work of building an automaton, for each byte of its pattern."""
 NARROW_BYTES_MAX: Final = 60
@@ -34,7 +34,7 @@ _SET_ITEM: Final = re.compile(rb"\\(.)|(.)(?:-(.))?", re.DOTALL)
 
 
 class Glob:
-    """One pattern. Making it costs next to nothing: the first test builds what it needs."""
+    """Matches names against one pattern. Construction is cheap, because the first test builds the matcher."""
 
     def __init__(self, pattern: bytes) -> None:
         """Raises `CommandError` if the pattern is too long."""
@@ -43,11 +43,11 @@ class Glob:
         self.pattern = pattern
         self._is_plain = _SPECIAL.search(pattern) is None
         self._searches = pattern.count(b"*") > 1
-        """Otherwise only the ends of a name matter."""
+        """Whether the pattern has several stars. Otherwise, only the ends of a name matter."""
         self._matcher: _Texts | _Automaton | None = None
 
     def work(self, name_bytes: int) -> int:
-        """Return the most work of the next test."""
+        """Return an upper bound for the work of the next test."""
         return self.test_work(name_bytes) + (self.build_work() if self._matcher is None else 0)
 
     def build_work(self) -> int:
@@ -55,7 +55,7 @@ class Glob:
         return BUILD_WORK + len(self.pattern) * (NARROW_STEP_WORK * 4 if self._is_plain else BUILD_WORK)
 
     def test_work(self, name_bytes: int) -> int:
-        """Return the most work of a later test."""
+        """Return an upper bound for the work of a later test."""
         size = len(self.pattern)
         if self._is_plain:
             return TEST_WORK + (size * TEST_WORK // 2 + name_bytes * min(size, WIDE_STEP_WORK) if self._searches else 0)
@@ -87,7 +87,7 @@ class Glob:
 
 
 class _Texts:
-    """A pattern whose only wildcard is the star."""
+    """Matches a pattern whose only wildcard is the star, by substring search."""
 
     def __init__(self, pattern: bytes) -> None:
         texts = pattern.split(b"*")
@@ -111,7 +111,7 @@ class _Texts:
 
 
 class _Automaton:
-    """Bit n of its state says that the bytes so far can match the first n tokens, not counting stars."""
+    """A Shift-And matcher. Bit n of its state says that the input so far matches n tokens, not counting stars."""
 
     def __init__(self, pattern: bytes) -> None:
         self._size = 0

@@ -1,4 +1,7 @@
-"""Listings: commands whose reply is a range of members. A long one runs in *windows* (`Draft.window`)."""
+"""Assembles the replies of listings: commands such as HGETALL and ZRANGE, which return a range of members.
+
+A long listing runs several times, and each run returns one *window* of the range (`Draft.window`).
+"""
 
 from __future__ import annotations
 
@@ -11,12 +14,12 @@ UNPACKED_ITEMS_MAX: Final = 8
 
 
 class Windows:
-    """The windows of one listing so far. Each is encoded as it arrives, for a protocol version or as `PackedItems`."""
+    """Joins the windows of one listing. Each is encoded as it arrives, for a RESP version or as `PackedItems`."""
 
     def __init__(self, protocol: int) -> None:
         self._protocol = protocol
         self._packed: PackedItems | None = None
-        """With a protocol version, it only tells the kind."""
+        """The items so far. With a RESP version, it stays empty and only records the type of the reply."""
         self._pieces: list[bytes] = [b""]
         self.count = self._size_bytes = 0
 
@@ -86,5 +89,5 @@ def _encode(items: list[Any], protocol: int, *, is_nested: bool) -> bytes:
         elif item is None:
             encoded.append(b"$-1\r\n" if protocol == 2 else b"_\r\n")
         else:
-            raise ValueError("not a member")  # it is a peer's malformed reply
+            raise ValueError("not a member")  # A peer has sent a malformed reply.
     return b"".join(encoded)

@@ -1,4 +1,4 @@
-"""Commands of Redis that ZephyrCache lacks, so that their error does not read like one for a typing mistake.
+"""Explanations for the Redis commands that ZephyrCache lacks, so that their error does not suggest a typo.
 
 The tables also have the commands of releases after Redis 7.0, and of Valkey. A command stands for all its subcommands.
 """
@@ -137,7 +137,7 @@ def is_of_module(name: bytes) -> bool:
 def why_missing(name: bytes) -> str:
     """Return the end of the error for an unknown `command` or `command|subcommand`.
 
-    It is empty unless Redis has it.
+    The text is empty unless Redis has the command.
     """
     name = name.lower()
     reason = _REASONS.get(b"module" if is_of_module(name) else name)
@@ -145,7 +145,7 @@ def why_missing(name: bytes) -> str:
 
 
 def why_not_in_script(name: bytes) -> str:
-    """Return the same for a command that a script has called."""
+    """Like `why_missing`, for a command that a script has called."""
     if name.lower() in _NOT_IN_SCRIPTS:
         return "(ZephyrCache has this command only outside scripts; send it from the client)"
     return why_missing(name)

@@ -1,24 +1,24 @@
-"""RENAME and COPY as steps. Each reads one key and then writes another, so neither is atomic as a whole.
+"""RENAME and COPY, which read one key and then write another. Unlike in Redis, neither is atomic.
 
 A command is a generator that yields requests and is sent their outcomes. The Redis port and the simulator both run it.
 
-RENAME writes the new key before it removes the old one, so that no failure empties both. It then deletes the old key
-if that is unchanged. Otherwise it *takes* it: one update removes the key and returns what it held. Each other update
-of the old key is therefore either in what was taken, or starts a new value.
+RENAME writes the new key before it removes the old one, so that no failure empties both. It then deletes the old key if
+that is unchanged. Otherwise it *takes* the old key, as GETDEL would: one update removes the key and returns what it
+held. Each other update of the old key is therefore either in what was taken, or starts a new value.
 
-    the take finds          and the new key                so RENAME
-    a value                 still has one                  writes the new key again, and replies OK
-    a value                 was removed meanwhile          does the same, but its remover may have the content too *
-    nothing                 has expired with its content   replies OK
-    the copied state lost   has that state                 replies OK
-    a removal               has only this RENAME's write   deletes it, and replies that there is no such key
-    a removal               has or had any other           leaves it: another RENAME may have moved the content there *
-    nothing else            has an earlier state           leaves it: it may be the only copy *
+    the take finds             and the new key                so RENAME
+    a value                    still has one                  writes the new key again, and replies OK
+    a value                    was removed meanwhile          does the same, but its remover may have the content too *
+    nothing                    has expired with its content   replies OK
+    the copied value evicted   has that value                 replies OK
+    a removal                  has only this RENAME's write   deletes it, and replies that there is no such key
+    a removal                  has or had any other           leaves it: another RENAME may have moved the data there *
+    nothing else               has an earlier value           leaves it: it may be the only copy *
 
-* The outcome is unknown. So it is after any failure that follows the first write.
+* The outcome is unknown, as it is after any failure that follows the first write.
 
-A *removal* is a deletion, a flush or an expiry that the owners vouch for. A key that is merely absent may have been
-evicted. The take therefore deletes only a key that exists, so that its tombstone does not hide the cause.
+Here, a removal is a deletion, a flush or an expiry that the owners can confirm. A key that is merely absent may have
+been evicted. The take therefore deletes only a key that exists, so that its tombstone does not hide the cause.
 
 Before cluster version 4, an owner keeps no body of a deleted key, and only DUMP can take a value. For a collection that
 is too large for that, RENAME starts again, until it finds the old key unchanged.
@@ -52,11 +52,11 @@ NO_SUCH_KEY: Final = "ERR no such key"
 _IF_PRESENT: Final = (Condition(is_match=True, versions=()),)
 
 Steps: TypeAlias = Generator[Request, Outcome, None]
-"""They set `KeyMove.reply`, or raise `CommandError` or `MoveError`."""
+"""A generator of requests that sets `KeyMove.reply`, or raises `CommandError` or `MoveError`."""
 
 
 class MoveError(Exception):
-    """A step has failed. Nothing was changed, unless the failure is `Failure.UNKNOWN`."""
+    """A request has failed. Nothing was changed, unless the failure is `Failure.UNKNOWN`."""
 
     def __init__(self, outcome: Outcome) -> None:
         super().__init__(outcome.detail)
@@ -64,7 +64,7 @@ class MoveError(Exception):
 
 
 class Content:
-    """What the old key has held at one moment."""
+    """The value and the expiry that were read from the old key, ready to be written to the new key."""
 
     def __init__(self, payload: bytes, expires_unix_ms: int, size_bytes: int = 0, string: bytes | None = None) -> None:
         self.payload = payload
@@ -81,7 +81,7 @@ class Content:
 
 
 class KeyMove:
-    """One RENAME or COPY."""
+    """Generates the requests of one RENAME or COPY, and holds its progress and its reply."""
 
     def __init__(
         self, old: Key, new: Key, settings: Settings, cluster_version: int, now_unix_ms: Callable[[], int]
@@ -91,7 +91,7 @@ class KeyMove:
         """Whether the command has found something to write."""
         self.has_written = False
         self.has_copied_large = False
-        """Whether it has copied a large collection. Further steps move what others have written during that time."""
+        """Whether a large collection was copied. Further requests move what other clients have written meanwhile."""
         self._old = old
         self._new = new
         self._is_in_place = (key_database(old), key_name(old)) == (key_database(new), key_name(new))
@@ -99,9 +99,9 @@ class KeyMove:
         self._cluster_version = cluster_version
         self._now_unix_ms = now_unix_ms
         self._record = b""
-        """That of the old key, if `_content` is from a plain read."""
+        """The record of the old key, if `_content` is from a plain read."""
         self._version = b""
-        """That of the old key at the last plain read."""
+        """The version of the old key at the last plain read."""
         self._taken = Outcome()
         """The outcome of the last attempt to delete the old key."""
         self._content: Content | None = None
@@ -137,7 +137,7 @@ class KeyMove:
     # --- copying --------------------------------------------------------------------------------------
 
     def _copy(self, *, may_replace: bool) -> Steps:
-        """Read the old key and write the new one. Start again if the owners no longer have the state that was read."""
+        """Read the old key and write the new one. Retry if the owners no longer have the revision that was read."""
         for attempts_left in range(ATTEMPTS_MAX - 1, -1, -1):
             yield from self._read()
             if is_head(self._record) and self._cluster_version >= features.LENDING:
@@ -237,7 +237,7 @@ class KeyMove:
         return self._cluster_version >= features.REDIS_UPDATES and content.size_bytes <= self._settings.value_max // 2
 
     def _take(self, copied: Content) -> Steps:
-        """Delete the old key and learn what it held, in one update. Write that, unless it is the copied state."""
+        """Delete the old key and learn what it held, in one update. Write that, unless it is the copied revision."""
         name, is_lent = key_name(self._old), self._cluster_version >= features.LENDING
         reads = [[LEND]] if is_lent else [[b"dump", name], [b"pexpiretime", name]]
         self._taken = yield update_for(self._old, [*reads, [b"del", name]], self._settings.value_max, _IF_PRESENT)

@@ -1,7 +1,7 @@
-"""MEMORY USAGE and OBJECT within a block. They look at how a key is stored, and so at no member of a large collection.
+"""MEMORY USAGE and OBJECT in a command block. They describe how a key is stored, and read no members.
 
-Clients send them in another form (`zephyr.api.resp.commands.objects`). Those of a read run at the node that was
-asked. Those of an update run at an owner, and need `features.OBJECTS_IN_UPDATES`.
+Clients send them in another form (`zephyr.api.resp.commands.objects`). In a read, they run on the node that received
+them. In an update, they run at an owner, and need `features.OBJECTS_IN_UPDATES`.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ REFCOUNT: Final = b"object|refcount"
 
 
 def _usage(key: Draft, argv: Argv) -> Reply:
-    """The last word is what the node counts for the key without its record."""
+    """MEMORY USAGE. The last argument is the memory that the node counts for the key without its record."""
     return integer(argv[-1]) + key.stored_bytes()
 
 
-def _encoding(key: Draft, _words: Argv) -> Reply:
-    """Redis's names for the nearest forms."""
+def _encoding(key: Draft, _argv: Argv) -> Reply:
+    """OBJECT ENCODING. Return Redis's name for the nearest encoding."""
     if key.is_large():
         return b"skiplist" if key.value_type == ValueType.ZSET else b"hashtable"
     return b"raw" if key.value_type == ValueType.STRING else b"listpack"
 
 
-def _refcount(_key: Draft, _words: Argv) -> Reply:
-    """Keys share no values."""
+def _refcount(_key: Draft, _argv: Argv) -> Reply:
+    """OBJECT REFCOUNT. Keys share no values."""
     return 1
 
 

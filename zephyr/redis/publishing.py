@@ -1,6 +1,6 @@
 """PUBLISH in a script. The key's owner only collects the messages: a script may run again, or fail to be written.
 
-They travel in the script's reply, and the node of the connection sends them (`zephyr.api.resp.run.publishing`).
+The messages travel in the script's reply, and the node of the connection sends them (`zephyr.api.resp.run.publishing`).
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.replies import UNSUPPORTED, CommandError, Error, Reply, TooLargeError, error_of
 
 KINDS: Final = {b"publish": CHANNEL, b"spublish": SHARD_CHANNEL}
-"""By the name of the command."""
+"""Command name -> the kind of channel."""
 _WORD: Final = re.compile(rb"publish(?![a-z0-9_])")
-"""A field such as `published_at` is not that word."""
+"""Matches `publish`, but not a field such as `published_at`."""
 
 
 def checked_name(name: bytes) -> bytes:
@@ -35,7 +35,7 @@ def publication_of(argv: Argv, value_max: int) -> Publication:
 
 
 def may_publish(text: bytes, argv: Argv) -> bool:
-    """Return whether a script names PUBLISH, in its text or as an argument. No other may call it.
+    """Return whether a script names PUBLISH, in its text or as an argument. No other script may call it.
 
     After an unknown outcome, this tells whether subscribers may have missed a message.
     """

@@ -1,4 +1,4 @@
-"""What Redis offers to scripts and ZephyrCache lacks, so that the error does not read like one for a typing mistake."""
+"""Advice for scripts that use a Lua feature which ZephyrCache lacks, so that the error does not suggest a typo."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _VERSIONS: Final = {
     **dict.fromkeys(("pcall", "string.match", "string.gmatch", "string.gsub", "pattern"), features.SCRIPT_PATTERNS),
 }
 NAMES_OF_REDIS: Final = [name.encode() for name in (*_LACKING, *_VERSIONS)]
-"""What a script can miss. `scripts.lua` notes when it does."""
+"""The names that Redis defines and that may be missing here. `scripts.lua` notes when a script looks one up in vain."""
 NO_FLAGS: Final = "ERR ZephyrCache's scripts have no #! line; leave it out, and use EVAL_RO instead of no-writes"
 
 

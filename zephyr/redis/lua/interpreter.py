@@ -51,7 +51,7 @@ CPU_MAX_S: Final = 0.1
 CHECK_EVERY_INSTRUCTIONS: Final = 100
 PIECE_ITEMS: Final = 512
 """Long lists enter Lua in pieces, between which the CPU time is checked. Lua hashes only a sample of a string's bytes,
-so strings that differ in the others take quadratic time."""
+so strings that differ only in the other bytes take quadratic time."""
 _TOO_SLOW: Final = (
     f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
 )
@@ -79,7 +79,10 @@ def allowance_bytes(value_max: int) -> int:
 
 
 class Interpreter:
-    """Scripts can leave no state in it. After an exception that is not documented, it must not be used again."""
+    """Compiles and runs scripts within limits of memory, instructions and CPU time.
+
+    Scripts can leave no state in the interpreter. After an undocumented exception, it must not be used again.
+    """
 
     def __init__(self) -> None:
         self._lua: Any = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=0)
@@ -95,14 +98,14 @@ class Interpreter:
         self._memory_max = 0
         self._cluster_version = CLUSTER_VERSION_MAX
         self.reply: Reply = None
-        """That of the script, between its end and `finish`."""
+        """The script's reply, from its end until `finish`."""
         self.has_failed = False
         """Whether that reply is an error that the script has raised, and not one that it has returned."""
         self.refusals: tuple[Error, ...] = ()
-        """The different ones that the script has got, except for that reply."""
+        """The distinct refusals (`Error.is_refusal`) that the script has received, except for the one in `reply`."""
         self._name = b""
         self._error: Error | None = None
-        """The last command, and the last error of any."""
+        """The name of the last command, and the last error that any command has returned."""
 
     def compile(self, text: bytes) -> object:
         """Return a script as a Lua function. Raises `CommandError` if it is invalid."""
@@ -160,7 +163,7 @@ class Interpreter:
                     return call
 
     def _end(self, reply: Reply) -> None:
-        """Give an error that the script passes on its reason again, because Lua keeps only the text."""
+        """Set the reply. If it passes on a command's error, restore the reason, because Lua keeps only the text."""
         error = self._error
         if error is not None and isinstance(reply, Error) and reply.text.startswith(error.text):
             reply = Error(reply.text, error.reason)
@@ -204,7 +207,7 @@ class Interpreter:
             raise LimitError(_TOO_SLOW)
 
     def rewind(self, used_s: float) -> None:
-        """Leave out the CPU time since `used_s` has returned this."""
+        """Set the script's CPU time back to an earlier result of `used_s`."""
         self._host["rewind"](used_s)
 
     def renew(self) -> None:

@@ -1,4 +1,4 @@
-"""The classifier of scripts. It runs a script without effect, at the node that was asked, until it knows its kind.
+"""Classifies a script as atomic on one key or as split into commands, by dry runs on the node that received it.
 
     its first commands                            kind
     KEYS or SCAN                                  `Split`; it may go on to list, read and delete
@@ -9,9 +9,9 @@
 A script has a key of its own if it declares exactly one. One that declares several and is not split is atomic on the
 first, if they all have one slot.
 
-A script in which a reply decides about a later command may be a lock, and splitting it would break that silently. So
-one that removes is *rehearsed*: it runs several times, with made-up replies. Rehearsals cannot try all replies of a
-long script, so its real run is held to their list too.
+A script in which a reply decides about a later command may be a lock, and splitting it would break that silently. A
+script that removes therefore gets several dry runs, with made-up replies. They cannot try all replies of a long script,
+so the real run is also checked against the commands of the dry runs.
 """
 
 from __future__ import annotations
@@ -42,17 +42,17 @@ from zephyr.resources.slices import Work
 
 REMOVALS: Final = (b"del", b"unlink", b"zrem", b"srem")
 REHEARSALS_MAX: Final = 64
-"""A script whose replies have at most this many combinations is rehearsed with all of them."""
+"""A script whose replies have at most this many combinations gets a dry run for each."""
 RULE: Final = f"{ONE_KEY}, unless it sends only DEL, UNLINK, ZREM and SREM, and the same ones whatever they reply"
 DECIDES: Final = "a reply decides what it sends"
 _USE_OF_REDIS: Final = re.compile(rb"""\bredis\b(?:\.p?call\s*\(\s*(['"])(\w+)\1\s*[,)]|(\.(?!p?call\b)\w))?""")
-"""A script reaches its commands only through this name: by a call that spells out the command, or in another way."""
+"""Finds each use of `redis`, a script's only way to commands, and the command's name if a call spells it out."""
 _SPLITTING: Final = frozenset(REMOVALS + LISTINGS)
 _NOT_RUN: Final = Error("ERR this is a trial")
 
 
 class Atomic:
-    """A script that runs in one step."""
+    """A script that runs atomically, on one key at most."""
 
     def __init__(self, argv: list[bytes], name: bytes | None) -> None:
         self.argv = argv
@@ -69,17 +69,17 @@ class Split:
 
 
 def is_plainly_atomic(text: bytes) -> bool:
-    """Return whether a script spells out all its commands, and none removes or lists. That only saves its trial."""
+    """Return whether a script spells out all its commands, and none removes or lists. This only saves a dry run."""
     return all(other or (name and name.lower() not in _SPLITTING) for _, name, other in _USE_OF_REDIS.findall(text))
 
 
 def atomic(argv: list[bytes], cluster_version: int) -> Atomic:
-    """Return the kind of a script that is not split. Raises `CommandError` if it cannot run in one step."""
+    """Return the kind of a script that is not split. Raises `CommandError` if it cannot run atomically."""
     return Atomic(argv, script_key(argv, cluster_version))
 
 
 def evident(scripts: Scripts, argv: list[bytes], key: Draft) -> Atomic | None:
-    """Like `classifying`, as far as the first commands show that a script is atomic. `key` is any absent one."""
+    """Like `classifying`, but None unless the first commands show that a script is atomic. `key` is an empty draft."""
     declared_keys(argv)
     scripts.compile(argv[1])
     opening = scripts.trying(lambda interpreter: _DryRun(interpreter, argv, key).opening())
@@ -87,23 +87,23 @@ def evident(scripts: Scripts, argv: list[bytes], key: Draft) -> Atomic | None:
 
 
 def classifying(interpreter: Interpreter, argv: list[bytes], key: Draft, count_max: int) -> Work[Atomic | Split]:
-    """Return the kind of a valid EVAL or EVAL_RO, with a pause after each command of a rehearsal.
+    """Return the kind of a valid EVAL or EVAL_RO, with a pause after each command of a dry run.
 
     Raises `CommandError` if it is refused, and `LimitError`, also beyond `count_max` removals.
     """
-    trial = _DryRun(interpreter, argv, key)
-    opening = trial.opening()
+    dry_run = _DryRun(interpreter, argv, key)
+    opening = dry_run.opening()
     if opening != "removes":
         return Split(None) if opening == "lists" else atomic(argv, key.cluster_version)
     try:
-        yield from trial.rehearsing(count_max)
+        yield from dry_run.rehearsing(count_max)
     except AcrossKeysError as refusal:
         if len({*declared_keys(argv)}) < 2:
             raise
         return Atomic(argv, script_key(argv, key.cluster_version, str(refusal)))
-    if len(trial.names) == 1 and len(trial.removals) > 1 and can_exist(name := trial.names.pop()):
+    if len(dry_run.names) == 1 and len(dry_run.removals) > 1 and can_exist(name := dry_run.names.pop()):
         return Atomic([argv[0], WITH_OWN_KEYS % argv[2] + argv[1], b"1", name, *argv[3:]], name)
-    return Split(trial.removals)
+    return Split(dry_run.removals)
 
 
 def removal_keys(call: Argv) -> Argv:
@@ -117,26 +117,26 @@ def can_exist(name: bytes) -> bool:
 
 
 def deviation(removals: list[int], place: int, call: Argv | None) -> str:
-    """Return how a script's command, or its end, differs from that of its first rehearsal. Empty if it does not."""
+    """Return how a script's command, or its end, differs from that of its first dry run. Empty if it does not."""
     if call is not None and call[0].lower() not in REMOVALS:
         return f"it sends {command_name(call)}"
     return "" if removals[place : place + 1] == ([] if call is None else [hash(tuple(call))]) else DECIDES
 
 
 class _DryRun:
-    """The runs of one script without effect."""
+    """Runs one script with made-up replies and no effect, to find out which commands it sends."""
 
     def __init__(self, interpreter: Interpreter, argv: Argv, key: Draft) -> None:
         self.removals: list[int] = []
         self.names: set[bytes] = set()
-        """The keys of those, as far as it takes to know whether there are several."""
+        """The keys of the removals, collected only until there are several."""
         self._interpreter = interpreter
-        self._words = argv
+        self._argv = argv
         self._key = key
         self._declared = {*declared_keys(argv)}
 
     def _start(self) -> Copier:
-        self._interpreter.start(self._words, allowance_bytes(self._key.value_max), self._key.cluster_version)
+        self._interpreter.start(self._argv, allowance_bytes(self._key.value_max), self._key.cluster_version)
         return self._copier()
 
     def _copier(self) -> Copier:
@@ -144,11 +144,11 @@ class _DryRun:
         return Copier(self._key, allowance_bytes(self._key.value_max))
 
     def opening(self) -> Literal["stays", "lists", "removes"]:
-        """Return what the first commands do. It is enough to stay on the own key after some replies."""
+        """Classify the first commands. A script "stays" if it keeps to its own key when removals reply 0, or 1."""
         opening = self._opening(0)
         if opening == "removes" and len(self._declared) == 1:
             opening = self._opening(1)
-        return "stays" if opening == "removes" and self._words[0] == EVAL_RO else opening
+        return "stays" if opening == "removes" and self._argv[0] == EVAL_RO else opening
 
     def _opening(self, removed: int) -> Literal["stays", "lists", "removes"]:
         """Each removal on the script's own key gets the reply `removed`. A script without keys may ignore errors."""
@@ -204,7 +204,7 @@ class _DryRun:
         return call
 
     def _giving(self, reply: int) -> Work[None]:
-        """The limits of a script apply from one command to the next."""
+        """Pause, reset the script's limits, which apply from one command to the next, and pass it a reply."""
         yield
         self._interpreter.renew()
         self._interpreter.give(reply, self._copier())
@@ -214,7 +214,7 @@ class _DryRun:
             _refuse(reason)
 
     def _end(self) -> None:
-        """What a script would have sent after its failure is unknown: it may only have missed a function."""
+        """End a dry run. Refuse a script that failed, perhaps on a missing function: its later commands are unknown."""
         reply = self._interpreter.reply
         if self._interpreter.has_failed and isinstance(reply, Error):
             _refuse(f"run without effect, it fails with: {reply.text.removesuffix('.')}")
@@ -222,7 +222,7 @@ class _DryRun:
 
 
 def is_malformed_removal(call: Argv) -> bool:
-    """Return whether a call is a removal with the wrong number of words. It counts as no command."""
+    """Return whether a call is a removal with the wrong number of arguments. It counts as no command."""
     return call[0].lower() in REMOVALS and not COMMANDS[call[0].lower()].accepts(call)
 
 
@@ -231,7 +231,7 @@ def _refuse(reason: str) -> NoReturn:
 
 
 def _other_replies(replies_max: list[int]) -> Iterator[list[int]]:
-    """Yield the replies for each rehearsal after the first, given the highest that each command can have."""
+    """Yield the replies for each dry run after the first, given the highest that each command can have."""
     combinations = 1
     for most in replies_max:
         combinations = min(combinations * (most + 1), REHEARSALS_MAX + 1)

@@ -1,4 +1,4 @@
-"""Lua scripts on one key, and the commands that they may call. Such a script may declare further keys of its slot."""
+"""Runs a Lua script atomically on one key, and dispatches its calls. It may declare further keys of the same slot."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def command_name(argv: Argv) -> str:
 
 
 class Scripts:
-    """Runs scripts. One pauses only within a long command, and keeps its interpreter meanwhile."""
+    """Runs scripts on a reused interpreter. A script pauses only in a long command, and keeps its interpreter then."""
 
     def __init__(self) -> None:
         self._idle: Interpreter | None = Interpreter()
@@ -168,7 +168,7 @@ def _work_of(used_s: float) -> int:
 
 
 def _aside(interpreter: Interpreter, work: Work[Reply]) -> Work[Reply]:
-    """Run a script's command. From its first pause on, it does not take the script's time."""
+    """Run a script's command. From its first pause on, it does not count towards the script's CPU time."""
     command = Sliced(work)
     if not command.advance():
         used_s = interpreter.used_s()

@@ -1,4 +1,4 @@
-"""Values on their way between Lua and commands, converted as by Redis."""
+"""Converts between Lua values and the arguments and replies of commands, by Redis's rules."""
 
 from __future__ import annotations
 
@@ -97,6 +97,6 @@ class Copier:
         return items
 
     def _typed(self, marker: bytes, value: Reply) -> Reply:
-        """Nodes of release 0.2 cannot pass the types on, so until the upgrade has finished, clients get RESP2's."""
+        """Return a RESP3 type. Release 0.2 cannot pass it on, so until the upgrade has finished, use RESP2's."""
         reply = Typed(marker, value)
         return reply if self._key.cluster_version >= features.FULL_SCRIPTS else reply.plain()

@@ -1,4 +1,4 @@
-"""What commands see of a collection, whatever its form.
+"""The interfaces through which commands use a collection, whatever its encoding.
 
 A hash, a set and a sorted set are each a map from members to values: a set's values are empty, and a sorted set's are
 its scores. Each type has a *packed* form (`zephyr.redis.types.packed`), and these three also a *large* one
@@ -22,7 +22,7 @@ PIECE_BYTES_MAX: Final = 256 << 10
 
 
 class CollectionType:
-    """A type of collection, and the codec of its packed form. Each has a module (`zephyr.redis.types.kinds`)."""
+    """A type of collection, and the codec of its packed form. `zephyr.redis.types.kinds` lists the instances."""
 
     def __init__(self, value_type: ValueType, tag: bytes, version: int) -> None:
         self.value_type = value_type
@@ -62,7 +62,7 @@ class CollectionType:
 
 
 class Collection:
-    """The value of a key that is no string."""
+    """The mutable working copy of a hash, set, sorted set or list."""
 
     def __init__(self, kind: CollectionType, size_bytes: int = ITEM_BYTES) -> None:
         self.kind = kind

@@ -1,8 +1,8 @@
-"""How a command on several keys makes one reply of those for each key.
+"""Merges the per-key replies of a multi-key command, such as MGET or SINTER, into one reply.
 
-Sets can have millions of members, so each function is a generator that pauses after each piece. Long replies
-are `PackedItems`, and free their sources as they grow. Sets are spread over *buckets* by a hash of their members, and only
-one bucket at a time becomes Python objects.
+Sets can have millions of members, so each function is a generator that pauses after each piece. Long replies are
+`PackedItems`, and free their sources as they grow. As in a partitioned hash join, sets are spread over buckets by a
+hash of their members, and only one bucket at a time becomes Python objects.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def _pieces(items: list[Any]) -> Iterator[list[Any]]:
 
 
 def total(numbers: list[Any]) -> Combining:
-    """DEL and EXISTS."""
+    """Add up the replies, as for DEL and EXISTS."""
     result = 0
     for piece in _pieces(numbers):
         result += sum(piece)
@@ -40,13 +40,13 @@ def total(numbers: list[Any]) -> Combining:
 
 
 def all_ok(_replies: list[Any]) -> Combining:
-    """MSET."""
+    """Reply OK, for MSET."""
     yield from ()
     return OK
 
 
 def joined(arrays: list[Any]) -> Combining:
-    """MGET."""
+    """Concatenate the replies, for MGET."""
     if len(arrays) < ITEMS_PER_STEP:
         return [array[0] for array in arrays]
     values = PackedItems([])
@@ -78,7 +78,7 @@ def difference(sets: list[Any]) -> Combining:
 
 
 def _combining(sets: list[Any], in_others: int | None) -> Combining:
-    """Return the members of the first set that are in exactly so many others; for None, those of any set."""
+    """Return the members of the first set that are in exactly `in_others` other sets; for None, those of any set."""
     size_bytes = 0
     for one in sets:
         size_bytes += reply_bytes(one)

@@ -1,4 +1,4 @@
-"""The types of collections."""
+"""The table of collection types, by `ValueType`."""
 
 from typing import Final
 

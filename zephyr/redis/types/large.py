@@ -4,7 +4,7 @@ A collection becomes large with the change that takes it beyond `--packed-max`, 
 one command removes most of a sorted set.
 """
 
-# `zephyr.redis.types.collection` describes the methods
+# ruff: noqa: D102  # `zephyr.redis.types.collection` describes the methods
 from __future__ import annotations
 
 from typing import Final
@@ -34,7 +34,7 @@ PENDING_BYTES_MAX: Final = 256 << 10
 
 
 class GrowthLimits:
-    """The limits of large collections at one node."""
+    """Decides when a collection becomes large, and enforces the size limits of collections and deltas."""
 
     def __init__(self, settings: Settings) -> None:
         self._packed_max = settings.packed_max
@@ -60,7 +60,7 @@ class GrowthLimits:
         return size_bytes > self._value_max or max(size_bytes, count * PACKED_MEMBER_BYTES) > self._packed_max
 
     def check_delta(self, size_bytes: int) -> None:
-        """Refuse a step that would not fit into a head."""
+        """Refuse a delta that would not fit into a head."""
         if size_bytes > self.delta_bytes_max:
             raise DeltaTooLargeError(
                 f"ERR one atomic step may change {self.delta_bytes_max} bytes of members; nothing was changed"
@@ -68,7 +68,7 @@ class GrowthLimits:
 
 
 class LargeMembers(Ranked):
-    """A large collection of any kind. Only a sorted set has ranks. Changes reach the body together, and late."""
+    """The working copy of a large collection. It batches changes to the body. Only a sorted set has ranks."""
 
     def __init__(
         self, kind: CollectionType, body: Body, delta: bytes, growth: GrowthLimits | None, meter: Meter
@@ -76,7 +76,7 @@ class LargeMembers(Ranked):
         """`delta` has led to the body."""
         super().__init__(kind, body.entries.size_bytes)
         self.changed_bytes = 0
-        """The size of the changes in a step."""
+        """The size that the changes take in the delta."""
         self._delta = delta
         self._growth = growth
         self._meter = meter
@@ -89,7 +89,7 @@ class LargeMembers(Ranked):
         self._pending_bytes = 0
         """The changes that `_body` does not have yet."""
         self._known: Changes = {}
-        """The members that were read or changed, because commands do both."""
+        """A cache of the members that were read or changed, because commands usually read before they change."""
 
     def count(self) -> int:
         return self._count
@@ -100,7 +100,7 @@ class LargeMembers(Ranked):
         value = self._body.get(member)
         value_bytes = 0 if value is None else len(value)
         self._meter.work += (LEAF_WORK if self._body.count else 0) + 2 * (len(member) + value_bytes)
-        if value_bytes <= LEAF_BYTES_MAX:  # Nothing would limit the copies that are kept.
+        if value_bytes <= LEAF_BYTES_MAX:  # Cached copies of long values would take unbounded memory.
             self._known[member] = value
         return value
 
@@ -185,16 +185,16 @@ class LargeMembers(Ranked):
     # --- changing the body ----------------------------------------------------------------------------
 
     def is_behind(self) -> bool:
-        """Return whether a command must not end before `settling`."""
+        """Return whether so many changes are pending that the command must run `settling` before it ends."""
         return len(self._pending) > PENDING_MEMBERS_MAX or self._pending_bytes > PENDING_BYTES_MAX
 
     def settling(self) -> Work[None]:
-        """Make the pending changes in the body."""
+        """Apply the pending changes to the body."""
         body = yield from self._body.changing(self._pending, self._meter)
         self._use(body)
 
     def cutting(self, start: int, stop: int) -> Work[None]:
-        """Remove a range of ranks, at a few bytes of the step. It needs `features.CUTS`."""
+        """Remove a range of ranks, which takes only a few bytes of the delta. It needs `features.CUTS`."""
         body = self._current()
         cut = pack_cut(start, stop, body.span(start, stop))
         self._lengthen_delta(len(cut))
@@ -205,7 +205,7 @@ class LargeMembers(Ranked):
         self._use(rest)
 
     def heading(self, entry: UnpackedEntry, revision: bytes) -> Work[UnpackedEntry]:
-        """Make the entry of the changed collection. Its step includes the earlier changes of the round."""
+        """Build the head of the changed collection. Its delta includes the earlier changes of the Paxos round."""
         body = yield from self._body.changing(self._pending, self._meter)
         yield from _packing(self._changes, self._pairs, self._meter)
         delta = delta_of(revision_of(self._delta), revision, self._pairs, body)
@@ -215,7 +215,7 @@ class LargeMembers(Ranked):
 
 
 def empty_large(like: Members, growth: GrowthLimits | None, meter: Meter) -> LargeMembers:
-    """Return a large collection of the same kind, whose step starts from nothing."""
+    """Return an empty large collection of the same kind, whose delta starts from `NO_REVISION`."""
     body = empty_body(is_ranked=like.kind.value_type is ValueType.ZSET)
     return LargeMembers(like.kind, body, pack_delta(NO_REVISION, NO_REVISION, {}, body), growth, meter)
 

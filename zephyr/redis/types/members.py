@@ -1,6 +1,6 @@
 """What the commands on hashes, sets and sorted sets have in common.
 
-Each loop over members is here, as `Work`. It pauses when a slice is full, and counts a reply while that grows.
+Each loop over members is here, as `Work`. It pauses when a time slice is used up, and counts a reply while that grows.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ DRAW_WORK: Final = 32 * ITEM_WORK
 WINDOW_BYTES_USUAL: Final = 512 << 10
 """A window of `picked` ends with the argument that reaches this. Each window needs the whole command again."""
 SORTED_IN_PLACE_MAX: Final = 4096
-"""With more new members, a sorted set turns large before it takes them. Each would move all later ones."""
+"""With more new members, a sorted set turns large before it takes them. Each insertion would shift the rest."""
 
 
 def open_members(key: Draft, kind: CollectionType) -> Members:
@@ -113,7 +113,7 @@ def picked(
 
 
 def popping(key: Draft, pieces: Iterator[Any], shown: Callable[[Any], list[Any]], *, is_pairs: bool) -> Work[Reply]:
-    """Like `joined`, for the reply to an update, which has no windows. One of several pieces is `PackedItems`."""
+    """Like `joined`, for the reply to an update, which has no windows. A long reply is `PackedItems`."""
     array = PackedItems(Array([], is_pairs))
     for piece in pieces:
         more, before_bytes = shown(piece), array.size_bytes
@@ -125,7 +125,7 @@ def popping(key: Draft, pieces: Iterator[Any], shown: Callable[[Any], list[Any]]
 
 
 def joined(key: Draft, pieces: Iterator[Any], shown: Callable[[Any], list[Any]]) -> Work[list[Any]]:
-    """Make the items of a reply from what it shows of some pieces."""
+    """Build the items of a reply by applying `shown` to each piece."""
     items: list[Any] = []
     for piece in pieces:
         more = shown(piece)

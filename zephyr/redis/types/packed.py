@@ -1,6 +1,9 @@
-"""Packed collections: one msgpack value in the key's record, which a block decodes and encodes at most once."""
+"""The packed form of collections: one msgpack value in the key's record, in the role of Redis's listpack.
 
-# `zephyr.redis.types.collection` describes the methods
+A command block decodes and encodes the value at most once.
+"""
+
+# ruff: noqa: D102  # `zephyr.redis.types.collection` describes the methods
 from __future__ import annotations
 
 from bisect import bisect_left, insort

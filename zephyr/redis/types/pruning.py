@@ -1,11 +1,11 @@
 """Removing a range of ranks from a sorted set, in the cheapest way that the cluster's version allows.
 
-way       the step holds              for
-by name   the members that go         a short range, or any of a packed set
-anew      the members that stay       a short rest, which may become packed again
-a cut     two ranks                   anything else, from cluster version 4 on
+method    the delta holds         used for
+by name   the removed members     a short range, or any range of a packed set
+rebuild   the remaining members   a short remainder, which may become packed again
+a cut     two ranks               anything else, from cluster version 4 on
 
-Before that version, the smaller side must fit into a step.
+Before that version, the smaller side must fit into a delta.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from zephyr.redis.types.packed import PackedRanked
 from zephyr.resources.slices import ITEM_WORK, Work
 
 NAMED_BYTES_MAX: Final = 16 << 10
-"""A range is short while the step would stay below this."""
+"""A range is short while the delta would stay below this."""
 
 
 def prune(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:

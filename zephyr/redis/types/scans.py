@@ -1,4 +1,4 @@
-"""A page of HSCAN, SSCAN or ZSCAN."""
+"""The shared implementation of HSCAN, SSCAN and ZSCAN."""
 
 from __future__ import annotations
 

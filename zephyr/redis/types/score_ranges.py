@@ -1,4 +1,4 @@
-"""Scores as bytes that sort like them, and the three ways to write a range of a sorted set."""
+"""An order-preserving encoding of scores, and the ranges of a sorted set: by index, by score and by name."""
 
 from __future__ import annotations
 
@@ -40,25 +40,27 @@ class Range:
 
 
 class ByIndex(Range):
-    """Two inclusive indexes. Negative ones count from the other end."""
+    """A range between two inclusive indexes. Negative ones count from the other end."""
 
     def __init__(self, first: bytes, last: bytes, *, is_reverse: bool = False) -> None:
         self._first, self._last, self._is_reverse = integer(first), integer(last), is_reverse
 
     def ranks(self, members: Ranked) -> tuple[int, int]:
+        """Convert the indexes to ascending ranks."""
         count = members.count()
         start, stop = index_span(self._first, self._last, count)
         return (count - stop, count - start) if self._is_reverse else (start, stop)
 
 
 class ByScore(Range):
-    """Two scores. One after a `(` is exclusive."""
+    """A range between two scores. A score after `(` is exclusive."""
 
     def __init__(self, low: bytes, high: bytes) -> None:
         self._start = _score_limit(low, is_past=low.startswith(b"("))
         self._stop = _score_limit(high, is_past=not high.startswith(b"("))
 
     def ranks(self, members: Ranked) -> tuple[int, int]:
+        """Look up the ranks of both scores."""
         start = members.rank(self._start)
         return start, max(start, members.rank(self._stop))
 
@@ -71,9 +73,10 @@ def _score_limit(text: bytes, *, is_past: bool) -> bytes:
 
 
 class ByLex(Range):
-    """Two of `-`, `+`, `[member` and `(member`. As in Redis, it has a meaning only if the names ascend with the ranks.
+    """A range between two of `-`, `+`, `[member` and `(member`.
 
-    They do if all scores are equal. For a small set, the result is that of Redis in any case.
+    As in Redis, the range has a meaning only if the names ascend with the ranks, as they do if all scores are equal.
+    For a small set, the result is that of Redis in any case.
     """
 
     def __init__(self, low: bytes, high: bytes, *, is_reverse: bool = False) -> None:
@@ -85,6 +88,7 @@ class ByLex(Range):
         self._is_reverse = is_reverse
 
     def ranks(self, members: Ranked) -> tuple[int, int]:
+        """Look up the ranks of both names. If the scores differ, walk a small set, and bisect a larger one."""
         count = members.count()
         if not count:
             return 0, 0

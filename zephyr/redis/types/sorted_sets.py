@@ -126,14 +126,14 @@ def _add(key: Draft, options: set[bytes], argv: tuple[bytes, ...]) -> Work[Reply
     return new if b"incr" in options else changed if b"ch" in options else added
 
 
-def _check_add(options: set[bytes], word_count: int) -> None:
-    if word_count % 2 or not word_count:
+def _check_add(options: set[bytes], argument_count: int) -> None:
+    if argument_count % 2 or not argument_count:
         raise CommandError(SYNTAX_ERROR)
     if b"nx" in options and b"xx" in options:
         raise CommandError("ERR XX and NX options at the same time are not compatible")
     if (b"nx" in options) + (b"gt" in options) + (b"lt" in options) > 1:
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
-    if b"incr" in options and word_count > 2:
+    if b"incr" in options and argument_count > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
 
 
