@@ -1,7 +1,7 @@
 """The files of the `/debug` page, and their HTTP headers. They are served from memory.
 
 Browsers may keep each file, but must check it before each use (`no-cache`), with a strong ETag of its content. The
-check costs an answer without a body. A page therefore never mixes files of two versions.
+check costs a response without a body. A page therefore never mixes files of two versions.
 
 The security policy limits the page to requests to this node, and to scripts from these files. No other site can show
 the page in a frame.
@@ -25,14 +25,14 @@ CONTENT_TYPES = {
     ".css": b"text/css; charset=utf-8",
     ".svg": b"image/svg+xml",
 }
-"""The content types by the ending of a file's name. Files with other endings are for developers, and are not served."""
+"""Content types by file extension. Files with other extensions are for developers, and are not served."""
 POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
     b"form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types lit-html"
 )
 """Content Security Policy, level 3. The only trusted type is that of the templates, which contain no text from outside.
 """
-_LOCKS = (
+_POLICY_HEADERS = (
     b"Cache-Control: no-cache\r\n"
     b"Content-Security-Policy: %b\r\n"
     b"Cross-Origin-Resource-Policy: same-origin\r\n"
@@ -52,7 +52,7 @@ class Asset:
 
     def response(self, if_none_match: bytes = b"") -> HttpResponse:
         """Return 200 with the content, or 304 if `If-None-Match` contains the current tag."""
-        validators = b"ETag: %b\r\n%b" % (self.tag, _LOCKS)
+        validators = b"ETag: %b\r\n%b" % (self.tag, _POLICY_HEADERS)
         # The quotes are part of the tag. A `W/` before it does not matter (RFC 9110, section 13.1.2).
         if if_none_match.strip() == b"*" or self.tag in if_none_match:
             return HttpResponse(304, validators)

@@ -1,7 +1,8 @@
-"""The documents of the key browser on `/debug`: a page of keys, the preview of one, and the memory by prefix.
+"""The key browser of `/debug`: a page of keys, the preview of one value, and the memory by prefix.
 
-They consist of surveys (`zephyr.replication.queries.coverage`), which change nothing. Each document has a limit for its surveys
-and for its time, which is below the 4 s for which the page waits. Below cluster version 4, there are only names.
+The JSON documents are built from read-only coverage queries (`zephyr.replication.queries.coverage`). Each document has
+a limit on its queries and on its time, which is below the debug page's timeout of 4 s. Below cluster version 4, only
+the names of keys are available.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from zephyr.protocol.model import (
 )
 
 REQUESTS_MAX = 4
-"""Limit of documents under way at one node, so that browsing leaves most surveys to applications."""
+"""Limit of concurrent browser requests at a node, so that most coverage queries remain for applications."""
 SEARCH_S = 1.0
 """After this time, a listing ends with the keys that it has found, and a cursor."""
 SAMPLING_S = 2.0
@@ -45,19 +46,19 @@ SAMPLING_S = 2.0
 PREFIXES_MAX = 20
 """The prefixes with the largest shares of the memory or of the keys are named. The others count only in the sums."""
 _ITEM_NAMES = {"hash": ("field", "value"), "zset": ("member", "score"), "set": ("member",)}
-"""The words of one item by type. Strings and lists have only a `value`."""
+"""The JSON fields of one item, by value type. Strings and lists have only a `value`."""
 
 Json = dict[str, Any]
 
 
 class KeyBrowser:
-    """Makes the documents from the query of a request. Each method raises `RefusedError`."""
+    """Builds the key browser's documents from a request's query string. Each method may raise `RefusedError`."""
 
     def __init__(self, backend: Backend, now: Callable[[], Instant], node: Callable[[], Node]) -> None:
         self._backend = backend
         self._now = now
         self._node = node
-        self._under_way = 0
+        self._in_flight = 0
 
     async def keys(self, query: bytes) -> Json:
         """Return the next keys with a prefix, each with its type, size and TTL."""
@@ -65,7 +66,7 @@ class KeyBrowser:
         limit = parse_count("limit", _text(query, "limit", str(INSPECTED_KEYS_MAX)), INSPECTED_KEYS_MAX)
         start = parse_cursor(cursor) if cursor else BEGINNING
         scan = ClientScan(ScanRequest(parse_prefix(_text(query, "prefix")), limit, start, database=database), SEARCH_S)
-        with self._turn():
+        with self._admitted():
             began_s = self._now().monotonic_s
             while (request := scan.due(self._now().monotonic_s - began_s)) is not None:
                 scan.take(await ask(self._backend, request, self._now()))
@@ -82,21 +83,21 @@ class KeyBrowser:
         }
 
     async def value(self, query: bytes) -> Json:
-        """Return the same of one key, and the beginning of its value."""
+        """Return the type, size and TTL of one key, and the beginning of its value."""
         if not (name := _text(query, "key").encode("latin-1")):
             raise RefusedError(errors.BAD_PARAMETER, "name a key: key=NAME")
         request = InspectRequest(_database(query), (checked_key(name),), wants_preview=True)
-        with self._turn():
+        with self._admitted():
             rows = await self._inspected(request)
         if not rows:
             raise RefusedError(errors.NOT_FOUND, "the key has no value")
         return rows[0]
 
     async def prefixes(self, query: bytes) -> Json:
-        """Return estimates for the keys with a prefix, in all and by their next segment."""
+        """Estimate the number and memory of the keys with a prefix, in total and by their next segment."""
         request = SampleRequest(_database(query), parse_prefix(_text(query, "prefix")))
         samples: list[Sample] = []
-        with self._turn():
+        with self._admitted():
             until_s = self._now().monotonic_s + SAMPLING_S
             for first_slot in range(0, SLOTS, LIST_PAGE_SLOTS_MAX):
                 request.first_slot = first_slot
@@ -108,15 +109,15 @@ class KeyBrowser:
         return _prefixes_page(request.prefix, samples)
 
     @contextmanager
-    def _turn(self) -> Iterator[None]:
-        self._node()  # It refuses while the node starts.
-        if self._under_way >= REQUESTS_MAX:
+    def _admitted(self) -> Iterator[None]:
+        self._node()  # This raises while the node starts.
+        if self._in_flight >= REQUESTS_MAX:
             raise RefusedError(errors.OVERLOADED, f"this node already browses keys for {REQUESTS_MAX} requests")
-        self._under_way += 1
+        self._in_flight += 1
         try:
             yield
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
     async def _inspected(self, request: InspectRequest) -> list[Json]:
         """Return a row for each key that has a value at this moment."""
@@ -131,7 +132,7 @@ class KeyBrowser:
 
 
 def _text(query: bytes, name: str, default: str = "") -> str:
-    """Return a parameter with a character for each byte."""
+    """Return a query parameter as Latin-1, which keeps one character for each byte."""
     if [part.partition(b"=")[0] for part in query.split(b"&")].count(name.encode()) > 1:
         raise RefusedError(errors.BAD_PARAMETER, f"{name} is given twice")
     value = lenient_parameter(query, name)
@@ -162,7 +163,7 @@ def _preview(value_type: str, preview: Preview | None) -> Json:
 
 
 def _prefixes_page(prefix: bytes, samples: list[Sample]) -> Json:
-    """Add the samples up, and extend them to the slots that they lack."""
+    """Add up the samples, and extrapolate to the slots that were not sampled."""
     slots = sum(sample.slots for sample in samples)
     if not slots:
         raise RefusedError(

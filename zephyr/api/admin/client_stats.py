@@ -1,4 +1,4 @@
-"""What clients have experienced at this node, as fields of `/info`: their errors, and their slow requests."""
+"""Formats this node's error statistics and slow requests as fields of `/info`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ _QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
 
 
 def experience(error_stats: ErrorStats, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
-    """Return the fields."""
-    rows = [_trouble(row, now_s) for row in error_stats.rows()]
+    """Return the fields `errors`, `errors_recent`, `troubles` (the error statistics) and `slow`."""
+    rows = [_error_row(row, now_s) for row in error_stats.rows()]
     return {
         "errors": sum(row["count"] for row in rows),
         "errors_recent": sum(row["recent"] for row in rows),
@@ -31,7 +31,7 @@ def experience(error_stats: ErrorStats, slow_log: SlowLog, now_s: float) -> dict
 
 
 def without_clients_text(info: dict[str, Any]) -> dict[str, Any]:
-    """Return the two lists without keys, and without any text that could hold a key or a value."""
+    """Return `troubles` and `slow` without keys, and without any text that could hold a key or a value."""
     return {
         "troubles": [
             {**row, "command": row["command"] if row["is_public"] else HIDDEN_COMMAND, "detail": ""}
@@ -41,9 +41,9 @@ def without_clients_text(info: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _trouble(row: ErrorCount, now_s: float) -> dict[str, Any]:
+def _error_row(row: ErrorCount, now_s: float) -> dict[str, Any]:
     return {
-        **_sent(row.sender, row.command),
+        **_sender_fields(row.sender, row.command),
         "reason": row.reason,
         "summary": _summary(row),
         "count": row.count,
@@ -55,7 +55,7 @@ def _trouble(row: ErrorCount, now_s: float) -> dict[str, Any]:
 
 
 def _summary(row: ErrorCount) -> str:
-    """Return words for people where the reason would mislead them or say too little. Programs rely on the reason."""
+    """Return a description for people where the reason code is misleading or vague. Programs rely on the code."""
     if row.reason == UNKNOWN_COMMAND and row.detail:  # Only a command that Redis has comes with advice.
         return "not supported"
     if row.reason in (TOO_LARGE, VALUE_TOO_LARGE.name) and row.detail.endswith("(--value-max)"):
@@ -82,7 +82,7 @@ def _slow(slow_log: SlowLog, now_s: float) -> list[dict[str, Any]]:
 def _slow_row(rank: Rank, now_s: float) -> dict[str, Any]:
     entry = rank.entry
     return {
-        **_sent(entry.sender, entry.command),
+        **_sender_fields(entry.sender, entry.command),
         "key": None if entry.key is None else key_text(key_name(entry.key)),
         "database": 0 if entry.key is None else key_database(entry.key),
         "count": rank.count,
@@ -93,5 +93,5 @@ def _slow_row(rank: Rank, now_s: float) -> dict[str, Any]:
     }
 
 
-def _sent(sender: Sender, command: str) -> dict[str, str]:
+def _sender_fields(sender: Sender, command: str) -> dict[str, str]:
     return {"protocol": sender.protocol, "command": command, "client": sender.address, "client_name": sender.name}

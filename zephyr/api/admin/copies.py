@@ -1,10 +1,10 @@
-"""How many live copies each slot has.
+"""Counts the live replicas of each slot, so that `/debug` can show under-replication.
 
 A member has a copy of a slot if it is alive, owns the slot, and has fetched it. While the ring changes, the previous
-owners count too, because they keep their slots until the change is settled. A new owner that does not tell what it has
-fetched counts only when the ring record says that all have.
+owners count too, because they keep their slots until the change is settled. A new owner that does not report what it
+has fetched counts only when the ring record says that copying is complete.
 
-A set of slots is an integer here, with one bit for each slot.
+A set of slots is a bitmap here: an integer with one bit for each slot.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from zephyr.ring.transition import AnyRing
 
 ALL_SLOTS = (1 << SLOTS) - 1
 PART_SLOTS = 1024
-"""Slots in one slice of work, which takes about 1 ms, and in one text of the page."""
+"""Slots in one time slice, which takes about 1 ms, and in one string of the `LACKING_PATH` document."""
 LACKING_PATH = "/debug/lacking"
-"""The page with the slots that a node has not fetched yet. Only peers can read it."""
+"""The endpoint that lists the slots that a node has not fetched yet. Only peers can read it."""
 LACKING = {"properties": {"slots": {"items": {"type": "string", "pattern": f"[0-9a-f]{{{PART_SLOTS // 4}}}"}}}}
-"""Its schema: the set as a hexadecimal number, in parts."""
+"""The schema of that document: the bitmap as a hexadecimal number, in parts."""
 
 
 def lacking_page(node: Node) -> dict[str, Any]:
-    """Return the slots that this node has not fetched yet. While its state file is checked, it has none for sure."""
+    """Return the slots that this node has not fetched yet. While its state file is checked, all slots count."""
     slots = ALL_SLOTS if node.restore.is_checking else _as_bits(node.rebalancing.lacking())
     return {"slots": slots.to_bytes(SLOTS // 8).hex(" ", PART_SLOTS // 8).split()}
 
@@ -42,7 +42,7 @@ def _as_bits(slots: Iterable[int]) -> int:
 
 
 class ReplicaCounter:
-    """Counts the copies for one node. It keeps each member's slots until the ring changes."""
+    """Counts slots by their number of live replicas. It caches each member's slots until the ring changes."""
 
     def __init__(self, node: Callable[[], Node]) -> None:
         self._node = node
@@ -51,22 +51,22 @@ class ReplicaCounter:
     async def count(self, nodes: Sequence[dict[str, Any]]) -> list[int]:
         """Return the number of slots with no live copy, with one, and so on up to the replication factor.
 
-        `nodes` are the answers of the members, as in `ClusterSnapshot.nodes`.
+        `nodes` are the entries of the members, as in `ClusterSnapshot.nodes`.
         """
         node = self._node()
         rings, view, record = node.rebalancing.rings, node.view, node.record
-        answers = {said["id"]: said for said in nodes if said["answered"]}
-        answers[node.settings.id] = {**answers[node.settings.id], "lacking": lacking_page(node)}
+        entries = {entry["id"]: entry for entry in nodes if entry["answered"]}
+        entries[node.settings.id] = {**entries[node.settings.id], "lacking": lacking_page(node)}
         self._owned = {ring: self._owned.get(ring) or await _slots_by_owner(ring) for ring in rings}
         before, after = self._owned[rings[0]], self._owned[rings[-1]]
         is_copying = record is not None and record.step == "copy"
         held = []
         for row in view.members:
             node_id = row.member.id
-            if _is_live(row, has_answered=node_id in answers):
+            if _is_live(row, has_answered=node_id in entries):
                 old, new = before.get(node_id, 0), after.get(node_id, 0)
                 gained = new & ~old if is_copying else 0
-                held.append((old | new) & ~_lacks(answers.get(node_id), gained, view.version))
+                held.append((old | new) & ~_lacks(entries.get(node_id), gained, view.version))
         return slots_by_copies(held, rings[-1].replicas)
 
 
@@ -74,15 +74,15 @@ def _is_live(row: MemberView, *, has_answered: bool) -> bool:
     return not row.is_restarting and (has_answered or row.gossip in ("alive", "suspect"))
 
 
-def _lacks(said: dict[str, Any] | None, gained: int, ring_version: bytes) -> int:
+def _lacks(entry: dict[str, Any] | None, gained: int, ring_version: bytes) -> int:
     """Return the slots that a member may lack. `gained` are those that the present change of the ring gives it."""
-    if said is None or not said["info"]:
+    if entry is None or not entry["info"]:
         return gained
-    digest = said["views"]["ring"]["digest"]
+    digest = entry["views"]["ring"]["digest"]
     unknown_to_it = 0 if digest and ring_version.hex().endswith(digest) else gained
-    if not said["info"]["slots_pending"]:
+    if not entry["info"]["slots_pending"]:
         return unknown_to_it
-    page = said["lacking"]
+    page = entry["lacking"]
     if page is None or len(page["slots"]) != SLOTS // PART_SLOTS:  # An older release only tells how many.
         return gained or ALL_SLOTS
     return unknown_to_it | int("".join(page["slots"]), 16)

@@ -1,8 +1,8 @@
-"""The JSON documents of the pages for people and tools: a node's state, its view of the cluster, and its events.
+"""Builds the JSON documents of the admin endpoints: a node's state, its view of the cluster, and its events.
 
 Each function only formats values of the node. The names in the documents are an interface: new names may be added, but
-no name may change. `SlotMove`, `TimelineEntry` and the evidence in a certificate appear with the names of their fields. A
-key is a percent-encoded string. Unknown values are null.
+no name may change. `SlotMove`, `TimelineEntry` and the evidence in a death certificate appear with the names of their
+fields. A key is a percent-encoded string. Unknown values are null.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from zephyr.telemetry.request_counts import RequestCounts
 HOT_KEYS = 5
 """Number of hot keys in `/info`, each with a lower bound of its share of the uses."""
 DIGEST_BYTES = 6
-"""Bytes of a ring's version that identify the ring in pages."""
+"""Bytes of a ring's version that identify the ring in these documents."""
 
 
 def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> dict[str, Any]:
@@ -106,7 +106,7 @@ def hot_keys_page(node: NodeStatus) -> dict[str, Any]:
 
 
 def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) -> dict[str, Any]:
-    """Return the state of each member by each witness, and the verdict. `lag_s` is the lag of the event loop."""
+    """Return each member's state in gossip and etcd, and the reconciler's `verdict`. `lag_s` is the event loop lag."""
     status = node.status(now)
     view, lease = status.view, status.lease
     etcd, revision, ttl_s = (view.etcd, 0, None) if lease is None else (lease.summary, lease.revision, lease.ttl_s)
@@ -167,12 +167,12 @@ def _upgrade(upgrade: UpgradeStatus) -> dict[str, Any]:
 
 
 def _versions(member: Member) -> dict[str, Any]:
-    """Return a member's versions. One that only the ring record names has no address, and has announced nothing."""
+    """Return a member's versions. They are null for a member that is known only from the ring record."""
     return {"release": release_of(member) or None, "version_max": member.version_max if member.peer else None}
 
 
 def _ring(node: Node) -> dict[str, Any]:
-    """Return a summary of the ring's record: its number, the member that made it, and the reason."""
+    """Return a summary of the ring record: its number, the member that made it, and the reason."""
     view, record = node.view, node.record
     return {
         "epoch": str(view.number),
@@ -273,17 +273,17 @@ def timeline_page(node: Node, since_unix_ms: int) -> dict[str, Any]:
 
 
 def timeline_event(number: int, entry: TimelineEntry) -> dict[str, Any]:
-    """Return one entry of the timeline. After its number, `/debug/events` can continue."""
+    """Return one entry of the timeline, with the sequence number after which `/debug/events` can resume."""
     return {**msgspec.structs.asdict(entry), "sequence": number}
 
 
 def view_event(view: ClusterView) -> dict[str, Any]:
-    """Return a view in one line."""
+    """Return the summary of a view for the event stream."""
     return {"authority": view.authority, "digest": _digest(view), "disagreements": disagreements(view)}
 
 
 def certificate_page(held: DeathCertificate | ReportedDeath, scheme: str = "http") -> dict[str, Any]:
-    """Return the report on a member's last death, or the URL of the report if another node made it."""
+    """Return a member's last death certificate, or a stub with its URL if another node issued it."""
     url = f"{scheme}://{held.accuser_http}/debug/certificate/{quote(held.member.id, safe='')}"
     stub = {
         "member": held.member.id,

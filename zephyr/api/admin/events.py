@@ -18,7 +18,7 @@ from zephyr.node import Node
 from zephyr.protocol.model import ClusterView
 
 ENTRIES_MAX = 100
-"""Limit of entries in one piece. They are tens of kilobytes, and take under 5 ms."""
+"""Limit of entries in one write. They are tens of kilobytes, and take under 5 ms."""
 HEARTBEAT = b": still here\n\n"
 """A heartbeat. It is a comment, so clients skip it."""
 

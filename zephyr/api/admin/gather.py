@@ -1,21 +1,20 @@
-"""Gather the state of all members for one answer.
+"""Collects the status of all members (scatter-gather), so that any single node can show the whole cluster.
 
-A browser can therefore show the whole cluster with requests to a single node.
+The node requests `/debug/views` and `/info` from all members in parallel. This module chooses the members, limits the
+time and size of their responses, and selects the parts to pass on. Load histories are much longer, and are collected
+separately. So is the health check, which skips most of each response: every member has a row for every member, so the
+total grows quadratically.
 
-The node asks all members for `/debug/views` and `/info` at the same time. This module chooses the members to ask,
-limits the time and the size of their answers, and selects the parts to pass on. Their histories are much longer, and
-have a round of their own. So has the health, which skips most of each answer: all rows of all members grow with the
-square of the cluster.
+Requests use the peer links. HTTP is used only for members whose release cannot serve status documents there.
 
-It uses the peer links, and HTTP only for members whose release cannot serve pages there.
-
-It does not trust the answers:
+The responses are not trusted:
 
 - Addresses come only from the member list, and redirects are not followed.
-- The size of an answer is limited before it is parsed.
-- Only fields that `/openapi.json` describes enter the document, if they have the type that it gives.
+- The size of a response is limited before it is parsed.
+- Only fields that `/openapi.json` describes enter the document, and only if they have the declared type.
 
-Many open pages cost no more than one. Requests that arrive during a round, or shortly after it, share its answer.
+Many open debug pages cost no more than one: requests that arrive during a collection, or shortly after it, share its
+result (single flight, with a short-lived cache).
 """
 
 from __future__ import annotations
@@ -42,16 +41,18 @@ from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import VERDICT_AGREED
 
 PEERS_MAX = 64
-"""Limit of members to ask. A longer table would be unreadable, and each answer grows with the number of members."""
+"""Limit of members to ask. A longer table would be unreadable, and each response grows with the number of members."""
 ANSWER_MAX_S = 1.0
-"""Deadline for all answers of one member. A healthy node needs milliseconds, and a person waits for all of them."""
+"""Deadline for all responses of one member. A healthy node needs milliseconds, and a user waits for the slowest."""
 ANSWER_BYTES_MAX = 512 * 1024
-"""Limit of the size of one answer. It is three times the answer of a node in a full ring of 200 members."""
+"""Size limit of one response: three times that of a node in a full ring of 200 members."""
 KEPT_S, KEPT_PER_PEER_S = 0.5, 0.03
-"""An answer is reused for `KEPT_S`, or for `KEPT_PER_PEER_S` per member asked if that is longer. Each round costs every
-member some work."""
+"""A result is reused for `KEPT_S`, or for `KEPT_PER_PEER_S` per member asked if that is longer.
+
+Each collection costs every member some work.
+"""
 ITEMS_MAX = 256
-"""Limit of a list. A full ring has fewer members, and there is room for some that have left or died."""
+"""Limit of a list's length. It allows for a full ring, and for some members that have left or died."""
 TEXT_CHARACTERS_MAX = 300
 """Limit of one text. Reasons are half as long."""
 NUMBER_MAX = 2**53
@@ -64,20 +65,22 @@ _Answer = TypeVar("_Answer")
 
 
 class ClusterSnapshot(NamedTuple):
-    """The answers of all members at one moment."""
+    """The status of all members at one moment."""
 
     document: bytes
-    """All answers in one JSON document."""
+    """The entries of all members in one JSON document."""
     nodes: list[Document]
-    """The same answers by id, without the members about which another node has no doubts. All would take MBs.
-    Each has the slots that it is `lacking`, if it told them."""
+    """The same entries, sorted by id. A peer's view keeps only its disputed members, because all would take megabytes.
+
+    An entry also has the slots that its member is `lacking`, if the member reported them.
+    """
     not_asked: list[NodeId]
     without_keys: bytes
     """`document` without the names of keys."""
 
 
 class _QueriedMember:
-    """A member, and the time that it has left. It is not charged while its answers wait for their turn here."""
+    """A member and its remaining time to respond. Time that a response waits here to be parsed does not count."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -85,12 +88,12 @@ class _QueriedMember:
 
 
 class _SingleFlight(Generic[_Answer]):
-    """One question to all members. Callers during a round, or shortly after it, share its answer."""
+    """Coalesces requests: callers that arrive during a collection, or shortly after it, share its result."""
 
     def __init__(self) -> None:
         self.running: asyncio.Task[_Answer] | None = None
         self._fresh_until_s = 0.0
-        """Monotonic second until which the last answer is reused."""
+        """Monotonic second until which the last result is reused."""
 
     async def answer(self, ask: Callable[[], Coroutine[Any, Any, _Answer]], peers: int) -> _Answer:
         if self.running is None or (self.running.done() and monotonic_s() >= self._fresh_until_s):
@@ -110,23 +113,24 @@ class _SingleFlight(Generic[_Answer]):
 
 
 class StatusCollector:
-    """Asks the other members for one node. Call `close` at the end."""
+    """Collects status, load histories and death certificates from the other members. Call `close` at the end."""
 
     def __init__(self, node_id: NodeId) -> None:
         self.links: PeerPages | None = None
         self._node_id = node_id
         self._http = HttpPages(PEERS_MAX, ANSWER_BYTES_MAX)
         self._next_to_parse = asyncio.Lock()
-        """Held for one turn of the loop. The answers come together, and would keep gossip and the lease waiting."""
+        """Lets one response be parsed per turn of the event loop. A burst would delay gossip and lease renewal."""
         self._states = _SingleFlight[ClusterSnapshot]()
-        self._doubts = _SingleFlight[list[Document]]()
+        self._disagreements = _SingleFlight[list[Document]]()
         self._histories = _SingleFlight[bytes]()
 
     async def cluster(self, view: ClusterView, own: Callable[[], Document], copies: ReplicaCounter) -> ClusterSnapshot:
-        """Return the answers of all members of the view.
+        """Return the status of all members of the view.
 
-        `own` returns the `views` and the `info` of this node. It is called when the others are asked, so that all data
-        is from one moment. A member without an answer within `ANSWER_MAX_S` has a reason instead.
+        `own` returns the `views` and the `info` of this node. It is called when the other members are asked, so that
+        all data is from one moment. The entry of a member that does not respond within `ANSWER_MAX_S` has a reason
+        instead.
         """
         asked, left_out = _chosen(view, self._node_id)
         return await self._states.answer(lambda: self._ask_all(view, asked, left_out, own, copies), len(asked))
@@ -140,10 +144,10 @@ class StatusCollector:
             others = await asyncio.gather(*(self._entry(row, _without_agreed) for row in asked))
             return sorted([mine, *others], key=itemgetter("id"))
 
-        return await self._doubts.answer(ask_all, len(asked)), left_out
+        return await self._disagreements.answer(ask_all, len(asked)), left_out
 
     async def history(self, view: ClusterView, own: Callable[[], Document]) -> bytes:
-        """Return the last minutes of all members as JSON, without those that are silent or keep no history."""
+        """Return the load history of all members as JSON, without those that are silent or keep no history."""
         asked = [row.member for row in _chosen(view, self._node_id)[0]]
 
         async def ask_all() -> bytes:
@@ -153,7 +157,7 @@ class StatusCollector:
         return await self._histories.answer(ask_all, len(asked))
 
     async def certificate(self, view: ClusterView, accuser: NodeId, node_id: NodeId) -> Document | None:
-        """Return the accuser's report on a member's death, or None if it is not available now."""
+        """Return the accuser's death certificate for a member, or None if it is not available now."""
         member = next((row.member for row in view.members if row.member.id == accuser), None)
         if member is None:
             return None
@@ -163,14 +167,14 @@ class StatusCollector:
             )
         except (NoAnswerError, TimeoutError):
             return None
-        # Only the report of the accuser itself has a cause.
-        is_told = document["member"] == node_id and document["accuser"] == accuser and document["cause"] is not None
-        return document if is_told else None
+        # Only the accuser's own death certificate has a cause.
+        is_original = document["member"] == node_id and document["accuser"] == accuser and document["cause"] is not None
+        return document if is_original else None
 
     async def close(self) -> None:
         """Cancel open requests, and close the session."""
         await self._states.close()
-        await self._doubts.close()
+        await self._disagreements.close()
         await self._histories.close()
         await self._http.close()
 
@@ -184,15 +188,15 @@ class StatusCollector:
     ) -> ClusterSnapshot:
         began_s = monotonic_s()
         mine = self._own_entry(view, own)
-        said = await asyncio.gather(*(self._ask(row) for row in asked))
+        status = await asyncio.gather(*(self._ask(row) for row in asked))
         # Each part became JSON when it arrived. With many members, all at once would block the loop.
-        said = sorted([(mine, *_texts(mine)), *said], key=lambda entry: entry[0]["id"])
-        nodes, with_keys, without_keys = zip(*said, strict=True)
+        status = sorted([(mine, *_texts(mine)), *status], key=lambda entry: entry[0]["id"])
+        nodes, with_keys, without_keys = zip(*status, strict=True)
         rest = {
             "node": self._node_id,
             "now_unix_ms": mine["views"]["now_unix_ms"],
             "slots_by_copies": await copies.count(nodes),
-            "misses": misses_summary(said["info"] for said in nodes),
+            "misses": misses_summary(status["info"] for status in nodes),
             "took_ms": _ms_since(began_s),
             "not_asked": left_out,
         }
@@ -207,7 +211,7 @@ class StatusCollector:
         )
 
     def _own_entry(self, view: ClusterView, own: Callable[[], Document]) -> Document:
-        return {**_silence(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
+        return {**_unanswered_entry(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
 
     async def _ask_history(self, member: Member) -> str:
         """Return the history of one member as JSON, or nothing."""
@@ -223,38 +227,38 @@ class StatusCollector:
 
     async def _ask(self, row: MemberView) -> tuple[Document, str, str]:
         """Return the entry of one member, for `ClusterSnapshot.nodes` and as JSON."""
-        said = await self._entry(row, dict)
-        lacking = said.pop("lacking", None)
-        texts = _texts(said)
-        if said["answered"]:
-            doubted = disputed_members(said)
-            said["views"]["members"] = [item for item in said["views"]["members"] if item["id"] in doubted]
-            said["lacking"] = lacking
-        return said, *texts
+        entry = await self._entry(row, dict)
+        lacking = entry.pop("lacking", None)
+        texts = _texts(entry)
+        if entry["answered"]:
+            disputed = disputed_members(entry)
+            entry["views"]["members"] = [item for item in entry["views"]["members"] if item["id"] in disputed]
+            entry["lacking"] = lacking
+        return entry, *texts
 
     async def _entry(self, row: MemberView, narrow: Callable[[Document], Document]) -> Document:
-        """Return the answer of one member, or the reason why there is none. `narrow` gets its views unchecked."""
+        """Return a member's status, or the reason why it is missing. `narrow` filters its views before validation."""
         began_s, member = monotonic_s(), row.member
-        said = _silence(member.id, member.http)
+        entry = _unanswered_entry(member.id, member.http)
         if row.is_restarting and row.gossip != "alive":
-            return said | {"reason": VERDICT_RESTARTING}
+            return entry | {"reason": VERDICT_RESTARTING}
         asked = _QueriedMember(member)
         try:
             views = _taken(narrow(await self._read(asked, "/debug/views")), VIEWS)
             if views["node"] != member.id:
                 raise NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
-            said |= {"answered": True, "views": views}
-            said["info"] = await self._get(asked, "/info", INFO)
-            if said["info"]["slots_pending"] and self._is_linked(member):
-                said["lacking"] = await self._get(asked, LACKING_PATH, LACKING)
+            entry |= {"answered": True, "views": views}
+            entry["info"] = await self._get(asked, "/info", INFO)
+            if entry["info"]["slots_pending"] and self._is_linked(member):
+                entry["lacking"] = await self._get(asked, LACKING_PATH, LACKING)
         except (TimeoutError, NoAnswerError) as error:
-            if not said["answered"]:
+            if not entry["answered"]:
                 failure = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
-                said["reason"] = _GONE.get(row.gossip, failure)
-        return said | {"took_ms": _ms_since(began_s)}
+                entry["reason"] = _GONE.get(row.gossip, failure)
+        return entry | {"took_ms": _ms_since(began_s)}
 
     async def _get(self, asked: _QueriedMember, path: str, schema: Document) -> Document:
-        """Return the parts of a page that match this schema. Raises `NoAnswerError` or TimeoutError."""
+        """Return the parts of a member's document that match this schema. Raises `NoAnswerError` or TimeoutError."""
         return _taken(await self._read(asked, path), schema)  # type: ignore[no-any-return]  # the schema of an object
 
     async def _read(self, asked: _QueriedMember, path: str) -> Document:
@@ -282,9 +286,9 @@ def _without_agreed(views: Document) -> Document:
     return views | {"members": [row for row in rows if isinstance(row, dict) and row.get("verdict") != VERDICT_AGREED]}
 
 
-def _texts(said: Document) -> tuple[str, str]:
+def _texts(entry: Document) -> tuple[str, str]:
     """Return a node's entry as JSON, with and without the names of keys."""
-    return json.dumps(said), json.dumps({**said, "info": said["info"] and without_key_names(said["info"])})
+    return json.dumps(entry), json.dumps({**entry, "info": entry["info"] and without_key_names(entry["info"])})
 
 
 def _body_of(page: PageText | Refusal) -> bytes:
@@ -309,7 +313,7 @@ def _is_gone(row: MemberView) -> bool:
     return row.gossip in ("dead", "left") and not row.in_ring and row.etcd != "registered"
 
 
-def _silence(node_id: NodeId, http: Address) -> Document:
+def _unanswered_entry(node_id: NodeId, http: Address) -> Document:
     """Return the entry of a node that has not answered yet."""
     return {"id": node_id, "http": http, "answered": False, "reason": "", "took_ms": 0.0, "views": None, "info": None}
 
@@ -348,7 +352,7 @@ def _taken(value: Any, schema: Document) -> Any:
 def _scalar(value: Any, schema: Document) -> str | float | None:
     """Return a text, number or flag of the schema's type, or None."""
     schema = schema.get("anyOf", [schema])[0]  # The second one is null.
-    kind = schema.get("type", "string")  # An enumeration has no type. A later version may have more words in it.
+    kind = schema.get("type", "string")  # An enumeration has no type. A later version may have more values.
     if isinstance(value, str):
         is_valid = kind == "string" and ("pattern" not in schema or re.fullmatch(schema["pattern"], value))
         return value[:TEXT_CHARACTERS_MAX] if is_valid else None

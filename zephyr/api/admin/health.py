@@ -1,8 +1,8 @@
-"""The health of the whole cluster, from the answers of all nodes, for `/cluster/health` and `zephyr health --cluster`.
+"""Derives the cluster's health from the status of all nodes, for `/cluster/health` and `zephyr health --cluster`.
 
-This module decides which states are problems, and describes each problem in one sentence. It reads the entries of
-`/debug/cluster`, in which any value from a peer may be null. A live node without an answer is a problem itself, because
-the data that it must still copy is unknown. The module is pure.
+A problem makes the cluster unhealthy, and a notice does not. This module decides which states are which, and describes
+each in one sentence. It reads the entries of `/debug/cluster`, in which any value from a peer may be null. A live node
+that does not respond is a problem itself, because the data that it must still copy is unknown. The module is pure.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from zephyr.telemetry.error_stats import RECENT_S
 from zephyr.telemetry.metrics import VERDICT_AGREED
 
 NO_ETCD = "unconfirmed"
-"""Verdict on every live member while a node cannot reach etcd. One sentence about etcd replaces them all."""
+"""The `verdict` on every live member while a node cannot reach etcd. One sentence about etcd replaces them all."""
 MANY_ERRORS = 30
-"""So many recent errors in the cluster get a notice. Libraries cause a few, when they probe for commands."""
+"""This many recent errors in the cluster raise a notice. Libraries cause a few, when they probe for commands."""
 TROUBLES_NAMED_MAX = 3
 MEMBERS_NAMED_MAX = 5
 
@@ -33,13 +33,13 @@ NodeEntry: TypeAlias = dict[str, Any]
 def health_page(
     node_id: NodeId, nodes: Sequence[NodeEntry], not_asked: Sequence[NodeId], *, sees_keys: bool = False
 ) -> dict[str, Any]:
-    """Return the summary of all entries, as seen by the node `node_id`. The others may lack members without doubts."""
+    """Return the cluster's health as seen by `node_id`. The entries of other nodes may omit undisputed members."""
     own = next(node for node in nodes if node["id"] == node_id)
     ring = own["views"]["ring"]
     answered = [node for node in nodes if node["answered"]]
     copying = {node["id"]: pending for node in answered if (pending := _info(node).get("slots_pending"))}
     problems = [*_of_the_ring(own, answered), *_of_members(own, answered), *_of_nodes(own, nodes)]
-    if _is_starting(own) and not _restarting(own):  # Its own witnesses say nothing yet.
+    if _is_starting(own) and not _restarting(own):  # Gossip and etcd have reported nothing yet.
         others = [node for node in nodes if node is not own]
         problems = [f"{node_id} is starting, and knows no ring yet", *_of_nodes(own, others)]
     problems += _of_addresses(own, answered)
@@ -74,7 +74,7 @@ def health_page(
 
 
 def disputed_members(node: NodeEntry) -> dict[NodeId, str]:
-    """Return the members about which a node's witnesses disagree, each with the reason."""
+    """Return the members on which gossip and etcd disagree in a node's view, each with the reason."""
     is_cut = node["views"]["etcd"]["state"] == "unreachable" or _is_starting(node)
     return {
         row["id"]: row["reason"] or "no reason is known"
@@ -127,7 +127,7 @@ def _problems_of_state_files(answered: Iterable[NodeEntry]) -> Iterable[str]:
 
 
 def _notices_of_state_files(answered: Iterable[NodeEntry]) -> Iterable[str]:
-    """Yield what was lost at the start. Nothing can be done about it, so it is no problem."""
+    """Yield the data lost at startup. These are only notices, because nothing can be done about them."""
     for node in answered:
         file = _info(node).get("state_file", {})
         yield from (f"{node['id']} lost data of its state file: {loss}" for loss in file.get("losses", ()))
@@ -135,7 +135,7 @@ def _notices_of_state_files(answered: Iterable[NodeEntry]) -> Iterable[str]:
 
 
 def _of_errors(answered: Iterable[NodeEntry], *, sees_keys: bool) -> Iterable[str]:
-    """Yield the most frequent of many recent errors. They may be an application's own fault, and so are no problem."""
+    """Name the most frequent errors if there are many. This is only a notice: the application may be at fault."""
     counts: Counter[str] = Counter()
     for node in answered:
         for row in (_info(node) if sees_keys else without_clients_text(_info(node))).get("troubles", ()):
@@ -150,12 +150,12 @@ def _notices(own: NodeEntry) -> Iterable[str]:
     upgrade = own["views"]["upgrade"]
     if upgrade["state"] not in ("finished", None) and own["views"]["ring"]["owners"]:
         yield upgrade["summary"]
-    for name in own["views"]["ring"]["drained"]:  # The order outlasts the member, whose id may be used again.
+    for name in own["views"]["ring"]["drained"]:  # A drain outlasts the member, whose id may be used again.
         yield f"{name} is drained, and owns nothing even after a restart; to end that, run zephyr drain {name} --undo"
 
 
 def _of_keyrings(answered: Iterable[NodeEntry]) -> Iterable[str]:
-    """Yield what is left to do when locking the cluster or rotating a key. Without any keyring, that is nothing."""
+    """Yield the remaining steps of enabling peer encryption or rotating a key. There are none without a keyring."""
     by_keys: dict[str, list[NodeId]] = {}
     by_reason: dict[str, list[NodeId]] = {}
     for node in answered:
@@ -174,7 +174,7 @@ def _of_keyrings(answered: Iterable[NodeEntry]) -> Iterable[str]:
 
 
 def _of_client_security(answered: Iterable[NodeEntry]) -> Iterable[str]:
-    """Yield unusable files, and what is left to do when locking the client ports."""
+    """Yield unusable token or TLS files, and the remaining steps of securing the client ports."""
     states = {node["id"]: _info(node).get("security", {}) for node in answered}
     yield from _merged(states)
     unlocked = [node["id"] for node in answered if node["info"] and states[node["id"]].get("tokens") is None]
@@ -183,7 +183,7 @@ def _of_client_security(answered: Iterable[NodeEntry]) -> Iterable[str]:
 
 
 def _merged(states: Mapping[NodeId, dict[str, Any]], field: str = "notices") -> Iterable[str]:
-    """Yield each of the nodes' sentences in a field once, after the ids of all that have it."""
+    """Yield each distinct sentence in a field, prefixed with the ids of all nodes that report it."""
     by_notice: dict[str, list[NodeId]] = {}
     for node_id, state in states.items():
         for notice in state.get(field, ()):
@@ -219,29 +219,29 @@ def _named(ring: tuple[str, str], other: tuple[str, str]) -> str:
 
 
 def _of_members(own: NodeEntry, answered: Iterable[NodeEntry]) -> Iterable[str]:
-    """Yield one sentence for each member on which a node's witnesses disagree, in this node's words if possible."""
-    told = disputed_members(own)
-    yield from (f"{member}: {reason}" for member, reason in told.items())
+    """Yield one sentence for each member that any node disputes, preferring this node's own reason."""
+    reported = disputed_members(own)
+    yield from (f"{member}: {reason}" for member, reason in reported.items())
     for other in answered:
         for member, reason in disputed_members(other).items():
-            if member not in told:
-                told[member] = reason
+            if member not in reported:
+                reported[member] = reason
                 yield f"{member}, as {other['id']} sees it: {reason}"
 
 
 def unreached_words(node_id: NodeId) -> str:
-    """Return the words by which `zephyr doctor` finds the problem of a node's announced address."""
+    """Return the phrase by which `zephyr doctor` recognises the problem of an unreachable advertised address."""
     return f" cannot reach {node_id} at the address that it announces"
 
 
 def _of_addresses(own: NodeEntry, answered: Sequence[NodeEntry]) -> Iterable[str]:
-    """Yield each member that runs, although most of the others cannot connect to it."""
+    """Yield each member that runs, although most other members cannot connect to it."""
     running = {node["id"] for node in answered}
     cut_from: dict[NodeId, list[NodeId]] = {}
     for node in answered:
-        doubted = disputed_members(node)
+        disputed = disputed_members(node)
         for row in node["views"]["members"]:
-            if row["id"] in doubted and _runs_out_of_reach(row, has_answered=row["id"] in running):
+            if row["id"] in disputed and _runs_out_of_reach(row, has_answered=row["id"] in running):
                 cut_from.setdefault(row["id"], []).append(node["id"])
     for row in own["views"]["members"]:
         others = cut_from.get(row["id"], ())
@@ -253,7 +253,7 @@ def _of_addresses(own: NodeEntry, answered: Sequence[NodeEntry]) -> Iterable[str
 
 
 def _runs_out_of_reach(row: dict[str, Any], *, has_answered: bool) -> bool:
-    """Return whether a member gets no requests although it shows signs of life. A suspected owner may have died."""
+    """Return whether a member is unroutable although it seems to be running. A suspected owner may have died."""
     gossip = row["gossip"]["state"]
     is_alive = (
         gossip == "alive"
@@ -275,7 +275,7 @@ def _of_nodes(own: NodeEntry, nodes: Iterable[NodeEntry]) -> Iterable[str]:
         etcd, pending = node["views"]["etcd"], info.get("slots_pending")
         if etcd["state"] == "unreachable":
             yield f"{name} cannot reach etcd: {etcd['reason'] or 'no reason is known'}"
-        elif etcd["state"] == "connected" and etcd["reason"]:  # It refuses to write, or has a newer release's record.
+        elif etcd["state"] == "connected" and etcd["reason"]:  # etcd refuses writes, or has a newer release's record.
             yield f"{name}: {etcd['reason']}"
         if pending is None:
             yield f"{name} did not say what it has still to copy"

@@ -1,8 +1,8 @@
-"""The last minutes of a node's load, so that an operator who comes late still sees how the trouble began.
+"""A time series of a node's load in the last minutes, so that an operator can still see how an incident began.
 
-A timer reads the counters that the node keeps anyway, and stores their growth as one *step*. Requests pay nothing.
-Steps end at multiples of `STEP_S` on the wall clock, so those of different nodes can be added. A restarted node begins
-with an empty history.
+A timer reads the counters that the node keeps anyway, and stores their increase as one sample (`steps` in JSON). This
+costs requests nothing. Samples end at multiples of `STEP_S` on the wall clock, so those of different nodes can be
+added. A restarted node begins with an empty history.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ STEP_S = 2
 STEPS_MAX = 150
 """Five minutes, in about 100 kB."""
 RECENT_STEPS = 3
-"""Steps in `/info`. A reader that looks every few seconds misses none, and needs the whole history only once."""
+"""Samples in `/info`. A client that polls every few seconds misses none, and needs the whole history only once."""
 MINUTE_STEPS = 60 // STEP_S
 
 
@@ -37,14 +37,14 @@ class _CounterReading(NamedTuple):
 
 
 class LoadHistory:
-    """The steps of one process, the oldest first, as JSON objects."""
+    """Samples this process's load, and keeps the latest samples as JSON objects, the oldest first."""
 
     def __init__(self, counts: RequestCounts) -> None:
         self.steps: deque[dict[str, Any]] = deque(maxlen=STEPS_MAX)
         self._counts = counts
         self._last: _CounterReading | None = None
         self._causes: deque[dict[str, int]] = deque(maxlen=MINUTE_STEPS)
-        """The misses by cause when each of the last steps began."""
+        """The misses by cause when each of the last samples began."""
 
     def recent_causes(self) -> dict[str, int]:
         """Return the misses of the last minute by cause."""
@@ -52,11 +52,11 @@ class LoadHistory:
         return {cause: count - before.get(cause, 0) for cause, count in self._counts.by_cause().items()}
 
     def recent(self) -> list[dict[str, Any]]:
-        """Return the last few steps."""
+        """Return the last few samples."""
         return list(self.steps)[-RECENT_STEPS:]
 
     def compact(self) -> None:
-        """Move the steps together. Each was made while another arena was being filled, and would pin it."""
+        """Reallocate the samples for active defragmentation. Each was made in a different arena, and would pin it."""
         text = json.dumps([[*self.steps], [*self._causes]])
         self.steps.clear()
         self._causes.clear()
@@ -73,7 +73,7 @@ class LoadHistory:
             await asyncio.sleep(seconds_to_next_step(moment))
 
     def sample(self, store: Store, now: Instant) -> None:
-        """End a step, and begin the next. A step lasts longer than `STEP_S` if the event loop was blocked."""
+        """End a sample, and begin the next. A sample covers more than `STEP_S` if the event loop was blocked."""
         counts, last = self._counts, self._last
         reading = _CounterReading(
             now.monotonic_s, counts.hits, counts.misses, store.evictions, Counter(counts.by_duration())
@@ -98,6 +98,6 @@ class LoadHistory:
 
 
 def seconds_to_next_step(now: Instant) -> float:
-    """Return the time until the next multiple of `STEP_S`. A timer that fires early must not cause a tiny step."""
+    """Return the time until the next multiple of `STEP_S`. A timer that fires early must not cause a tiny sample."""
     left_s = STEP_S - now.unix_ms / 1000 % STEP_S
     return left_s if left_s >= STEP_S / 2 else left_s + STEP_S

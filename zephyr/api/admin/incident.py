@@ -1,10 +1,11 @@
-"""The latest incident that a node has witnessed, read from its timeline, as a field of `/info`.
+"""Reconstructs the latest incident from a node's timeline, as a field of `/info`.
 
-An incident is the death of members, or else an outage of etcd. Deaths belong together until each of the dead is back,
-or out of a settled ring. Every node tells its own, so `/debug` has the story even at a node that has just started.
+An incident is the death of one or more members, or else an outage of etcd. Deaths belong to one incident until each
+dead member is back, or out of a settled ring. Every node reports what it observed, so `/debug` can describe the
+incident even at a node that has just started.
 
-Nobody sees a death itself. Times count from its *first sign* here: the end of a connection, or a suspicion. A time that
-the timeline does not hold is null. The module is pure.
+The moment of a death cannot be observed. Durations count from the first sign of it at this node: a closed connection,
+or a suspicion. A time that the timeline does not hold is null. The module is pure.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ SIGNS_APART_MAX_MS = 2000
 """An exit is suspected soon after its connection ends. A connection that ended earlier had another cause."""
 
 Kind: TypeAlias = Literal["exit", "silence", "restart", "etcd"]
-"""`restart` is an exit whose successor came before gossip's verdict."""
+"""`restart` means that a member's next generation appeared before gossip had declared the old one dead."""
 
 
 @dataclass
 class _Incident:
-    """Of several members, each duration is the longest."""
+    """The field `incident` of `/info`. If several members died, each duration is the longest among them."""
 
     kind: Kind | None = None
     members: list[NodeId] = field(default_factory=list)
@@ -34,14 +35,14 @@ class _Incident:
     etcd_s: float | None = None
     back_s: float | None = None
     healed_s: float | None = None
-    """Until the ring had settled without the dead. One that returns to its place fetches its slots unseen."""
+    """Time until the ring had settled without the dead members. A returning member's catch-up is not observed."""
     owners_left: int | None = None
     """The size of that ring."""
 
 
 @dataclass
 class _MemberTimes:
-    """The Unix ms at which this node saw what became of one member."""
+    """When this node observed each stage of one member's failure, in Unix ms."""
 
     disconnected: int | None = None
     suspected: int | None = None
@@ -51,14 +52,14 @@ class _MemberTimes:
     kind: Kind = "silence"
 
     def first(self) -> int:
-        accused = self.suspected or self.declared or 0
-        if self.disconnected and 0 <= accused - self.disconnected <= SIGNS_APART_MAX_MS:
+        suspected = self.suspected or self.declared or 0
+        if self.disconnected and 0 <= suspected - self.disconnected <= SIGNS_APART_MAX_MS:
             return self.disconnected
-        return accused
+        return suspected
 
 
 def latest_incident(timeline: Iterable[TimelineEntry]) -> dict[str, Any]:
-    """Return the field. Its `kind` is null if there was none."""
+    """Return the field `incident`. Its `kind` is null if there was no incident."""
     reader = _TimelineReader()
     for entry in timeline:
         reader.read(entry)
@@ -66,9 +67,11 @@ def latest_incident(timeline: Iterable[TimelineEntry]) -> dict[str, Any]:
 
 
 class _TimelineReader:
+    """Replays timeline entries in order, and keeps track of the latest incident."""
+
     def __init__(self) -> None:
         self._signs: dict[NodeId, _MemberTimes] = {}
-        """Since each member was last known to be well."""
+        """The signs of failure since each member was last known to be healthy."""
         self._dead: dict[NodeId, _MemberTimes] = {}
         self._ended_unix_ms: int | None = None
         """When the last of `_dead` was back or replaced."""
@@ -95,7 +98,7 @@ class _TimelineReader:
             return self._outage
         dead = self._dead.values()
         firsts, kinds = [signs.first() for signs in dead], {signs.kind for signs in dead}
-        # A verdict without an earlier sign does not tell how long anything took.
+        # A declared death without an earlier sign does not tell how long anything took.
         starts = [None if signs.first() == signs.declared else signs.first() for signs in dead]
         return _Incident(
             kind="silence" if "silence" in kinds else "exit" if "exit" in kinds else "restart",

@@ -16,11 +16,11 @@ CONCLUSIONS = (
     ("flushed", 0.5, "keys under a flush"),
     ("unknown", 0.5, "keys that were never written, lost with their nodes, or gone too long to tell"),
 )
-"""(cause, least share of the misses, words). The first that applies is drawn."""
+"""(cause, minimum share of the misses, text). The first row that applies is used."""
 
 
 def misses_summary(infos: Iterable[Mapping[str, Any] | None]) -> dict[str, Any]:
-    """Add up the `/info` of the nodes: the last minute, or all since their starts if it has too few misses."""
+    """Add up the `/info` of the nodes: the misses of the last minute, or all since startup if those are too few."""
     known = [info for info in infos if info]
     recent, ever = _total(known, "miss_causes_recent"), _total(known, "miss_causes")
     is_recent = sum(recent.values()) >= MISSES_MIN
@@ -36,8 +36,8 @@ def _total(infos: list[Mapping[str, Any]], field: str) -> dict[str, int]:
 def _conclusion(causes: dict[str, int]) -> tuple[str, str]:
     """Return the cause that matters and a sentence about it, or empty strings."""
     total = sum(causes.values())
-    for cause, share_min, words in CONCLUSIONS:
+    for cause, share_min, text in CONCLUSIONS:
         if total >= MISSES_MIN and causes[cause] >= share_min * total:
             percent = min(int(100 * causes[cause] / total + 0.5), 99 + (causes[cause] == total))  # As the page rounds.
-            return cause, f"{percent} % of the misses are of {words}"
+            return cause, f"{percent} % of the misses are of {text}"
     return "", ""

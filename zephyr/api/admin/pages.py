@@ -1,7 +1,7 @@
-"""Pages: all paths of a node except requests for keys. This is an ordinary aiohttp application.
+"""The admin endpoints: all HTTP routes of a node except requests for keys. This is an ordinary aiohttp application.
 
-Its client is a `AdminTransport` (`zephyr.api.http.page`). Like a proxy, a page stands between this application and the
-client's connection.
+The application has no socket. An `AdminTransport` (`zephyr.api.http.page`) relays each request between the client's
+connection and aiohttp, like a proxy.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ from zephyr.text.readers import parse_boolean, split_list
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 STOP_LOOK_S = 0.02
-"""Interval at which a request for a full stop looks at the ring record."""
+"""Interval at which a request for a full stop polls the ring record."""
 _EVENT_STREAM = {
     "Content-Type": "text/event-stream",
     "Cache-Control": "no-store",
@@ -83,7 +83,7 @@ _EVENT_STREAM = {
 
 @dataclass(eq=False)
 class AdminEndpoints:
-    """The pages of one node."""
+    """Routes, authorizes and handles the requests to a node's admin endpoints."""
 
     settings: Settings
     backend: Backend
@@ -103,10 +103,10 @@ class AdminEndpoints:
     notices: list[Callable[[], list[str]]] = field(default_factory=list)
     """Functions of the adapters that return what an operator should know about this node."""
     problems: list[Callable[[], list[str]]] = field(default_factory=list)
-    """The same for what makes the cluster unhealthy."""
+    """Like `notices`, for conditions that make the cluster unhealthy."""
     disk: Disk | None = None
     streams: dict[AdminTransport, asyncio.Event] = field(default_factory=dict)
-    """The endless answers in progress. Each has an event that wakes it."""
+    """The open event streams, each with the event that wakes it."""
 
     def __post_init__(self) -> None:
         self._started = self.now()
@@ -115,7 +115,7 @@ class AdminEndpoints:
         self.history = LoadHistory(self.metrics.requests)
         self._copies = ReplicaCounter(self.served_node)
         self._reservations: DiskReservations | None = None
-        self._stop_turn = asyncio.Lock()
+        self._stop_lock = asyncio.Lock()
         browser = KeyBrowser(self.backend, self.now, self.served_node)
         self.application = web.Application(middlewares=[self._answer])
         self.application.on_response_prepare.append(_hide_server)
@@ -161,11 +161,11 @@ class AdminEndpoints:
         )
 
     async def start(self) -> None:
-        """Start to answer requests."""
+        """Start serving requests."""
         await self._runner.setup()
 
     async def close(self) -> None:
-        """Stop to answer requests."""
+        """Stop serving requests."""
         await self.gatherer.close()
         if self._reservations is not None:
             await self._reservations.close()
@@ -177,22 +177,22 @@ class AdminEndpoints:
         return self._runner.server()
 
     def end_streams(self) -> None:
-        """End all endless answers."""
+        """End all event streams."""
         self.is_draining = True
         self.happened()
 
     def happened(self) -> None:
         """Wake the streams, because the node's timeline or view has changed."""
-        for news in self.streams.values():
-            news.set()
+        for wakeup in self.streams.values():
+            wakeup.set()
 
-    # --- all answers --------------------------------------------------------------------------------
+    # --- all responses------------------------------------------------------------------------------
 
     @web.middleware
     async def _answer(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        """Answer errors as problems of the contract, and count the answer."""
+        """Authorize a request, turn errors into problem details, and count the response."""
         began_s = monotonic_s()
         resource = request.match_info.route.resource
         try:
@@ -221,7 +221,7 @@ class AdminEndpoints:
         return response
 
     def _misdirected(self, request: web.Request, refused: RefusedError) -> web.Response:
-        """Refuse a wrong path or method. Unlike the errors of pages, that may be an application's trouble."""
+        """Refuse a wrong path or method. This enters the error statistics, because an application may have sent it."""
         response = self.answers.refusal(refused)
         address = _caller(request).address
         count_problems(self.metrics.requests.error_stats, address, f"{request.method} {OTHER_PATH}", response)
@@ -248,7 +248,7 @@ class AdminEndpoints:
         return response
 
     async def _alive(self, _request: web.Request) -> web.Response:
-        """Answer without conditions. The answer shows that the event loop works."""
+        """Serve the liveness probe. It always succeeds, which shows that the event loop works."""
         return self._page(b"ok\n", b"text/plain; charset=utf-8")
 
     async def _ready(self, _request: web.Request) -> web.Response:
@@ -285,17 +285,17 @@ class AdminEndpoints:
         return self._page(document, b"application/json")
 
     async def _cluster_certificate(self, request: web.Request) -> web.Response:
-        """Answer with the accuser's own report if it is available, otherwise like `_certificate`."""
+        """Serve the accuser's own death certificate if it is available, and otherwise fall back on `_certificate`."""
         node, node_id = self.served_node(), _named(request)
         held = node.death_certificate(node_id)
         if isinstance(held, ReportedDeath) and (
-            told := await self.gatherer.certificate(node.view, held.accuser, node_id)
+            original := await self.gatherer.certificate(node.view, held.accuser, node_id)
         ):
-            return self._json(told)
+            return self._json(original)
         return await self._certificate(request)
 
     def use_peer_links(self, send: Callable[[SendPeer], None]) -> None:
-        """Exchange status pages with other members over the peer links."""
+        """Exchange status documents with other members over the peer links."""
         self.gatherer.links = PeerPages(self.served_node(), send, self._page_for_peer)
         if self.disk is not None:
             self._reservations = DiskReservations(self.served_node(), self.disk, self.gatherer.links)
@@ -358,7 +358,7 @@ class AdminEndpoints:
         if raw_key is not None:
             key = checked_key(raw_key)
             return self._json({**debug.ring_key_page(node, key), "explain": EXPLAIN_PREFIX + key_text(key)})
-        while not node.ring.fill():  # noqa: ASYNC110  # it works and waits for nothing: slice by slice: filling it at once would stall the loop
+        while not node.ring.fill():  # noqa: ASYNC110  # not polling: filling at once would stall the loop
             await asyncio.sleep(0)
         return self._json(debug.ring_page(node))
 
@@ -385,7 +385,7 @@ class AdminEndpoints:
                 errors.BAD_PARAMETER, f"a ring has 1 to {MEMBERS_MAX} members; this one would have {len(members)}"
             )
         plan = RebalancePlan(node.ring, members)
-        while (moves := plan.step()) is None:  # noqa: ASYNC110  # it works and waits for nothing, as in `_ring`
+        while (moves := plan.step()) is None:  # noqa: ASYNC110  # not polling but time slices, as in `_ring`
             await asyncio.sleep(0)
         return self._json(debug.plan_page(node.status(self.now()), moves))
 
@@ -429,32 +429,32 @@ class AdminEndpoints:
         response = web.StreamResponse(headers=_EVENT_STREAM)
         if request.method == "HEAD":
             return response
-        follower = EventStreamCursor(node, parse_event_id(request.headers.get("Last-Event-ID")))
+        cursor = EventStreamCursor(node, parse_event_id(request.headers.get("Last-Event-ID")))
         page = cast("AdminTransport", request.transport)
         page.header = CLOSE
-        news = self.streams[page] = asyncio.Event()
-        page.on_half_close = news.set
+        wakeup = self.streams[page] = asyncio.Event()
+        page.on_half_close = wakeup.set
         try:
             await response.prepare(request)
-            while (piece := follower.take()) or not (self.is_draining or page.connection.is_half_closed):
+            while (piece := cursor.take()) or not (self.is_draining or page.connection.is_half_closed):
                 if not page.connection.caller.token.role:  # It was revoked.
                     break
-                await response.write(piece or await self._next(news))
+                await response.write(piece or await self._next(wakeup))
         finally:
             del self.streams[page]
         return response
 
-    async def _next(self, news: asyncio.Event) -> bytes:
+    async def _next(self, wakeup: asyncio.Event) -> bytes:
         """Wait for an event. Return the heartbeat to send if there is none for some time."""
-        news.clear()
+        wakeup.clear()
         try:
             async with asyncio.timeout(self.limits.stream_idle_s):
-                await news.wait()
+                await wakeup.wait()
         except TimeoutError:
             return HEARTBEAT
         return b""
 
-    # --- operators' requests ------------------------------------------------------------------------
+    # --- admin commands -----------------------------------------------------------------------------
 
     async def _evict(self, request: web.Request) -> web.Response:
         node_id, node = _named(request), self.served_node()
@@ -466,7 +466,7 @@ class AdminEndpoints:
         return self._json({"member": node_id, "proposed": True}, 202)
 
     async def _drain(self, request: web.Request) -> web.Response:
-        """Propose to drain a member, or to end that, unless the ring's record already says so."""
+        """Propose to drain a member, or to undo that, unless the ring record already says so."""
         is_drained, node_id, node = request.method == "POST", _named(request), self.served_node()
         drained = node.record.admin_commands.drained if node.record is not None else ()
         if node_id not in drained and (not is_drained or all(row.member.id != node_id for row in node.view.members)):
@@ -480,7 +480,7 @@ class AdminEndpoints:
         return self._json({"member": node_id, "drained": is_drained, "proposed": is_new}, 202)
 
     async def _stop(self, request: web.Request) -> web.Response:
-        """Answer only when the ring record has the full stop, because soon afterwards no node is left to ask."""
+        """Respond only once the ring record has the full stop, because soon afterwards no node is left to ask."""
         if unknown := sorted(set(request.query) - {"hold", "force"}):
             raise RefusedError(errors.BAD_PARAMETER, f"{unknown[0][:64]!a} is no parameter; there are hold and force")
         hold, force = (
@@ -488,7 +488,7 @@ class AdminEndpoints:
             for name in ("hold", "force")
         )
         node = self.served_node()
-        async with self._stop_turn:  # A refusal must not release the room of another request.
+        async with self._stop_lock:  # A refusal must not release the reservation of another request.
             warnings = await self._prepare_stop(node, force=force)
             self.dispatch(StopRequested(hold, force))
             until_s = monotonic_s() + ORDER_KEPT_S
@@ -500,21 +500,23 @@ class AdminEndpoints:
         return self._json({"members": list(absence.ids), "hold": absence.hold, "warnings": warnings}, 202)
 
     async def _prepare_stop(self, node: Node, *, force: bool) -> list[str]:
-        """Have all members reserve their room. Return what may cost data all the same. Raises `RefusedError`."""
+        """Have all members reserve disk space. Return warnings of possible data loss. Raises `RefusedError`."""
         if objection := node.stop_objection(force=True):
             raise RefusedError(errors.CANNOT_STOP, objection)
         reservations = self._reservations
         members = [] if reservations is None else reservations.members()
         outcomes = {} if reservations is None else await reservations.reserve_at(members)
-        obstacles = [f"{name} cannot save: {said.obstacle}" for name, said in outcomes.items() if said.obstacle]
+        obstacles = [f"{name} cannot save: {result.obstacle}" for name, result in outcomes.items() if result.obstacle]
         objection = node.stop_objection(force=True)
         if not objection and not obstacles and (unsaved := node.stop_objection()):
-            obstacles.append(unsaved)  # Of a release that cannot say so itself.
+            obstacles.append(unsaved)  # For a member whose release cannot report this itself.
         if objection or (obstacles and not force):
             if reservations is not None:
                 await reservations.release_at(members)
             raise RefusedError(errors.CANNOT_STOP, objection or f"{'; '.join(obstacles)}; --force stops all the same")
-        return obstacles + [f"{name} may lack room: {said.doubt}" for name, said in outcomes.items() if said.doubt]
+        return obstacles + [
+            f"{name} may lack room: {result.doubt}" for name, result in outcomes.items() if result.doubt
+        ]
 
     async def _upgrade(self, _request: web.Request) -> web.Response:
         return self._json(debug.upgrade_page(self.served_node().status(self.now()).upgrade))

@@ -1,6 +1,6 @@
-"""Sentences for health about the alerts that count requests or events. `zephyr.telemetry.causes` has those on states.
+"""Health notices for the alerts on counts of requests or events. `zephyr.telemetry.causes` covers alerts on states.
 
-The limits are those of deploy/monitoring/rules.yml. The module is pure.
+The thresholds are those of deploy/monitoring/rules.yml. The module is pure.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ def of_load(steps: Iterable[dict[str, Any]], items: int) -> Iterator[str]:
 
 
 def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:
-    """Yield what a node has seen too often of the others. The troubled member may not answer, or may have forgotten."""
-    suspicions, lives = Counter[str](), Counter[str]()
+    """Name members that are often suspected or restart often. They may be unable to report that themselves."""
+    suspicions, restarts = Counter[str](), Counter[str]()
     for entry in timeline:
         age_ms = unix_ms - entry.at_unix_ms
         if entry.kind == "member-suspected" and age_ms < 1_800_000:
             suspicions[entry.member] += 1
         elif (entry.kind, entry.detail) == ("member-alive", "restarted") and age_ms < 3_600_000:
-            lives[entry.member] += 1
+            restarts[entry.member] += 1
     for member in (member for member, count in suspicions.items() if count > SUSPICIONS):
         yield f"saw {member} suspected more than {SUSPICIONS} times in the last 30 minutes"
-    for member in (member for member, count in lives.items() if count > RESTARTS):
+    for member in (member for member, count in restarts.items() if count > RESTARTS):
         yield f"saw {member} restart, or return from a long pause, more than {RESTARTS} times in the last hour"

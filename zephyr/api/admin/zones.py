@@ -1,9 +1,9 @@
 """An estimate of how far uneven zones skew the members' shares of the keys. The module is pure.
 
-The ring's table has the exact shares, but takes long to fill, and does not show how much of a skew is due to zones.
-The estimate takes a slot's walk (`zephyr.ring.ring`) for a Poisson process: within a distance `d`, it meets a member or
-a zone of weight `w` with the probability `1 - exp(-w * d)`. `d` is the distance that yields `replicas` owners on
-average.
+The ring's table has the exact shares, but takes long to fill, and does not show how much of a skew is due to zones. The
+estimate models a slot's walk along the ring (`zephyr.ring.ring`) as a Poisson process: within a distance `d`, the walk
+meets a member or a zone of weight `w` with the probability `1 - exp(-w * d)`. `d` is the distance that yields
+`replicas` owners on average.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class OverloadedZone(NamedTuple):
     ids: list[NodeId]
     share: float
     even_share: float
-    """Its share without zones."""
+    """That member's share if there were no zones."""
 
 
 @functools.lru_cache(maxsize=1)
