@@ -1,6 +1,17 @@
-"""The command line of `zephyr`.
+"""The command line of `zephyr`, built on click.
 
-`main` runs a command and turns its result into an exit code. Data goes to stdout, and each error is one line on stderr.
+Start with `main`, which runs a command and turns its result into an exit code. Data goes to stdout, and each error is
+one line on stderr. The end of this file registers the commands. Most modules are named after their command, except:
+
+    values, keys, key_arguments, databases      commands on keys, and how keys are printed and parsed
+    operators                                   `views`, `events`, `certificate`, `evict` and `drain`
+    faults, obsolete                            `chaos run` and `chaos list`; `views release`
+    settings, settings_file, environment        the sources of a node's settings
+    service_links                               variables of Kubernetes and Docker that only look like settings
+    setting_warnings, redis_config_hints        advice on likely mistakes in settings
+    client, local_node, urls                    requests to nodes
+    group, setting_groups                       the layout of `--help`
+    options, lists, output                      option types, tables and exit codes
 """
 
 from __future__ import annotations
@@ -83,11 +94,11 @@ def _replace_closed_streams() -> None:
     """Open unusable files in place of closed standard streams.
 
     A command then fails if it needs such a stream. Otherwise, its output would be lost without an error, and a socket
-    could get the number of the stream.
+    could get the stream's file descriptor.
     """
     for name, mode in (("stdin", "w"), ("stdout", "r"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            setattr(sys, name, Path(os.devnull).open(mode))  # noqa: SIM115  # it stays open until the process ends
+            setattr(sys, name, Path(os.devnull).open(mode))  # noqa: SIM115  # it stays open until the process exits
 
 
 def _drop_output() -> None:

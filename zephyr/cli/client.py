@@ -1,4 +1,4 @@
-"""What connects commands to `zephyr.client`: their common options, and the exit codes of its errors."""
+"""Connects commands to `zephyr.client`: their common options, their requests, and the exit codes of client errors."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ TLS_HINTS = {
     "CERTIFICATE_VERIFY_FAILED": "; see --ca",
     **dict.fromkeys(("WRONG_VERSION_NUMBER", "record layer failure"), "; if the node has no --tls-cert, try http://"),
 }
-"""Advice by the words in OpenSSL's error."""
+"""Advice by a substring of OpenSSL's error."""
 DURATION_MAX_S = 3600.0
 """Longest duration that an option accepts."""
 SILENCE_MAX_S = 45.0
@@ -102,13 +102,13 @@ def client_options(command: Command) -> Command:
 
 @contextlib.contextmanager
 def exit_codes() -> Iterator[None]:
-    """Turn the client's errors into CommandError."""
+    """Turn the client's errors into CliError."""
     try:
         yield
     except ValueError as error:
         raise CliError(str(error), EXIT_USAGE) from None
     except UnreachableError as error:
-        hint = next((advice for words, advice in TLS_HINTS.items() if words in str(error)), "")
+        hint = next((advice for fragment, advice in TLS_HINTS.items() if fragment in str(error)), "")
         raise CliError(f"{error}{hint}", EXIT_UNREACHABLE) from None
     except ClientError as error:
         if error.status is None and isinstance(error, UnavailableError | OutcomeUnknownError):
@@ -145,7 +145,7 @@ def ask(
     headers: Mapping[str, str] | None = None,
     accepts: Callable[[Response], bool] = lambda _refusal: False,
 ) -> Response:
-    """Return a node's successful response, or a refusal that the caller `accepts`. Raises CommandError."""
+    """Return a node's successful response, or a refusal that the caller `accepts`. Raises CliError."""
     with exit_codes():
         client = connect(urls, timeout_s)
         response = client.request(method, path, body, headers)
@@ -173,7 +173,7 @@ def member_urls(address: str, named_in: Response) -> list[str]:
 def follow(urls: Sequence[str], timeout_s: float, path: str, last_id: int) -> Iterator[tuple[str, Any]]:
     """Yield the Server-Sent Events of the first node that responds as (kind, data), starting after `last_id`.
 
-    The stream has no end. Raises CommandError with exit code 2 when the node cannot be reached or has gone.
+    The stream has no end. Raises CliError with exit code 2 when the node cannot be reached or has gone.
     """
     headers, kind = {"Accept": "text/event-stream", "Last-Event-ID": str(last_id)}, ""
     try:
@@ -195,7 +195,7 @@ def follow(urls: Sequence[str], timeout_s: float, path: str, last_id: int) -> It
 
 
 def quoted(key: bytes) -> str:
-    """Return a key, percent-encoded for a path. Raises CommandError for an empty one."""
+    """Return a key, percent-encoded for a path. Raises CliError for an empty one."""
     if not key:
         raise CliError("the key is empty; it needs at least one byte", EXIT_USAGE)
     return quote(key, safe="")
@@ -207,7 +207,7 @@ def query_of(pairs: Iterable[tuple[str, str | int | None]]) -> str:
 
 
 def document_of(answer: Response, *names: str) -> dict[str, Any]:
-    """Parse the JSON object of an answer, which must have these names. Raises CommandError."""
+    """Parse the JSON object of a response, which must have these names. Raises CliError."""
     try:
         document = json.loads(answer.body)
     except ValueError:

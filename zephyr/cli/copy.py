@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 RETRIES = 30
 WAIT_MAX_S = 60.0
-"""A copy outlasts a ring change or an overload in either cluster."""
+"""Long enough for a copy to outlast a ring change or an overload in either cluster."""
 PROGRESS_LINE_S = 10.0
 """Interval of progress lines when stderr is not a terminal."""
 

@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from zephyr.client.copy.values import ListedKey
 
 KEYS_SHOWN = 20
-"""For each kind of difference, and each reason."""
+"""Limit of the keys that are named for each kind of difference, and for each reason."""
 KEPT_KEYS_SHOWN = 5
 REASONS_MAX = 30
 """Keys with further reasons are counted together."""
 OTHER_REASONS = "other reasons"
 LONG_KEY_BYTES_SHOWN = 64
-"""The start of a key that is longer than any of ours."""
+"""How much is shown of a key that exceeds `KEY_BYTES_MAX`."""
 
 Result = TypeVar("Result")
 
@@ -76,7 +76,7 @@ def _keys(count: int) -> str:
 
 
 class KeysReport(ABC, Generic[Result]):
-    """The results so far."""
+    """Accumulates the results for single keys, and prints them as progress and as a final report."""
 
     def __init__(self, *counted: str) -> None:
         self.counts = dict.fromkeys(counted, 0)
@@ -101,11 +101,11 @@ class KeysReport(ABC, Generic[Result]):
 
     @abstractmethod
     def show(self, *, is_json: bool) -> None:
-        """Print all of it."""
+        """Print the final report."""
 
 
 class CopyReport(KeysReport["KeyResult"]):
-    """Of a copy."""
+    """The report of a copy: how many keys were copied, kept, skipped or refused."""
 
     def __init__(self) -> None:
         super().__init__("copied", "kept", "gone", "failed", "skipped", "bytes")
@@ -115,7 +115,7 @@ class CopyReport(KeysReport["KeyResult"]):
 
     @property
     def is_clean(self) -> bool:
-        """Keeping a key is no fault: clients may have moved to the target already."""
+        """Whether no key failed or was skipped. A kept key is fine: clients may already write to the target."""
         return not self.counts["failed"] and not self._skipped
 
     def add(self, result: KeyResult) -> None:
@@ -140,7 +140,7 @@ class CopyReport(KeysReport["KeyResult"]):
         return (f"{text}, {{skipped:,}} skipped" if self._skipped else text).format_map(self.counts)
 
     def show(self, *, is_json: bool) -> None:
-        """Print all of it."""
+        """Print the final report."""
         for reason, count in self._skipped.items():
             print_message(f"skipped {_keys(count)}: {reason}")
         different, unchecked = self._kept.counts["value"], self._kept.counts["unchecked"]
@@ -159,7 +159,7 @@ class CopyReport(KeysReport["KeyResult"]):
 
 
 class DryRunReport(KeysReport["KeyResult"]):
-    """Of `--dry-run`."""
+    """The report of `--dry-run`: the keys and commands that the target does not support."""
 
     def __init__(self, commands: list[CommandResult], why_unchecked: str = "") -> None:
         """`why_unchecked` says why there are no `commands`."""
@@ -186,7 +186,7 @@ class DryRunReport(KeysReport["KeyResult"]):
         return f"{keys}; commands: {'not checked' if self._why_unchecked else commands}"
 
     def show(self, *, is_json: bool) -> None:
-        """Print all of it."""
+        """Print the final report."""
         if self._why_unchecked:
             print_message(f"commands were not checked: {self._why_unchecked}")
         groups = self._unsupported
@@ -219,7 +219,7 @@ def _typed(command: str) -> str:
 
 
 class VerifyReport(KeysReport["KeyComparison"]):
-    """Of `--verify`."""
+    """The report of `--verify`: the keys that differ between source and target."""
 
     def __init__(self) -> None:
         super().__init__("equal", "missing", "extra", "value", "expiry", "unchecked")
@@ -246,7 +246,7 @@ class VerifyReport(KeysReport["KeyComparison"]):
         return (f"{text}, {{unchecked:,}} not compared" if self.counts["unchecked"] else text).format_map(self.counts)
 
     def show(self, *, is_json: bool) -> None:
-        """Print all of it."""
+        """Print the final report."""
         rows = self._differences.rows()
         if is_json:
             differences = [

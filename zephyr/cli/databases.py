@@ -1,6 +1,7 @@
-"""Hints for a user who misses a key because it is in another Redis database.
+"""Advice for a user who cannot find a key because it is in another Redis database.
 
-Only `explain` looks there. It asks all members once for each database, which is too much for every miss of `get`.
+Only `explain` searches the other databases. It asks all members once for each database, which is too much for every
+miss of `get`.
 """
 
 from __future__ import annotations
@@ -36,8 +37,8 @@ def hint_at_other_databases(key: bytes, explained: Mapping[str, Any], urls: Sequ
     deadline_s, found, database = monotonic_s() + SEARCH_MAX_S, [], 1
     while database < DATABASES and monotonic_s() < deadline_s:
         try:
-            answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}?database={database}")
-            if _has_value(document_of(answer, "replicas")):
+            response = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}?database={database}")
+            if _has_value(document_of(response, "replicas")):
                 found.append(database)
         except CliError:
             break

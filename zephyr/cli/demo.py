@@ -63,7 +63,7 @@ def demo(
     from zephyr.local import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
 
     folder = state_dir and parse_setting("state_dir", state_dir)
-    print_warnings([f"--state-dir: {doubt}" for doubt in setting_warnings("state_dir", state_dir, folder)])
+    print_warnings([f"--state-dir: {warning}" for warning in setting_warnings("state_dir", state_dir, folder)])
     plan = demonstration.DemoOptions(
         nodes=nodes, base_port=base_port, cluster=parse_setting("cluster", cluster), with_etcd=not no_etcd,
         run_for_s=run_for_s, seed=seed, tour=once or not sys.stdout.isatty(),

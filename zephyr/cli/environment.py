@@ -14,17 +14,17 @@ from zephyr.config import SPECS, environment_variable
 from zephyr.text.readers import VALUE_CHARACTERS_MAX, unquoted
 
 NAMES = (*SPECS, "config", "url", "token", "ca", "from_token")
-"""All that the commands read from `ZEPHYR_` variables."""
+"""The names that commands read from `ZEPHYR_` variables."""
 _NAMES_ELSEWHERE = {
     "name": "id", "node_name": "id", "port": "http", "listen": "http", "bind": "host", "seeds": "join", "peers": "join",
     "replication_factor": "replicas", "workers": "processes", "max_connections": "connections_max",
     "password": "tokens", "redis_password": "tokens",
 }  # fmt: skip
-"""Our names by those that other servers use."""
+"""Maps the names that other servers use to our settings."""
 
 
 class VariableOption(click.Option):
-    """An option whose variable counts as unset if it is a service's, or has only quotes or a carriage return."""
+    """An option whose variable counts as unset if it is a service link, or has only quotes or a carriage return."""
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         """Return the variable's text, or None."""

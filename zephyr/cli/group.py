@@ -1,4 +1,4 @@
-"""The group of all commands: how it lists them, and what it says to a name from another program."""
+"""The root command: how its help lists the commands, and what it suggests for another tool's command name."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ NAMES_ELSEWHERE = {
     "flushdb": "flush", "flushall": "flush", "status": "health", "info": "health", "ping": "health",
     "nodes": "members", "start": "node", "serve": "node", "server": "node",
 }  # fmt: skip
-"""Our commands by the names that redis-cli and other tools have for them."""
+"""Maps the command names of redis-cli and other tools to ours."""
 _GROUPS = {
     "Everyday commands": ("demo", "node", "get", "put", "del", "health", "top"),
     "Work with keys": ("incr", "ttl", "scan", "explain", "flush", "copy"),
@@ -25,7 +25,7 @@ class RootCommand(click.Group):
     """The `zephyr` command."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return a command. Raises UsageError for a name that stands for one of ours."""
+        """Return a command. Raises UsageError for another tool's name of one of our commands."""
         command = super().get_command(ctx, cmd_name)
         if command is None and cmd_name.lower() in NAMES_ELSEWHERE and not ctx.resilient_parsing:
             ctx.fail(f"No such command {cmd_name!r}. Did you mean {NAMES_ELSEWHERE[cmd_name.lower()]!r}?")

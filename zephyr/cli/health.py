@@ -51,14 +51,14 @@ def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[st
     named = () if cluster is None or is_whole else ("--cluster", cluster)
     nodes = urls_of(url) if url else settings_here([*flags, *named])
     if ready or not is_whole:
-        answer = ask_nodes(nodes, "/readyz" if ready else "/healthz")
-        click.echo(answer.body.decode(errors="replace").rstrip())
+        response = ask_nodes(nodes, "/readyz" if ready else "/healthz")
+        click.echo(response.body.decode(errors="replace").rstrip())
     if is_whole:
-        _tell_cluster(document_of(ask_nodes(nodes, "/cluster/health"), "healthy", "problems", "ring"))
+        _print_cluster_health(document_of(ask_nodes(nodes, "/cluster/health"), "healthy", "problems", "ring"))
 
 
-def _tell_cluster(document: dict[str, Any]) -> None:
-    """Print each problem, or a summary when there is none. Raises CommandError when the cluster is not healthy."""
+def _print_cluster_health(document: dict[str, Any]) -> None:
+    """Print each problem, or a summary when there is none. Raises CliError when the cluster is not healthy."""
     for problem in document["problems"]:
         click.echo(problem)
     for notice in document.get("notices", ()):
@@ -73,7 +73,7 @@ def _tell_cluster(document: dict[str, Any]) -> None:
 
 
 def ask_nodes(nodes: Sequence[str] | Settings, path: str) -> Response:
-    """Return the response from the first reachable URL, or the local node. Raises CommandError with exit code 1."""
+    """Return the response from the first reachable URL, or the local node. Raises CliError with exit code 1."""
     try:
         if isinstance(nodes, Settings):
             return ask_local_node(nodes, TIMEOUT_S, path)
@@ -94,10 +94,10 @@ def settings_here(flags: Sequence[str]) -> Settings:
 def _flags_of_first_process() -> list[str]:
     """Return the flags of the node that is the first process of this container. Empty for any other process."""
     try:
-        words = FIRST_PROCESS.read_bytes().decode(errors="surrogateescape").split("\0")[:-1]
+        argv = FIRST_PROCESS.read_bytes().decode(errors="surrogateescape").split("\0")[:-1]
     except OSError:
         return []
-    for index, word in enumerate(words[1:], 1):
-        if word == "node" and PurePath(words[index - 1]).name == "zephyr":
-            return words[index + 1 :]
+    for index, argument in enumerate(argv[1:], 1):
+        if argument == "node" and PurePath(argv[index - 1]).name == "zephyr":
+            return argv[index + 1 :]
     return []

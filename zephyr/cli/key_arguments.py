@@ -1,8 +1,9 @@
-"""Which key an argument names.
+"""Decides which key a command-line argument names: the literal text, or its percent-decoded form.
 
-An argument is the bytes of its text. Some texts are also how `zephyr scan` prints another key, as `a%20b` is for `a b`.
-Then the cache decides: the key as typed if it is stored, and else the other one. `--literal` and `--encoded` choose
-without asking. A command that can create a key never leaves the typed one, because that would replace another's value.
+An argument is normally the bytes of its text. But `a%20b` is also how `zephyr scan` prints the key `a b`. Such an
+argument is looked up: the decoded key is used if it is stored and the literal key is not. `--literal` and `--encoded`
+choose without a lookup. A command that can create a key always uses the literal one, because it could otherwise
+overwrite the value of another key.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Lookup(NamedTuple):
     database: int
 
     def is_stored(self, key: bytes) -> bool:
-        """Raises CommandError if the cluster does not say."""
+        """Return whether the key exists. Raises CliError if the lookup fails."""
         if len(key) > KEY_BYTES_MAX:
             return False
         with exit_codes():
@@ -52,7 +53,7 @@ class Deletion(NamedTuple):
 
     key: bytes
     also: bytes | None = None
-    """The argument's other reading. It may look missing, although one owner has not evicted it."""
+    """The other key that the argument may name. A read may miss it although one owner has not evicted it."""
 
 
 def encoding_options(command: Command) -> Command:
@@ -133,7 +134,7 @@ def _named_key(text: str, lookup: Lookup, *, creates: bool) -> bytes:
 
 
 def deletions(texts: Sequence[str], lookup: Lookup) -> list[Deletion]:
-    """Return what the arguments of `del` remove. Only a key that is stored as typed spares the other reading.
+    """Return the keys that `del` removes. An ambiguous argument removes both its keys, unless the literal one exists.
 
     With `a b` and `a%20b` stored, `scan` prints `a%20b` and `a%2520b`. The second accounts for the key `a%20b`,
     so the first means `a b`. The longest text is therefore decided first.

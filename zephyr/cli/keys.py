@@ -1,4 +1,4 @@
-"""Keys on the command line: how commands print them, and how they take them back.
+"""Keys on the command line: how commands print them, and how they parse them.
 
 A printed key is its text, except that it is percent-encoded where a shell, `xargs` or a terminal would change it. In a
 pipe, so is all that a URL path may not contain. `zephyr.cli.key_arguments` decides which key an argument names.
@@ -101,7 +101,7 @@ def deletion_warnings(texts: Sequence[str], *, is_encoded: bool) -> list[str]:
 
 
 def keys_from_stdin(*, is_encoded: bool) -> list[bytes]:
-    """Read one key per line. Raises CommandError."""
+    """Read one key per line. Raises CliError."""
     data = sys.stdin.buffer.read(KEY_LIST_BYTES_MAX + 1)
     try:
         text = decode_text(data, bytes_max=KEY_LIST_BYTES_MAX, errors="surrogateescape")

@@ -17,7 +17,7 @@ TLS_REQUIRED = b"urn:zephyr:problem:tls-required"
 
 
 def ask_local_node(settings: Settings, timeout_s: float, path: str) -> Response:
-    """Return the successful response to a GET. Raises CommandError.
+    """Return the successful response to a GET. Raises CliError.
 
     A probe sends no token and verifies nothing, so that a broken or expired file does not get a working node killed.
     Other requests trust the node's own certificate, whose names rarely include loopback, unless `--ca` is given.

@@ -107,6 +107,6 @@ def _sync_cell(slots_pending: int | None, copied_in_s: float | None) -> str | No
 
 
 def check_agreement(views: Mapping[str, Any]) -> None:
-    """Raise CommandError with exit code 5 when gossip and etcd disagree."""
+    """Raise CliError with exit code 5 when gossip and etcd disagree."""
     if views["disagreements"]:
         raise CliError(f"gossip and etcd disagree about {views['disagreements']} of the members", EXIT_UNHEALTHY)

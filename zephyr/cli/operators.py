@@ -1,4 +1,4 @@
-"""Commands for operators: views, events and death certificates of a node, and orders to evict or drain a member.
+"""Commands for operators: show a node's views, events and death certificates, and evict or drain a member.
 
 Times are UTC in ISO 8601, with milliseconds.
 """
@@ -64,7 +64,7 @@ def views(urls: list[str], timeout_s: float, output: str) -> int:
 
 
 def _summary(document: dict[str, Any]) -> str:
-    """Return a line about the ring, the witnesses that confirm it, and the state of etcd."""
+    """Return a line about the ring, the membership sources that confirm it, and the state of etcd."""
     ring, etcd = document["ring"], document["etcd"]
     reason = f" ({etcd['reason']})" if etcd.get("reason") else ""
     change = f", changed last by {ring['by']}: {ring['why']}" if ring.get("why") else ""
@@ -79,8 +79,8 @@ def _summary(document: dict[str, Any]) -> str:
 @client_options
 def evict(node_id: str, urls: list[str], timeout_s: float, output: str) -> None:
     """Remove a member from the ring, whatever gossip says about it. A live member joins again."""
-    answer = ask(urls, timeout_s, "POST", f"/cluster/evict/{_quoted_id(node_id)}")
-    document = document_of(answer, "member", "proposed")
+    response = ask(urls, timeout_s, "POST", f"/cluster/evict/{_quoted_id(node_id)}")
+    document = document_of(response, "member", "proposed")
     if output == "json":
         print_json(document)
     else:
@@ -93,8 +93,8 @@ def evict(node_id: str, urls: list[str], timeout_s: float, output: str) -> None:
 @client_options
 def drain(*, node_id: str, is_undone: bool, urls: list[str], timeout_s: float, output: str) -> None:
     """Move all data off a member that keeps running. The member still coordinates requests."""
-    answer = ask(urls, timeout_s, "DELETE" if is_undone else "POST", f"/cluster/drain/{_quoted_id(node_id)}")
-    document = document_of(answer, "member", "drained", "proposed")
+    response = ask(urls, timeout_s, "DELETE" if is_undone else "POST", f"/cluster/drain/{_quoted_id(node_id)}")
+    document = document_of(response, "member", "drained", "proposed")
     if output == "json":
         print_json(document)
     elif is_undone:
@@ -180,7 +180,7 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
 
 
 def _explanation(document: dict[str, Any]) -> Iterator[str]:
-    """Describe a certificate in a few lines. A stub, which only names the accuser, has one line."""
+    """Describe a death certificate in a few lines. A stub, which only names the accuser, has one line."""
     declared = f"{document['member']} was declared dead by {document['accuser']}"
     if "suspicion" not in document:
         yield f"{declared}; this node learned it at {moment(document['declared_at_unix_ms'])}"

@@ -16,10 +16,10 @@ else:
 
 
 class AnyCaseChoice(_Choice):
-    """One of some words, in any case."""
+    """A case-insensitive choice."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Return the word. click reports a text that is none of them."""
+        """Return the choice. click reports a text that matches none."""
         with contextlib.suppress(ValueError):
             value = parse_word(value, self.choices)
         return super().convert(value, param, ctx)

@@ -1,4 +1,4 @@
-"""Advice for those who configure a node as they did their Redis: with a redis.conf, or with the variables of its image.
+"""Advice for users who configure a node like Redis: with a redis.conf, or with the variables of a Redis image.
 
 Both hold passwords, so the advice repeats only names from this module.
 """
@@ -37,7 +37,7 @@ _FLAG_VARIABLES = ("REDIS_ARGS", "REDIS_EXTRA_FLAGS", "VALKEY_EXTRA_FLAGS")
 
 
 def redis_conf_advice(source: str) -> str:
-    """Say what replaces the directives of Redis in a text that is no TOML. Return an empty text if it has none."""
+    """Say what replaces the directives of Redis in a text that is not TOML. Return an empty text if it has none."""
     first_lines: dict[str, int] = {}
     for number, line in enumerate(source.lower().split("\n"), 1):
         if (found := _DIRECTIVE.match(line)) and found[1] in EQUIVALENTS:

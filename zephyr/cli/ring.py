@@ -46,8 +46,8 @@ def ring_plan(*, added: int | None, removed: tuple[str, ...], urls: list[str], t
     pairs = [("remove", item) for item in removed] + ([("add", str(added))] if added is not None else [])
     if not pairs:
         raise CliError("set the change to plan: --add NUMBER, --remove ID, or both", EXIT_USAGE)
-    answer = ask(urls, timeout_s, "GET", f"/cluster/plan?{query_of(pairs)}")
-    document = document_of(answer, "node", "gained", "bytes_gained", "members")
+    response = ask(urls, timeout_s, "GET", f"/cluster/plan?{query_of(pairs)}")
+    document = document_of(response, "node", "gained", "bytes_gained", "members")
     if output == "json":
         print_json(document)
         return

@@ -1,4 +1,4 @@
-"""The variables that Kubernetes makes for each service of a namespace, and Docker for each `--link`.
+"""Recognises service links: the variables that Kubernetes sets for each service, and Docker for each `--link`.
 
 For a service called `zephyr-redis-sentinel`, each of these follows `ZEPHYR_REDIS_SENTINEL_`:
 
@@ -6,8 +6,8 @@ For a service called `zephyr-redis-sentinel`, each of these follows `ZEPHYR_REDI
     Kubernetes    SERVICE_HOST=10.96.0.7, SERVICE_PORT=26379, SERVICE_PORT_*
     Docker        NAME=/container/zephyr-redis-sentinel, ENV_*
 
-The first is also a setting, and a user's own value replaces it while its companions stay. So it is the service's only
-if a companion has the same address.
+`ZEPHYR_REDIS_SENTINEL_PORT` is also a setting. A user's own value replaces that variable, while the service's other
+variables stay. So it counts as a service link only if one of those has the same address.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def is_service_link(variable: str) -> bool:
 
 
 def resembles_service_link(variable: str) -> bool:
-    """Tell whether a variable has the form of a service's. That is enough to omit a warning, but not a setting."""
+    """Tell whether a variable looks like a service link. That suffices to omit a warning, not to ignore a setting."""
     prefix, is_copy, _ = variable.partition("_ENV_")
     is_of_docker = _is_link_name(f"{prefix}_NAME" if is_copy else variable)
     return is_of_docker or bool(_address_in(variable) or _COMPANION.search(variable))

@@ -1,4 +1,4 @@
-"""Warnings of settings that are valid, but probably do not mean what their author thinks. Each keeps its meaning.
+"""Warnings about settings that are valid, but probably not what the user meant. A warning never changes the value.
 
 No warning repeats free text, which could be a misplaced secret.
 """
@@ -14,7 +14,7 @@ from zephyr.text.address_settings import REDIS_LISTENERS
 from zephyr.text.readers import TRUE_WORDS
 
 _VARIABLE = re.compile(r"\$[{(]?[A-Za-z_]|^%\w+%")
-"""As shells, Compose, Kubernetes and Windows write one."""
+"""A reference to a variable, in the syntax of shells, Compose, Kubernetes or Windows."""
 _BARE_NUMBER = re.compile(r"""[\s"']*[\d_.]+[\s"']*(?:#.*)?""")
 
 
@@ -29,7 +29,7 @@ def setting_warnings(name: str, text: str, value: Any) -> Iterator[str]:
 
 
 def listener_warnings(values: Mapping[str, Any], settings: Settings) -> list[str]:
-    """Warn of each Redis listener that has only a port, and so has another reach than one that has a host."""
+    """Warn if a Redis listener with a bare port is on loopback while one with a host is not, or the reverse."""
     with_host = [name for name in REDIS_LISTENERS if ":" in values[name]]
     warnings = []
     for name in REDIS_LISTENERS:

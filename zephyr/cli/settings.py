@@ -74,7 +74,7 @@ DEFAULTS_FOUND: dict[str, tuple[Callable[[], str], str]] = {
 def setting_options(command: Command) -> Command:
     """Add an option for each setting to a command, and --config."""
     for name, spec in reversed(SPECS.items()):
-        find_default, told = DEFAULTS_FOUND.get(name, (None, None))
+        find_default, description = DEFAULTS_FOUND.get(name, (None, None))
         option_class = ListOption if spec.kind in LIST_KINDS else VariableOption
         optional_value: dict[str, Any] = {"is_flag": False, "flag_value": "on"} if spec.choices == SWITCH else {}
         command = click.option(
@@ -83,7 +83,7 @@ def setting_options(command: Command) -> Command:
             cls=click.Option if spec.secret else option_class,
             envvar=environment_variable(name),
             default=find_default or format_value(spec, DEFAULTS[name]),
-            show_default=told or not spec.secret,
+            show_default=description or not spec.secret,
             metavar="|".join(spec.choices) or spec.kind.upper(),
             help=spec.help,
             **optional_value,
@@ -149,8 +149,8 @@ def settings_from(context: click.Context) -> Settings:
         values["shutdown_delay"] = values["drain_timeout"] / 2
     warn(context, [_obsolete_warning(context, name) for name in OLD_SETTINGS if context.params[name] is not None])
     for name in SPECS:
-        doubts = setting_warnings(name, context.params[_given_as(context, name)], values[name])
-        warn(context, [f"{_subject(context, name)}: {doubt}" for doubt in doubts])
+        warnings = setting_warnings(name, context.params[_given_as(context, name)], values[name])
+        warn(context, [f"{_subject(context, name)}: {warning}" for warning in warnings])
     if not values["tokens"]:
         warn(context, redis_password_warnings())
     settings = validated(Settings(**values))

@@ -18,8 +18,8 @@ from zephyr.client import Response
 @client_options
 def stop(*, is_held: bool, is_forced: bool, urls: list[str], timeout_s: float, output: str) -> None:
     """Stop the whole cluster. Every member reserves room in its --state-dir, saves its data there, and exits."""
-    answer = _order(urls, timeout_s, ["hold=true"] * is_held + ["force=true"] * is_forced)
-    document = document_of(answer, "members", "hold")
+    response = _request_stop(urls, timeout_s, ["hold=true"] * is_held + ["force=true"] * is_forced)
+    document = document_of(response, "members", "hold")
     if output == "json":
         print_json(document)
     else:
@@ -29,12 +29,12 @@ def stop(*, is_held: bool, is_forced: bool, urls: list[str], timeout_s: float, o
         click.echo(printable(f"stopping {', '.join(document['members'])}: they save their data and {then}"), err=True)
 
 
-def _order(urls: list[str], timeout_s: float, parameters: list[str]) -> Response:
+def _request_stop(urls: list[str], timeout_s: float, parameters: list[str]) -> Response:
     try:
         return ask(urls, timeout_s, "POST", f"/cluster/stop?{'&'.join(parameters)}".removesuffix("?"))
     except CliError as error:
-        if "force=true" in parameters and "'force' is no parameter" in str(error):  # 0.3.0, which checks no room.
-            return _order(urls, timeout_s, parameters[:-1])
+        if "force=true" in parameters and "'force' is no parameter" in str(error):  # 0.3.0, which reserves no space.
+            return _request_stop(urls, timeout_s, parameters[:-1])
         if error.exit_code != EXIT_NOT_FOUND:
             raise
         raise CliError("this node runs a release that cannot save its data: upgrade it", EXIT_ERROR) from None

@@ -1,7 +1,8 @@
-"""`zephyr top`: a live table of all nodes, which keys sort and filter, and of their errors and slow requests.
+"""`zephyr top`: a live table of all nodes, their errors and their slow requests. Keystrokes sort and filter it.
 
 The command asks one node for the state of all nodes (`/debug/cluster`). It computes requests per second and the 99th
-percentile of durations from the difference between two answers. `NodeTable` decides what to show, without any terminal.
+percentile of durations from the difference between two responses. `NodeTable` decides what to show, without any
+terminal.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ from zephyr.cli.top_figures import number, percent, seconds
 from zephyr.text.redact import redact
 
 DATA_OPERATIONS = ("get", "head", "put", "delete", "incr", "patch", "batch", "scan")
-"""Operations that count as requests. Pages do not count, because this command asks for them itself."""
+"""Operations that count as requests. Admin endpoints do not, because this command polls one itself."""
 QUANTILE = 0.99
 HOT_KEYS = 3
 LIST_LINES_MIN = 4
-"""Lines that the errors keep, and the slow requests, however many nodes there are."""
+"""Lines reserved for the errors, and also for the slow requests, however many nodes there are."""
 DEATH_SHOWN_S = 600.0
 """The summary names a dead member for this long. Its row goes as soon as it is out of the ring."""
 KEY_WAIT_S = 0.1
@@ -41,7 +42,7 @@ HELP = "keys: a letter sorts, again reverses; / filters; space pauses; q quits"
 
 
 class NodeRow(NamedTuple):
-    """One node. A value that is not known is None."""
+    """The figures of one node in the table. An unknown value is None."""
 
     node: str
     requests_s: float | None = None
@@ -82,19 +83,19 @@ _BY_KEY = {column.key: field for field, column in COLUMNS.items()}
 
 
 def rows_of(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> list[NodeRow]:
-    """Compare two answers to `/debug/cluster`. Without an earlier one, rows have no rates."""
+    """Compare two responses to `/debug/cluster`. Without an earlier one, rows have no rates."""
     elapsed_s = 0.0 if before is None else (now["now_unix_ms"] - before["now_unix_ms"]) / 1000
-    earlier = {} if before is None else {said["id"]: said for said in before["nodes"] if said.get("info")}
-    return [_row(said, earlier.get(said["id"]), elapsed_s) for said in now["nodes"]]
+    earlier = {} if before is None else {entry["id"]: entry for entry in before["nodes"] if entry.get("info")}
+    return [_row(entry, earlier.get(entry["id"]), elapsed_s) for entry in now["nodes"]]
 
 
-def _row(said: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: float) -> NodeRow:
-    views, info = said["views"], said["info"]
+def _row(entry: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: float) -> NodeRow:
+    views, info = entry["views"], entry["info"]
     if not views or not info:
-        return NodeRow(said["id"], silence=said["reason"] or "no data in the answer")
+        return NodeRow(entry["id"], silence=entry["reason"] or "no data in the answer")
     bytes_max = info["bytes_max"]
     row = NodeRow(
-        said["id"],
+        entry["id"],
         memory_ratio=info["bytes"] / bytes_max if bytes_max and info["bytes"] is not None else None,
         entries=info["items"],
         copies_missing=info["slots_pending"],
@@ -148,9 +149,9 @@ def quantile_s(durations: Mapping[str, float]) -> float | None:
 def hot_keys_of(now: Mapping[str, Any]) -> list[tuple[float, str, str]]:
     """Return (share, key, node) of the hottest keys. Only the owner with the largest share of a key counts."""
     found: dict[str, tuple[float, str, str]] = {}
-    for said in now["nodes"]:
-        for key, share in (said["info"] or {}).get("hot_keys", {}).items():
-            found[key] = max(found.get(key, (0.0, key, "")), (share, key, said["id"]))
+    for entry in now["nodes"]:
+        for key, share in (entry["info"] or {}).get("hot_keys", {}).items():
+            found[key] = max(found.get(key, (0.0, key, "")), (share, key, entry["id"]))
     return sorted(found.values(), reverse=True)[:HOT_KEYS]
 
 
@@ -164,7 +165,7 @@ def _hot_key_text(text: str) -> str:
 
 
 class NodeTable:
-    """Contents of the screen, and the actions of the keys."""
+    """Holds the contents of the screen, and handles keystrokes."""
 
     def __init__(self) -> None:
         self.rows: list[NodeRow] = []
@@ -198,7 +199,7 @@ class NodeTable:
         return key != "q" or self._is_typing
 
     def take(self, now: Mapping[str, Any], before: Mapping[str, Any] | None) -> None:
-        """Replace the contents by a new answer."""
+        """Replace the contents with a new response of `/debug/cluster`."""
         self.rows, self.errors, self.slow = rows_of(now, before), errors_of(now), slow_of(now)
         self.misses = miss_lines(now)
         self.hot_keys = ", ".join(
@@ -207,7 +208,7 @@ class NodeTable:
         answered = [row for row in self.rows if not row.silence]
         requests_s = sum(row.requests_s or 0 for row in answered)
         missing = sum(row.copies_missing or 0 for row in answered)
-        views = next((said["views"] for said in now["nodes"] if said["id"] == now["node"]), None)
+        views = next((entry["views"] for entry in now["nodes"] if entry["id"] == now["node"]), None)
         ring = f"{ring_summary(views['ring'])}; " if views else ""
         not_asked = f", {len(now['not_asked'])} not asked" if now["not_asked"] else ""
         dead = [row["id"] for row in (views or {}).get("members", ()) if _has_died_lately(row["gossip"])]
@@ -315,7 +316,7 @@ def _print(fields: Sequence[str], rows: Sequence[Sequence[Any]], output: str) ->
 
 
 def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interval_s: float) -> None:
-    """Show the table until the user quits. A second thread waits for answers, so that keys act at once."""
+    """Show the table until the user quits. A second thread waits for responses, so that keys act at once."""
     from rich.console import Console, Group  # noqa: PLC0415  # slow, and only needed for a terminal
     from rich.live import Live  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

@@ -1,4 +1,4 @@
-"""What clients experience, for `zephyr top`: the errors and the slow requests of all nodes in `/debug/cluster`."""
+"""Merges the errors and the slow requests of all nodes in `/debug/cluster`, for `zephyr top`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from zephyr.cli.top_figures import number, seconds, size
 
 REASON_WIDTH_MIN = 19
 ERROR_SHOWN_S = 600.0
-"""The screen counts an error that has ended for this long after it last occurred."""
+"""How long after its last occurrence an error is still counted on the screen."""
 
 
 class Errors(NamedTuple):
-    """The requests of one command that ended for one reason. The node, client and detail are those of the last."""
+    """The errors of one command and reason across the cluster. Node, client and detail are those of the latest."""
 
     protocol: str
     command: str
@@ -27,7 +27,7 @@ class Errors(NamedTuple):
     client_name: str
     detail: str
     summary: str
-    """Words for people in place of the reason. It may be empty."""
+    """A description for people, in place of the reason. It may be empty."""
 
 
 class Slow(NamedTuple):
@@ -51,13 +51,13 @@ class Slow(NamedTuple):
     client_name: str
 
 
-def _rows(now: Mapping[str, Any], field: str, shape: type[Errors | Slow]) -> Iterator[dict[str, Any]]:
+def _rows(now: Mapping[str, Any], field: str, row_type: type[Errors | Slow]) -> Iterator[dict[str, Any]]:
     """Yield the rows of all nodes. An older node has none, and any value of a peer may be null."""
-    for said in now["nodes"]:
-        for row in (said["info"] or {}).get(field, ()):
-            known = {**row, "node": said["id"], "total": row["count"], "times": row["count"]}
+    for entry in now["nodes"]:
+        for row in (entry["info"] or {}).get(field, ()):
+            known = {**row, "node": entry["id"], "total": row["count"], "times": row["count"]}
             texts = {"protocol", "command", "reason", "key", "node", "client", "client_name", "detail", "summary"}
-            empty = {name: "" if name in texts else 0 for name in shape._fields}
+            empty = {name: "" if name in texts else 0 for name in row_type._fields}
             yield {name: nothing if known.get(name) is None else known[name] for name, nothing in empty.items()}
 
 
@@ -100,7 +100,7 @@ def error_lines(errors: list[Errors]) -> list[tuple[str, str]]:
 
 
 def slow_lines(slow: list[Slow]) -> list[tuple[str, str]]:
-    """Return the same for slow requests."""
+    """Return a heading and the lines of the slow requests, each with its style."""
     lines = []
     for row in slow:
         parts_s = {"wait": row.wait_s, "run": row.run_s, "reply": row.reply_s}

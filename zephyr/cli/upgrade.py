@@ -12,7 +12,7 @@ from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, 
 from zephyr.system.clock import monotonic_s
 
 FINISH_WAIT_S = 15.0
-"""Longer than a node keeps the order (`zephyr.membership.upgrade.ORDER_S`)."""
+"""Longer than a node keeps the admin command pending (`zephyr.membership.upgrade.ORDER_S`)."""
 POLL_S = 0.1
 
 

@@ -7,7 +7,7 @@ from zephyr.client.urls import split_urls
 
 
 def urls_of(text: str, option: str = "--url") -> list[str]:
-    """Return the URLs to try, in order. A bare host means port 80, then a node's port. Raises CommandError."""
+    """Return the URLs to try, in order. A bare host means port 80, then a node's port. Raises CliError."""
     try:
         urls = split_urls(text, try_port_80=True)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""Commands for values: read, write, delete, count, set a deadline, list keys, remove keys, and explain where a key is.
+"""Commands for values: read, write, delete, increment, set a TTL, list keys, remove keys, and explain where a key is.
 
 `zephyr.cli.keys` says how keys are printed, and `key_arguments` how they are typed. JSON percent-encodes them fully.
 """
@@ -51,7 +51,7 @@ from zephyr.client import Response
 from zephyr.text.readers import NO_TTL_WORDS, is_word
 
 PAGE_KEYS_MAX = 1000
-"""Limit of keys that a node lists in one answer."""
+"""Limit of keys that a node lists in one response."""
 ANSWER_SHARE = 0.9
 """Share of the command's time-out that the node gets, so that the node can still report the result."""
 FLUSH_TIMEOUT_MAX_S = 60.0
@@ -114,9 +114,9 @@ def _conditions(if_match: str | None, if_none_match: str | None) -> dict[str, st
 @client_options
 def get(*, key: bytes, r: str | None, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """Write a value to stdout, byte for byte."""
-    answer = ask(urls, timeout_s, "GET", _path(key, database, r=r))
+    response = ask(urls, timeout_s, "GET", _path(key, database, r=r))
     if output == "table":
-        sys.stdout.buffer.write(answer.body)
+        sys.stdout.buffer.write(response.body)
         sys.stdout.buffer.flush()
         return
     import base64  # noqa: PLC0415
@@ -124,17 +124,17 @@ def get(*, key: bytes, r: str | None, database: int, urls: list[str], timeout_s:
     print_json(
         {
             "key": quoted(key),
-            "value": base64.b64encode(answer.body).decode(),
-            "etag": answer.headers.get("etag"),
-            "content_type": answer.headers.get("content-type"),
-            "expires_s": _expires_s(answer),
+            "value": base64.b64encode(response.body).decode(),
+            "etag": response.headers.get("etag"),
+            "content_type": response.headers.get("content-type"),
+            "expires_s": _expires_s(response),
         }
     )
 
 
-def _expires_s(answer: Response) -> int | None:
-    """Return the whole seconds until a value expires, or None for a value without a deadline."""
-    remaining = answer.headers.get("x-zephyr-ttl")
+def _expires_s(response: Response) -> int | None:
+    """Return the whole seconds until a value expires, or None for a value without a TTL."""
+    remaining = response.headers.get("x-zephyr-ttl")
     return int(remaining) if remaining else None
 
 
@@ -167,13 +167,13 @@ def put(
     headers = {
         "Content-Type": (content_type or "application/octet-stream").strip(), **_conditions(if_match, if_none_match),
     }  # fmt: skip
-    answer = ask(urls, timeout_s, "PUT", path, body=body, headers=headers)
+    response = ask(urls, timeout_s, "PUT", path, body=body, headers=headers)
     if output == "json":
-        _print_change(key, "created" if answer.status == 201 else "replaced", answer)
+        _print_change(key, "created" if response.status == 201 else "replaced", response)
 
 
-def _print_change(key: bytes, result: str, answer: Response) -> None:
-    print_json({"key": quoted(key), "result": result, "etag": answer.headers.get("etag")})
+def _print_change(key: bytes, result: str, response: Response) -> None:
+    print_json({"key": quoted(key), "result": result, "etag": response.headers.get("etag")})
 
 
 @click.command("del")
@@ -215,7 +215,7 @@ def delete(
         found = deletions(texts, Lookup(urls, timeout_s, w, database))
     found, headers = list(dict.fromkeys(found)), _conditions(if_match, if_none_match)
     path_of = functools.partial(_path, database=database, w=w, sloppy="true" if sloppy else None)
-    # A condition is about one value, so it spares the other reading.
+    # A condition applies to one value, so an ambiguous argument then deletes only one of its two keys.
     paths = [[path_of(key)] if also is None or headers else [path_of(key), path_of(also)] for key, also in found]
     for done, (key, _) in enumerate(found):
         try:
@@ -251,10 +251,10 @@ def increment(
 ) -> None:
     """Add STEP (default 1) to a number, and print the result. A missing key starts at 0."""
     headers = _conditions(if_match, if_none_match)
-    answer = ask(urls, timeout_s, "POST", _path(key, database, incr=str(step), ttl=ttl, w=w), headers=headers)
-    number = int(answer.body)
+    response = ask(urls, timeout_s, "POST", _path(key, database, incr=str(step), ttl=ttl, w=w), headers=headers)
+    number = int(response.body)
     if output == "json":
-        print_json({"key": quoted(key), "value": number, "etag": answer.headers.get("etag")})
+        print_json({"key": quoted(key), "value": number, "etag": response.headers.get("etag")})
     else:
         click.echo(number)
 
@@ -283,24 +283,24 @@ def ttl(
             raise CliError("--w, --if-match and --if-none-match need a DURATION", EXIT_USAGE)
         _show_ttl(key, database, urls, timeout_s, output)
         return
-    answer = ask(urls, timeout_s, "PATCH", _path(key, database, ttl=duration, w=w), headers=headers)
+    response = ask(urls, timeout_s, "PATCH", _path(key, database, ttl=duration, w=w), headers=headers)
     if output == "json":
-        _print_change(key, "kept" if is_word(duration, *NO_TTL_WORDS) else "expires", answer)
+        _print_change(key, "kept" if is_word(duration, *NO_TTL_WORDS) else "expires", response)
 
 
-def _describes_hash(answer: Response) -> bool:
+def _describes_hash(response: Response) -> bool:
     """Return whether a read was refused for the value's type, but has its ETag and TTL. Release 0.2 sends neither."""
-    return answer.status == 409 and "etag" in answer.headers
+    return response.status == 409 and "etag" in response.headers
 
 
 def _show_ttl(key: bytes, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     try:
-        answer = ask(urls, timeout_s, "HEAD", _path(key, database), accepts=_describes_hash)
+        response = ask(urls, timeout_s, "HEAD", _path(key, database), accepts=_describes_hash)
     except CliError as error:
-        if error.exit_code == EXIT_NOT_FOUND:  # An answer to HEAD has no body with the reason.
+        if error.exit_code == EXIT_NOT_FOUND:  # A response to HEAD has no body with the reason.
             raise CliError(NO_VALUE, EXIT_NOT_FOUND) from None
         raise
-    expires_s = _expires_s(answer)
+    expires_s = _expires_s(response)
     if output == "json":
         print_json({"key": quoted(key), "expires_s": expires_s})
     else:
@@ -386,8 +386,10 @@ def flush(
 @client_options
 def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """Show a key's owners, the state of each replica, and why a read misses."""
-    answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}{f'?database={database}' if database else ''}")
-    document = document_of(answer, "key", "owners", "replicas")
+    response = ask(
+        urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}{f'?database={database}' if database else ''}"
+    )
+    document = document_of(response, "key", "owners", "replicas")
     if document.get("database", 0) != database:
         raise CliError("this node's release explains only keys of database 0", EXIT_ERROR)
     if output == "json":
