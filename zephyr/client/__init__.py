@@ -4,8 +4,10 @@
         cache.set("greeting", "hello", ttl=600)
         cache.get("greeting")
 
-Operations and failover are written once, as generators that yield the I/O they need. `Client` performs that I/O with
-plain sockets and `AsyncClient` with aiohttp. Each is imported on first use, so a script does not pay for the other.
+Start with `operations` and `failover`. They are written once, in sans-I/O style: as generators that yield the I/O they
+need. `Client` performs that I/O with plain sockets and `AsyncClient` with aiohttp. Each is imported on first use, so a
+script does not pay for the other. `get_or_set` is in `_fills`, the decorator `cached` in `_cached`, and their circuit
+breaker in `_outage`.
 """
 
 from importlib import import_module

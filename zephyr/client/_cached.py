@@ -1,4 +1,4 @@
-"""The decorator `cached` of both clients."""
+"""The decorator `cached` of both clients: memoizes a function in the cluster, through `get_or_set`."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ Done_co = TypeVar("Done_co", covariant=True)
 
 
 class _TakesFirst(Protocol[Owner_contra, Rest, Result_co]):
-    """As the type of `self`, only a protocol is matched alike by mypy and pyright."""
+    """A callable with a typed first argument. As the type of `self`, only a protocol suits both mypy and pyright."""
 
     def __call__(self, owner: Owner_contra, /, *args: Rest.args, **kwargs: Rest.kwargs) -> Result_co: ...
 
 
 class CachedMethod(Protocol[Owner_contra, Rest, Result_co, Done_co]):
-    """A `CachedFunction` that is bound to an instance or class. Its own methods are not."""
+    """A `CachedFunction` that is bound to an instance or class. `invalidate` and `key` remain unbound."""
 
     __name__: str
 
@@ -49,7 +49,7 @@ class CachedMethod(Protocol[Owner_contra, Rest, Result_co, Done_co]):
 
 
 class CachedFunction(Protocol[Arguments, Result_co, Done_co]):
-    """A function under `cached`."""
+    """The type of a function that is decorated with `cached`."""
 
     __name__: str
 
@@ -102,7 +102,7 @@ class CachedOptions:
 
 
 class Decorator:
-    """Makes the cached functions of one client, and sees to it that no two of them share a name."""
+    """Wraps the cached functions of one client, and ensures that no two of them share a name."""
 
     def __init__(self, *, is_async: bool) -> None:
         self._is_async = is_async
@@ -149,7 +149,7 @@ class Decorator:
 
 
 class _Keys:
-    """The keys of one function's calls."""
+    """Derives cache keys from the arguments of one function."""
 
     def __init__(self, function: Callable[..., object], name: str, options: CachedOptions) -> None:
         self._function, self._name, self._key, self._ignored = function, name, options.key, options.ignored
@@ -164,7 +164,7 @@ class _Keys:
             raise ValueError(f"ignore names {unknown[0]!r}, but {name} has only: {', '.join(self._parameters)}")
 
     def of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        """Raises TypeError."""
+        """Return the key of a call. Raises TypeError."""
         key = self._key
         if self._is_plain and not kwargs and len(args) == len(self._parameters):  # Binding takes a tenth of a hit.
             text = key(*args) if key else self._of_arguments(dict(zip(self._parameters, args, strict=True)))
@@ -179,7 +179,7 @@ class _Keys:
         return shortened(to_bytes(key(*call.args, **call.kwargs) if key else self._of_arguments(call.arguments)))
 
     def _of_arguments(self, arguments: dict[str, Any]) -> str:
-        """Only ignored arguments may be missing."""
+        """Return the key for arguments by name. Only ignored arguments may be missing."""
         if ignored := self._ignored:
             if missing := [name for name in self._parameters if name not in arguments and name not in ignored]:
                 raise TypeError(f"missing a required argument: {missing[0]!r}")
@@ -194,10 +194,10 @@ class _Keys:
 
 
 def _run_of(function: Callable[..., object]) -> object:
-    """Return what differs once a module is reloaded or a notebook's cell is edited, which replaces its functions."""
+    """Identify the execution that defined a function. It changes with a module's reload or a notebook cell's edit."""
     inner = inspect.unwrap(function)
     spec = inner.__globals__.get("__spec__")
-    return inner.__code__.co_filename, id(spec), spec  # Specs compare equal. Keeping one keeps its id its own.
+    return inner.__code__.co_filename, id(spec), spec  # Specs compare equal. The reference prevents id reuse.
 
 
 def _is_same(first: object, second: object) -> bool:

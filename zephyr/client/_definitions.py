@@ -1,4 +1,4 @@
-"""What the place of a function's definition tells: whether it is a method, and which names its annotations can use."""
+"""Introspection of a function's definition: whether it is a method, and which names its annotations can use."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class FirstArgument:
         )
 
     def _may_take_an_instance(self) -> bool:
-        """The first parameter has an unusual name, so the class may be a mere namespace for plain functions."""
+        """Guess whether an unusually named first parameter is `self`. The class may be a mere namespace."""
         parameter = self._signature.parameters.get(self._parameter)
         is_annotated = parameter is not None and parameter.annotation is not parameter.empty
         return self._body is not None and not is_annotated and (self._has_key or self._is_ignored)

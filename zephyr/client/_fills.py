@@ -1,22 +1,27 @@
-"""One call of `get_or_set`, without I/O (docs/decisions/0070-fills.md).
+"""One call of `get_or_set`, without I/O: cache-aside with stampede protection (docs/decisions/0070-fills.md).
 
-Before it computes, a caller puts a *marker* into the key itself, and it stores its result only in place of that marker.
-Whatever writes, deletes or flushes the key destroys the marker, so an overtaken result cannot be stored.
+The technique is that of the leases in Facebook's memcache, but the client builds it from conditional writes. Before it
+computes, a caller stores a fill lease (a value of `MARKER_TYPE`) in the key itself, and its result may replace only
+that lease. Any write, deletion or flush of the key destroys the lease, so an outdated result cannot be stored.
+
+A value past its `ttl` but within `stale` is aged. It is served while one caller refreshes it (stale-while-revalidate).
+That caller is the one that creates a side key: a separate key that acts as a lock.
 
     the key holds                       the caller
     a fresh value                       returns it
     an aged value                       returns it, unless it wins a side key: then it computes, to replace that version
-    nothing, or an unreadable value     puts a marker with a new token, and computes
-    a marker within its lease           looks again after a pause, or computes if it wins a permit
-    a marker after its lease            renews it with the same token, and computes
+    nothing, or an unreadable value     stores a fill lease with a new token, and computes
+    a valid fill lease                  polls again after a pause, or computes if it wins a permit
+    a lapsed fill lease                 renews it with the same token, and computes
 
-A marker's body is its token, and after a renewal also a new word. An equal token proves that nothing has
-invalidated the key, so the first result wins, whoever has the lease. A marker lives for the lease and `GRACE_S`, a
-value for `ttl` and `stale`. The remaining TTL thus tells the age of both, without a shared clock.
+A fill lease's body is its token, and after a renewal also a nonce. An equal token proves that nothing has invalidated
+the key, so the first result wins, whoever holds the lease. A fill lease is stored for `lease` plus `GRACE_S`, a value
+for `ttl` plus `stale`. The remaining TTL thus gives the age of both, without a shared clock.
 
-While the cluster answers, nobody computes without a marker, a side key or a *permit*. A caller that has awaited several
-fillers in vain draws a number for each further marker, and computes if the number is low enough. That limit doubles
-each time, so a function that always raises does not fail its callers one by one. A permit shares the marker's token.
+While the cluster responds, nobody computes without a fill lease, a side key or a permit. A permit lets a caller compute
+alongside the lease holder, with the same token. A caller that has waited in vain for several holders draws a number for
+each further lease, and has a permit if the number is low enough. That limit doubles each time, so a function that
+always raises does not fail its callers one by one.
 """
 
 from __future__ import annotations
@@ -38,14 +43,14 @@ from zephyr.client.operations import SIDE_PREFIX, Key, to_bytes
 from zephyr.system.clock import monotonic_s
 
 FILLERS_AWAITED_MAX = 3
-"""After so many fillers without a result, each further one doubles the number of callers that may compute at once."""
+"""After this many lease holders without a result, each further one doubles the callers that may compute at once."""
 WRITES_MAX = 8
-"""Attempts at one conditional write. An ETag can change although the marker has not."""
+"""Attempts at one conditional write. An ETag can change although the fill lease has not."""
 POLL_FIRST_S, POLL_GROWTH, POLL_MAX_S = 0.01, 1.5, 0.2
 POLL_JITTER = 0.5
-"""Waiters look at different moments, so that one of them soon notices the end of a filler."""
+"""Waiters poll at different moments, so that one of them soon notices when a lease holder has finished."""
 NO_ROOM = 507
-"""The only refusal that is the cluster's own problem, and no mistake of the caller."""
+"""The only refusal that is the cluster's own problem, and not the caller's mistake."""
 _RANDOM = random.SystemRandom()
 
 log = logging.getLogger(__package__)
@@ -68,16 +73,19 @@ class Found(NamedTuple):
 
 
 class _Claim(NamedTuple):
-    """A marker that this caller has sent. It may or may not be stored."""
+    """A fill lease that this caller has sent. It may or may not be stored."""
 
     key: Key
     body: bytes
 
 
 class Fill:
-    """A client runs `find`. If that finds nothing, it computes and runs `store`, or `fall_back` if computing raised.
+    """The protocol of one `get_or_set` call, as generators that a client drives.
 
-    After any exception that it passes on, it runs `release`.
+    The client runs `find`. If that finds nothing, the client computes and runs `store`, or `fall_back` if computing
+    raised.
+
+    Before it propagates any exception, the client runs `release`.
     """
 
     def __init__(self, outages: Outages, key: Key, policy: Policy, stats: Stats) -> None:
@@ -87,9 +95,9 @@ class Fill:
         self._replaces: str | None = None
         """The ETag that the result may replace. Without one, it must not be stored."""
         self._token = b""
-        """That of the markers that the result may replace too."""
+        """The result may also replace any fill lease with this token."""
         self._side_etag: str | None = None
-        """That of the side key, if this caller refreshes an aged value."""
+        """The ETag of the side key, if this caller refreshes an aged value."""
 
     def find(self) -> FillSteps[Found | None]:
         """Return a cached result, or None if the caller must compute. Raises RejectedError, as for a wrong token."""
@@ -114,7 +122,7 @@ class Fill:
         return found
 
     def store(self, result: object) -> FillSteps[Any]:
-        """Store a result if nothing has overtaken it. Return it as a hit would."""
+        """Store a result unless the key has changed meanwhile. Return the result as a hit would."""
         try:
             body, content_type = self._policy.encode(result)
         except UnstorableError as error:
@@ -133,7 +141,7 @@ class Fill:
         return result
 
     def fall_back(self, error: Exception) -> FillSteps[Found | None]:
-        """Return what the key still holds after a failed refresh, if that is wanted. None if the caller must raise.
+        """Return what the key still holds after a failed refresh, with `stale_if_error`. None if the caller must raise.
 
         The side key stays for another lease, so that no process tries again sooner. The key is read again, because it
         may have been invalidated meanwhile.
@@ -154,16 +162,16 @@ class Fill:
         return found
 
     def release(self) -> FillSteps[None]:
-        """Remove this caller's marker, so that the next caller need not wait for the end of the lease."""
+        """Remove this caller's fill lease, so that the next caller need not wait for it to lapse."""
         claim, self._claim = self._claim, None
         if claim is None:
             return
         try:
             for _ in range(WRITES_MAX):
-                marker = _marker((yield from self._read(claim.key)))
-                if marker is None or marker.value != claim.body:
+                lease = _fill_lease((yield from self._read(claim.key)))
+                if lease is None or lease.value != claim.body:
                     return
-                if (yield from _write(self._requests.delete(claim.key, marker.etag))):
+                if (yield from _write(self._requests.delete(claim.key, lease.etag))):
                     return
         except ClientError as error:
             log.debug("the marker of %r stays until its lease ends: %r", self._key, str(error))
@@ -171,24 +179,24 @@ class Fill:
     # --- the right to store -------------------------------------------------------------------------
 
     def _wait_or_claim(self, entry: Entry | Miss) -> FillSteps[Found | None]:
-        """Return another caller's result. Otherwise this one has the marker or a permit."""
+        """Return another caller's result, or None once this caller has the fill lease or a permit."""
         first_seen_s: dict[bytes, float] = {}
         pause_s, fruitless, has_lost = POLL_FIRST_S, 0, False
         while True:
-            marker = _marker(entry)
-            if marker and self._claim is not None and marker.value == self._claim.body:  # Only the reply was lost.
-                self._replaces = marker.etag
+            lease = _fill_lease(entry)
+            if lease and self._claim is not None and lease.value == self._claim.body:  # Only the reply was lost.
+                self._replaces = lease.etag
                 return None
-            # Whoever has beaten this caller is a filler too, even if its marker is gone before it is seen.
-            if has_lost or (marker and marker.value not in first_seen_s):
-                if fruitless > FILLERS_AWAITED_MAX and (yield from self._wins_permit(marker, fruitless)):
+            # The winner of a race counts as a lease holder, even if its lease is gone before this caller sees it.
+            if has_lost or (lease and lease.value not in first_seen_s):
+                if fruitless > FILLERS_AWAITED_MAX and (yield from self._wins_permit(lease, fruitless)):
                     return None
                 pause_s, fruitless = POLL_FIRST_S, fruitless + 1
             has_lost = False
-            if marker and self._is_held(marker, first_seen_s.setdefault(marker.value, monotonic_s())):
+            if lease and self._is_held(lease, first_seen_s.setdefault(lease.value, monotonic_s())):
                 yield Pause(pause_s * _RANDOM.uniform(1 - POLL_JITTER, 1 + POLL_JITTER))
                 pause_s = min(pause_s * POLL_GROWTH, POLL_MAX_S)
-            elif (yield from self._wins_marker(entry)):
+            elif (yield from self._wins_lease(entry)):
                 return None
             else:
                 has_lost = True
@@ -196,23 +204,23 @@ class Fill:
             if found := self._decoded(entry):
                 return found
 
-    def _is_held(self, marker: Entry, first_seen_s: float) -> bool:
-        return (marker.ttl or 0) >= GRACE_S and monotonic_s() - first_seen_s < self._policy.lease_s
+    def _is_held(self, lease: Entry, first_seen_s: float) -> bool:
+        return (lease.ttl or 0) >= GRACE_S and monotonic_s() - first_seen_s < self._policy.lease_s
 
-    def _wins_permit(self, marker: Entry | None, fruitless: int) -> FillSteps[bool]:
-        """Draw a number. The marker's owner has the first of the permits."""
-        counter = self._side_key(b"permits " + (marker.value if marker else b""))
+    def _wins_permit(self, lease: Entry | None, fruitless: int) -> FillSteps[bool]:
+        """Draw a number from a shared counter. The lease holder counts as the first permit."""
+        counter = self._side_key(b"permits " + (lease.value if lease else b""))
         number: int = yield Operation(self._requests.count(counter, self._policy.lease_s), is_write=True)
         if number >= 2 ** (fruitless - FILLERS_AWAITED_MAX):
             return False
-        if marker:
-            self._replaces, self._token = marker.etag, _token(marker.value)
+        if lease:
+            self._replaces, self._token = lease.etag, _token(lease.value)
         return True
 
-    def _wins_marker(self, entry: Entry | Miss) -> FillSteps[bool]:
-        """Put a marker in place of an entry. Each attempt has its own body, because a lost one may arrive late."""
-        marker = _marker(entry)
-        body = b"%b %b" % (_token(marker.value), _new_word()) if marker else _new_token()
+    def _wins_lease(self, entry: Entry | Miss) -> FillSteps[bool]:
+        """Replace an entry with a fill lease. Each attempt has its own body, because a lost one may arrive late."""
+        lease = _fill_lease(entry)
+        body = b"%b %b" % (_token(lease.value), _new_nonce()) if lease else _new_token()
         self._claim, etag = _Claim(self._key, body), entry.etag if isinstance(entry, Entry) else None
         self._token, ttl_s = _token(body), self._policy.marker_ttl_s
         self._replaces = yield from _write(self._requests.put(self._key, body, MARKER_TYPE, ttl_s, etag))
@@ -222,7 +230,7 @@ class Fill:
         return entry.ttl is not None and entry.ttl < self._policy.aged_below_s
 
     def _wins_refresh(self, entry: Entry) -> FillSteps[bool]:
-        # It names the version, and stays after a success: a caller that has just read the old value must not win it.
+        # The side key names the version and outlives the refresh, so a late reader of the old value cannot win it.
         self._claim = claim = _Claim(self._side_key(entry.etag.encode()), _new_token())
         try:
             self._side_etag = yield from self._put_side_key(claim, None)
@@ -244,10 +252,10 @@ class Fill:
         for _ in range(WRITES_MAX):
             if (yield from _write(self._requests.put(self._key, body, content_type, self._policy.value_ttl_s, etag))):
                 return True
-            marker = _marker((yield from self._read(self._key)))
-            if marker is None or _token(marker.value) != self._token:
+            lease = _fill_lease((yield from self._read(self._key)))
+            if lease is None or _token(lease.value) != self._token:
                 return False
-            etag = marker.etag
+            etag = lease.etag
         raise UnavailableError("the marker keeps changing")
 
     # --- reading ------------------------------------------------------------------------------------
@@ -280,16 +288,16 @@ def _write(steps: Steps[Result]) -> FillSteps[Result | None]:
     return result
 
 
-def _marker(entry: Entry | Miss) -> Entry | None:
+def _fill_lease(entry: Entry | Miss) -> Entry | None:
     return entry if isinstance(entry, Entry) and entry.content_type == MARKER_TYPE else None
 
 
-def _new_word() -> bytes:
+def _new_nonce() -> bytes:
     return os.urandom(16).hex().encode()
 
 
 def _new_token() -> bytes:
-    return b"zephyr-fill-" + _new_word()
+    return b"zephyr-fill-" + _new_nonce()
 
 
 def _token(body: bytes) -> bytes:
@@ -299,4 +307,4 @@ def _token(body: bytes) -> bytes:
 def _cause(entry: Entry | Miss) -> str:
     if isinstance(entry, Miss):
         return entry.cause
-    return "filling" if _marker(entry) else "unreadable"
+    return "filling" if _fill_lease(entry) else "unreadable"

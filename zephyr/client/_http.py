@@ -32,11 +32,11 @@ _FRAMING = {"content-length", "transfer-encoding"}
 
 
 class ProtocolError(OSError):
-    """The response is no HTTP, or it is incomplete."""
+    """The response is not HTTP, or it is incomplete."""
 
 
 class Connection:
-    """Call `send`, then `read_head`, and then `read_body` or `read_lines`."""
+    """A blocking HTTP/1.1 connection. Call `send`, then `read_head`, and then `read_body` or `read_lines`."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock

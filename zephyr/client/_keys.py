@@ -1,7 +1,8 @@
 """The keys of cached functions, such as `shop.report(customer=42)`.
 
-Each argument is written in a form that names its type and reads back in only one way, so different calls have different
-keys. The forms depend on neither the process nor the version of Python. They have no `{`, which would begin a hash tag.
+Each argument is written in a canonical form that names its type and reads back in only one way, so different calls have
+different keys. The forms depend on neither the process nor the version of Python. They have no `{`, which would begin a
+hash tag.
 
 A released form never changes, because the workers of two releases share keys during a deploy. Secrets, and fields that
 their class hides, enter as digests: keys appear in logs and on `/debug`.
@@ -23,7 +24,7 @@ from pathlib import Path, PurePath, PureWindowsPath
 from typing import Any
 
 KEY_BYTES_MAX = 1024
-"""The limit of the nodes."""
+"""The longest key that a node accepts."""
 DEPTH_MAX = 32
 _BUILT_IN = (str, bytes, int, float, list, tuple, dict, set, frozenset)
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127, ord("{"))} | {ord("\\"): "\\\\", ord("'"): "\\'"}
@@ -37,7 +38,7 @@ _BY_TEXT = {
     *("pydantic_core._pydantic_core.Url", "pydantic_core._pydantic_core.MultiHostUrl"),
 }
 _PLACEHOLDERS = {"fastapi.params.Depends"}
-"""Records that are a parameter's default, although no call has them. `invalidate` must not take them for the value."""
+"""Defaults that a framework replaces in each call. `invalidate` must not mistake them for the argument."""
 
 
 def function_name(function: Callable[..., object]) -> str:
@@ -113,7 +114,7 @@ def _form_of_object(value: Any, depth: int) -> str:
     bases = {_name_of(base) for base in kind.__mro__}
     if kind in (dt.datetime, dt.time):
         return _form_of_time(value, depth)
-    if isinstance(value, dt.datetime):  # As of pendulum. Its text may be finer than microseconds.
+    if isinstance(value, dt.datetime):  # A subclass, such as pendulum's. Its text may be finer than microseconds.
         plain = dt.datetime.combine(dt.datetime.date(value), dt.datetime.timetz(value))
         return f"{_name_of(kind)}({_form(plain, depth)},{_form(value.isoformat(), depth)})"
     if isinstance(value, dt.tzinfo) and (zone := value if kind is dt.timezone else _zone_name(value)):
@@ -148,20 +149,20 @@ def _form_of_time(value: dt.datetime | dt.time, depth: int) -> str:
     assert value.tzinfo is not None
     if (fixed := _fixed(value.tzinfo)) and fixed.utcoffset(None) == value.utcoffset():
         return _form(value.replace(tzinfo=fixed), depth + 1)
-    parts = (value.replace(tzinfo=None), value.utcoffset(), _answer(value.tzname), _zone_name(value.tzinfo))
+    parts = (value.replace(tzinfo=None), value.utcoffset(), _call_or_none(value.tzname), _zone_name(value.tzinfo))
     return f"zoned({','.join(_form(part, depth + 1) for part in parts)})"
 
 
 def _fixed(zone: dt.tzinfo) -> dt.timezone | None:
     """Return the equal zone of the standard library, if this one tells its offset without a date."""
-    offset, name = _answer(zone.utcoffset, None), _answer(zone.tzname, None) or ""
+    offset, name = _call_or_none(zone.utcoffset, None), _call_or_none(zone.tzname, None) or ""
     if offset is None:
         return None
     return dt.timezone(offset, name) if name.isalpha() and name not in ("UTC", "Z") else dt.timezone(offset)
 
 
-def _answer(method: Callable[..., Any], *arguments: None) -> Any:
-    """An application's own zone may lack a method, or expect a date."""
+def _call_or_none(method: Callable[..., Any], *arguments: None) -> Any:
+    """Call a time zone method, or return None: an application's own zone may lack the method, or expect a date."""
     with contextlib.suppress(NotImplementedError, AttributeError, TypeError):
         return method(*arguments)
     return None
@@ -192,7 +193,7 @@ def _declared_fields(value: Any) -> dict[str, bool] | None:
 
 
 def _state(value: object, fields: Iterable[str]) -> dict[str, object]:
-    """Return a record's fields and other attributes. A cached property is none, or reading it would change the key."""
+    """Return a record's attributes, without cached properties: reading one must not change the key."""
     members = {name: item for base in reversed(type(value).__mro__) for name, item in vars(base).items()}
     further = [name for name in getattr(value, "__dict__", ()) if "cached" not in type(members.get(name)).__name__]
     further += [name for name, item in members.items() if inspect.ismemberdescriptor(item)]

@@ -1,7 +1,7 @@
-"""Name lookups that a caller can stop waiting for.
+"""DNS lookups with a timeout.
 
-The system's resolver takes no timeout, so each lookup has a thread. It is not one of an executor, for which the end of
-an event loop and of the interpreter would wait.
+The system's resolver takes no timeout, so each lookup has a thread. That is a daemon thread, because the shutdown of an
+event loop and of the interpreter would wait for an executor's.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from zephyr.system.clock import monotonic_s
 
 
 class Lookups:
-    """The running lookups of one client. All callers share the one for a URL, and its deadline."""
+    """Runs a client's DNS lookups. Concurrent callers for one URL share one lookup and its deadline."""
 
     def __init__(self) -> None:
         self._running: dict[tuple[int, Url], tuple[Future[list[str] | Failed], float]] = {}
-        """With the time of their start, by process and URL, because a fork inherits no thread."""
+        """Each lookup and its start time, by process and URL, because a fork inherits no thread."""
 
     def join(self, step: Resolve) -> tuple[Future[list[str] | Failed], float]:
         """Begin a lookup unless one runs. Return its future result, and the seconds that are left to wait for it."""

@@ -19,7 +19,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 
 class Driver(Protocol):
-    """What a client has on one loop."""
+    """A client's connections and running calls on one event loop."""
 
     @property
     def is_idle(self) -> bool:
@@ -33,7 +33,7 @@ AnyDriver = TypeVar("AnyDriver", bound=Driver)
 
 
 class PerLoop(Generic[AnyDriver]):
-    """The drivers of one client. They are also closed when this object is dropped."""
+    """Keeps one client's driver for each event loop. The drivers are also closed when this object is collected."""
 
     def __init__(self, make: Callable[[], AnyDriver]) -> None:
         self._make = make
@@ -56,12 +56,12 @@ class PerLoop(Generic[AnyDriver]):
 
 
 class _LoopCloser:
-    """Takes the place of a loop's `close` method."""
+    """Replaces a loop's `close` method, so that the loop's drivers are closed first."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop, self.pid = loop, os.getpid()
         self.drivers: dict[object, Any] = {}
-        """By client."""
+        """The driver of each client."""
         self._closing: set[asyncio.Task[None]] = set()
         self._close_loop = loop.close
         _CLOSERS[id(loop)] = vars(loop)["close"] = self
@@ -110,11 +110,11 @@ class _LoopCloser:
 
 
 _CLOSERS: weakref.WeakValueDictionary[int, _LoopCloser] = weakref.WeakValueDictionary()
-"""By the id of their loop, which they keep alive."""
+"""The closers by the id of their loop, which they keep alive."""
 
 
 def _closers() -> list[_LoopCloser]:
-    """Return those of this process. Other threads may add to them meanwhile."""
+    """Return the closers of this process. Other threads may add to them meanwhile."""
     found = [reference() for reference in _CLOSERS.valuerefs()]
     return [closer for closer in found if closer is not None and closer.pid == os.getpid()]
 
@@ -128,6 +128,6 @@ def _ask_loops(action: Callable[[_LoopCloser, object], None], client: object, bu
 
 @atexit.register
 def _close_at_exit() -> None:
-    """Scripts often leave their loop open."""
+    """Close the remaining drivers, because scripts often leave their loop open."""
     for closer in _closers():
         closer.close_drivers()

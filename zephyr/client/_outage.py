@@ -1,10 +1,11 @@
-"""Lets cached functions pass by a cluster that does not respond, so that they do not each wait for a timeout.
+"""A circuit breaker: cached functions bypass an unresponsive cluster, instead of each waiting for a timeout.
 
-A request that fails slowly begins an outage. Its caller and all later ones then compute without the cluster, while the
-client probes in the background. A response for any key ends that. Only the key that has failed stays passed by until it
-is served too, because its owners may be the only ones that are down.
+One request that fails slowly opens the breaker, which begins an outage. Its caller and all later ones then compute
+without the cluster. The client probes in the background, instead of letting trial calls through. A response for any key
+closes the breaker. Only the key that failed remains bypassed until it is served too, because its owners may be the only
+nodes that are down.
 
-Reads and writes have an outage each. While only writes fail, hits are still served.
+Reads and writes have separate breakers. While only writes fail, hits are still served.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ IDLE_MAX_S = 60.0
 """Probing ends after this time without a call."""
 PROBED_KEYS_MAX = 8
 _NO_VERSION = conditions(f'"{"0" * 32}"')
-"""Lets a write take its usual way, and change nothing."""
+"""A condition that never holds, so that a probe takes the write path but changes nothing."""
 
 log = logging.getLogger(__package__)
 
 
 class Outage:
-    """Whether one kind of request passes by the cluster. Each state has a deadline, because a fork has no prober."""
+    """The circuit breaker for reads or for writes. Each open state expires, because a fork inherits no prober."""
 
     def __init__(self, operations: Operations, *, of_writes: bool) -> None:
         self._operations = operations
@@ -42,7 +43,7 @@ class Outage:
         self._is_logged = False
 
     def covers(self, key: Key) -> bool:
-        """Tell a call whether to leave the cluster alone."""
+        """Return whether a call for this key should bypass the cluster."""
         self._called_at_s = now_s = monotonic_s()
         return now_s < self._until_s or now_s < self._probed_until_s.get(key, 0)
 
@@ -86,7 +87,7 @@ class Outage:
             self._until_s = 0.0
 
     def _is_served(self, key: Key) -> Steps[bool]:
-        """The connection is not kept, because the client may have been closed meanwhile."""
+        """Probe one key. The connection is not kept, because the client may have been closed meanwhile."""
         give_up_at_s, headers = monotonic_s() + self._operations.timeout_s, {"Connection": "close", **self._headers}
         try:
             response = yield from self._operations.send_by(give_up_at_s, self._method, key, headers)
@@ -100,7 +101,7 @@ class Outage:
 
 
 class Outages:
-    """Those of one client."""
+    """A client's two circuit breakers: one for reads, and one for writes."""
 
     def __init__(self, operations: Operations) -> None:
         self.operations = operations
@@ -109,19 +110,22 @@ class Outages:
         self._nodes = operations.nodes
 
     def follow_redirect(self) -> None:
-        """An outage of one cluster says nothing about another."""
+        """Reset the breakers if `testing.redirect` has switched to another cluster."""
         if self._nodes is not self.operations.nodes:
             self._nodes = self.operations.nodes
             self.forget()
 
     def forget(self) -> None:
-        """End both, and their probing."""
+        """End both outages, and their probing."""
         self.of_reads.forget()
         self.of_writes.forget()
 
 
 class Requests:
-    """The requests of one call, whose failures together take one timeout at most. Each raises ClientError."""
+    """Sends the requests of one fill through the circuit breakers.
+
+    Their failures together take at most one timeout. Each method may raise ClientError.
+    """
 
     def __init__(self, outages: Outages) -> None:
         outages.follow_redirect()
@@ -129,7 +133,7 @@ class Requests:
         self._lost_s = 0.0
 
     def read(self, key: Key) -> Steps[Entry | Miss]:
-        """Return what a key holds, even if that is a marker."""
+        """Return what a key holds, even if that is a fill lease."""
         return entry_of((yield from self._send("GET", key, {})))
 
     def put(self, key: Key, body: bytes, content_type: str, ttl_s: float | None, etag: str | None) -> Steps[str]:

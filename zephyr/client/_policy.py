@@ -16,7 +16,7 @@ DURATION_MIN_S = 0.001
 DURATION_MAX_S = 3650 * 86400.0
 """The longest TTL that a node accepts."""
 GRACE_S = 300
-"""A marker outlives its lease by this time, so that a slow filler can still store. All clients must agree on it."""
+"""A lapsed fill lease stays stored this long, so that a slow caller can still fill. All clients must agree on it."""
 
 
 class Serializer(Protocol):
@@ -30,7 +30,7 @@ class Serializer(Protocol):
 
 
 class UnstorableError(Exception):
-    """A right result would read back as another, so it is returned without being cached."""
+    """A valid result would not survive serialization unchanged, so it is returned without being cached."""
 
     def __init__(self, result: object, reason: str) -> None:
         super().__init__(reason)
@@ -38,7 +38,7 @@ class UnstorableError(Exception):
 
 
 class Policy:
-    """Checked options."""
+    """The validated options of a fill: its TTLs, the duration of its lease, and its serializer."""
 
     def __init__(
         self, ttl: Ttl, stale: Ttl, lease: Ttl, serializer: Serializer | None, *, stale_if_error: bool = False

@@ -1,4 +1,4 @@
-"""The idle connections of a `Client`, which threads share and a forked process must not use."""
+"""The connection pool of a `Client`. Threads share it, and a forked process must not use inherited connections."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ class _Codec(NamedTuple):
 
 
 class TypedJson:
-    """The serializer of one function."""
+    """Serializes one function's results as JSON, according to its return annotation."""
 
     def __init__(self, function: Callable[..., object], name: str) -> None:
         """Must run while the function is being decorated. Raises TypeError or ImportError."""
@@ -46,7 +46,7 @@ class TypedJson:
         self._codec: _Codec | None = None
         try:
             self._build()
-        except NameError:  # As a method's own class. It is defined by the time of the first call.
+        except NameError:  # For example, a method's own class, which is defined by the time of the first call.
             self._locals = {}
 
     def dumps(self, result: object, /) -> str:
@@ -55,7 +55,7 @@ class TypedJson:
         try:
             value = codec.convert(result)
         except (ValueError, TypeError) as error:
-            if not _holds_iterator(result):  # msgspec refuses to convert some right results, such as enums.
+            if not _holds_iterator(result):  # msgspec refuses to convert some valid results, such as enums.
                 with contextlib.suppress(UnstorableError):
                     return _exact_json(codec, result)
             kind = type(result).__qualname__
@@ -109,7 +109,7 @@ def _holds_iterator(value: object) -> bool:
 
 
 def _exact_json(codec: _Codec, value: object) -> str:
-    """Raises UnstorableError."""
+    """Return JSON that reads back as an equal value. Raises UnstorableError."""
     try:
         text = codec.encode(value).decode()
         read = codec.decode(text)

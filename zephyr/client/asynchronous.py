@@ -1,4 +1,4 @@
-"""`AsyncClient`: the operations on aiohttp."""
+"""`AsyncClient`: performs the I/O of `zephyr.client.operations` with aiohttp."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ elif TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
 IN_FLIGHT_MAX = 100
-"""Further requests wait for their turn before their timeout starts."""
+"""Limit of concurrent operations on a loop. Further ones queue, and their timeout starts only afterwards."""
 TURN_WAIT_MAX_S = 30.0
 RELEASE_WAIT_MAX_S = 0.25
-"""How long an exception or a cancellation waits for its marker to be removed. That then goes on in the background."""
+"""How long an exception or a cancellation waits for its fill lease's removal, which then goes on in the background."""
 WHOLE_BODY_BYTES_MAX = 1 << 20
 """aiohttp wants larger bodies as files, which it writes in pieces."""
 
@@ -129,7 +129,7 @@ class AsyncClient:
         serializer: Serializer | None = None,
         stale_if_error: bool = False,
     ) -> Any:
-        """Return a value, which one of all callers that miss it computes. It is bytes, unless there is a serializer."""
+        """Return a value. On a miss, only one of all callers computes it. It is bytes, unless there is a serializer."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         return await self._get_or_set(key, make, policy, Stats())
 
@@ -162,7 +162,7 @@ class AsyncClient:
                 yield key
 
     async def close(self) -> None:
-        """Free the keys that are being filled, and close the pooled connections. The end of a loop does that too."""
+        """Release the fill leases, and close the pooled connections. Closing the event loop does that too."""
         await self._drivers.close()
         self._outages.forget()
 
@@ -206,10 +206,10 @@ class _LoopDriver:
         self._middlewares = (*(getattr(session, "_middlewares", None) or ()), _once)
         self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
         self._running = 0
-        """Operations that have a turn."""
+        """The number of operations that hold the semaphore."""
         self._probes: set[asyncio.Task[Any]] = set()
         self._writes: set[asyncio.Task[Any]] = set()
-        """Of fills. They end even if their caller is cancelled, so that no marker is left behind."""
+        """The writes of fills. They finish even if their caller is cancelled, so that no fill lease is left behind."""
         self._fills: dict[Fill, list[asyncio.Task[Any]]] = {}
         """The calls of `get_or_set` that are under way, each with its writes."""
 
@@ -250,7 +250,7 @@ class _LoopDriver:
             del self._fills[fill]
 
     async def _release(self, fill: Fill, writes: list[asyncio.Task[Any]]) -> None:
-        await asyncio.gather(*writes, return_exceptions=True)  # The marker may still be on its way.
+        await asyncio.gather(*writes, return_exceptions=True)  # The fill lease may still be on its way.
         await self._fill(fill.release(), [])
 
     async def _fill(self, steps: FillSteps[Result], writes: list[asyncio.Task[Any]]) -> Result:
@@ -268,7 +268,7 @@ class _LoopDriver:
             return result
 
     def _take_step(self, step: Operation | Pause, writes: list[asyncio.Task[Any]]) -> Awaitable[object]:
-        """Only an operation takes a turn: a caller that waits or computes must not hold one."""
+        """Run one step of a fill. Only operations take the semaphore: waiting or computing must not hold it."""
         if isinstance(step, Pause):
             return asyncio.sleep(step.seconds)
         if not step.is_write:

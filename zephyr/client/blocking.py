@@ -1,4 +1,4 @@
-"""`Client`: the operations on blocking sockets."""
+"""`Client`: performs the I/O of `zephyr.client.operations` with blocking sockets."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class Client:
         serializer: Serializer | None = None,
         stale_if_error: bool = False,
     ) -> Any:
-        """Return a value, which one of all callers that miss it computes. It is bytes, unless there is a serializer."""
+        """Return a value. On a miss, only one of all callers computes it. It is bytes, unless there is a serializer."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         return self._get_or_set(key, make, policy, Stats())
 

@@ -1,4 +1,4 @@
-"""Which node gets a request, and when the request is sent again.
+"""Client-side failover and retries: which node gets a request, and when the request is sent again.
 
 A client stays with one node until that node fails. What happens then depends on what the failure proves:
 
@@ -14,8 +14,8 @@ After the last node, the client pauses and starts over, within `retries` and `ma
 A node that gave no response, or a 5xx, comes last until it has answered a probe. A node that is picked anew must answer
 one too, before the client moves to it. Probes run beside the requests, so no request waits for a node that they test.
 
-A request waits for DNS as long as for a node if it has no address of a name, briefly if all its addresses have failed,
-and otherwise hardly at all. An answer that comes later still counts.
+A request waits for DNS for its full timeout if no address of the name is known, for `CONNECT_SHARE` of it if all known
+addresses have failed, and otherwise for at most `REFRESH_WAIT_S`. A DNS response that comes later is still used.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ JITTER = 0.25
 CONNECT_SHARE = 0.4
 """Share of the timeout for connecting. A connection that times out proves that nothing was sent."""
 _RANDOM = random.SystemRandom()
-"""It has no state, so forked workers pick different nodes."""
+"""This generator has no state, so forked workers pick different nodes."""
 
 log = logging.getLogger(__package__)
 
@@ -129,7 +129,7 @@ class Attempts:
     def __init__(self, request: Request, retries: int, wait_max_s: float, give_up_at_s: float = math.inf) -> None:
         self._give_up_at_s = give_up_at_s
         self.request = request
-        """As the next attempt sends it."""
+        """The request as the next attempt sends it."""
         self._retries = retries
         self._wait_left_s = wait_max_s
         self._failures: list[Failed] = []
@@ -190,7 +190,7 @@ class Attempts:
 
 
 class Nodes:
-    """URLs and their addresses, in the order in which to try them.
+    """Routes requests: keeps URLs and their addresses in failover order, and probes the failed ones.
 
     Threads and tasks share it without a lock: collections are replaced, never changed, and any order is valid.
     """

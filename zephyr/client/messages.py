@@ -18,7 +18,7 @@ from zephyr.client.errors import (
 NODE_HEADER = "x-zephyr-coordinator"
 TEXT_TYPE = "text/plain; charset=utf-8"
 MARKER_TYPE = "application/vnd.zephyr.fill"
-"""The content type of what a key holds while `get_or_set` computes its value."""
+"""The content type of a fill lease, which a key holds while `get_or_set` computes its value."""
 _REJECTIONS = {401: AccessDeniedError, 403: AccessDeniedError, 412: ConditionFailedError}
 
 
@@ -38,7 +38,7 @@ class Miss(NamedTuple):
     cause: str
     """One of the causes in docs/misses.md, or `filling` while `get_or_set` computes the value."""
     unix_ms: int | None = None
-    """When the value went, if that is known."""
+    """When the value was removed, if that is known."""
 
     def __bool__(self) -> bool:
         """Be false, although a tuple with items is true."""
@@ -47,7 +47,7 @@ class Miss(NamedTuple):
 
 @dataclass
 class Stats:
-    """What the calls of a cached function have met in this process."""
+    """The counters of a cached function in this process."""
 
     hits: int = 0
     """Calls that got a value at once, fresh or aged."""
@@ -103,7 +103,7 @@ class Response(NamedTuple):
 
     @property
     def is_transient(self) -> bool:
-        """Whether this is an error that another attempt may not meet."""
+        """Whether this is an error after which a retry may succeed."""
         if self.status == 409:
             return self._problem().get("retryable") is True
         return self.status in (408, 429, 503) or self.is_inconclusive

@@ -34,9 +34,9 @@ BATCH_OPERATIONS_MAX = 500
 BATCH_BYTES_MAX = 2 << 20
 DATABASES = 16
 SIDE_PREFIX = b"zephyr-refresh:"
-"""Of the keys that say who refreshes an aged value, and who computes beside a marker's owner."""
+"""The prefix of side keys: the refresh locks and permit counters of `zephyr.client._fills`."""
 MARKERS_MAX = 4
-"""Markers that one operation removes from its key before it reports the node's refusal."""
+"""Limit of the fill leases that one operation removes from its key before it reports the node's refusal."""
 _QUOTED = [quote(bytes([byte]), safe="") for byte in range(256)]
 _TARGET = re.compile(r"(/[!-~]*)?")
 _TOKEN = re.compile(r"[-\w!#$%&'*+.^`|~]+", re.ASCII)
@@ -63,7 +63,7 @@ class Options(TypedDict, total=False):
 
 
 class Operations:
-    """A client without I/O."""
+    """The API of both clients without I/O. Each operation yields the steps that a client must perform."""
 
     def __init__(
         self,
@@ -145,8 +145,8 @@ class Operations:
         target = self._target(key_path(key), ttl=_duration(ttl), w=w, sloppy="true" if sloppy else None)
         send = partial(self.request, "PUT", target, to_bytes(value), headers, idempotent=not condition)
         if if_match == "*":
-            yield from self._remove_marker(key)
-        response = yield from (self._past_markers(key, 412, send) if if_none_match == "*" else send())
+            yield from self._remove_fill_lease(key)
+        response = yield from (self._past_fill_leases(key, 412, send) if if_none_match == "*" else send())
         return checked(response).headers.get("etag", "")
 
     def add(
@@ -162,13 +162,13 @@ class Operations:
         """Delete a key, whether or not it exists. Raises ConditionFailedError if `if_match` is not met."""
         target = self._target(key_path(key), w=w, sloppy="true" if sloppy else None)
         if if_match == "*":
-            yield from self._remove_marker(key)
+            yield from self._remove_fill_lease(key)
         checked((yield from self.request("DELETE", target, None, conditions(if_match), idempotent=if_match is None)))
 
     def incr(self, key: Key, step: int = 1, *, ttl: Ttl = None, w: Quorum = None) -> Steps[int]:
         """Add to a counter and return the sum. A missing counter starts at 0, and only then gets `ttl`."""
         target = self._target(key_path(key), incr=str(step), ttl=_duration(ttl), w=w)
-        response = yield from self._past_markers(key, 409, partial(self.request, "POST", target))
+        response = yield from self._past_fill_leases(key, 409, partial(self.request, "POST", target))
         return int(checked(response).body)
 
     def expire(self, key: Key, ttl: Ttl, *, if_match: str | None = None, w: Quorum = None) -> Steps[bool]:
@@ -178,7 +178,7 @@ class Operations:
         if is_miss(response):
             return False
         has_version = "etag" in checked(response).headers
-        return not (has_version and if_match in (None, "*") and (yield from self._met_marker(key)))
+        return not (has_version and if_match in (None, "*") and (yield from self._met_fill_lease(key)))
 
     def send_by(
         self,
@@ -197,25 +197,25 @@ class Operations:
         request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
         return self._send(request, give_up_at_s)
 
-    # --- markers: a key that is being filled counts as missing --------------------------------------
+    # --- fill leases: a key that is being filled counts as missing ----------------------------------
 
-    def _past_markers(self, key: Key, refusal: int, send: Callable[[], Steps[Response]]) -> Steps[Response]:
-        """Send an update, and again if it was refused because of a marker."""
+    def _past_fill_leases(self, key: Key, refusal: int, send: Callable[[], Steps[Response]]) -> Steps[Response]:
+        """Send an update, and again if it was refused because of a fill lease."""
         for _ in range(MARKERS_MAX):
             response = yield from send()
-            if response.status != refusal or response.is_transient or (yield from self._met_marker(key)) is False:
+            if response.status != refusal or response.is_transient or (yield from self._met_fill_lease(key)) is False:
                 break
         return response
 
-    def _met_marker(self, key: Key) -> Steps[bool | None]:
-        """Like `_remove_marker`, after a write. If that fails, the node's response to the write stands."""
+    def _met_fill_lease(self, key: Key) -> Steps[bool | None]:
+        """Like `_remove_fill_lease`, after a write. If that fails, the node's response to the write stands."""
         try:
-            return (yield from self._remove_marker(key))
+            return (yield from self._remove_fill_lease(key))
         except ClientError:
             return False
 
-    def _remove_marker(self, key: Key) -> Steps[bool | None]:
-        """Overtake a fill, as any write does. Return whether there was a marker, or None if the key is missing."""
+    def _remove_fill_lease(self, key: Key) -> Steps[bool | None]:
+        """Invalidate a fill, as any write does. Return whether there was a lease, or None if the key is missing."""
         target = self._target(key_path(key))
         response = yield from self.request("HEAD", target)
         if response.is_transient:
@@ -281,7 +281,7 @@ class Operations:
         page = checked((yield from self.request("GET", target))).json()
         if not cursor:
             _warn_of_pattern(prefix)
-        # A key that is being filled stays listed: whoever scans to delete must overtake that fill too.
+        # A key that is being filled stays listed: whoever scans to delete must invalidate that fill too.
         return [key for key in map(unquote_to_bytes, page["keys"]) if not key.startswith(SIDE_PREFIX)], page["cursor"]
 
     def flush(self, prefix: Key) -> Steps[None]:

@@ -1,7 +1,7 @@
-"""Copying keys between ZephyrCache clusters of any release and Redis servers.
+"""Copies keys between ZephyrCache clusters of any release and Redis servers. Start with `copy_keys`.
 
 Keys travel one by one, because batches neither report TTLs nor take conditions. Memory holds one page of keys, and for
-each thread one value, one page of a collection, or all of one that keeps changing.
+each thread one value, one page of a collection, or a whole collection that keeps changing.
 
     values          what a source gives to a target
     walk            a job for each key, on several threads
@@ -34,7 +34,7 @@ from zephyr.client.errors import ClientError
 
 
 class KeyResult(NamedTuple):
-    """What became of one key."""
+    """The outcome of copying one key."""
 
     listed: ListedKey
     outcome: Literal["copied", "kept", "gone", "failed", "skipped"]
@@ -46,7 +46,7 @@ class KeyResult(NamedTuple):
 
     @property
     def is_database_left_out(self) -> bool:
-        """Whether the same holds for all keys of its database."""
+        """Whether the key's whole database was skipped."""
         return isinstance(self.reason, DatabaseSkippedError)
 
 

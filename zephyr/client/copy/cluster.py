@@ -1,4 +1,4 @@
-"""One of our clusters, of any release, as a source or a target.
+"""A ZephyrCache cluster of any release as the source or target of a copy.
 
 Strings travel by HTTP, which keeps their content types. Collections need the Redis port, and before cluster version 3
 so do the other databases. From 0.3 on, a node says which port that is; for 0.2, the user does.
@@ -43,14 +43,14 @@ STORED_HEADERS = ("content-type", "content-encoding", "cache-control")
 REFUSALS_OF_ONE_KEY = (400, 413, 507)
 """Statuses that say nothing about the other keys, such as a value above the target's `--value-max`."""
 TTL_MS_MAX = 10 * 365 * 86_400_000
-"""HTTP takes no longer one."""
+"""The longest TTL that the HTTP API accepts."""
 PLAIN_HEADERS = {"content-type": "application/octet-stream", "cache-control": "no-cache"}
-"""Those of a string that was written without any."""
+"""The headers of a string that was written without any."""
 NO_REDIS = "the node has no --redis"
 
 
 class ZephyrCluster:
-    """A `Source` and a `Target`."""
+    """Implements `CopySource` and `CopyTarget` over a cluster's HTTP API and, where needed, its Redis port."""
 
     is_zephyr = True
 
@@ -214,7 +214,7 @@ class ZephyrCluster:
 
     @cached_property
     def _value_bytes_max(self) -> int:
-        """Every release states it in its description of PUT."""
+        """The node's `--value-max`, which every release states in its OpenAPI description of PUT."""
         response = self._client.request("GET", "/openapi.json")
         found = re.search(rb"The value: any bytes, at most (\d{1,19})", response.body)
         if found is None:
@@ -223,7 +223,7 @@ class ZephyrCluster:
 
     @property
     def _id(self) -> str:
-        """Before cluster version 2 a cluster has no id, and only database 0."""
+        """The cluster's id. Before cluster version 2 a cluster has no id, and only database 0."""
         return str(self._upgrade["cluster_id"]) if self._upgrade["cluster_version"] >= features.CLUSTER_ID else ""
 
     @property
@@ -245,7 +245,7 @@ class ZephyrCluster:
         return {"cluster_version": 0} if response.status == 404 else _checked(response).json()
 
     def _redis_port(self, database: int) -> RedisTarget:
-        """Return the Redis port, which a collection needs, or else any key of a database. Raises SkippedError."""
+        """Return the Redis port. Raises SkippedError for the whole `database`, or with 0 only for collections."""
         port = self._found_port()
         if not isinstance(port, str):
             return port
@@ -282,7 +282,7 @@ class ZephyrCluster:
         return self._verified(found) if found else reason
 
     def _verified(self, urls: list[RedisUrl], *, is_guess: bool = False) -> Servers:
-        """Where ports are mapped, another server may listen at the number that a node names."""
+        """Connect, and check that the port is this cluster's. With mapped ports, it may be another server's."""
         servers = self._connect(urls)
         servers.demands_password = self._has_tokens
         cluster_id = servers.first.info.get("zephyr_cluster_id", "" if is_guess else self._id)

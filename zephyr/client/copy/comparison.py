@@ -1,4 +1,4 @@
-"""Comparing what both sides hold. It only reads, and remembers nothing from one key to the next.
+"""`zephyr copy --verify`: compares source and target. It only reads, and keeps no state from one key to the next.
 
 The source's keys are compared with the target's. Then the target's keys are looked up in the source. Collections are
 compared by digests, so neither is held whole.
@@ -108,13 +108,13 @@ def _look_back(source: CopySource, target: CopyTarget, listed: ListedKey) -> Key
 
 
 def _value_difference(old: Value, new: Value) -> str:
-    """Describe it without any of the content, which may be secret."""
+    """Describe how two values differ, without any of the content, which may be secret."""
     if old.kind is not new.kind:
         return _both(f"a {old.type_name}", f"a {new.type_name}")
     if old.kind is None:
         if old.data != new.data:
             return _sizes(len(old.data), len(new.data), "byte")
-        names = COMPARED_HEADERS if old.headers and new.headers else ()  # A Redis port tells none.
+        names = COMPARED_HEADERS if old.headers and new.headers else ()  # A Redis port reports no headers.
         return next((f"another {name}" for name in names if old.headers.get(name) != new.headers.get(name)), "")
     (old_count, old_digest), (new_count, new_digest) = _digest(old), _digest(new)
     return "" if old_digest == new_digest else _sizes(old_count, new_count, "member")
@@ -124,10 +124,10 @@ def _digest(value: Value) -> tuple[int, int]:
     """Return the number of members, and the sum of their hashes. Only in a list does their position count."""
     count = total = 0
     for count, item in enumerate(value.items, 1):
-        words = (b"%d" % count, *item) if value.kind is LIST else item
+        parts = (b"%d" % count, *item) if value.kind is LIST else item
         if value.kind is SORTED_SET:  # Servers spell a score differently. Adding zero turns -0 into 0.
-            words = (float(item[0]) + 0.0).hex().encode(), item[1]
-        framed = b"%d:%b" % (len(words[0]), b"".join(words))
+            parts = (float(item[0]) + 0.0).hex().encode(), item[1]
+        framed = b"%d:%b" % (len(parts[0]), b"".join(parts))
         total += int.from_bytes(blake2b(framed, digest_size=DIGEST_BYTES).digest())
     return count, total
 

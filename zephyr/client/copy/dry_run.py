@@ -1,4 +1,4 @@
-"""Which of the source's keys and commands the target does not support. It only reads."""
+"""`zephyr copy --dry-run`: finds the source's keys and commands that the target does not support. It only reads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a Redis port would refuse, found out without writing to it."""
+"""Predicts which values and commands a Redis port would refuse, without writing to it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MEMBER_EXTRA_BYTES, MEMBER_EXTRA_SHARE = 15, 0.06
 LISTED_BUT_REFUSED = ("renamenx",)
 """Our nodes list these commands only to explain their refusal."""
 SCRIPT_COMMANDS = ("eval", "evalsha", "eval_ro", "evalsha_ro", "script", "script|exists", "script|flush", "script|load")
-"""They list these even while scripts are turned off."""
+"""Our nodes list these commands even while scripts are turned off."""
 
 
 def is_valid_key(key: bytes) -> bool:
@@ -51,7 +51,7 @@ def check_value(what: str, size_bytes: int, bytes_max: int) -> None:
 
 
 class Limits:
-    """The limits and commands of one target."""
+    """Queries a target's limits and commands, and checks values against them."""
 
     def __init__(self, servers: Servers) -> None:
         self._servers = servers
@@ -60,7 +60,7 @@ class Limits:
         """Read all of a value, and raise what writing it would."""
         self._servers.run(database, key, lambda _link: None)
         if not self._servers.first.is_zephyr:
-            longest_bytes = max((len(word) for item in value.items for word in item), default=len(value.data))
+            longest_bytes = max((len(part) for item in value.items for part in item), default=len(value.data))
             if longest_bytes > self._value_bytes_max:
                 raise RefusedKeyError(f"above the target's proto-max-bulk-len of {self._value_bytes_max:,} bytes")
             return
@@ -73,17 +73,17 @@ class Limits:
             self._check_members(value)
 
     def lacking(self, names: Iterable[str]) -> set[str]:
-        """Return those of some commands, each like `get` or `client|list`, that it lacks. Raises SkippedError."""
+        """Return the commands, named like `get` or `client|list`, that the target lacks. Raises SkippedError."""
         return {name for name in names if not self._has_command(name)}
 
     def _check_members(self, value: Value) -> None:
         whole_bytes, memory_bytes = ITEM_BYTES + LIST_HEADER_BYTES, 0.0
         for item in value.items:
-            words = [bytes(SCORE_BYTES) + item[1]] if value.kind is SORTED_SET else item
-            item_bytes = sum(map(packed_bytes, words))
+            parts = [bytes(SCORE_BYTES) + item[1]] if value.kind is SORTED_SET else item
+            item_bytes = sum(map(packed_bytes, parts))
             check_value("a member", ITEM_BYTES + item_bytes, self._value_bytes_max)
             whole_bytes += item_bytes
-            memory_bytes += sum(map(len, words)) * (1 + MEMBER_EXTRA_SHARE) + MEMBER_EXTRA_BYTES
+            memory_bytes += sum(map(len, parts)) * (1 + MEMBER_EXTRA_SHARE) + MEMBER_EXTRA_BYTES
         if value.kind is LIST or SET in self._missing_kinds:  # Sets came together with large collections.
             check_value(f"a {value.type_name}", whole_bytes, self._value_bytes_max)
         elif memory_bytes * (2 if value.kind is SORTED_SET else 1) > self._collection_bytes_max:
@@ -91,7 +91,7 @@ class Limits:
             raise RefusedKeyError(f"a collection near or above the target's limit of {limit}")
 
     def _has_command(self, name: str) -> bool:
-        """A server from before Redis 7 lists no subcommands."""
+        """Look a command up with COMMAND INFO. A server from before Redis 7 lists no subcommands."""
         command = name.partition("|")[0].encode()
         [reply] = self._servers.run_at(None, 0, lambda link: link.attempt([b"COMMAND", b"INFO", command]))
         if not isinstance(reply, list):

@@ -1,4 +1,4 @@
-"""A connection to a Redis port that has logged in, and what its error replies mean."""
+"""An authenticated connection to a Redis port, and the classification of its error replies."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ Address: TypeAlias = tuple[str, int]
 
 
 class TransientError(Exception):
-    """An error reply that may not come again."""
+    """An error reply after which a retry may succeed."""
 
 
 class HalfMovedError(TransientError):
-    """The keys of a command are in a slot that is being moved, and not all at this server."""
+    """A command's keys are in a migrating slot, and are not all at this server."""
 
     def __init__(self, text: str, importer: Address | None) -> None:
         """`importer` is the server to ask instead, if there is one."""
@@ -37,7 +37,7 @@ class HalfMovedError(TransientError):
 
 
 class RedisLink:
-    """A connection that has logged in."""
+    """A session with one Redis server: logs in, selects databases, and turns error replies into exceptions."""
 
     def __init__(self, url: RedisUrl, connection: RespConnection) -> None:
         self.url = url
@@ -70,8 +70,8 @@ class RedisLink:
     def ask(self, *commands: Command) -> list[Any]:
         """Return the replies to a pipeline. Raises for the first error, also inside the reply to EXEC."""
         replies = self._exchange(commands)
-        for words, reply in zip(commands, replies, strict=True):
-            for part in reply if words[0] == b"EXEC" and type(reply) is list else [reply]:
+        for parts, reply in zip(commands, replies, strict=True):
+            for part in reply if parts[0] == b"EXEC" and type(reply) is list else [reply]:
                 if isinstance(part, ErrorReply):
                     raise self._exception(part)
         return replies
@@ -141,30 +141,30 @@ class RedisLink:
             self.database = database
 
     def _guess_info(self) -> dict[str, str]:
-        """No ACL can forbid HELLO. A server from before it is a cluster if it has a slot map."""
+        """Derive INFO's fields from HELLO, which no ACL can forbid. Without HELLO, a slot map indicates a cluster."""
         [hello] = self.attempt([b"HELLO", b"2"])
         if not isinstance(hello, list):
             return {"cluster_enabled": str(int(isinstance(self.attempt([b"CLUSTER", b"SLOTS"])[0], list)))}
-        words = [word.decode(errors="replace") if isinstance(word, bytes) else "" for word in hello]
-        said = dict(zip(words[::2], words[1::2], strict=False))
-        mode, version = said.get("mode", ""), f"{said.get('server')}_version"
-        guessed = {"redis_mode": mode, "cluster_enabled": str(int(mode == "cluster")), "role": said.get("role", "")}
-        return guessed | {version: said.get("version", "")}
+        parts = [part.decode(errors="replace") if isinstance(part, bytes) else "" for part in hello]
+        fields = dict(zip(parts[::2], parts[1::2], strict=False))
+        mode, version = fields.get("mode", ""), f"{fields.get('server')}_version"
+        guessed = {"redis_mode": mode, "cluster_enabled": str(int(mode == "cluster")), "role": fields.get("role", "")}
+        return guessed | {version: fields.get("version", "")}
 
     def _exchange(self, commands: Sequence[Command]) -> list[Any]:
-        """ASKING holds for one command, or one transaction."""
+        """Send a pipeline. With `is_asking`, ASKING precedes each command or transaction, as it holds for only one."""
         if not self.is_asking:
             return self.connection.exchange(*commands)
         sent: list[Command] = []
         is_queued = False
-        for words in commands:
-            sent += [words] if is_queued else [_ASKING, words]
-            is_queued = words[0] == b"MULTI" or (is_queued and words[0] != b"EXEC")
+        for parts in commands:
+            sent += [parts] if is_queued else [_ASKING, parts]
+            is_queued = parts[0] == b"MULTI" or (is_queued and parts[0] != b"EXEC")
         replies = list(zip(sent, self.connection.exchange(*sent), strict=True))
-        for words, reply in replies:
-            if words is _ASKING and isinstance(reply, ErrorReply):
+        for parts, reply in replies:
+            if parts is _ASKING and isinstance(reply, ErrorReply):
                 raise self._exception(reply)
-        return [reply for words, reply in replies if words is not _ASKING]
+        return [reply for parts, reply in replies if parts is not _ASKING]
 
     def _exception(self, error: ErrorReply) -> Exception:
         if named := re.fullmatch(r"ASK \d+ (\S*):(\d{1,5})", error.text):

@@ -1,7 +1,8 @@
 """Reading keys from a Redis port, with commands that change nothing.
 
-A collection is read in one state. A short one takes one command. A long one is read in pages, which spares the server,
-and WATCH tells whether it has changed meanwhile. If it has, or WATCH is not allowed, it takes one command too.
+A collection is read as a consistent snapshot. A short one takes one command. A long one is read in pages, which spares
+the server, and WATCH tells whether it has changed meanwhile. If it has, or WATCH is not allowed, the long collection is
+read with one command too.
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ from zephyr.system.clock import monotonic_s
 PAGE_KEYS = 1000
 PAGE_MEMBERS = 1000
 PAGE_LIST_ITEMS = 10_000
-"""More, because Redis walks a list to the start of each page."""
+"""Larger than `PAGE_MEMBERS`, because Redis walks a list to the start of each page."""
 AT_ONCE_MEMBERS_MAX = 1_000_000
-"""No longer collection is read by one command, which blocks Redis for about a second at this size."""
+"""The largest collection that is read with one command, which blocks Redis for about a second at this size."""
 DATABASES_PROBED_MAX = 1024
 """How many databases are looked for, one by one, at a server that refuses INFO."""
 NO_EXPIRY = -1
@@ -47,7 +48,7 @@ _CHANGED = "it kept changing while it was read"
 
 
 class RedisSource:
-    """A `Source`."""
+    """Implements `CopySource` for the servers behind Redis URLs."""
 
     def __init__(self, servers: Servers) -> None:
         self._servers = servers
@@ -95,7 +96,7 @@ class RedisSource:
     def _names(
         self, primaries: dict[Address | None, list[int]], database: int, pattern: bytes
     ) -> Iterator[list[bytes]]:
-        """A half-moved slot is listed at its owner first and at its importer last, so no key slips between them."""
+        """Yield pages of keys. A migrating slot is scanned at its owner before its importer, so no key is missed."""
         imports = self._servers.imports()
         for address, own_slots in primaries.items():
             later = set().union(*imports.values()).difference(own_slots)
@@ -130,7 +131,7 @@ class RedisSource:
         )
 
     def holds_collection(self, database: int, key: bytes) -> bool:
-        """Return whether a key exists, and is no string."""
+        """Return whether a key exists, and is not a string."""
         return self._servers.run(database, key, lambda link: link.ask([b"TYPE", key])[0]) not in ("none", "string")
 
     def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
@@ -187,7 +188,7 @@ def _probed_key_counts(link: RedisLink) -> dict[int, int]:
 
 
 class _KeyReader:
-    """The commands on one key."""
+    """Reads one key's value and TTL, and detects changes between the pages of a collection."""
 
     def __init__(self, servers: Servers, database: int, key: bytes, *, has_changed: bool) -> None:
         self.value = Value()
@@ -212,15 +213,15 @@ class _KeyReader:
 
     def items(self, kind: CollectionCommands) -> Iterator[Item]:
         """Yield each member once."""
-        for words in self._pages(kind):
-            self.value.size_bytes += sum(map(len, words))
+        for elements in self._pages(kind):
+            self.value.size_bytes += sum(map(len, elements))
             if kind.width == 1:
-                yield from zip(words)
+                yield from zip(elements)
             elif kind is SORTED_SET:
-                yield from zip(words[1::2], words[::2], strict=True)
+                yield from zip(elements[1::2], elements[::2], strict=True)
             else:
-                self._check_field_expiry(words[::2])
-                yield from zip(words[::2], words[1::2], strict=True)
+                self._check_field_expiry(elements[::2])
+                yield from zip(elements[::2], elements[1::2], strict=True)
 
     def _pages(self, kind: CollectionCommands) -> Iterator[list[bytes]]:
         [length] = self.ask([kind.length, self._key])
@@ -228,14 +229,14 @@ class _KeyReader:
         watching, refusal = (None, "") if is_short else self._run(self._watch)
         if is_short or (length <= AT_ONCE_MEMBERS_MAX and (self._has_changed or watching is None)):
             try:
-                [words] = self.ask([kind.whole[0], self._key, *kind.whole[1:]])
+                [elements] = self.ask([kind.whole[0], self._key, *kind.whole[1:]])
             except RefusedKeyError:  # A few large members can exceed the limit of a reply.
                 watching, refusal = self._run(self._watch)
             else:
-                if not words:
+                if not elements:
                     raise ChangedError(_CHANGED)
-                page_words = PAGE_MEMBERS * kind.width
-                yield from (words[at : at + page_words] for at in range(0, len(words), page_words))
+                page_elements = PAGE_MEMBERS * kind.width
+                yield from (elements[at : at + page_elements] for at in range(0, len(elements), page_elements))
                 return
         if watching is None:
             raise ChangedError(f"a collection of this size needs WATCH, MULTI and EXEC at the source: {refusal}")
@@ -250,11 +251,11 @@ class _KeyReader:
     def _watched_pages(self, kind: CollectionCommands, watching: RedisLink) -> Iterator[list[bytes]]:
         [length] = self.ask([kind.length, self._key])
         count = 0
-        for words in self._list_pages(length) if kind is LIST else self._scanned_pages(kind):
-            count += len(words) // kind.width
+        for elements in self._list_pages(length) if kind is LIST else self._scanned_pages(kind):
+            count += len(elements) // kind.width
             if self._link is not watching or count > length:  # A watch ends with its connection.
                 raise ChangedError(_CHANGED)
-            yield words
+            yield elements
         *_, is_unchanged = self.ask([b"MULTI"], [b"EXEC"])
         if is_unchanged is None or self._link is not watching or not 0 < count == length:
             raise ChangedError(_CHANGED)
@@ -263,12 +264,12 @@ class _KeyReader:
         seen: set[bytes] = set()
         cursor = None
         while cursor != b"0":
-            [(cursor, words)] = self.ask([kind.scan, self._key, cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS])
+            [(cursor, elements)] = self.ask([kind.scan, self._key, cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS])
             fresh = []
-            for at in range(0, len(words), kind.width):
-                if words[at] not in seen:
-                    seen.add(words[at])
-                    fresh += words[at : at + kind.width]
+            for at in range(0, len(elements), kind.width):
+                if elements[at] not in seen:
+                    seen.add(elements[at])
+                    fresh += elements[at : at + kind.width]
             yield fresh
 
     def _list_pages(self, length: int) -> Iterator[list[bytes]]:
@@ -285,7 +286,7 @@ class _KeyReader:
                 raise SkippedError("hashes whose fields expire are not supported")
 
     def _field_ttls(self, fields: list[bytes], link: RedisLink) -> list[int]:
-        """Dragonfly reports such a version, but has only HTTL, or neither command."""
+        """Return the TTLs of hash fields. Dragonfly reports a version with HPTTL, but has only HTTL, or neither."""
         for command in (b"HPTTL", b"HTTL"):
             if command not in link.unknown_commands:
                 try:

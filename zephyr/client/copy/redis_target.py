@@ -1,8 +1,8 @@
-"""Writing keys to a Redis port, each at once or not at all.
+"""Writes keys to a Redis port, each one atomically.
 
-A small collection is one transaction. That cannot put back what it has deleted, so one that replaces a value is tried
+A small collection is one transaction. A transaction cannot roll back, so a collection that replaces a value is tried
 under a scratch key first. A large collection is built under a scratch key, which then takes the key's place. If the
-copy is killed, the scratch key expires. In a half-moved slot the two keys can be at different servers, so only the job
+copy is killed, the scratch key expires. In a migrating slot the two keys can be at different servers, so only the job
 that moves one onto the other names both.
 """
 
@@ -33,7 +33,7 @@ _CHANGED = "clients of the target kept changing it"
 
 
 class RedisTarget(RedisSource):
-    """A `Target`."""
+    """Implements `CopyTarget` for the servers behind Redis URLs."""
 
     def __init__(self, servers: Servers) -> None:
         super().__init__(servers)
@@ -44,7 +44,7 @@ class RedisTarget(RedisSource):
         self._limits.check(database, key, value)
 
     def lacking_commands(self, names: Iterable[str]) -> set[str]:
-        """Return the commands that it does not support."""
+        """Return the commands that the target does not support."""
         return self._limits.lacking(names)
 
     def check(self) -> None:
@@ -148,7 +148,7 @@ def _renewal(scratch: bytes) -> Command:
 
 
 def _publish(scratch: bytes, key: bytes, value: Value, length: int, link: RedisLink, *, overwrite: bool) -> Written:
-    """The length tells whether the scratch key was evicted between two pages, or got a page of a list twice."""
+    """Move the scratch key into place. A wrong length shows that it was evicted, or got a page of a list twice."""
     assert value.kind is not None
     if (ttl_ms := value.ttl_ms()) == 0:
         return "gone"

@@ -16,13 +16,13 @@ Command: TypeAlias = Sequence[bytes]
 
 
 class ErrorReply(NamedTuple):
-    """An error that a server replied."""
+    """An error reply from a server."""
 
     text: str
 
     @property
     def code(self) -> str:
-        """Its first word."""
+        """The first word of the error, such as `MOVED`."""
         return self.text.partition(" ")[0]
 
 
@@ -31,7 +31,7 @@ class NotRespError(Exception):
 
 
 class RespConnection:
-    """Replies are bytes, int, None, lists, str for a status, and `ErrorReply`."""
+    """A blocking RESP2 connection. Replies are bytes, int, None, lists, str for a status, and `ErrorReply`."""
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket = connected
@@ -40,9 +40,9 @@ class RespConnection:
     def exchange(self, *commands: Command) -> list[Any]:
         """Send commands as one pipeline, and return their replies. Raises OSError or NotRespError."""
         pieces = []
-        for words in commands:
-            pieces.append(b"*%d\r\n" % len(words))
-            pieces += [b"$%d\r\n%b\r\n" % (len(word), word) for word in words]
+        for argv in commands:
+            pieces.append(b"*%d\r\n" % len(argv))
+            pieces += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in argv]
         self._socket.sendall(b"".join(pieces))
         return [self._reply(0) for _ in commands]
 
@@ -52,7 +52,7 @@ class RespConnection:
         return f"{getattr(self._socket, 'server_hostname', host)} {port}"
 
     def close(self) -> None:
-        """Close it. A thread that waits for a reply gets an OSError."""
+        """Close the connection. A thread that waits for a reply gets an OSError."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         self._stream.close()

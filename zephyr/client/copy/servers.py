@@ -1,4 +1,4 @@
-"""The servers behind Redis URLs: logging in, finding a key's server, and trying again.
+"""A small Redis client for `zephyr copy`: authentication, Redis Cluster routing, and retries.
 
 A job is a function of a `RedisLink`, and must be safe to run twice. What follows its failure:
 
@@ -52,7 +52,7 @@ class Servers:
         self.database = urls[0].database
         self.warn = warn
         self.demands_password = False
-        """Once that is known, no connection has to find it out by a refused command."""
+        """Whether the servers are known to need a password, so that new connections need not test it."""
         self._urls = list(urls)
         self._tls = {url: url.tls(ca, trusts_system=trusts_system) for url in urls}
         self._token = token
@@ -81,13 +81,13 @@ class Servers:
         """Return what tells this cluster or server from others."""
         if cluster_id := self.first.info.get("zephyr_cluster_id"):
             return ServerIdentity(cluster_id)
-        marks = [
+        identities = [
             self.run_at(address, 0, lambda link: (link.info.get("run_id", ""), link.connection.peer()))
             for address in self.primaries()
         ]
-        name = " ".join(sorted(run_id for run_id, _ in marks)).strip()
+        name = " ".join(sorted(run_id for run_id, _ in identities)).strip()
         may_be_shared = self.first.has_info and not name  # A proxy can give each user other keys at one address.
-        return ServerIdentity(name, frozenset(() if may_be_shared else (peer for _, peer in marks)))
+        return ServerIdentity(name, frozenset(() if may_be_shared else (peer for _, peer in identities)))
 
     def primaries(self) -> dict[Address | None, list[int]]:
         """Return the servers that together hold all keys, with their slots. None stands for the one of the URLs."""
@@ -100,7 +100,7 @@ class Servers:
         return slots
 
     def imports(self) -> dict[Address, set[int]]:
-        """Return the half-moved slots, by the server that has a part of their keys but does not own them yet."""
+        """Return the migrating slots, by the server that has a part of their keys but does not own them yet."""
         found: dict[Address, set[int]] = {}
         for owner in set() if self.first.is_zephyr else set(self._owners):
             for importer, slot in self.run_at(owner, 0, self._read_exports):
@@ -161,7 +161,10 @@ class Servers:
             link.is_asking = False
 
     def _read_exports(self, link: RedisLink) -> list[tuple[Address, int]]:
-        """A server marks such slots only in its own line. The importer may be new, and absent from the slot map."""
+        """Return (importer, slot) for each slot that migrates away from a server.
+
+        CLUSTER NODES marks these only in the server's own line. The importer may be new, and absent from the slot map.
+        """
         [reply] = link.attempt([b"CLUSTER", b"NODES"])
         if not isinstance(reply, bytes):
             self.warn("a Redis Cluster refused CLUSTER NODES, so keys of a half-moved slot may have been missed")

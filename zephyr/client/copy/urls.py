@@ -68,7 +68,7 @@ class RedisUrl(NamedTuple):
 
 
 def split_sides(text: str) -> tuple[str, list[RedisUrl]]:
-    """Take the Redis URLs out of a list. Return the rest of it, and them. Raises ValueError.
+    """Split a list into its other addresses and its parsed Redis URLs. Raises ValueError.
 
     An error quotes nothing, because any piece of a malformed list may be a piece of a password.
     """
@@ -89,7 +89,7 @@ def split_sides(text: str) -> tuple[str, list[RedisUrl]]:
 
 
 def _is_dump_file(text: str) -> bool:
-    """A bare name may also be that of a host."""
+    """Tell whether a text names an RDB or AOF file. A bare name must exist, because it may also be a host's."""
     is_path = text.startswith(("/", ".", "~", "file:"))
     return text.lower().endswith((".rdb", ".aof")) and (is_path or os.path.isfile(text))  # noqa: PTH113  # Never raises.
 

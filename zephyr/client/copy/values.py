@@ -1,4 +1,4 @@
-"""What travels from a source to a target, and why it may not."""
+"""The interfaces of a copy's source and target, the values that pass between them, and their errors."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SCRATCH_PREFIX = b"zephyr-copy:"
 
 
 class RefusedKeyError(ZephyrError):
-    """One key cannot be copied. This says nothing about the others."""
+    """One key cannot be copied. This says nothing about other keys."""
 
 
 class ChangedError(RefusedKeyError):
@@ -52,7 +52,7 @@ class CollectionCommands(NamedTuple):
     scan: bytes
     add: bytes
     width: int
-    """The words of one member."""
+    """The number of arguments for one member."""
 
 
 HASH = CollectionCommands(b"HLEN", (b"HGETALL",), b"HSCAN", b"HSET", 2)
@@ -60,7 +60,7 @@ SET = CollectionCommands(b"SCARD", (b"SMEMBERS",), b"SSCAN", b"SADD", 1)
 SORTED_SET = CollectionCommands(b"ZCARD", (b"ZRANGE", b"0", b"-1", b"WITHSCORES"), b"ZSCAN", b"ZADD", 2)
 LIST = CollectionCommands(b"LLEN", (b"LRANGE", b"0", b"-1"), b"", b"RPUSH", 1)
 KINDS = {"hash": HASH, "set": SET, "zset": SORTED_SET, "list": LIST}
-"""By the reply to TYPE."""
+"""The collection types by the reply to TYPE."""
 
 
 @dataclass
@@ -72,7 +72,7 @@ class Value:
     """What a string that was written by HTTP has besides its data."""
     kind: CollectionCommands | None = None
     items: Iterator[Item] = field(default_factory=lambda: iter(()))
-    """Each member of one state, once. It reads the source, and raises ChangedError at the end if that has changed."""
+    """Reads each member of one snapshot from the source, once. Raises ChangedError at the end if the key changed."""
     size_bytes: int = 0
     expires_s: float | None = None
     """On the monotonic clock of this process, so that the two sides need not agree on the time."""
@@ -88,10 +88,10 @@ class Value:
 
 
 class ServerIdentity(NamedTuple):
-    """What tells one side from another."""
+    """Identifies a cluster or server, so that it is not copied onto itself."""
 
     name: str
-    """The same at all its addresses. Empty if it does not tell."""
+    """An id that is the same at all addresses. Empty if the server reports none."""
     peers: frozenset[str] = frozenset()
     """Where its Redis ports were reached."""
 
@@ -101,7 +101,7 @@ class ServerIdentity(NamedTuple):
 
 
 class CopySource(Protocol):
-    """Where keys come from. Threads share it. Its methods raise ClientError if it fails as a whole."""
+    """The side that keys are read from. Threads share it. Its methods raise ClientError if it fails as a whole."""
 
     @property
     def database(self) -> int | None:
@@ -112,7 +112,7 @@ class CopySource(Protocol):
         """Whether it is one of our clusters."""
 
     def identity(self) -> ServerIdentity:
-        """Return what tells it from others."""
+        """Return the identity of the cluster or server."""
 
     def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[ListedKey]]:
         """Yield pages of keys, by default of the database of its URL, or else of all. A key may appear twice."""
@@ -121,23 +121,23 @@ class CopySource(Protocol):
         """Return whether a key exists, of any type."""
 
     def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
-        """Return a key's value, or None if it is gone. With `has_changed`, pages have failed: avoid them."""
+        """Return a key's value, or None if it is gone. With `has_changed`, a paged read has failed: avoid paging."""
 
     def command_calls(self) -> Mapping[str, int]:
-        """Return how often it has run each Redis command. Raises SkippedError if it does not tell."""
+        """Return how often the source has run each Redis command. Raises SkippedError if that is unknown."""
 
 
 class CopyTarget(CopySource, Protocol):
-    """Where keys go. It is read to compare them."""
+    """The side that keys are written to. It is also a `CopySource`, because comparisons read it."""
 
     def check(self) -> None:
-        """Fail if it cannot be reached."""
+        """Fail if the target cannot be reached."""
 
     def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
-        """Store a value with its TTL, at once or not at all."""
+        """Store a value with its TTL, atomically."""
 
     def rehearse(self, database: int, key: bytes, value: Value) -> None:
         """Raise what `write` would raise for this value, but write nothing."""
 
     def lacking_commands(self, names: Iterable[str]) -> set[str]:
-        """Return those of some Redis commands that it does not support. Raises SkippedError if it does not tell."""
+        """Return those of these Redis commands that the target lacks. Raises SkippedError if that is unknown."""

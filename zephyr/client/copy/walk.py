@@ -1,4 +1,4 @@
-"""Doing something for each key of one side, on several threads."""
+"""Runs a job for each key of a source or target, on a thread pool."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, CopySource, 
 from zephyr.client.errors import ClientError
 
 ATTEMPTS_MAX = 3
-"""How often a collection is begun, if it changes while it is read or written."""
+"""Limit of attempts for a collection that changes while it is read or written."""
 
 Result = TypeVar("Result")
 
