@@ -1,7 +1,7 @@
-"""Sentences for health about the states of one node on which deploy/monitoring/rules.yml alerts.
+"""Health notices for the states of one node on which deploy/monitoring/rules.yml alerts.
 
-They come from the same metrics and limits as the alerts, and so begin and end with the cause, without an alert's delay.
-The module is pure.
+The notices use the same metrics and thresholds as the alerts, and so begin and end with the cause, without an alert's
+delay. The module is pure.
 """
 
 from __future__ import annotations

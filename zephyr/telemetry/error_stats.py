@@ -1,7 +1,7 @@
-"""The requests that a node has refused or failed, by protocol, command and reason.
+"""Counts refused and failed requests, like Redis's errorstats, but by protocol, command and reason.
 
-Reasons come from a fixed list. Commands do not, because a client can send any name. So the table has a limit, and the
-row that makes room for a new one is added to the row `OTHERS` of its reason.
+Reasons come from a fixed list. Commands do not, because a client can send any name. So the table has a limit, and an
+evicted row is added to the row `OTHERS` of its reason.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import Final
 ROWS_MAX: Final = 32
 """Limit of the rows that name a command."""
 CLIENT_ROWS_USUAL: Final = 8
-"""The rows of a client that has more than these are the first recent ones to make room."""
+"""Among recent rows, those of a client that has more than this many are evicted first."""
 RECENT_S: Final = 60
 STEP_S: Final = 5
-"""Recent counts are kept in steps of this length."""
+"""Recent counts are kept in time buckets of this length."""
 DETAIL_CHARACTERS_MAX: Final = 200
 OTHERS: Final = "(others)"
 CONNECTION: Final = "(connection)"
@@ -35,7 +35,7 @@ class Sender:
 
 
 class ErrorCount:
-    """The requests of one command that ended for one reason."""
+    """One row of the statistics: counts the requests of one command that failed for one reason."""
 
     def __init__(self, sender: Sender, command: str, reason: str, *, is_public: bool) -> None:
         self.command = command
@@ -44,14 +44,14 @@ class ErrorCount:
         """False if the command is a client's own text, which could be a key or a value."""
         self.count = 0
         self.sender = sender
-        """Of the last request, like the detail and the time."""
+        """The sender of the last request. `detail` and `last_s` describe that request too."""
         self.detail = ""
         self.last_s = 0.0
         self.steps: dict[int, int] = {}
-        """Number of a step -> its requests."""
+        """The recent requests by the number of their time bucket."""
 
     def add(self, step: int, count: int) -> None:
-        """Count requests as recent, and forget the steps that no longer are."""
+        """Count requests in a time bucket, and drop the buckets that are no longer recent."""
         if step not in self.steps:
             self.steps = {at: known for at, known in self.steps.items() if at > step - RECENT_S // STEP_S}
         self.steps[step] = self.steps.get(step, 0) + count
@@ -63,7 +63,7 @@ class ErrorCount:
 
 
 class ErrorStats:
-    """The table of one process."""
+    """Counts this process's request errors in a table of bounded size."""
 
     def __init__(self) -> None:
         self._named: dict[tuple[str, str, str], ErrorCount] = {}
@@ -77,7 +77,7 @@ class ErrorStats:
         row = self._named.get((sender.protocol, command, reason))
         if row is None:
             if len(self._named) >= ROWS_MAX:
-                self._make_room(now_s)
+                self._evict_row(now_s)
             row = self._named[sender.protocol, command, reason] = ErrorCount(
                 sender, command, reason, is_public=is_public
             )
@@ -85,8 +85,8 @@ class ErrorStats:
         row.sender, row.detail, row.last_s = sender, detail[:DETAIL_CHARACTERS_MAX], now_s
         row.add(int(now_s // STEP_S), count)
 
-    def _make_room(self, now_s: float) -> None:
-        """Give up an old row, or else one of a client that floods the table, or else a rare one."""
+    def _evict_row(self, now_s: float) -> None:
+        """Evict an old row, or else one of a client that floods the table, or else a rare one."""
         held = Counter([row.sender.address for row in self._named.values()])
 
         def worth(row: ErrorCount) -> tuple[bool, bool, bool, int, float]:
@@ -109,7 +109,7 @@ class ErrorStats:
         return [*self._named.values(), *self._others.values()]
 
     def by_reason(self) -> dict[tuple[str, str], int]:
-        """Return the number of requests by protocol and reason. None of them ever falls."""
+        """Return the number of requests by protocol and reason. These counts never decrease."""
         totals: dict[tuple[str, str], int] = {}
         for row in self.rows():
             labels = row.sender.protocol, row.reason

@@ -30,7 +30,7 @@ STDERR = 2
 
 
 class _LogFile:
-    """stderr behind a queue.
+    """A file object that writes to stderr from a thread, through a bounded queue.
 
     O_NONBLOCK cannot replace the thread. It has no effect on a file, and it applies to all who share the pipe.
     """

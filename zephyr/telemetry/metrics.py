@@ -49,19 +49,19 @@ FAILED_CODES = frozenset({500, 503, 504})
 """Statuses that are shown before they occur. Prometheus ignores the first value of a new series, and would miss the
 first failures of an incident."""
 FAILED_REASONS = tuple(product(("http", "redis"), ("unavailable", "outcome-unknown")))
-"""The same for the reasons of errors."""
+"""The (protocol, reason) pairs of errors that are likewise shown before they occur."""
 CODES_MAX = 32
-"""Limit of different statuses in this program's answers."""
+"""Limit of different statuses in this program's responses."""
 REASONS_MAX = 64
 """Limit of different reasons in the errors of one protocol."""
 LAG_SAMPLES_MAX = 100
 """Limit of stored samples of the event loop's lag. They cover ten seconds, and a scrape shows the highest one."""
 CAUSES_KEPT_S = 2.0
-"""Each open debug page asks for the notices, and counting many descriptors takes milliseconds."""
+"""How long notices are cached. Each open debug page polls them, and counting many descriptors takes milliseconds."""
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 """Prometheus' own format, which all scrapers can read."""
 VERDICT_AGREED = "agree"
-"""The verdict on a member without a disagreement between the witnesses."""
+"""The reconciler's `verdict` on a member about which gossip and etcd agree."""
 
 # --- the catalogue --------------------------------------------------------------------------------------
 
@@ -326,12 +326,12 @@ Value: TypeAlias = Number | Mapping[Any, Number]
 
 
 def disagreements(view: ClusterView) -> int:
-    """Return the number of members on which the witnesses disagree."""
+    """Return the number of members on which gossip and etcd disagree."""
     return sum(row.verdict != VERDICT_AGREED and not row.is_restarting for row in view.members)
 
 
 class Metrics(Collector):
-    """The counters of this process, and access to the counters of its parts.
+    """The Prometheus collector of this process. At each scrape, it reads the counters of the node and its adapters.
 
     `node`, `now` and the functions are set when their sources exist. Until then, their metrics are left out.
     """
@@ -355,7 +355,7 @@ class Metrics(Collector):
         self._registry.register(self)
         self._process = ProcessCollector(registry=self._registry)
         self._causes: tuple[float, list[str]] = -inf, []
-        """The last result of `notices`, after the monotonic second until which it is reused."""
+        """The cache of `notices`: its expiry on the monotonic clock, and the last result."""
 
     def observe_event_loop_lag(self, lag_s: float) -> None:
         """Record by how much the event loop woke a task too late."""

@@ -1,6 +1,7 @@
-"""The last requests of all protocols that were slow or large.
+"""The slow log: like Redis's SLOWLOG, but for all protocols, and including waiting time and large requests.
 
-A large request belongs here even if it was fast: it holds up the others, and its client spends the time on the network.
+A large request belongs here even if it was fast: it holds up other requests, and its client spends the time on the
+network.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ HALF_LIFE_S: Final = 5.0
 
 
 class SlowRequest:
-    """One entry. Its creator sets what it knows."""
+    """One entry of the slow log. Its creator fills in the fields that it knows."""
 
     def __init__(self, sender: Sender, command: str, ended_s: float) -> None:
         self.id = 0
@@ -39,7 +40,7 @@ class SlowRequest:
         self.request_bytes = 0
         self.reply_bytes = 0
         self.wait_s = 0.0
-        """For admission, for its body, and for earlier commands on its key."""
+        """Time spent waiting for admission, for the request's body, and for earlier commands on its key."""
         self.run_s = 0.0
         """Running here, and waiting for replicas."""
         self.reply_s = 0.0
@@ -51,13 +52,13 @@ class SlowRequest:
         return self.wait_s + self.run_s + self.reply_s
 
     def moved(self) -> SlowRequest:
-        """Return an equal entry of new objects."""
+        """Return a copy made of newly allocated objects, for active defragmentation."""
         sender = Sender(self.sender.protocol, _moved(self.sender.address), _moved(self.sender.name))
         entry = SlowRequest(sender, _moved(self.command), self.ended_s + 0.0)
         entry.id, entry.request_bytes, entry.reply_bytes = self.id + 0, self.request_bytes + 0, self.reply_bytes + 0
         entry.wait_s, entry.run_s, entry.reply_s = self.wait_s + 0.0, self.run_s + 0.0, self.reply_s + 0.0
         entry.key = bytes(memoryview(self.key)) if type(self.key) is bytes else self.key
-        entry.arguments = [bytes(memoryview(word)) for word in self.arguments]
+        entry.arguments = [bytes(memoryview(argument)) for argument in self.arguments]
         return entry
 
 
@@ -66,18 +67,18 @@ def _moved(text: str) -> str:
 
 
 class Rank:
-    """The entries of one command and key."""
+    """Summarises the entries of one command and key in a `Ranking`."""
 
     def __init__(self, entry: SlowRequest, score: float) -> None:
         self.entry = entry
-        """The one with the highest score."""
+        """The entry with the highest score."""
         self.score = score
         self.count = 1
         self.last_s = entry.ended_s
 
 
 class Ranking:
-    """The commands and keys with the most weight, which halves every `HALF_LIFE_S`."""
+    """A top-k list of (command, key) by weight, which decays exponentially with `HALF_LIFE_S`."""
 
     def __init__(self, ranks_max: int) -> None:
         self.ranks: dict[tuple[str, Key | None], Rank] = {}
@@ -99,7 +100,7 @@ class Ranking:
 
 
 class SlowLog:
-    """The log of one process."""
+    """Keeps this process's latest slow or large requests, and ranks the worst of them."""
 
     def __init__(self, settings: Settings) -> None:
         self.threshold_s: float = settings.slowlog_threshold
@@ -107,11 +108,11 @@ class SlowLog:
         self.entries: deque[SlowRequest] = deque(maxlen=settings.slowlog_length)
         """The oldest first."""
         self.slowest, self.largest = Ranking(SLOWEST_MAX), Ranking(LARGEST_MAX)
-        """A busy node can replace all entries within a moment. These keep what matters of them."""
+        """A busy node can replace all entries within a moment. The rankings keep the worst ones for longer."""
         self.total = 0
         """The number of requests that were slow or large, with or without an entry."""
         self._second_ends_s = self._longest_s = 0.0
-        self._room = 0
+        self._entries_left = 0
 
     def admits(self, took_s: float, size_bytes: int, now_s: float) -> bool:
         """Return whether a request gets an entry, given its time and the size of itself and its reply."""
@@ -119,10 +120,10 @@ class SlowLog:
             return False
         self.total += 1
         if now_s >= self._second_ends_s:
-            self._second_ends_s, self._longest_s, self._room = now_s + 1, 0.0, ENTRIES_PER_SECOND_USUAL
-        if self._room <= 0 and took_s < self._longest_s * LONGER and size_bytes < self.size_bytes:
+            self._second_ends_s, self._longest_s, self._entries_left = now_s + 1, 0.0, ENTRIES_PER_SECOND_USUAL
+        if self._entries_left <= 0 and took_s < self._longest_s * LONGER and size_bytes < self.size_bytes:
             return False
-        self._room -= 1
+        self._entries_left -= 1
         self._longest_s = max(self._longest_s, took_s)
         return bool(self.entries.maxlen)
 
@@ -142,7 +143,7 @@ class SlowLog:
             self.slowest.add(entry, entry.took_s)
 
     def compact(self) -> None:
-        """Move the entries together. Each of those that were made while the store grew pins an arena of its own."""
+        """Reallocate the entries for active defragmentation. Each that was made while the store grew pins an arena."""
         for at in range(len(self.entries)):
             self.entries[at] = self.entries[at].moved()
 
@@ -161,10 +162,10 @@ def shortened(arguments: list[bytes]) -> list[bytes]:
     """Return what an entry keeps of a command's arguments, with Redis's notes on what is left out."""
     count = len(arguments) if len(arguments) < WORDS_MAX else WORDS_MAX - 2
     kept = [
-        word
-        if len(word) <= WORD_BYTES_MAX
-        else b"%b... (%d more bytes)" % (word[:WORD_BYTES_MAX], len(word) - WORD_BYTES_MAX)
-        for word in arguments[:count]
+        argument
+        if len(argument) <= WORD_BYTES_MAX
+        else b"%b... (%d more bytes)" % (argument[:WORD_BYTES_MAX], len(argument) - WORD_BYTES_MAX)
+        for argument in arguments[:count]
     ]
     if count < len(arguments):
         kept.append(b"... (%d more arguments)" % (len(arguments) - count))

@@ -21,7 +21,7 @@ from zephyr.errors import ConfigError
 from zephyr.protocol.model import Instant, Trace
 
 EXPORT_TIMEOUT_S = 2
-"""Timeout for one batch of spans. It also limits how long a node waits at its end for a collector that does not
+"""Timeout for one batch of spans. It also limits how long a node waits at shutdown for a collector that does not
 answer."""
 TRACES_PATH = "/v1/traces"
 """Standard path of OTLP over HTTP, for an endpoint that names none."""
