@@ -1,7 +1,7 @@
 """A demonstration cluster on this machine, and a tour that kills a node with `kill -9`.
 
 The nodes and etcd are real processes. The demonstration is an ordinary client of theirs: it uses only their HTTP API
-and the state of their processes. All processes that it starts have ended when it ends, also after an error or a signal.
+and the state of their processes. It stops all its child processes before it exits, also after an error or a signal.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ START_MAX_S = 60.0
 HEAL_MAX_S = 30.0
 """Longest wait until a killed node has left every ring: 10 s for its lease, and the rest for a busy machine."""
 STOP_MAX_S = 5.0
-"""Longest wait for nodes to leave after SIGTERM. The others are then killed."""
+"""Longest wait for nodes to leave after SIGTERM. Nodes that still run are then killed."""
 SAVE_MAX_S = 60.0
-"""The same with state folders. It exceeds their `--drain-timeout`."""
+"""Replaces `STOP_MAX_S` for nodes with state folders. It exceeds their `--drain-timeout`."""
 TOUR_MAX_S = 180.0
 """Longest tour. A longer one has failed."""
 POLL_S = 0.05
@@ -57,7 +57,7 @@ LOAD_TASKS = 4
 LOAD_PAUSE_S = 0.01
 """Pause of a task between two requests. It makes a light load of a few hundred requests a second."""
 REQUEST_MAX_S = 5.0
-"""Longest wait for an answer. It is longer than a node's own deadline of 2 s."""
+"""Longest wait for a response. It is longer than a node's own deadline of 2 s."""
 LOG_TAIL_BYTES = 2000
 
 Show = Callable[[Sequence[str], Sequence[Sequence[Any]]], None]
@@ -124,7 +124,7 @@ def addresses(plan: DemoOptions, number: int) -> tuple[str, str, str]:
 
 
 def redis_address(plan: DemoOptions, number: int, usual_port: int = REDIS_PORT) -> str:
-    """Return a node's Redis address: beside the default HTTP ports the usual one, if it is free, or else any."""
+    """Return a node's Redis address: the usual port if it is free and the HTTP ports are the default, or else any."""
     if plan.base_port == DEFAULT_PORTS["http"]:
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", usual_port + number - 1)):
             return f"127.0.0.1:{usual_port + number - 1}"
@@ -156,7 +156,7 @@ def check_ports(plan: DemoOptions) -> None:
 
 
 class Demo:
-    """One run: the cluster, its client and the report."""
+    """Starts the demo cluster, plays the tour against it, and stops it."""
 
     def __init__(self, plan: DemoOptions, show: Show, say: Say) -> None:
         self.plan = plan
@@ -295,7 +295,7 @@ class Demo:
             await asyncio.wait_for(self._until(interrupted, self._report_exits()), self.plan.run_for_s)
 
     async def _report_exits(self) -> None:
-        """Name each node that ends, with the command that starts it again."""
+        """Name each node that exits, with the command that starts it again."""
         while True:
             for node in self.nodes:
                 if node.process is not None and node.ended:
@@ -383,7 +383,7 @@ class Demo:
             self.report.failures.append(f"{len(lost)} of {KEYS} keys were lost {when.replace('_', ' ')}")
 
     async def _kill_under_load(self, victim: NodeProcess, survivors: Sequence[NodeProcess]) -> None:
-        """Kill a node under load, and wait until it has left the rings of the others."""
+        """Kill a node under load, and wait until it has left the rings of the survivors."""
         measures = self.report.measures
         owners = sorted(node.id for node in survivors)
         self.say(f"Killing {victim.id} with kill -9 while the others serve ...")
@@ -443,7 +443,7 @@ class Demo:
     # --- asking nodes -------------------------------------------------------------------------------------
 
     async def _wait(self, condition: Callable[[], Awaitable[bool]], longest_s: float, otherwise: str) -> None:
-        """Wait for a condition. Raises ZephyrError when it takes too long, or when a node ends by itself."""
+        """Wait for a condition. Raises ZephyrError when it takes too long, or when a node exits by itself."""
         deadline_s = time.monotonic() + longest_s
         while not await condition():
             for node in self.nodes:

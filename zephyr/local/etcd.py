@@ -31,7 +31,6 @@ PAUSE_MAX_S = 5.0
 POLL_S = 0.02
 PORTS_FIRST, PORTS_PER_BLOCK, PORT_BLOCKS = 10_000, 100, 80
 """The ports go up to 17,999, because the container tests use those above."""
-"""prctl(2), from linux/prctl.h."""
 _port_offsets = itertools.cycle(range(PORTS_PER_BLOCK))
 
 
@@ -40,7 +39,7 @@ def claim_ports(first: int) -> socket.socket | None:
 
     A test whether a port can be bound is not enough, because another process may get the same result before this
     process's server listens. The claim is an abstract Unix socket: it belongs to the network namespace, as ports do,
-    and leaves no file behind. It lasts until it is closed. The kernel also releases it when the process ends, however
+    and leaves no file behind. It lasts until it is closed. The kernel also releases it when the process exits, however
     that happens. Only Linux has abstract sockets, so other systems hold the last port of the block instead.
     """
     is_abstract = sys.platform == "linux"
@@ -57,7 +56,7 @@ def claim_ports(first: int) -> socket.socket | None:
 
 @functools.cache
 def _port_block(process_id: int) -> int:
-    """Return the first port of this process's own block. The process keeps the claim until it ends."""
+    """Return the first port of this process's own block. The process keeps the claim until it exits."""
     for number in range(process_id, process_id + PORT_BLOCKS):
         first = PORTS_FIRST + number % PORT_BLOCKS * PORTS_PER_BLOCK
         claim = claim_ports(first)
@@ -71,7 +70,7 @@ def free_port() -> int:
     """Return a loopback port that no program listens on, and another one at each call.
 
     The ports lie below the range that kernels use for outgoing connections. Otherwise, a client that keeps dialling a
-    server which is away could get that very port, connect to itself, and keep the server out. Processes that run at the
+    server which is down could get that very port, connect to itself, and keep the server out. Processes that run at the
     same time have a block each.
     """
     base = _port_block(os.getpid())
@@ -182,7 +181,7 @@ class EmbeddedEtcd:
     async def _serves(self) -> bool:
         """Return whether etcd has a leader.
 
-        Its health page says so. With TLS, an open port is enough.
+        Its health endpoint says so. With TLS, an open port is enough.
         """
         if self._process is None or self._process.returncode is not None:
             raise ZephyrError(f"etcd ended at once; its log: {self.log.read_text()[-500:]}")
@@ -201,7 +200,7 @@ class EmbeddedEtcd:
             writer.close()
 
     async def kill(self) -> None:
-        """End etcd as `kill -9` does. Data and ports stay."""
+        """Kill etcd as `kill -9` does. Data and ports stay."""
         await self._end(signal.SIGKILL)
 
     async def wipe(self) -> None:

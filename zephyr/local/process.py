@@ -1,4 +1,4 @@
-"""A node as a process of this machine: it starts `zephyr node`, sends it signals and ends it.
+"""Runs `zephyr node` as a child process: starts it, sends it signals, and stops it.
 
 The demonstration and the chaos drivers build their clusters from these processes.
 """
@@ -19,11 +19,11 @@ from zephyr.system.children import die_with_parent
 
 
 def launch(command: Sequence[str], environment: dict[str, str], log: Path) -> subprocess.Popen[bytes]:
-    """Start a program that ends with this process, and append its output to a log."""
+    """Start a program that exits with this process, and append its output to a log."""
     with log.open("ab") as output:
         return subprocess.Popen(  # noqa: S603  # ourselves
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment,
-            # In its own session, the node does not get Ctrl-C from the terminal. This process decides when it ends.
+            # In its own session, the node does not get Ctrl-C from the terminal. This process decides when it exits.
             preexec_fn=die_with_parent, start_new_session=True,  # noqa: PLW1509  # one call of prctl
         )  # fmt: skip
 
@@ -66,11 +66,11 @@ class NodeProcess:
 
     @property
     def ended(self) -> bool:
-        """Whether the process has ended by itself."""
+        """Whether the process has exited by itself."""
         return self.process is not None and self.process.poll() is not None
 
     def kill(self) -> None:
-        """End the process as `kill -9` and `docker kill` do. Do nothing when it does not run."""
+        """Kill the process as `kill -9` and `docker kill` do. Do nothing when it does not run."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
