@@ -46,4 +46,4 @@ class RequestError(ZephyrError):
 
 
 class NoAnswerError(ZephyrError):
-    """A member gave no usable answer. The text is the reason in a few words."""
+    """A member gave no usable response. The text is the reason in a few words."""

@@ -1,4 +1,4 @@
-"""The settings that hold addresses: which parts each may leave out, and the form in which `Settings` keeps it.
+"""Parses the settings that hold addresses, fills in omitted parts, and returns the form that `Settings` keeps.
 
 Each function raises ValueError for a text that does not fit.
 """

@@ -1,8 +1,8 @@
-"""One reader for each kind of value that people type, shared by flags, variables, files, queries and batches.
+"""One parser for each kind of value that people type, shared by flags, variables, files, queries and batches.
 
-A reader accepts the spellings that other tools have taught their users, and ignores white space and one pair of quotes
+A parser accepts the spellings that other tools have taught their users, and ignores white space and one pair of quotes
 around the value. It raises ValueError for anything else, and never guesses: a text with two plausible meanings raises
-`UnclearError`, whose message says what to write instead. Ranges are the caller's business.
+`UnclearError`, whose message says what to write instead. The caller checks ranges.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class UnclearError(ValueError):
 
 
 def advice_of(error: Exception) -> str:
-    """Return the advice of a reader's error as the end of a sentence, or an empty text."""
+    """Return the advice of a parser's error as the end of a sentence, or an empty text."""
     return f"; {error}" if isinstance(error, UnclearError) else ""
 
 

@@ -1,4 +1,4 @@
-"""Hides the credentials in URLs before they reach a terminal, a log or a page."""
+"""Hides the credentials in URLs before they reach a terminal, a log or an admin endpoint."""
 
 from __future__ import annotations
 
