@@ -1,4 +1,4 @@
-"""The version of a flush: above every write that was acknowledged before the flush began.
+"""Chooses the version of a flush, which must be above every write that was acknowledged before the flush began.
 
 One node's clock is not enough, because a node whose clock is ahead stamps higher versions. But an owner's hybrid
 logical clock is never below a version that it has accepted. So a flush asks all owners for their clocks, which takes
@@ -43,7 +43,7 @@ class _ClockPoll:
 
 
 class FlushVersions:
-    """The flushes of this node whose versions are not final yet."""
+    """Polls the members' clocks for each flush of this node, until the flush has its final version."""
 
     def __init__(self, node_id: NodeId, replica: Replica, calls: Calls, has_exited: Callable[[NodeId], bool]) -> None:
         self._id = node_id
@@ -75,7 +75,7 @@ class FlushVersions:
                 item.clocks_ms[node_id] = clock_ms
 
     def poll(self, now: Instant) -> tuple[dict[int, FlushRequest], list[Effect]]:
-        """Return the flushes that have their final version, by id, and the effects of the others."""
+        """Return the flushes that have their final version, by id, and the effects of the unfinished flushes."""
         final: dict[int, FlushRequest] = {}
         effects: list[Effect] = []
         for request_id, item in list(self._rounds.items()):
@@ -109,8 +109,8 @@ class FlushVersions:
         item.ask_s = now.monotonic_s + ASK_AGAIN_S
         effects: list[Effect] = []
         unasked = [node_id for node_id in missing if node_id not in item.calls.values()]
-        for node_id, question in clock_questions(self._calls, unasked, self._replica.rings()).items():
-            call = self._calls.open(node_id, question, item.began_s + WAIT_MAX_S, self.on_answered)
+        for node_id, message in clock_questions(self._calls, unasked, self._replica.rings()).items():
+            call = self._calls.open(node_id, message, item.began_s + WAIT_MAX_S, self.on_answered)
             item.calls[call.call_id] = node_id
             effects.append(call)
         return effects
@@ -122,6 +122,6 @@ def clock_questions(calls: Calls, node_ids: Collection[NodeId], rings: Collectio
 
 
 def clock_in(event: PeerAnswered) -> int | None:
-    """Return the clock in the answer to such a request, in unix ms."""
+    """Return the clock in the reply to such a request, in unix ms."""
     reply = reply_of(event, ClockReading)
     return reply.unix_ms if isinstance(reply, ClockReading) else probed_clock(reply)

@@ -1,7 +1,7 @@
 """What a replica remembers of recent plain writes after their records are gone.
 
-A plain write that competes with others must find out whether anyone has seen it (docs/write-protocol.md).
-The store cannot tell, because it keeps only the newest record. Versions are unique, so no key is needed.
+A plain write that competes with other writes must find out whether anyone has seen it (docs/write-protocol.md). The
+store cannot tell, because it keeps only the newest record. Versions are unique, so no key is needed.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from zephyr.store.record import (
 )
 
 GENERATION_VERSIONS_MAX: Final = 8192
-"""A table holds between one and two generations. Both tables together take at most 4 MB."""
+"""A table has a young and an old bucket of at most this size. Both tables together take at most 4 MB."""
 FRESH_MS: Final = 1000
-"""The coordinator of an older write has decided its fate, or has failed."""
+"""After this long, the coordinator of a write has either finished with its version or failed."""
 
 
 def is_fresh_write(version: Version, unix_ms: int) -> bool:
@@ -32,7 +32,7 @@ def is_fresh_write(version: Version, unix_ms: int) -> bool:
 
 
 class RecentVersions:
-    """A set of versions that forgets those that were added first."""
+    """A bounded set of versions that forgets the oldest additions first."""
 
     def __init__(self) -> None:
         self.forgotten: Version = b""
@@ -80,7 +80,7 @@ class AcceptedVersions:
 
 
 class WriteHistory:
-    """The plain writes that one replica has accepted, those that rounds have built on, and its promises to rounds."""
+    """Remembers a replica's accepted plain writes, the writes that Paxos rounds have built on, and its promises."""
 
     def __init__(self) -> None:
         self.accepted = AcceptedVersions()
@@ -103,9 +103,10 @@ class WriteHistory:
         self._began = version_after(unix_ms + CLOCK_DRIFT_MAX_MS)
 
     def is_kept_out(self, key: Key, record: bytes, unix_ms: int) -> bool:
-        """Return whether a record is a new plain write that a promise keeps out.
+        """Return whether a record is a recent plain write below a promised ballot.
 
-        Reads would find a copy of it at a majority, although it may be repeated (docs/write-protocol.md).
+        If it were copied, reads would find it at a majority, although its coordinator may still repeat it
+        (docs/write-protocol.md).
         """
         version = record[:VERSION_BYTES]
         return is_fresh_write(version, unix_ms) and self.promises.of(key) > version

@@ -1,8 +1,8 @@
-"""The cause of a miss, from the answers of a key's owners (docs/misses.md).
+"""Determines the cause of a miss from the replies of a key's owners (docs/misses.md).
 
-An ending is only one owner's word (`zephyr.store.removal_causes`). That owner may have missed a later write, which the others
-have lost and forgotten. So a miss has a cause only if as many owners vouch for one as the read needs. Each acknowledged
-write has reached one of those.
+Each owner reports the removal that it knows: a cause and a time (`zephyr.store.removal_causes`). But that owner may
+have missed a later write, which the other owners have lost and forgotten. So a miss has a cause only if a read quorum
+reports a removal. Each acknowledged write has reached an owner in that quorum.
 """
 
 from __future__ import annotations
@@ -13,14 +13,15 @@ from zephyr.protocol.model import NodeId, Version
 from zephyr.store.record import VERSION_BYTES
 
 WRITE_BYTES: Final = 12
-"""So much of a mark names the write. A ghost may be just below its version (`zephyr.store.ghosts.just_below`)."""
+"""This prefix of a version floor identifies the write. A ghost may be just below the version of its write
+(`zephyr.store.ghosts.just_below`)."""
 
 
 class OwnerCopy:
-    """What a read knows of one owner, from its answer or because it has repaired it."""
+    """What a read knows of one owner's copy, from the owner's reply or from a read repair."""
 
     def __init__(self, version: Version, mark: bytes, counts: bool) -> None:  # noqa: FBT001
-        """An ending may follow the `mark`."""
+        """`mark` is the version floor, optionally followed by a packed removal."""
         self.version = version
         self.mark: Version = mark
         self.removal = b""
@@ -31,9 +32,9 @@ class OwnerCopy:
 
 
 def agreed_removal(copies: dict[NodeId, OwnerCopy], newest: Version, need: int) -> bytes:
-    """Return the last ending of the `newest` mark or tombstone, or empty bytes if fewer than `need` owners have one.
+    """Return the latest removal of version `newest`, or empty bytes if fewer than `need` owners report one.
 
-    The last one decides, because a value that one owner has evicted lives on at the others.
+    The latest removal decides, because a value that one owner has evicted survives at the other owners.
     """
     last = b""
     for copy in copies.values():

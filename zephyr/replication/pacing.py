@@ -1,11 +1,11 @@
-"""The pace of background transfers: one call at a time, with a timeout, a pause and retries.
+"""Throttles background transfers: one call at a time, with a timeout, a pause and retries.
 
-A transfer asks `is_due`, sends its next request with `call`, and gets the answer unless it has given up that call. The
+A transfer asks `is_due`, sends its next request with `call`, and gets the reply unless it has given up that call. The
 call counts as failed until the transfer calls `accept`.
 
     event       the next call is due
     `call`      at the timeout
-    an answer   after `TransferPace.retry_s`
+    a reply     after `TransferPace.retry_s`
     `accept`    after `TransferPace.pause_s`, or a longer pause that the transfer names
 """
 
@@ -53,18 +53,18 @@ RETRY_SCALE_MEMBERS: Final = 4
 
 
 def spread(retry_s: float, member_count: int) -> float:
-    """Return the pause of a retry that asks so many members. Sooner, it would keep them from what it waits for."""
+    """Scale a retry's pause by the number of members asked. Faster retries would delay the work that they wait for."""
     return retry_s * max(1.0, member_count / RETRY_SCALE_MEMBERS)
 
 
 class PacedCaller:
-    """The calls of one transfer."""
+    """Sends the calls of one transfer, one at a time, and tracks when the next is due."""
 
     def __init__(self, calls: Calls, pace: TransferPace) -> None:
         self.due_s = -inf
         """Monotonic second of the next call. While one is open, it is that call's timeout."""
         self.tries = 0
-        """Number of calls since the last accepted answer."""
+        """Number of calls since the last accepted reply."""
         self.asked_s = -inf
         """Monotonic second of the last call."""
         self._calls = calls
@@ -74,7 +74,7 @@ class PacedCaller:
 
     @property
     def is_open(self) -> bool:
-        """Whether a call waits for its answer."""
+        """Whether a call waits for its reply."""
         return self._call_id != 0
 
     def is_due(self, now: Instant) -> bool:
@@ -82,7 +82,7 @@ class PacedCaller:
         return now.monotonic_s >= self.due_s
 
     def is_silent(self, now: Instant) -> bool:
-        """Return whether the calls of a whole timeout have brought no accepted answer."""
+        """Return whether the calls of a whole timeout have brought no accepted reply."""
         return now.monotonic_s >= self._silent_from_s
 
     def has_failed(self, now: Instant) -> bool:
@@ -90,7 +90,7 @@ class PacedCaller:
         return self.tries >= self._pace.tries_max and self.is_due(now)
 
     def call(self, node_id: NodeId, request: Message, take: OnAnswered, now: Instant, size_bytes: int = 0) -> SendPeer:
-        """Send a request, instead of any open one. `take` gets its answer, and may raise ValidationError."""
+        """Send a request, instead of any open one. `take` gets its reply, and may raise ValidationError."""
         on_answered = partial(self._on_answered, take)
 
         self.asked_s, self.due_s = now.monotonic_s, now.monotonic_s + self._pace.timeout_s + transfer_s(size_bytes)

@@ -1,11 +1,15 @@
-"""Plain writes: those that depend on nothing, and take one round trip unless something competes with them.
+"""Plain writes: unconditional last-write-wins writes, which take one round trip unless another write competes.
 
-An owner turns a write down if it has a newer record, or has promised a higher version to a round. The write may then
-need a higher version, because the other one may have ended before it began. But under a second version it takes effect
-twice, if anyone has seen the first. `zephyr.replication.write_states.next_step` decides, and this module acts. Its only
-shortcut is in `begin_here`. docs/write-protocol.md has the whole rule.
+Unlike in Dynamo, a hybrid logical clock orders the writes, and there are no siblings. An owner rejects a write if it
+has a newer record, or has promised a higher ballot to a Paxos round. The write may then need a higher version (a
+restamp), because the competing write may have finished before this one began. But a restamped write takes effect twice
+if anyone has seen its first version.
 
-A write gets no version after its client's deadline. A round takes it then (`zephyr.replication.paxos.late_writes`).
+`zephyr.replication.write_states.next_step` decides, and this module acts. The only shortcut is in `begin_here`.
+docs/write-protocol.md has the whole rule.
+
+A write gets no version after its client's deadline. It goes to a Paxos round instead
+(`zephyr.replication.paxos.late_writes`).
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ from zephyr.store.signatures import signed
 
 
 class PlainWrite(QuorumWrite):
-    """A client's write or deletion. It is `idle` while a round has it."""
+    """Coordinates a client's unconditional write or deletion. The job is `idle` while a Paxos round runs the write."""
 
     def __init__(self, updates: UpdateDispatcher, request: WriteRequest, slot: int, deadline_s: float) -> None:
         super().__init__(updates.context, request, slot, deadline_s)
@@ -62,7 +66,7 @@ class PlainWrite(QuorumWrite):
         return facts
 
     def may_store_first(self, now: Instant) -> bool:
-        """Trust a clock with which a peer's has just agreed."""
+        """Allow the local write first if this node's clock has recently agreed with a peer's."""
         return self.context.skew.is_trusted(now)
 
     # --- attempts -------------------------------------------------------------------------------------
@@ -73,11 +77,11 @@ class PlainWrite(QuorumWrite):
         self.reset(dict.fromkeys(holders, OwnerState.STORED))
 
     def reset(self, states: States) -> None:
-        """Forget the answers to the last attempt, except for these."""
+        """Forget the replies to the last attempt, except for these."""
         self.states, self.failure, self.reason = states, Failure.UNAVAILABLE, ""
 
     def begin_here(self, now: Instant) -> bool:
-        """Stamp the record if it has no version. If this node has a newer one, restamp it while nobody has it."""
+        """Stamp a new record. If the local replica has a newer version, restamp before any peer gets the record."""
         if self.record:
             return QuorumWrite.begin_here(self, now)
         if now.monotonic_s > self.request.late_s:
@@ -133,7 +137,7 @@ class PlainWrite(QuorumWrite):
             QuorumWrite.take_step(self, step, facts, now)
 
     def _repair(self, now: Instant) -> None:
-        """Override the promises that have kept the write out. Their rounds find it at another owner."""
+        """Override the promises that rejected the write. The rounds that hold them find the write at another owner."""
         replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
         if replica.store.bars(self.record):
             self.fail(refused(VERSION_FELL), now)

@@ -1,17 +1,18 @@
 """The state machine of a write: what each owner has answered, and what the coordinator does next.
 
-docs/write-protocol.md explains the rules. `zephyr.replication.writes` sets the states, and takes the steps. The
-column *acknowledges* is for counting. A write that has met a newer version gets there only by `_overtaken_step`.
+docs/write-protocol.md explains the rules. `zephyr.replication.writes` sets the states, and takes the steps. The column
+*acknowledges* says whether the owner counts towards the quorum. A plain write that has met a newer version first goes
+through `_overtaken_step`.
 
     state             the owner                                              acknowledges    gets a hint
     ASKED             has not answered yet                                   perhaps
     DEFERRED          is this node, and lets a peer check the version first  perhaps
     FETCHING          has stored a head, and is fetching its body            perhaps
     DISAGREES         has not confirmed the base, and has stored nothing     perhaps
-    STAND_IN_ASKED    has missed a sloppy write; a stand-in was asked        perhaps         yes
+    STAND_IN_ASKED    has missed a sloppy write; a fallback was asked        perhaps         yes
     STORED            has the record, or has accepted it before              yes
     NEWER_WRITE       has seen a newer plain write instead                   yes
-    STAND_IN_STORED   has missed a sloppy write; a stand-in has it           yes             yes
+    STAND_IN_STORED   has missed a sloppy write; a fallback has it           yes             yes
     NEWER_ROUND       has refused it for the promise or record of a round    no              yes
     MISSED            has failed, or cannot be reached                       no              yes
     EXCLUDED          will never take this record                            no
@@ -28,9 +29,10 @@ from zephyr.replication.placement import ReplicaPlacement
 from zephyr.ring.ring import Owners
 
 RESTAMPS_MAX: Final = 3
-"""Limit of new versions for a plain write. Beyond it, the write goes to a round; or counts as overwritten."""
+"""Limit of new versions for a plain write. Beyond it, the write goes to a Paxos round, or counts as overwritten."""
 RESTAMPS_AGAINST_ROUND_MAX: Final = 32
-"""The same where it meets a round and cannot go to one. It cannot count as overwritten, because that round may fail."""
+"""The limit for a write that competes with a Paxos round and cannot be handed over to one. Such a write cannot count as
+overwritten, because that round may fail."""
 
 
 class OwnerState(Enum):
@@ -57,13 +59,13 @@ class WriteStep(Enum):
 
     DONE = auto()
     WAIT = auto()
-    """For more answers, until the deadline."""
+    """Wait for more replies, until the deadline."""
     AWAIT_RING = auto()
-    """For a ring without the owners of the second group that have failed."""
+    """Wait for a ring without the owners of the second group that have failed."""
     FAIL = auto()
     TIME_OUT = auto()
     CONFLICT = auto()
-    """End the write of a round, which reads the key again."""
+    """End the accept phase of a Paxos round, which then reads the key again."""
     INSIST = auto()
     """Send the record without a condition to the owners in `DISAGREES`, because another one has confirmed the base."""
     REPAIR = auto()
@@ -71,15 +73,15 @@ class WriteStep(Enum):
     RESTAMP = auto()
     """Begin another attempt under a higher version. Nobody can have seen the write."""
     RESTAMP_BLINDLY = auto()
-    """The same, although somebody may have seen it."""
+    """Like `RESTAMP`, although somebody may have seen the write."""
     WAIT_BRIEFLY = auto()
-    """For answers that may save a hand-over."""
+    """Wait briefly for replies that may make `HAND_OVER` unnecessary."""
     HAND_OVER = auto()
     """Let the next round of the key apply the write, unless it has taken effect."""
 
 
 class WriteFacts:
-    """What a step depends on beside the states and the placement."""
+    """The inputs of `next_step` other than the owners' states and the placement."""
 
     def __init__(
         self,
@@ -96,7 +98,7 @@ class WriteFacts:
         may_wait: bool = False,
     ) -> None:
         self.is_plain = is_plain
-        """Whether this is a plain write, and not that of a round."""
+        """Whether this is a plain write, and not the accept phase of a Paxos round."""
         self.is_fast_path = is_fast_path
         """Whether this is the write of the fast path, which has read only this node's replica."""
         self.is_late = is_late
@@ -112,7 +114,7 @@ class WriteFacts:
         self.has_same_owners = has_same_owners
         """Whether the owners are still those of the moment at which the record got its version."""
         self.has_stray_copies = has_stray_copies
-        """Whether an owner may have the write from an earlier attempt, or from a call whose answer was lost."""
+        """Whether an owner may have the write from an earlier attempt, or from a call whose reply was lost."""
         self.may_wait = may_wait
         """Whether the brief wait is not used up, and an owner that is not suspected has yet to answer."""
 
@@ -120,7 +122,7 @@ class WriteFacts:
 def next_step(states: States, placement: ReplicaPlacement, need: int, second_need: int, facts: WriteFacts) -> WriteStep:
     """Return the next step of a write that needs this many acknowledgements from the first and the second group."""
     if facts.is_fast_path and OwnerState.STORED not in states.values():
-        # An owner that has yet to answer may have stored it. Only its refusal lets the round decide anew.
+        # An owner that has yet to answer may have stored it. Only its refusal lets the round evaluate again.
         return WriteStep.WAIT if OwnerState.ASKED in states.values() else WriteStep.CONFLICT
     counted = _count(states, placement.owners, need)
     if counted is not WriteStep.FAIL and placement.second:
@@ -137,7 +139,7 @@ def next_step(states: States, placement: ReplicaPlacement, need: int, second_nee
         return WriteStep.TIME_OUT
     if facts.is_plain:
         return _overtaken_step(states, placement, facts, counted)
-    return WriteStep.DONE if counted is WriteStep.DONE else WriteStep.CONFLICT  # The missing answers may take long.
+    return WriteStep.DONE if counted is WriteStep.DONE else WriteStep.CONFLICT  # The missing replies may take long.
 
 
 def _count(states: States, group: Owners, need: int) -> WriteStep:
@@ -170,7 +172,7 @@ def _overtaken_step(states: States, placement: ReplicaPlacement, facts: WriteFac
     # 3. Nobody can have seen it.
     if is_unseen(states, placement, facts):
         return WriteStep.RESTAMP if facts.restamps < RESTAMPS_MAX else WriteStep.HAND_OVER
-    # 4. It is contested. Further answers may still lead to 1 or 3.
+    # 4. It is contested. Further replies may still lead to 1 or 3.
     if facts.may_wait and placement.is_majority(acknowledged + owners_that(is_undecided, states)):
         return WriteStep.WAIT_BRIEFLY
     return WriteStep.HAND_OVER

@@ -1,7 +1,7 @@
-"""The parts of this node's reads that wait in the run queues of other owners.
+"""Heartbeats for the parts of this node's reads that wait in the run queues of other owners.
 
-The node keeps telling each such owner which parts it still awaits. The owner drops all others, and names those that it
-has. So a read ends at both nodes, whichever of them gives up or falls silent.
+The node keeps telling each such owner which parts it still awaits. The owner drops this node's other parts, and replies
+with the ones that it still has. So a read ends at both nodes, whichever of them gives up or falls silent.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ assert 4 * HEARTBEAT_S < LEASE_MIN_S
 
 
 class AwaitedParts:
-    """The ids of those parts, by owner."""
+    """Tracks the parts that are queued at each owner, and renews their leases by heartbeat."""
 
     def __init__(self, context: JobContext) -> None:
         self.due_s = inf

@@ -1,13 +1,13 @@
 """Reads of large collections. A quorum read has found a head; the commands then run where its body is.
 
-They run on exactly the state that the head names, so it does not matter which node has it, or what was written since.
-This node comes first, and then the owners in the order of reads. If none has the state, because all are catching up or
-have moved on, the key is read again.
+They run on exactly the revision that the head names, so it does not matter which node has it, or what was written
+since. This node comes first, and then the owners in the order of reads. If none has the revision, because all are
+catching up or have moved on, the key is read again.
 
     an owner that       is
     lacks the body      passed over
     does not answer     hedged against: the next one is asked too
-    says `BUSY`         asked to queue the part, and no other is asked while it confirms that (`_awaited_parts`)
+    says `BUSY`         asked to queue the part, and no other is asked while it confirms that (`awaited_parts`)
 
 So a part waits in one run queue at most. While that queue moves, so does the deadline, by `QUEUED_EXTRA_S` at most.
 """
@@ -40,7 +40,7 @@ ABANDONED: Final = "the client has gone"
 
 
 class BodyRead(QuorumJob[ReadRequest]):
-    """The commands of one read. It is `asking` while a peer runs a part, and otherwise `idle`."""
+    """Coordinates a read of a large collection. The job is `asking` while a peer runs a part, and otherwise `idle`."""
 
     def __init__(
         self, parts: Parts, awaited: AwaitedParts, request: ReadRequest, slot: int, deadline_s: float, *, found: Outcome
@@ -56,7 +56,7 @@ class BodyRead(QuorumJob[ReadRequest]):
         self._queued_at: NodeId = ""
         """The node in whose run queue the current part is."""
         self._part_id = 0
-        """Its id, if that node is a peer."""
+        """The part's id, if that node is a peer."""
         self._take_head(found)
 
     def _take_head(self, found: Outcome) -> None:
@@ -109,7 +109,7 @@ class BodyRead(QuorumJob[ReadRequest]):
         return message
 
     def _queue_at(self, owner: NodeId, now: Instant) -> None:
-        """Let a busy owner queue the part, and give up all others."""
+        """Let a busy owner queue the part, and stop waiting for the other owners."""
         self._leave_queue()
         self._queued_at, self._part_id = owner, self._awaited.add(owner, now)
         call = call_of(self._message(self._part_id))

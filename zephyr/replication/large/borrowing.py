@@ -1,7 +1,7 @@
 """COPY and RENAME of a large collection. Its body is too large for a message, so RESTORE gets a *reference* instead.
 
-The node that runs the update first borrows that state from the owners of the source key. The round then writes a head
-like any other, and the owners of the new key fetch the body. It appears there as a whole, or not at all.
+The node that runs the update first borrows that revision from the owners of the source key. The round then writes a
+head like any other, and the owners of the new key fetch the body. It appears there as a whole, or not at all.
 
 The body counts as this node's memory from before its first page (`zephyr.store.large.loans`).
 """
@@ -42,7 +42,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
         super().__init__(context, ReadRequest(key), key_slot(key), deadline_s, done)
         found = context.replica.store.bodies.find(key, revision_of(delta))
         self.loan = Loan(body_bytes(delta) if found is None else 0)
-        """It has the body at the end. The caller closes it."""
+        """Holds the body once the job has succeeded. The caller closes the loan."""
         self.loan.body = found
         self._delta = delta
         self._sources: list[NodeId] = []
@@ -73,7 +73,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
         self._snapshot = Snapshot(revision_of(self._delta), is_ranked=is_ranked(self._delta))
 
     def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
-        """Continue with any answer, because a state is the same by every ring."""
+        """Continue with any reply, because a revision is the same by every ring."""
         del self.waiting[node_id]
         self.take(node_id, reply, now)
         self.advance(now)
@@ -95,7 +95,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
             self.end(refused(STATE_PASSED, signal=Signal.STATE_PASSED), now)
 
     def wake(self, now: Instant) -> None:
-        """Look for room again, or pass over a silent owner."""
+        """Look for memory again, or pass over a silent owner."""
         if self.state == "idle":
             if now.monotonic_s < self.deadline_s:
                 self.advance(now)

@@ -1,18 +1,21 @@
-"""Fetching bodies: however a head has arrived without its body, this node fetches the body in the background.
+"""Fetches the missing bodies of large collections in the background, from a log of deltas or else as a snapshot.
 
-1. It takes the steps that it has, as far as they lead. Those of the heads that arrive meanwhile wait in a backlog.
-2. It shows its head to the writer, which need not be an owner, and then to the other owners. One that has the base of
-   the head can make the body from it.
-3. A source with the body sends the missing steps from its log. Failing that, this node fetches a snapshot by pages.
+This resembles partial and full resynchronization in Redis, but works on one key. When a head arrives without its body:
 
-A snapshot *moves* with its collection. When the backlog has grown, the source pins its latest state, the part that has
-arrived takes the steps to that state, and the pages continue from there. So no page is fetched twice, neither node
-keeps more than a few steps, and any source can continue what another began. If a step is lost for good, the snapshot
-stays with its state, and the source slows the writers for the next one (`zephyr.replication.large.sources`).
+1. The node applies the deltas that it has. The deltas of heads that arrive meanwhile wait in a backlog.
+2. It sends its head to the writer, which need not be an owner, and then to the other owners. A source that has the
+   head's base revision can build the body from it.
+3. A source with the body sends the missing deltas from its log. Failing that, this node fetches a snapshot by pages.
+
+A snapshot moves forward with its collection. When the backlog has grown, the source pins its latest revision, the part
+that has arrived applies the deltas up to that revision, and the pages continue from there. So no page is fetched twice,
+neither node keeps more than a few deltas, and any source can continue what another began. If a delta is lost for good,
+the snapshot stays with its revision, and the source slows the writers for the next snapshot
+(`zephyr.replication.large.sources`).
 
 A head whose body no owner has is evicted. So is one that makes no progress, because the owners that may have the body
-are out of reach; but not while this node is healing, because others would then take it for a copy and drop their own.
-An eviction can cause a miss, but brings back no older value.
+are out of reach; but not while this node is healing, because other owners would then take the head for a copy and drop
+their own. An eviction can cause a miss, but brings back no older value.
 """
 
 from __future__ import annotations
@@ -53,13 +56,13 @@ FETCHES_MAX: Final = 4
 """Limit of the keys that have a call in flight, or are between two calls of a snapshot."""
 SLICE_TASKS_MAX: Final = 64
 GAP_WAIT_S: Final = 0.01
-"""Time for which a missing step may still be on its way, because a read's repair has overtaken it."""
+"""Time for which a missing delta may still be on its way, because a read's repair has overtaken it."""
 ROOM_WAIT_S: Final = 0.002
 DENIALS_MAX: Final = 3
 """A body is lost when all sources have denied having it this many times in a row."""
 MOVE_SHARE: Final = 1 / 128
 MOVE_STEPS: Final = 1024
-"""A snapshot moves when its backlog has this share of the store, or this many steps."""
+"""A snapshot moves when its backlog has this share of the store, or this many deltas."""
 FAILED_MOVES_MAX: Final = 3
 NEAR_S: Final = 1.0
 """Updates wait this long for the body of their first owner, unless that is healing."""
@@ -67,7 +70,7 @@ STALLED_MAX_S: Final = 15.0
 
 
 class _BodyFetch:
-    """The search for one body."""
+    """The progress of fetching one body."""
 
     def __init__(self, key: Key, lack: MissingBody, ask_s: float, caller: PacedCaller) -> None:
         self.key = key
@@ -77,15 +80,15 @@ class _BodyFetch:
         """Monotonic second before which no peer is asked."""
         self.due_s = inf
         self.progress_s = inf
-        """Monotonic second of the last progress, or of the first question."""
+        """Monotonic second of the last progress, or of the first request."""
         self.caller = caller
         self.source: NodeId = ""
         self.fetched = b""
-        """The state to which the last fetched step leads."""
+        """The revision to which the last fetched delta leads."""
         self.pinned = b""
-        """The state whose pages the source has offered."""
+        """The revision whose pages the source has offered."""
         self.asked_at: tuple[bytes, int] | None = None
-        """What this node had at its last question: a state, and the entries of a snapshot. None after a page."""
+        """What this node had at its last request: a revision, and the entries of a snapshot. None after a page."""
         self.failed_moves = 0
         self.failed: dict[NodeId, bool] = {}
         """The sources that were asked in vain since the last pause -> whether they have denied having the body."""
@@ -94,7 +97,7 @@ class _BodyFetch:
 
 
 class BodyFetcher:
-    """The searches of one node."""
+    """Schedules and runs the fetches of all bodies that this node lacks."""
 
     def __init__(self, context: JobContext, is_healing: Callable[[], bool]) -> None:
         """`is_healing` returns whether this node is copying slots, so that many bodies may be missing."""
@@ -110,13 +113,13 @@ class BodyFetcher:
         self._fetching: dict[_BodyFetch, None] = {}
         """The tasks that count towards `FETCHES_MAX`."""
         self._parked: OrderedDict[_BodyFetch, None] = OrderedDict()
-        """The tasks that wait for a place among those."""
+        """The tasks that wait for a place in `_fetching`."""
         self._share = context.scheduler.shares[WorkClass.BODIES]
         self._builder = Worker(context.scheduler, WorkClass.BODIES, self._build_slice)
-        self._searcher = Worker(context.scheduler, WorkClass.BODIES, self._search_slice)
+        self._fetch_worker = Worker(context.scheduler, WorkClass.BODIES, self._fetch_slice)
 
     def follow_store(self) -> None:
-        """Take the news of the store's bodies, and ask for a `poll` if they need one."""
+        """Collect the keys whose bodies have changed in the store, and ask for a `poll` if they need one."""
         bodies = self._bodies
         changed, bodies.changed, bodies.has_news = bodies.changed, {}, False
         for key in changed:
@@ -125,21 +128,21 @@ class BodyFetcher:
             self._builder.wake()
 
     def hurry(self, key: Key) -> None:
-        """Begin the search for a body. If it has begun, the key is in use, and goes before those that are not."""
+        """Begin to fetch a body. If the fetch has begun, the key is in use, and gets priority over unused keys."""
         task = self._tasks.get(key)
         if task is None or not (task.caller.is_open or task.due_s == -inf):
             self._news[key] = None
             self._context.requests.wake_by(-inf)
 
     def is_near(self, key: Key, now: Instant) -> bool:
-        """Hurry the search for a body. Return whether it will probably end soon, so that updates should wait for it."""
+        """Prioritize the fetch of a body. Return whether it will probably end soon, so that updates should wait."""
         self.hurry(key)
         task = self._tasks.get(key)
         return not self._is_healing() and (task is None or now.monotonic_s < task.ask_first_s + NEAR_S)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work; -inf for now."""
-        if self._searcher.is_queued:
+        if self._fetch_worker.is_queued:
             return inf
         has_room = len(self._fetching) < FETCHES_MAX
         if self._news or self._bodies.has_news or (self._parked and has_room):
@@ -151,16 +154,16 @@ class BodyFetcher:
         return due_s
 
     def poll(self, now: Instant) -> None:
-        """Continue the searches that are due."""
-        if now.monotonic_s >= self.deadline() and not self._search_slice(now):
-            self._searcher.wake()
+        """Continue the fetches that are due."""
+        if now.monotonic_s >= self.deadline() and not self._fetch_slice(now):
+            self._fetch_worker.wake()
 
     def _build_slice(self, _now: Instant) -> bool:
         self._bodies.work_slice()
         self._store.memory.evict_slice(0 if self._bodies.has_builds() else self._store.memory.grace_bytes)
         return not self._bodies.has_work()
 
-    def _search_slice(self, now: Instant) -> bool:
+    def _fetch_slice(self, now: Instant) -> bool:
         """Return False if the turn has had too little time."""
         now_s = now.monotonic_s
         self._take_news(now_s)
@@ -212,10 +215,10 @@ class BodyFetcher:
             heappush(self._queue, (due_s, self._context.calls.next_id(), task))
             self._context.requests.wake_by(due_s)
 
-    # --- one search -----------------------------------------------------------------------------------
+    # --- one fetch ------------------------------------------------------------------------------------
 
     def _advance(self, task: _BodyFetch, now: Instant) -> None:
-        """End a task, or let it take a step, make a call or wait."""
+        """End a task, or let it apply a delta, make a call or wait."""
         key, lack, bodies = task.key, task.lack, self._bodies
         head = self._store.stored(task.slot, key)
         if head is None or bodies.lacking.get(key) is not lack:
@@ -249,7 +252,7 @@ class BodyFetcher:
             self.hurry(task.key)
 
     def _applies_delta(self, task: _BodyFetch, holding: HeldCollection) -> bool:
-        """Begin a step towards the head. A snapshot goes no further than the state of its next page."""
+        """Begin to apply a delta towards the head. A snapshot goes no further than the revision of its next page."""
         bodies, snapshot = self._bodies, task.lack.snapshot
         delta = bodies.next_delta(task.key, holding.wanted)
         if delta or snapshot is None:
@@ -264,7 +267,7 @@ class BodyFetcher:
         return True
 
     def _should_move(self, task: _BodyFetch) -> bool:
-        """Return whether the backlog is long, or has a gap. A move needs a page since the last question."""
+        """Return whether the backlog is long, or has a gap. A move needs a page since the last request."""
         lack = task.lack
         is_long = lack.backlog_bytes > self._store.bytes_max * MOVE_SHARE or len(lack.backlog) > MOVE_STEPS
         return (is_long or lack.has_gap) and task.asked_at is None and task.failed_moves < FAILED_MOVES_MAX
@@ -274,7 +277,7 @@ class BodyFetcher:
         context, snapshot = self._context, task.lack.snapshot
         own = holding.revisions(REVISIONS_MAX // 2 - 1) if snapshot is None else [snapshot.revision]
         position = (own[0] if own else NO_REVISION, -1 if snapshot is None else snapshot.start)
-        if position == task.asked_at:  # Its last answer has not helped.
+        if position == task.asked_at:  # Its last reply has not helped.
             self._give_up_source(task, has_denied=False)
         task.progress_s = min(task.progress_s, now.monotonic_s)
         peers = context.placements.of(task.slot).peers
@@ -289,7 +292,7 @@ class BodyFetcher:
         if snapshot is None:
             revisions.insert(0, NO_REVISION)
         elif task.pinned == snapshot.revision and _path(holding, snapshot, holding.wanted):
-            revisions = []  # No step is missing.
+            revisions = []  # No delta is missing.
         task.asked_at, task.lack.has_gap, task.lack.is_fetching = position, False, True
         self._call(task, PullBody(task.key, head, tuple(revisions)), len(head), now)
 

@@ -1,7 +1,7 @@
 """The owner's side of reads of large collections: it runs their parts, for this node and for its peers.
 
-A peer's part stays in the run queue for a lease, which its heartbeats renew (`_awaited_parts`). A peer before cluster
-version 5 sends none, and the first lease lasts as long as it waits.
+A peer's part stays in the run queue for a lease, which its heartbeats renew (`awaited_parts`). A peer before cluster
+version 5 sends none, and the first lease lasts as long as that peer waits.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ from zephyr.updates.large_reads import LargeRead, ReadPart, reading_for
 from zephyr.updates.peaks import decoded_bytes
 
 WORD_S: Final = 20e-6
-"""Time that an owner gets for each word of a command, before the next one is asked. The deadline moves by more."""
+"""Time that an owner gets for each argument of a command, before the next owner is asked. The deadline moves by
+more."""
 DEADLINE_FACTOR: Final = 10
 LEASE_MIN_S: Final = 1.0
 LOOKUP_BYTES: Final = 100
@@ -53,7 +54,7 @@ def pack_ids(ids: list[int]) -> bytes:
 
 
 def unpack_ids(packed: bytes) -> list[int]:
-    """Decode them."""
+    """Decode the result of `pack_ids`."""
     return [int.from_bytes(packed[at : at + ID_BYTES], "big") for at in range(0, len(packed), ID_BYTES)]
 
 
@@ -68,7 +69,7 @@ class _Lease:
 
 
 class PartTask(Task):
-    """One part of a reading, on a body of this node."""
+    """The scheduler task that runs one part of a read on a local body."""
 
     def __init__(self, context: JobContext, reading: LargeRead, body: Body, now_unix_ms: int) -> None:
         self._scheduler = context.scheduler
@@ -76,7 +77,7 @@ class PartTask(Task):
         self.reading = reading
         self.body = body
         self.work = 0
-        """That of the last slice. 0 before the first."""
+        """The work of the last time slice. 0 before the first."""
         self._meter = Meter()
         self.on_turn: Callable[[Instant], bool] = _always
         """Returns whether the part is still wanted."""
@@ -96,18 +97,22 @@ class PartTask(Task):
         return sliced.result() if has_ended else None
 
     def is_wanted(self, now: Instant) -> bool:
+        """Return whether the coordinator still waits for the part."""
         return self.on_turn(now)
 
     def advance(self, now: Instant) -> bool:
+        """Run one time slice, and deliver the part after the last."""
         part = self.next_slice()
         if part is not None and self.on_part is not None:
             self.on_part(part, now)
         return part is not None
 
     def peak_bytes(self) -> int:
+        """Estimate the memory for the lookups of the longest command."""
         return LOOKUP_BYTES * max([len(argv) for argv in self.reading.next_commands()], default=0)
 
     def forget(self) -> None:
+        """Drop the progress, so that the part starts again."""
         self._meter, self._sliced = Meter(), None
 
 
@@ -116,7 +121,7 @@ def _always(_now: Instant) -> bool:
 
 
 class Parts:
-    """The parts that run at one node."""
+    """Runs the parts of reads on this node's bodies, and keeps the leases of the parts that peers have queued."""
 
     def __init__(self, context: JobContext) -> None:
         self.context = context
@@ -125,7 +130,7 @@ class Parts:
         self._peers = context.ledger.accounts["peers"]
         self._lease_s = max(context.settings.request_timeout, LEASE_MIN_S)
         self._leases: dict[int, _Lease] = {}
-        """By the ticket of the answer."""
+        """By the ticket of the reply."""
 
     def offer(self, services: Services) -> None:
         """Register the operations that read a body."""
@@ -137,7 +142,7 @@ class Parts:
             self._scheduler.add(WorkClass.LONG_READS, task)
 
     def task(self, key: Key, reading: LargeRead, now: Instant) -> PartTask | None:
-        """Return the task that runs the next part of a reading here, or None without the body."""
+        """Return the task that runs the next part of a read here, or None without the body."""
         body = self._bodies.find(key, revision_of(reading.head))
         return (
             None if body is None else PartTask(self.context, reading, body, self.context.clock.now_unix_ms(now.unix_ms))
@@ -159,7 +164,7 @@ class Parts:
         return True
 
     def pin(self, reading: LargeRead) -> None:
-        """Keep and count the body for the next slice or part of a reading."""
+        """Keep and count the body for the next slice or part of a read."""
         self._bodies.pin(revision_of(reading.head))
 
     def _serve(
@@ -190,7 +195,7 @@ class Parts:
         return Later(ticket)
 
     def _keeps(self, ticket: int, now: Instant) -> bool:
-        """Return whether a part still has its lease, and unsent answers do not pile up. Otherwise refuse it."""
+        """Return whether a part still has its lease, and unsent replies do not pile up. Otherwise refuse it."""
         if may_build_answer(self._peers) and now.monotonic_s < self._leases[ticket].until_s:
             return True
         self._end_lease(ticket)

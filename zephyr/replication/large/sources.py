@@ -1,7 +1,7 @@
-"""This node as a source of bodies. A state is the same everywhere, so its answers depend on no ring.
+"""Serves deltas and snapshots to peers. A revision is the same on every node, so no reply depends on the ring.
 
-A peer that misses more steps than the log keeps may need one snapshot after the other. Each time that it has been
-*outrun* so, the rounds of that key on this node get longer pauses, for as long as the peer keeps fetching.
+A peer that misses more deltas than the log keeps may need one snapshot after the other. Each time that happens,
+backpressure grows: the Paxos rounds of that key on this node get longer pauses, for as long as the peer keeps fetching.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ FETCHED_KEYS_MAX: Final = 256
 
 
 class _Throttle:
-    """A key whose snapshot is being fetched."""
+    """The pause between the Paxos rounds of a key whose snapshot a peer is fetching."""
 
     def __init__(self) -> None:
         self.until_s = -inf
@@ -48,7 +48,7 @@ class _Throttle:
 
 
 class BodySource:
-    """The answers to the peers that fetch bodies."""
+    """Serves the peers that fetch bodies, and throttles updates that would outrun them."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -61,7 +61,7 @@ class BodySource:
         services.add(PullSnapshot, self._serve_snapshot)
 
     def round_due_s(self, key: Key, now: Instant) -> float:
-        """Return the monotonic second at which the next round of a key may begin. If that has come, it must."""
+        """Return the monotonic second at which a key's next round may begin. If it is due, count it as begun."""
         throttle = self._throttle_of(key, now) if self._throttles else None
         if throttle is None:
             return -inf

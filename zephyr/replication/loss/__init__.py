@@ -1,5 +1,7 @@
 """Detection of lost data. It only observes: no request, and no decision about data, depends on it.
 
+Start with `grades`.
+
 - `grades`: how complete a copy of a slot is, and the rule that says whether some copies have every write.
 - `own_copies`: the grades of this node.
 - `audit`: applies the rule to each slot that rebalancing has fetched.

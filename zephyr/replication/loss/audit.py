@@ -1,4 +1,4 @@
-"""The audit: whenever rebalancing has fetched a slot, it checks whether the sources had every write of it.
+"""The loss audit: whenever rebalancing has fetched a slot, it checks whether the sources had every write of it.
 
 A slot that loses a copy is always fetched by some node: by a new owner, by the owner itself after a quick restart, or
 in a hand-over by the owners that remain. Each source sends the grade of its copy with the slot's last page
@@ -10,14 +10,14 @@ in a hand-over by the owners that remain. Each source sends the grade of its cop
     deferred     that turn, if a large collection is missing   all of those have arrived; it is then due again
     passed on    that turn, if it may lack writes and is       the next ring; it is then due again, or no longer owned.
                  leaving this node                             Its new owners judge it: they may have copied it in time
-    complete     its verdict, whatever that is                 this node no longer owns it
+    complete     its result, whatever that is                  this node no longer owns it
 
 A copy that has lost data therefore counts as complete afterwards, so that one loss is reported once. The source's
 newest report travels with its grades, so the finding survives as long as anything that relies on them.
 
 Nodes that take over a ring whose members are all gone judge all their slots, by the owners in that ring.
 
-The processes that found a cluster are complete from the start. The ring record names them (`Place.founder`), which
+The processes that bootstrap a cluster are complete from the start. The ring record names them (`Place.founder`), which
 tells a first start from a restart of all nodes.
 """
 
@@ -43,7 +43,7 @@ SLICE_SLOTS: Final = 1024
 
 
 class LossAudit:
-    """The slots that await their verdict, and what their sources have said."""
+    """Collects the grades that sources send with each slot, judges the slots, and reports any loss."""
 
     def __init__(
         self, node_id: NodeId, ring: Ring, log: LossLog, copies: OwnCopies, write_quorum: Callable[[int], int]
@@ -78,7 +78,7 @@ class LossAudit:
 
     @property
     def is_idle(self) -> bool:
-        """Whether each slot has its verdict."""
+        """Whether each slot has its result."""
         return not (self.open or self._due or self._deferred or self._passed_on)
 
     @property
@@ -94,7 +94,7 @@ class LossAudit:
     # --- the ring ---------------------------------------------------------------------------------------
 
     def ring_changed(self, record: RingRecord, ring: Ring, former: Ring | None, epoch: int, now: Instant) -> None:
-        """Follow a new record with its rings. `epoch` is that of this process."""
+        """Follow a new ring record with its rings. `epoch` numbers this node's generation."""
         own_id, last = self._id, self._record
         if last is not None and last.cluster_id != record.cluster_id:
             last = None
@@ -168,7 +168,7 @@ class LossAudit:
         if self._deferred:
             self._due, self._deferred = self._due | self._deferred, set()
 
-    # --- verdicts ---------------------------------------------------------------------------------------
+    # --- results ---------------------------------------------------------------------------------------
 
     def poll(self, unfinished: set[int], now: Instant) -> None:
         """Judge the next slice of slots, except for the `unfinished` ones, which lack a large collection."""

@@ -1,4 +1,4 @@
-"""How complete one owner's copy of a slot is, and what the copies of all owners prove together.
+"""Grades say how complete one owner's copy of a slot is. The grades of all owners show whether data may be lost.
 
 This is quorum intersection. A write is on W of the N owners, so any N - W + 1 complete copies have every write. All N
 copies have it even if they are thinned, because an owner gives up a copy for want of memory only if another has one.
@@ -13,21 +13,22 @@ from typing import Final, Literal, TypeAlias
 EMPTY: Final = 0
 """The owner is gone, or has restarted and fetched nothing of the slot."""
 PARTIAL: Final = 1
-"""It has fetched some data, but not from all sources yet."""
+"""The owner has fetched some data, but not from all sources yet."""
 SAVED: Final = 2
-"""Its state file had the slot. It keeps only values that another running owner, or a majority of files, confirms."""
+"""The slot is from a state file. The owner keeps only values that another running owner, or a majority of files,
+confirms."""
 THINNED: Final = 3
-"""It may lack values that other owners have: it has left copies out, or was removed from the ring for a while."""
+"""The owner may lack values that other owners have: it has left copies out, or was out of the ring for a while."""
 THINNING: Final = 4
-"""It was complete when the ring last changed, and has left copies out since."""
+"""The copy was complete when the ring last changed, and the owner has left values out since."""
 COMPLETE: Final = 5
-"""It has every write that its place in the ring has acknowledged."""
+"""The owner has every write that its place in the ring has acknowledged."""
 
 Verdict: TypeAlias = Literal["intact", "at-risk", "lost"]
 
 
 def has_data(grade: int) -> bool:
-    """Return whether a copy keeps values without the help of others."""
+    """Return whether a copy keeps values without the help of other owners."""
     return grade not in (EMPTY, SAVED)
 
 

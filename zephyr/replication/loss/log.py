@@ -1,4 +1,4 @@
-"""The reports of lost data that a node knows, and their push-pull exchange with the other members.
+"""Keeps the reports of lost data, and spreads them to the other members by push-pull gossip.
 
 A node sends its reports to each member that is not known to have them, and gets that member's in return. Without a
 report, nothing is sent. The reports outlast a full stop in the state files. If all nodes crash, a new report of the
@@ -30,11 +30,11 @@ NOTE_DELAY_MAX_S: Final = 30.0
 
 
 class LossLog:
-    """The reports, and who else has them."""
+    """Merges and logs loss reports, and sends them to the members that may lack them."""
 
     def __init__(self, node_id: NodeId, calls: Calls) -> None:
         self.reports: tuple[LossReport, ...] = ()
-        """Oldest first. Unlike `current`, it may have some whose time is over."""
+        """Oldest first. Unlike `current`, this may include expired reports."""
         self._id = node_id
         self._calls = calls
         self._informed: set[NodeId] = set()
@@ -48,7 +48,7 @@ class LossLog:
         self._note_s = self._note_max_s = inf
 
     def current(self, now_unix_ms: int) -> tuple[LossReport, ...]:
-        """Return the reports whose time is not over."""
+        """Return the reports that have not expired."""
         return merge_reports(self.reports, now_unix_ms)
 
     def add(self, reports: Iterable[LossReport], now: Instant) -> None:

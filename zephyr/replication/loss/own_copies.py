@@ -18,7 +18,7 @@ TURNOVERS: Final = 2
 
 
 class OwnCopies:
-    """The grade of this node's copy of each slot."""
+    """Tracks how complete this node's copy of each slot is."""
 
     def __init__(self, node_id: NodeId, store: Store, resumed: Container[int]) -> None:
         """`resumed` has, at any time, the slots that the state file had in full."""
@@ -30,16 +30,16 @@ class OwnCopies:
         self._grades = bytearray(SLOTS)
         self._since_unix_ms = array("q", bytes(8 * SLOTS))
         """When each slot has ceased to be empty."""
-        self._departed: set[int] = set()
+        self._unowned: set[int] = set()
         """The slots that this node no longer owns, and has not dropped yet."""
         self._refilled = 0
-        """The set of the slots that were known to be lost at that time."""
+        """A bit set of the slots that were known to be lost when they got data again."""
         self._ceiling = THINNING
         """The best grade of any slot while copies are left out. Those are not counted by slot."""
         self._ahead: set[NodeId] = set()
         """The members that may have copies that this node has left out."""
         self._evictions_max = 0
-        """The count of evictions up to which they are missed."""
+        """The store's count of evictions up to which the omitted copies count as missing."""
 
     def grade(self, slot: int) -> int:
         """Return the grade of a slot."""
@@ -53,7 +53,7 @@ class OwnCopies:
         return bool(self._ahead) and self._store.evictions <= self._evictions_max
 
     def is_audited(self, slot: int) -> bool:
-        """Return whether this node has owned a slot without a break since its last verdict."""
+        """Return whether this node has owned a slot without a break since its last result."""
         return self._grades[slot] == COMPLETE
 
     def survivors_of(self, report: LossReport) -> int:
@@ -86,16 +86,16 @@ class OwnCopies:
     def keep_only(self, slots: set[int]) -> None:
         """Count all other slots as empty. One that returns before the store has dropped it has data again."""
         before, grades = self._grades, bytearray(SLOTS)
-        held = {slot for slot in self._store.occupied_slots() if before[slot] != EMPTY or slot in self._departed}
+        held = {slot for slot in self._store.occupied_slots() if before[slot] != EMPTY or slot in self._unowned}
         for slot in slots:
             grades[slot] = max(before[slot], PARTIAL if slot in held else EMPTY)
-        self._grades, self._departed = grades, held - slots
+        self._grades, self._unowned = grades, held - slots
 
     def forget(self, slots: Iterable[int]) -> None:
         """Note that the store has none of the cluster's writes in these slots."""
         for slot in slots:
             self._grades[slot] = EMPTY
-            self._departed.discard(slot)
+            self._unowned.discard(slot)
 
     def leave_out(self, members: Iterable[NodeId]) -> None:
         """Note that this node lacks copies that these members may have."""

@@ -1,18 +1,23 @@
-"""Updates: changes that depend on the current record, such as conditional writes, counters and new TTLs.
+"""Per-key Paxos for updates: atomic read-modify-writes, such as conditional writes, counters and new TTLs.
 
-    dispatch       chooses the owner that runs an update: the first one that is reachable and fit
+The protocol follows CASPaxos: there is no log, and a round agrees on the key's next record. Unlike there, a round takes
+a batch of updates, and plain writes change the same keys without Paxos. Start with `proposer`. The acceptor is
+`zephyr.replication.replica`.
+
+    dispatch       chooses the owner that runs an update: the first one that is reachable and not unfit
     forwarding     sends updates to that owner
-    fitness        finds out which owners are alive but unfit
-    rounds         gives each key one round at a time: a quorum read and a quorum write for all waiting updates
-    _queue         holds the updates of a key
-    _transitions   names the states of a round, and has the table of their transitions
-    _states        does the work of each state
-    _round         keeps what outlasts a state, and ends the updates
-    _waits         holds the rounds that wait for their own node
-    _values        supplies the base value and stages the result, also of a large collection
-    _proposal      tells a round that has already written what to do when it starts again
-    phases         are the read and the write: `Prepare` and `Accept`
-    deciding       lets a round decide in slices, and keeps its updates waiting meanwhile
+    outliers       detects the owners that are alive but unfit to run updates
+    proposer       gives each key one round at a time: a quorum read and a quorum write for all waiting updates
+    queue          holds the updates of a key
+    transitions    names the states of a round, and has the table of their transitions
+    states         does the work of each state
+    round          keeps what outlasts a state, and ends the updates
+    waits          holds the rounds that wait for their own node
+    values         supplies the base value and stages the result, also of a large collection
+    proposal       tells a round that has already written what to do when it starts again
+    phases         has the read and the write: `Prepare` and `Accept`
+    promises       holds the acceptor's state: the highest promised ballot of each key
+    evaluation     evaluates long updates in time slices, and extends their deadlines meanwhile
     lineage        finds out whether a contested plain write has been applied
     late_writes    decides whether a write may still be applied after its deadline
 

@@ -1,8 +1,8 @@
-"""Which node runs an update.
+"""Chooses the node that runs an update. Like Paxos's distinguished proposer, this avoids duelling proposers.
 
-The coordinator offers it to the reachable owners in the ring's order, and skips those that are unfit. If an owner
-declines, nothing was applied, and the next one is asked. If none is left, the coordinator runs the update itself. An
-update without an answer is never offered again, because it may have been applied.
+There is no election. The coordinator offers the update to the reachable owners in the ring's order, and skips those
+that are unfit. If an owner declines, nothing was applied, and the next one is asked. If none is left, the coordinator
+runs the update itself. An update without a reply is never offered again, because it may have been applied.
 
 An owner runs what it is offered, and never forwards it back to an owner that the coordinator has passed over.
 """
@@ -60,7 +60,7 @@ _FORWARDED: Final[Call] = (Operation.UPDATE, ())
 
 
 class UpdateDispatcher:
-    """The updates of one node: those of its clients, and those that peers forward to it."""
+    """Routes the updates of this node's clients to a proposer, and accepts the updates that peers forward."""
 
     def __init__(self, context: JobContext, rounds: PaxosProposer, is_restoring: Callable[[], bool]) -> None:
         self.context = context
@@ -133,7 +133,7 @@ class UpdateDispatcher:
 
 
 class _ForwardedCall:
-    """The updates of one call of a peer, until all have ended."""
+    """Collects the outcomes of the updates in one call from a peer, and replies when all have ended."""
 
     def __init__(self, context: JobContext, reply: Callable[[tuple[UpdateOutcome, ...]], Message]) -> None:
         self.ticket = context.calls.next_id()
@@ -153,7 +153,9 @@ class _ForwardedCall:
         if update.has_room_command:
             texts.answer_room_command(outcome)
         if outcome.failure is Failure.LATE and not update.context.calls.has(features.LATE_WRITES):
-            outcome.failure = Failure.OVERLOADED  # Older coordinators know that one, and ask no other owner after it.
+            outcome.failure = (
+                Failure.OVERLOADED
+            )  # Older coordinators know this failure, and ask no other owner after it.
         self._outcomes[update], update.done = encode_outcome(outcome), None  # The callback would form a cycle.
         if len(self._outcomes) == len(self._updates):
             self._ledger.give_back_forwarded(self._size_bytes)
@@ -163,7 +165,7 @@ class _ForwardedCall:
 
 
 class Update(QueuedUpdate):
-    """One update. It is `asking` while another owner has it, and `idle` while it is in a queue here."""
+    """The job of one update. It is `asking` while another owner has the update, and `idle` while it is queued here."""
 
     def __init__(
         self,
@@ -185,9 +187,9 @@ class Update(QueuedUpdate):
         self.limit_s = 0.0
         """Monotonic second to which long rounds may move the deadline. 0 until one has asked for it."""
         self.has_room_command = False
-        """Whether it has come in the form of cluster version 4."""
+        """Whether the update has come in the form of cluster version 4."""
         self._sent = request
-        """The form in which it was last forwarded."""
+        """The form in which the update was last forwarded."""
         self._loan: Loan | None = None
         self._answer: tuple[NodeId, Message | Refusal] = ("", MALFORMED)
 
@@ -229,7 +231,7 @@ class Update(QueuedUpdate):
             self.wake_at(now.monotonic_s + DOUBT_S)
 
     def _must_stay(self, now: Instant) -> bool:
-        """Return whether the update needs what no owner can be told: its deadline, or for a pipeline its signature."""
+        """Return whether the update must run here, because older owners cannot be sent its deadline or signature."""
         left_s = self.request.late_s - now.monotonic_s
         if left_s > SIGNED_FROM_S or self.context.calls.has(features.LATE_WRITES):
             return False
@@ -260,7 +262,7 @@ class Update(QueuedUpdate):
             bodies.unfreed.add(loan.body.entries, loan.size_bytes)
 
     def pass_on(self, now: Instant) -> None:
-        """Decline a peer's update. Offer an own one to the next owner, or to all again after a pause."""
+        """Decline a peer's update. Offer a local client's update to the next owner, or to all again after a pause."""
         context, refusal = self.context, refused("the owners are still fetching this large collection")
         if self.offered_by_ring != NO_RING:
             self.fail(refusal, now)
@@ -272,9 +274,10 @@ class Update(QueuedUpdate):
             self.start(now)
 
     def prolong(self, until_s: float, took_s: float, now: Instant) -> None:
-        """Move the deadline of a Redis command. One of HTTP keeps the deadline that its client has chosen.
+        """Extend the deadline of a Redis command. An HTTP update keeps the deadline that its client has chosen.
 
-        A coordinator of cluster version 3 may not offer it again, so there it is only returned if it would be late.
+        A coordinator of cluster version 3 may not offer an update again, so it gets one back only if the update would
+        miss its deadline.
         """
         if self._has_limit():
             self.deadline_s = max(self.deadline_s, min(until_s, self.limit_s))
@@ -307,13 +310,13 @@ class Update(QueuedUpdate):
         return context.id
 
     def take(self, node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
-        """Keep the owner's answer."""
+        """Keep the owner's reply."""
         self._answer = node_id, reply
         if type(reply) is UpdateOutcome and reply.failure and not self.context.calls.has(features.SIGNALS):
             texts.read_signal(reply)
 
     def advance(self, now: Instant) -> None:
-        """End with the owner's answer, or ask the next owner."""
+        """End with the owner's reply, or ask the next owner."""
         reply = self._answer[1]
         if type(reply) is not UpdateOutcome:
             self._take_outcome(None, now)
@@ -356,14 +359,14 @@ class Update(QueuedUpdate):
             self.end(outcome, now)
 
     def wake(self, now: Instant) -> None:
-        """Doubt an owner that is slow, and end when it is gone, or at the deadline."""
+        """Probe an owner that is slow. Fail when that owner is gone, or at the deadline."""
         for owner in self.waiting:
             if self.context.routes.is_gone(owner):
                 self.fail(Outcome(Failure.UNKNOWN, f"{owner}, which ran the update, is dead", answered=0), now)
                 return
             self.updates.outliers.doubt(owner, now)
         if self.state == "idle" and now.monotonic_s < self.deadline_s:
-            self.wake_at(self.deadline_s)  # A long round has moved it.
+            self.wake_at(self.deadline_s)  # A long round has extended the deadline.
         elif self.state == "idle":
             self.fail(refused("the replicas did not complete the updates of this key in time"), now)
         elif self.state == "asking" and now.monotonic_s < self.deadline_s:

@@ -1,10 +1,10 @@
-"""A round that decides in slices (docs/decisions/0065-long-work-in-slices.md).
+"""Evaluates the updates of a Paxos round in time slices (docs/decisions/0065-long-work-in-slices.md).
 
-For its first turns, it is like one that waits for its turn: it keeps its promises, and its updates their deadlines.
-After that, it is *long*:
+For its first `SHORT_TURNS_MAX` turns of the event loop, the round keeps its promises, and its updates keep their
+deadlines. After that, the round counts as long:
 
 - Each turn moves the deadlines of the key's updates, so a node that pauses or loses its quorum still ends them in time.
-- It reads the key again before it writes, under a new version. If it finds another value, it decides again;
+- The round reads the key again before it writes, under a new ballot. If it finds another value, it evaluates again;
   or it passes its updates on, if a round of the key's first owner has written that value.
 
 A coordinator waits only until the deadline that it has sent. So the owner returns its update with
@@ -29,7 +29,7 @@ WRITE_FACTOR: Final = 3
 
 
 class EvaluationTask(Task):
-    """The decision of one round, from its first pause to the end of the round."""
+    """The scheduler task that continues an evaluation after its first time slice. The round keeps it until it ends."""
 
     def __init__(
         self,
@@ -38,11 +38,11 @@ class EvaluationTask(Task):
         on_turn: Callable[[EvaluationTask, Instant], bool],
         on_slice: Callable[[EvaluationTask, Instant], None],
     ) -> None:
-        """`on_turn` returns whether the round still needs the decision."""
+        """`on_turn` returns whether the round still needs the evaluation."""
         self.evaluation = evaluation
         self.began_s = now.monotonic_s
         self.reserved_bytes = 0
-        """What the round holds of the account `work` once the decision is made. Its record and leaves live on."""
+        """The round's bytes in the account `work` after the evaluation, whose record and leaves remain in memory."""
         self._turns = 0
         self._on_turn = on_turn
         self._on_slice = on_slice
@@ -69,7 +69,7 @@ class EvaluationTask(Task):
 
 
 class DeadlineExtension:
-    """The time that a long round needs beyond the deadlines of its key's updates, as of its last turn."""
+    """Extends the deadlines of a key's updates by the time that a long round needs, as of its last turn."""
 
     def __init__(self, began_s: float, request_timeout_s: float, now: Instant) -> None:
         self._took_s = now.monotonic_s - began_s
@@ -81,7 +81,7 @@ class DeadlineExtension:
         self._busy_until_s += WRITE_FACTOR * self._took_s
 
     def grant(self, updates: list[QueuedUpdate], now: Instant) -> list[QueuedUpdate]:
-        """Give updates that time, and their own after it. Return those that still wait."""
+        """Extend the deadlines by that time plus a request timeout. Return the updates that still wait."""
         until_s = max(self._busy_until_s, now.monotonic_s) + self._request_timeout_s
         for update in in_time(updates, now):
             update.prolong(until_s, self._took_s, now)

@@ -1,7 +1,7 @@
-"""Forwarding: the updates that go to one owner in the same turn of the event loop share a call.
+"""Forwards updates to their proposer. The updates for one owner in the same turn of the event loop share a call.
 
-The owner answers when all of them have ended. So they share it only if they wait for the same replicas, with the same
-quorum and about the same deadline.
+The owner answers when all of them have ended. So updates share a call only if they wait for the same replicas, with the
+same quorum and about the same deadline.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class _Call:
 
 
 class Forwarder:
-    """Collects updates for other owners, and hands each its answer."""
+    """Collects updates for other owners, and hands each its reply."""
 
     def __init__(self, context: JobContext) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""Late writes: those that would get their versions after their deadlines (docs/write-protocol.md).
+"""Guards against late writes, which would get their versions after their deadlines (docs/write-protocol.md).
 
 The client of such a write may have given up, and written again by another connection. So the write runs as an update,
 and its round refuses it if another connection may have changed the key since the deadline.
@@ -27,7 +27,7 @@ from zephyr.store.record import CLOCK_DRIFT_MAX_MS, FLAG_VALUE_TYPE, FLAGS_AT, V
 from zephyr.store.signatures import signature_of
 
 SIGNED_FROM_S: Final = 2 * CLOCK_DRIFT_MAX_MS / 1000
-"""Writes are signed from this long before their deadlines. On no clock can an earlier one seem to follow that."""
+"""Writes are signed from this long before their deadlines. No clock can date an earlier write after its deadline."""
 
 
 def batch_signature(batch: list[QueuedUpdate], now: Instant) -> bytes:
@@ -63,7 +63,7 @@ def is_cleared_by(inquiry: LineageQuery | None, update: QueuedUpdate, record: by
 
 
 def latest_origin(update: QueuedUpdate, read: Prepare, now: Instant) -> Version:
-    """Return the origin for a key that a late write creates. A flush whose mark is still on its way removes it."""
+    """Return the origin for a key that a late write creates. A flush that is still on its way removes it."""
     return max(_deadline_version(update, now), read.context.replica.store.flush_version(read.request.key))
 
 

@@ -1,11 +1,12 @@
-"""Lineage: whether an earlier write is part of what a round has found.
+"""Finds out whether an earlier write is part of the value that a Paxos round has read, so that none applies twice.
 
-A round asks this about contested plain writes. The *origin* of the record that it found usually tells
+A round asks this about contested plain writes. The origin field of the record that it found usually tells
 (`zephyr.store.record`); docs/write-protocol.md has the cases.
 
-If a newer plain write, a ghost or a flush hides that, the round makes an *inquiry*. A round that succeeded has written
-to a majority, so an owner that answered this round's read remembers it. A recovering round makes an inquiry too, to
-learn whether another node has run a round, and so does the round of a late write to a collection.
+If a newer plain write, a ghost or a flush hides that, the round makes a lineage query. A round that succeeded has
+written to a majority, so an owner that answered this round's read remembers that earlier round. A recovering round
+makes a lineage query too, to learn whether another node has run a round, and so does the round of a late write to a
+collection.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def is_applied(version: Version, read: Prepare, base: bytes, inquiry: LineageQue
 
 
 class LineageQuery(QuorumJob[ReadRequest]):
-    """A question to the owners that have answered a round's read. Without all their answers, it knows nothing."""
+    """Asks the owners that have promised to a round about earlier rounds. A missing reply makes it inconclusive."""
 
     def __init__(
         self, read: Prepare, versions: tuple[Version, ...], done: Callable[[Any, Outcome, Instant], None]
@@ -47,7 +48,7 @@ class LineageQuery(QuorumJob[ReadRequest]):
         self.unfulfilled: Version = b""
         """The highest ballot with another signature whose round may have left the key as it was."""
         self._rival: Version = b""
-        self._question = Recall(read.request.key, read.ballot, versions)
+        self._recall = Recall(read.request.key, read.ballot, versions)
 
     def excludes_rivals(self, version: Version) -> bool:
         """Return whether no other node has run a round of the key after the one with this version."""
@@ -62,9 +63,9 @@ class LineageQuery(QuorumJob[ReadRequest]):
         replica = self.context.replica
         for owner in self.read.promisers():
             if owner == self.context.id:
-                self.take(owner, replica.serve_recall(self._question, replica.version, now), now)
+                self.take(owner, replica.serve_recall(self._recall, replica.version, now), now)
             else:
-                self.ask_alone(owner, self._question, now)
+                self.ask_alone(owner, self._recall, now)
         self.advance(now)
 
     def take(self, _node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
@@ -77,7 +78,7 @@ class LineageQuery(QuorumJob[ReadRequest]):
             self.horizon = self.unfulfilled = VERSION_MAX
 
     def advance(self, now: Instant) -> None:
-        """End with the last answer."""
+        """End with the last reply."""
         if self.waiting:
             self.wake_at(self.deadline_s)
         else:
@@ -88,7 +89,7 @@ class LineageQuery(QuorumJob[ReadRequest]):
         return Outcome()
 
     def fail(self, _outcome: Outcome, now: Instant) -> None:
-        """End without all answers."""
+        """End without all replies."""
         self.horizon = self.unfulfilled = VERSION_MAX
         self.waiting.clear()
         self.end(Outcome(), now)

@@ -1,24 +1,25 @@
-"""Fitness: which owners are alive but cannot run updates, for example with a wrong clock or without CPU time.
+"""Outlier detection: finds owners that are alive but unfit to run updates, as with a wrong clock or no CPU time.
 
-A slow or refused update only raises a doubt, because its quorum or its deadline may be the cause. A *probe* decides: an
-update of a key of its own, in a frame that needs full-sized packets. It deletes that key if it is absent.
+As in Envoy, an outlier is passed over for a while. But a slow or refused update is no proof here, because its quorum or
+its deadline may be the cause. It only triggers a probe: an update of a dedicated key, in a frame that needs full-sized
+packets. The probe deletes that key if it is absent.
 
     state         updates go to     and the owner becomes
     fit           the owner         doubted, after a slow or refused update
     doubted       the owner         unfit by one failed probe, or when late probes lead by `LATE_MAX`; otherwise fit
     unfit         the next owner    fit, after `PASSES_MIN` good probes in a row; twice as many after each relapse
 
-More probes are sent in the same time. While coordinators disagree, two nodes compete for the owner's keys, and that
-must end soon after the fault.
+An owner that needs more good probes is probed more often, so its recovery takes no longer. While coordinators disagree,
+two nodes compete for the owner's keys, and that must end soon after the fault.
 
-An owner that gets the CPU in short bursts answers each probe, but most of them *late*: long after the time that
-distance and the latency of the other peers explain. One stall is no reason to pass it over, because two nodes then
-compete for its keys. Nor is a load that slows all peers, because the next owner would be no faster. And an owner that
-is late because it is *busy* says so in its answer: it runs many updates, and each would meet a rival. So does one
-with long work in slices, which a rival would make start again.
+An owner that gets the CPU in short bursts answers each probe, but most of them late: long after the time that distance
+and the latency of the other peers explain. One stall is no reason to pass it over, because two nodes then compete for
+its keys. Nor is a load that slows all peers, because the next owner would be no faster. And an owner that is late
+because it is busy says so in its reply: it runs many updates, and each would meet a rival. So does an owner with long
+work in slices, which a rival would make start again.
 
-Long work, or the check of a state file, can delay that answer beyond the probe's deadline. So a question goes with each
-probe, which the owner answers at once. If it has such work, only a probe with `PROBE_BUSY_S` can fail.
+Long work, or the check of a state file, can delay that reply beyond the probe's deadline. So an `AskBusy` request goes
+with each probe, which the owner answers at once. If the owner has such work, only a probe with `PROBE_BUSY_S` can fail.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ from zephyr.updates.codec import encode_update
 SLOW_S: Final = 0.25
 """An owner that has not answered for this long may be silent."""
 DOUBT_S: Final = 0.06
-"""A forwarded update without an answer raises a doubt after this time. A probe is late if it takes this much longer
+"""A forwarded update without a reply triggers a probe after this time. A probe is late if it takes this much longer
 than `LATE_ROUND_TRIPS` to the farthest peer."""
 LATE_ROUND_TRIPS: Final = 4
 LATE_LOADED_ROUND_TRIPS: Final = 16
@@ -65,7 +66,7 @@ waits much longer than `DOUBT_S`."""
 PROBE_S: Final = 0.75
 """The deadline of a probe, and the time between two."""
 PROBE_LOADED_S: Final = 2.0
-"""The most to which a load on all peers extends it."""
+"""The longest deadline of a probe while all peers are under load."""
 PROBE_BUSY_S: Final = 4.0
 BUSY_AFTER_S: Final = 1.0
 """Long work counts for this long after its last slice, because the next long command is often being received."""
@@ -91,13 +92,13 @@ class _HealthProbe:
     ends_s: float
     wait_s: float
     next_s: float
-    """When it ends if it has a verdict."""
-    has_verdict: bool = False
+    """When the probe ends if it has a result."""
+    has_result: bool = False
 
 
 @dataclass(slots=True)
 class _Readmission:
-    """How an owner gets, or got, over the last time that it was unfit."""
+    """An owner's progress towards readmission since it was last found unfit."""
 
     passes_needed: int
     passes: int = 0
@@ -105,7 +106,7 @@ class _Readmission:
 
 
 class OutlierDetector:
-    """This node's opinion of the other owners, and its answers to their probes."""
+    """Probes slow or failing owners, tracks which are unfit, and answers the probes of peers."""
 
     def __init__(self, context: JobContext, has_long_work: Callable[[], bool]) -> None:
         self._has_long_work = has_long_work
@@ -116,7 +117,7 @@ class OutlierDetector:
         self._probes: dict[NodeId, _HealthProbe] = {}
         self._recoveries: dict[NodeId, _Readmission] = {}
         self._late: dict[NodeId, int] = {}
-        """Doubted owner -> by how many its late probes lead."""
+        """Doubted owner -> the number of its late probes minus its timely ones."""
         self._sent_count = 0
         self._news: list[TimelineEntry] = []
 
@@ -135,7 +136,7 @@ class OutlierDetector:
             self._context.routes.busy_s[node_id] = now.monotonic_s
 
     def answer(self, key: Key, outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
-        """Return the answer to a peer's single update. If that is a probe, say whether this node is busy."""
+        """Return the reply to a peer's single update. If that is a probe, say whether this node is busy."""
         [outcome] = outcomes
         is_probe = key_name(key).startswith(_KEY_PREFIX)
         if is_probe and outcome.failure in _PASSED and (self._is_busy or self._has_long_work()):
@@ -200,8 +201,8 @@ class OutlierDetector:
         if self._probes.get(node_id) is not probe or event.status == UNANSWERED:
             return
         if now.monotonic_s >= probe.ends_s and probe.wait_s < self._wait_s(node_id, now):
-            return  # It had too little time.
-        probe.has_verdict, probe.ends_s = True, probe.next_s
+            return  # The probe had too little time.
+        probe.has_result, probe.ends_s = True, probe.next_s
         self._context.requests.wake_by(probe.ends_s)
         reply = reply_of(event, UpdateOutcome)
         if isinstance(reply, Refusal):
@@ -251,13 +252,13 @@ class OutlierDetector:
         return min(probe.ends_s for probe in self._probes.values()) if self._probes else inf
 
     def poll(self, now: Instant) -> None:
-        """End overdue probes, probe unfit and late owners again, and add the verdicts to the timeline."""
+        """End overdue probes, probe unfit and late owners again, and add the results to the timeline."""
         for node_id in [node_id for node_id, probe in self._probes.items() if probe.ends_s <= now.monotonic_s]:
             probe = self._probes.pop(node_id)
             # If the load has grown since, the probe had too little time, and is repeated.
-            if not probe.has_verdict and probe.wait_s >= self._wait_s(node_id, now):
+            if not probe.has_result and probe.wait_s >= self._wait_s(node_id, now):
                 self._failed(node_id, f"no answer within {probe.wait_s:.2f} s", now)
-            if not probe.has_verdict or node_id in self.unfit or node_id in self._late:
+            if not probe.has_result or node_id in self.unfit or node_id in self._late:
                 self.doubt(node_id, now)
         while self._news:
             self._context.requests.emit(Note(self._news.pop(0)))

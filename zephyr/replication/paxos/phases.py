@@ -1,7 +1,7 @@
-"""The two phases of a round (docs/write-protocol.md). `zephyr.replication.paxos.states` runs them.
+"""The two phases of Paxos: prepare is a quorum read, and accept is a quorum write (docs/write-protocol.md).
 
-The *fast path* saves a round trip. `Prepare.read_locally` asks only this node's replica, and `FastAccept` has each peer
-do both phases in one call.
+`zephyr.replication.paxos.states` runs them. The fast path saves a round trip. `Prepare.read_locally` asks only this
+node's replica, and `FastAccept` has each peer do both phases in one call.
 
 A head without its body counts for neither phase (`zephyr.store.large`), so both wait for owners that are fetching one.
 """
@@ -39,7 +39,7 @@ _WRITE_GUESS: Final = int(Operation.WRITE_GUESS)
 
 
 class Prepare(QuorumRead):
-    """The first phase: a quorum read at which each owner promises to accept no write below the round's ballot."""
+    """Paxos phase 1: a quorum read at which each owner promises to accept no write below the round's ballot."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Prepare(QuorumRead):
         self._local_removal = b""
 
     def read_locally(self, placement: ReplicaPlacement, now: Instant) -> bool:
-        """Ask only this node's replica. Return whether the round can build on its answer until a peer confirms that."""
+        """Ask only this node's replica. Return whether the round can build on its reply until a peer confirms that."""
         replica = self.context.replica
         found = replica.read(ReadRecord(self.request.key, self.ballot), replica.version, now)
         if isinstance(found, Refusal) or not found.is_in_sync:
@@ -82,7 +82,7 @@ class Prepare(QuorumRead):
         QuorumRead.begin(self, now)
 
     def removal(self) -> bytes:
-        """Take this node's word for a local read, which stands only if a peer knows nothing newer."""
+        """After a local read, return the local removal. Such a read counts only if a peer knows nothing newer."""
         return self._local_removal if self.is_local else QuorumRead.removal(self)
 
     def newest(self) -> Version:
@@ -99,13 +99,13 @@ class Prepare(QuorumRead):
         return ReadRecord(key, self.ballot) if wants_record else ReadVersion(key, self.ballot)
 
     def unconfirmed(self, _record: bytes | None) -> Outcome:
-        """Build on no answer of an owner that is not confirmed."""
+        """Fail, because a round must not build on the reply of an owner without its ownership lease."""
         return refused(UNCONFIRMED)
 
     # --- repairs --------------------------------------------------------------------------------------
 
     def repair_call(self, _now: Instant) -> RepairRecord:
-        """Override promises, because this round's own would keep the record out."""
+        """Override promises, because this round's own promise would reject the record."""
         return RepairRecord(self.request.key, self.best)
 
     def repair_owners(self, now: Instant) -> bool:
@@ -142,7 +142,7 @@ class Prepare(QuorumRead):
 
 
 class Accept(QuorumWrite):
-    """The second phase: a write of the record that the round has decided on, under its ballot.
+    """Paxos phase 2: a quorum write of the round's proposed record, under its ballot.
 
     It makes one attempt, because the record depends on what the round has read. Where a plain write would make
     another, it ends with `Failure.CONFLICT`.
@@ -207,9 +207,9 @@ class Accept(QuorumWrite):
 
 
 class FastAccept(Accept):
-    """The write of the fast path. This node and any peer that confirms its base are the quorum of the first phase.
+    """The accept of the fast path. This node and any peer that confirms its base value form the prepare quorum.
 
-    Until then, this node does not store the record. So nobody has it if all peers refuse.
+    Until a peer confirms, this node does not store the record. So nobody has it if all peers refuse.
     """
 
     def __init__(
@@ -232,14 +232,14 @@ class FastAccept(Accept):
         return facts
 
     def on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
-        """Let no other ring end the wait for the last peer, whose answer tells whether anyone has the record."""
+        """Despite another ring, keep waiting for the last peer, whose reply tells whether anyone has the record."""
         if self.states[node_id] is OwnerState.DISAGREES:
             self.advance(now)
         else:
             QuorumJob.on_refusal(self, node_id, refusal, now)
 
     def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
-        """Record an answer. An owner that disagrees after the round has ended gets the record too."""
+        """Record a reply. An owner that disagrees after the round has ended gets the record too."""
         if isinstance(reply, Refusal) and self._is_disagreement(reply):
             if reply.status == Status.OTHER_RING:
                 self.context.note_other_ring(node_id, reply, now)
@@ -251,7 +251,7 @@ class FastAccept(Accept):
             self.is_confirmed = self.is_confirmed or self.states[node_id] is OwnerState.STORED
 
     def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
-        """Insist on a confirmed record. Look in time whether the last peer that can confirm it is suspected."""
+        """Resend a confirmed record unconditionally. Until then, keep checking whether the last peer is suspected."""
         if step is WriteStep.INSIST:
             self._insist(now)
             self.advance(now)

@@ -1,12 +1,13 @@
-"""Promises of a replica to updates: no older write may change a key after an update has read it.
+"""The state of a Paxos acceptor: for each key, the highest ballot that this replica has promised.
 
-An update chooses its version before it reads the key (`zephyr.replication.paxos`). Each replica that answers the read
-promises to accept no write with a lower version. Two updates that run at the same time on different nodes can therefore
-not both build on the same value, and no update replaces a write that it has not seen. docs/write-protocol.md says what
-becomes of a plain write that is refused.
+A round chooses its ballot before it reads the key (`zephyr.replication.paxos`). Each replica that answers the read (the
+prepare) promises to accept no write with a lower version. Two updates that run at the same time on different nodes can
+therefore not both build on the same value, and no update replaces a write that it has not seen. docs/write-protocol.md
+says what becomes of a plain write that is refused.
 
-Promises live only in memory. So a process that starts *inherits* one for all keys, at its start time: its earlier life
-may have made any promise below that. It holds until the requests of that time have passed their deadlines.
+Unlike in classic Paxos, promises are kept only in memory. So a new process inherits one promise for all keys, with its
+start time as the ballot: the node's previous generation may have promised any lower ballot. The inherited promise holds
+until the requests of that time have passed their deadlines.
 
 This is Paxos for each key, as in D. Rystsov, "CASPaxos: Replicated State Machines without logs" (2018). The version of
 a record is its ballot.
@@ -22,35 +23,35 @@ from zephyr.store.record import VERSION_BYTES, version_tag
 from zephyr.store.signatures import NewestVersions
 
 GENERATION_KEYS_MAX: Final = 10_000
-"""A replica remembers the promises for between one and two generations of keys. They take about 2 MB."""
+"""A replica keeps its promises in a young and an old bucket of at most this many keys. They take about 2 MB."""
 UNFULFILLED_KEYS_MAX: Final = 4096
 
 
 class _PromiseBucket:
     def __init__(self) -> None:
         self.versions: dict[int, Version] = {}
-        """Hash of the key -> version."""
+        """Hash of the key -> promised ballot."""
         self.rivals: dict[int, Version] = {}
         """Hash of the key -> the highest promise to another node than the one that has the current promise."""
 
 
 class Promises:
-    """The highest version that was promised for each key."""
+    """Remembers the highest promised ballot of each key, in bounded memory."""
 
     def __init__(self) -> None:
         self.highest: Version = b""
         """The highest promise for any key. Most writes are above it, and need no lookup."""
         self._young = _PromiseBucket()
         self._old = _PromiseBucket()
-        """A key is in only one of the generations."""
+        """A key is in only one of the buckets."""
         self._forgotten: Version = b""
-        """The highest version of the forgotten promises. It counts for all keys, so that no promise is ever broken. A
-        write is refused because of it only if a generation of updates has begun since, and is then repeated."""
+        """The highest ballot of the forgotten promises. It counts for all keys, so that no promise is ever broken. A
+        write is refused because of it only if a whole bucket of promises has been made since, and is then repeated."""
         self._inherited: Version = b""
         self._inherited_until_s = 0.0
 
     def inherit(self, version: Version, until_s: float) -> None:
-        """Keep all promises that an earlier life may have made below this version, until that monotonic second."""
+        """Honour all promises that an earlier process may have made below this ballot, until that monotonic second."""
         self._inherited, self._inherited_until_s, self.highest = version, until_s, max(self.highest, version)
 
     def expire(self, now_s: float) -> None:
@@ -64,7 +65,7 @@ class Promises:
         self._inherited = b""
 
     def add(self, key: Key, version: Version) -> None:
-        """Promise to accept no write of a key below this version."""
+        """Promise to accept no write of a key below this ballot."""
         key_hash, young, old = hash(key), self._young, self._old
         before = young.versions.get(key_hash)
         if before is None:
@@ -80,7 +81,7 @@ class Promises:
             self._young, self._old = _PromiseBucket(), young
 
     def rival(self, key: Key, ballot: Version) -> Version:
-        """Return the highest version that may have been promised to another node than the one that stamped `ballot`."""
+        """Return the highest ballot that may have been promised to another node than the one that stamped `ballot`."""
         key_hash = hash(key)
         generation = self._young if key_hash in self._young.versions else self._old
         version = generation.versions.get(key_hash, b"")
@@ -89,20 +90,20 @@ class Promises:
         return max(version, self._forgotten)
 
     def of(self, key: Key) -> Version:
-        """Return the version below which writes of a key are refused. It is empty without a promise."""
+        """Return the ballot below which writes of a key are refused. It is empty without a promise."""
         key_hash = hash(key)
         version = self._young.versions.get(key_hash) or self._old.versions.get(key_hash, b"")
         return max(max(version, self._forgotten), self._inherited)  # noqa: PLW3301  # only this form is compiled
 
 
 class UnfulfilledPromises:
-    """The promises that no record has followed. They are all that remains of a command that has changed nothing."""
+    """Tracks the promises that no record has followed. They are the only trace of a command that changed nothing."""
 
     def __init__(self) -> None:
         self.by_key: dict[int, NewestVersions] = {}
         """By the hash of the key, the least recent first."""
         self._forgotten = NewestVersions()
-        """They count for all keys."""
+        """The highest forgotten ballots, which count for all keys."""
 
     def add(self, key: Key, ballot: Version) -> None:
         """Note a promise."""

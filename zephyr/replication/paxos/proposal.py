@@ -1,7 +1,8 @@
-"""A proposal, and how a round recovers it after it has read the key again (docs/write-protocol.md).
+"""A Paxos proposal, and how a round recovers it after another prepare phase (docs/write-protocol.md).
 
-A proposal is *in doubt* from the moment at which its record is sent, because others may build on that. Its updates and
-their outcomes then stay as they are. The round drops it only if every owner is known to have refused each copy.
+A proposal is *in doubt* from the moment at which its record is sent, because other rounds may build on that record. The
+proposal's updates and their outcomes then stay as they are. The round drops it only if every owner is known to have
+refused each copy.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ class Recovery(Enum):
     WRITE_TOMBSTONE = auto()
     SUCCEED = auto()
     INQUIRE = auto()
-    """Ask the owners whether there was a rival. If that has been done, end all updates as unknown."""
+    """Ask the owners whether there was a rival proposer. If they have been asked, end all updates as unknown."""
 
 
 class Proposal:
-    """What a round has decided."""
+    """The record that a round proposes, the outcomes of its updates, and the ballots under which it was sent."""
 
     def __init__(self, base: Version, record: bytes, outcomes: list[Outcome], ballots: list[Version]) -> None:
         self.base = base
-        """Version of the record that it built on. Empty for an absent key."""
+        """Version of the record that the proposal builds on. Empty for an absent key."""
         self.record = record
         self.outcomes = outcomes
         self.ballots = ballots
@@ -45,7 +46,7 @@ class Proposal:
         self.ballots.append(ballot)
 
     def recovery(self, found: Version, mark: Version, *, had_no_rival: bool) -> Recovery:
-        """Return what to do after a read that has found this version, and this highest mark of a ghost or a flush.
+        """Return what to do after a read that has found this version, and this version floor of a ghost or a flush.
 
         `had_no_rival`: it is certain that no other node has run a round of the key since the first ballot.
         """

@@ -1,13 +1,14 @@
-"""Rounds: all updates that wait for a key share one round of Paxos (docs/write-protocol.md).
+"""The Paxos proposer: all updates that wait for a key share one round of CASPaxos (docs/write-protocol.md).
 
 1. The round chooses its ballot, and `Prepare` reads the key from a quorum.
 2. The `Updater` computes the new record and the outcomes, if need be in slices.
 3. `Accept` stores the record.
 
-Most rounds take the *fast path*: they build on this node's record, and the peers do the first step with the third.
+Most rounds take a fast path of one round trip: they build on this node's record, and each peer handles prepare and
+accept in one call.
 
-A conflict or a change of the ring makes the round start again. But once a replica may have its record, others may have
-built on it. From then on its proposal is *in doubt*, and the round only tries to complete it.
+A conflict or a change of the ring makes the round start again. But once a replica may have its record, other rounds may
+have built on it. From then on its proposal is *in doubt*, and the round only tries to complete it.
 
 This module gives each key one round at a time. `zephyr.replication.paxos.transitions` has the states of a round.
 """
@@ -33,7 +34,7 @@ REPORT_PERIOD_S: Final = 10.0
 
 
 class PaxosProposer(ProposerContext):
-    """The rounds of the keys that have updates on this node."""
+    """Queues this node's updates by key, and runs one Paxos round at a time for each key."""
 
     def __init__(
         self, context: JobContext, updater: Updater, body_fetcher: BodyFetcher, body_source: BodySource
@@ -69,7 +70,7 @@ class PaxosProposer(ProposerContext):
             del self.current[queue.key]
 
     def account(self, evaluation: Evaluation, now: Instant) -> None:
-        """Count the work of a slice, and log a bug that it has met. Clients may repeat that at any rate."""
+        """Count the work of a time slice, and log any bug in it. Clients can repeat a bug, so the log is throttled."""
         self.context.scheduler.spend(evaluation.work)
         if evaluation.fault and now.monotonic_s >= self._reported_s + REPORT_PERIOD_S:
             self._reported_s = now.monotonic_s

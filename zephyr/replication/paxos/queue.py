@@ -1,4 +1,4 @@
-"""The queue of a key: the *batch* of updates that its round has taken, and those that wait for the next round."""
+"""The update queue of a key: the batch that its Paxos round has taken, and the updates that wait for the next round."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ assert QUEUED_UPDATES_MAX <= ARRAY_ITEMS_MAX, "one inquiry can name them all"
 
 
 class QueuedUpdate(QuorumJob[UpdateRequest]):
-    """An update as its queue sees it."""
+    """The part of an update that queues and rounds work with. `zephyr.replication.paxos.dispatch` adds the routing."""
 
     def __init__(
         self,
@@ -32,9 +32,9 @@ class QueuedUpdate(QuorumJob[UpdateRequest]):
         self.may_be_applied = False
         """Whether the update is part of an in-doubt proposal."""
         self.late_s = min(request.late_s, deadline_s)
-        """The monotonic second from which it is late. Unlike `deadline_s`, it never moves."""
+        """The monotonic second from which the update is late. Unlike `deadline_s`, it never moves."""
         self.is_queued_late = False
-        """Whether it was late when it took its place in the queue."""
+        """Whether the update was late when it took its place in the queue."""
 
     def fail(self, outcome: Outcome, now: Instant) -> None:
         """Report an unknown outcome, whatever the cause, once the update's round has written."""
@@ -43,7 +43,7 @@ class QueuedUpdate(QuorumJob[UpdateRequest]):
         self.end(outcome, now)
 
     def pass_on(self, _now: Instant) -> None:
-        """Let another node run the update, because this one lacks the body of its key, or loses to another."""
+        """Let another node run the update, because this node lacks the key's body, or loses to a rival."""
         raise NotImplementedError
 
     def prolong(self, _until_s: float, _took_s: float, _now: Instant) -> None:
@@ -99,8 +99,8 @@ class UpdateQueue:
 def _sharing_a_round(updates: list[QueuedUpdate]) -> int:
     """Return how many updates a round may take.
 
-    One that was queued late must find all earlier changes in the record, and signs its own. LEND must not follow a
-    change, whose revision has no name yet.
+    An update that was queued late must find all earlier changes in the record, and signs its own change. LEND must not
+    follow a change, whose revision has no name yet.
     """
     for at in range(1, len(updates)):
         if updates[at].is_queued_late or updates[at - 1].is_queued_late:

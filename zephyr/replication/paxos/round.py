@@ -1,4 +1,4 @@
-"""A round: its state, what it keeps from one attempt to the next, and how it ends for its updates."""
+"""A Paxos round: its state, what it keeps from one attempt to the next, and how it ends for its updates."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zephyr.updates.updater import Evaluation, Updater
 
 
 class ProposerContext:
-    """A node as its rounds see it."""
+    """The components, counters and callbacks that a proposer gives to its rounds."""
 
     def __init__(self, context: JobContext, updater: Updater, values: RoundValues) -> None:
         self.context = context
@@ -28,16 +28,16 @@ class ProposerContext:
         self.retry_count = 0
 
     def account(self, evaluation: Evaluation, now: Instant) -> None:
-        """Hear that a slice of a decision has run."""
+        """Account for a time slice of an evaluation that has just run."""
         raise NotImplementedError
 
     def on_round_ended(self, queue: UpdateQueue, now: Instant) -> None:
-        """Hear that a queue has no round any more."""
+        """Handle the end of a queue's round."""
         raise NotImplementedError
 
 
 class PaxosRound:
-    """The round of one batch of updates. It makes *attempts*, each with a ballot of its own."""
+    """Takes one batch of updates through Paxos. Each attempt has a new ballot."""
 
     def __init__(self, proposer: ProposerContext, queue: UpdateQueue) -> None:
         self.proposer = proposer
@@ -48,8 +48,8 @@ class PaxosRound:
         """The proposal that an owner may have. While there is one, the batch and its outcomes are fixed."""
         self.unchanging: Evaluation | None = None
         self.sliced: EvaluationTask | None = None
-        """Decisions that hold if a later read finds their base: one of the fast path that changes nothing, and one that
-        has taken several slices."""
+        """Evaluations that can be reused if a later read finds the same base value: one from the fast path that changes
+        nothing, and one that has taken several time slices."""
         self.deadline_extension: DeadlineExtension | None = None
 
     def move_to(self, state: RoundState) -> None:
@@ -69,7 +69,7 @@ class PaxosRound:
             update.may_be_applied = proposal is not None
 
     def drop_sliced(self) -> None:
-        """Give up the decision that was made in slices, with its memory."""
+        """Drop the time-sliced evaluation, and release its memory."""
         if self.sliced is not None:
             self.proposer.context.scheduler.account.add(-self.sliced.reserved_bytes)
             self.sliced = None

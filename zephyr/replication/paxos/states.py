@@ -1,6 +1,7 @@
-"""What a round does in each state. `zephyr.replication.paxos.transitions` has the table.
+"""What a Paxos round does in each state. `zephyr.replication.paxos.transitions` has the table.
 
-A state takes its callback from a job that has ended. They would form a cycle, and a tail would keep the round's memory.
+When a job has ended, its state clears the job's callback. Otherwise the two would form a reference cycle, and a job
+that still waits for slow owners would keep the round in memory.
 """
 
 from __future__ import annotations
@@ -49,9 +50,11 @@ class Ready(RoundState):
         self.round = round_
 
     def begin(self, _now: Instant) -> None:
+        """Wait for the end of the turn."""
         self.round.proposer.waits.await_turn_end(self)
 
     def resume(self, now: Instant) -> None:
+        """Collect the batch unless a proposal is in doubt, and prepare under a new ballot."""
         round_, queue = self.round, self.round.queue
         placement = round_.proposer.context.placements.of(queue.slot)
         if round_.in_doubt is None:
@@ -115,7 +118,7 @@ class Ready(RoundState):
 
 
 class Paused(RoundState):
-    """The round is *fetching* or *backing off* until a monotonic second."""
+    """The round is `fetching` or `backing off` until a monotonic second."""
 
     def __init__(self, name: Name, round_: PaxosRound, until_s: float) -> None:
         super().__init__(name)
@@ -123,14 +126,16 @@ class Paused(RoundState):
         self.until_s = until_s
 
     def begin(self, _now: Instant) -> None:
+        """Set the timer."""
         self.round.proposer.waits.pause(self, self.until_s)
 
     def resume(self, now: Instant) -> None:
+        """Begin the next attempt."""
         attempt_at_once(self.round, now)
 
 
 class Preparing(RoundState):
-    """The first phase is under way."""
+    """Paxos phase 1: the round waits for the promises of a quorum."""
 
     def __init__(self, round_: PaxosRound, read: Prepare) -> None:
         super().__init__("preparing")
@@ -138,6 +143,7 @@ class Preparing(RoundState):
         self.read = read
 
     def begin(self, now: Instant) -> None:
+        """Send the prepare requests."""
         self.read.done = self._on_read
         self.read.start(now)
 
@@ -151,7 +157,7 @@ class Preparing(RoundState):
 
 
 class Promised(RoundState):
-    """What the two states between the phases share: they `act` on a read as soon as there is room and time."""
+    """Base class of the two states between prepare and accept. They `act` as soon as there is memory and time."""
 
     def __init__(self, name: Name, round_: PaxosRound, read: Prepare) -> None:
         super().__init__(name)
@@ -160,9 +166,11 @@ class Promised(RoundState):
         self.inquiry: LineageQuery | None = None
 
     def begin(self, now: Instant) -> None:
+        """Act at once if possible."""
         self.resume(now)
 
     def resume(self, now: Instant) -> None:
+        """Retry if the ring has changed. Otherwise act, or wait for memory or time."""
         context, waits = self.round.proposer.context, self.round.proposer.waits
         if self.read.placement.version != context.replica.version:
             _retry(self.round, now)  # The promises count only for a write by the same ring.
@@ -174,24 +182,25 @@ class Promised(RoundState):
             self.act(now)
 
     def act(self, now: Instant) -> None:
-        """Leave the state, or begin an inquiry or slices, after which this is called again."""
+        """Leave the state, or begin a lineage query or slices, after which this is called again."""
         raise NotImplementedError
 
     def is_costly(self) -> bool:
+        """Return whether the record is large, or the batch has a slow script."""
         updater, batch = self.round.proposer.updater, self.round.queue.batch
         return record_expanded_bytes(self.read.best) > SMALL_RECORD_BYTES or any(
             updater.is_slow(update.request) for update in batch
         )
 
     def inquires(self, versions: tuple[Version, ...], now: Instant) -> bool:
-        """Start an inquiry, unless the attempt has made one or cannot. Return whether it has started."""
+        """Start a lineage query, unless the attempt has made one or cannot. Return whether it has started."""
         if self.inquiry is not None or not self.round.proposer.context.calls.has(features.RECALL):
             return False
-        self.inquiry = LineageQuery(self.read, versions, self._on_inquired)
+        self.inquiry = LineageQuery(self.read, versions, self._on_lineage)
         self.inquiry.start(now)
         return True
 
-    def _on_inquired(self, inquiry: LineageQuery, _outcome: Outcome, now: Instant) -> None:
+    def _on_lineage(self, inquiry: LineageQuery, _outcome: Outcome, now: Instant) -> None:
         inquiry.done = None
         self.resume(now)
 
@@ -203,6 +212,7 @@ class Evaluating(Promised):
         super().__init__("evaluating", round_, read)
 
     def act(self, now: Instant) -> None:
+        """Get the base value, settle contested and late writes, and evaluate the batch."""
         round_, values = self.round, self.round.proposer.values
         base = values.base(round_.queue, self.read)
         if base is None and values.fetch(self.read, now):
@@ -210,17 +220,17 @@ class Evaluating(Promised):
         elif base is None:
             round_.pass_on(now)
         elif self._sorts_out_contested(base, now) and self._sorts_out_late(base, now):
-            self._decide(base, now)
+            self._evaluate(base, now)
 
     def _sorts_out_contested(self, base: BaseValue, now: Instant) -> bool:
-        """Note the plain writes that have been applied. Return False if the round must wait for an inquiry."""
+        """Note the plain writes that have been applied. Return False if the round must wait for a lineage query."""
         unknown: list[QueuedUpdate] = []
         for update in self.round.queue.batch:
             if version := update.request.sent_version:
-                verdict = is_applied(version, self.read, base.record, self.inquiry)
-                if verdict is None:
+                was_applied = is_applied(version, self.read, base.record, self.inquiry)
+                if was_applied is None:
                     unknown.append(update)
-                elif verdict:
+                elif was_applied:
                     base.applied += (version,)
         if unknown and self.inquires(tuple(update.request.sent_version for update in unknown), now):
             return False
@@ -250,8 +260,8 @@ class Evaluating(Promised):
                 base.origin = min(base.origin, late_writes.latest_origin(update, read, now))
         return True
 
-    def _decide(self, base: BaseValue, now: Instant) -> None:
-        """Run the first slice of the updates, unless the round has already decided on the same base."""
+    def _evaluate(self, base: BaseValue, now: Instant) -> None:
+        """Run the first slice of the updates, unless the round has already evaluated them on the same base."""
         round_, read, proposer = self.round, self.read, self.round.proposer
         batch = round_.queue.batch = in_time(round_.queue.batch, now)
         if not batch:
@@ -298,7 +308,7 @@ class Evaluating(Promised):
             round_.succeed(evaluation.outcomes, read, now)
 
     def _on_turn(self, sliced: EvaluationTask, now: Instant) -> bool:
-        """Keep the updates of a long round waiting. If one of the batch has ended, the others get a new round."""
+        """Keep the updates of a long round waiting. If one of the batch has ended, the rest get a new round."""
         round_, queue = self.round, self.round.queue
         deadline_extension: DeadlineExtension | None = None
         if sliced.is_long:
@@ -339,6 +349,7 @@ class Recovering(Promised):
         self.proposal = proposal
 
     def act(self, now: Instant) -> None:
+        """Write again, succeed, or ask about rivals, as `Proposal.recovery` says."""
         round_, read, proposal = self.round, self.read, self.proposal
         had_no_rival = self.inquiry is not None and self.inquiry.excludes_rivals(proposal.ballots[0])
         recovery = proposal.recovery(read.best[:VERSION_BYTES], read.mark, had_no_rival=had_no_rival)
@@ -354,7 +365,7 @@ class Recovering(Promised):
 
 
 class Accepting(RoundState):
-    """The second phase is under way, with the ballot of the read."""
+    """Paxos phase 2: the round waits for a quorum to accept its proposal, under the ballot of the prepare."""
 
     def __init__(self, round_: PaxosRound, read: Prepare, proposal: Proposal) -> None:
         super().__init__("accepting")
@@ -363,6 +374,7 @@ class Accepting(RoundState):
         self.proposal = proposal
 
     def begin(self, now: Instant) -> None:
+        """Send the accept requests. From now on, the proposal is in doubt."""
         round_, read, proposal = self.round, self.read, self.proposal
         proposal.add_ballot(read.ballot)
         round_.set_in_doubt(proposal)

@@ -1,15 +1,15 @@
-"""The state machine of a round (docs/write-protocol.md). `zephyr.replication.paxos.states` does the work.
+"""The state machine of a Paxos round (docs/write-protocol.md). `zephyr.replication.paxos.states` does the work.
 
     state         waits for                                                  holds
     ready         the end of the turn, to begin an attempt
     fetching      the body of a large collection, without any promise        the time of its next look
     backing off   the end of a pause, or another ring                        the end of the pause
     preparing     the promises of a quorum                                   the read
-    evaluating    room, time, an inquiry, or the next slice of its updates   the read and the inquiry
-    recovering    room, time, or an inquiry about rivals                     the same, and the in-doubt proposal
+    evaluating    memory, time, a lineage query, or its next time slice      the read and the query
+    recovering    memory, time, or a lineage query about rivals              the same, and the in-doubt proposal
     accepting     the acknowledgements of a quorum                           the read and the proposal
 
-Each state ends in time by itself, and nothing else changes it. So no answer and no timer finds a round in another state
+Each state ends in time by itself, and nothing else changes it. So no reply and no timer finds a round in another state
 than the one that has asked for it.
 """
 
@@ -59,11 +59,11 @@ TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
     },
     "ended": {},
 }
-"""State -> the states that may follow -> when. `Round.move_to` allows no others."""
+"""State -> the states that may follow -> when. `PaxosRound.move_to` allows no others."""
 
 
 class RoundState:
-    """One stay of a round in a state."""
+    """Base class of a round's states. A state object holds the data that only that state needs."""
 
     def __init__(self, name: Name) -> None:
         self.name = name
@@ -77,7 +77,7 @@ class RoundState:
         raise NotImplementedError
 
     def is_costly(self) -> bool:
-        """Return whether `resume` will probably take much time or room."""
+        """Return whether `resume` will probably take much time or memory."""
         return False
 
 

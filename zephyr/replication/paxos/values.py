@@ -1,8 +1,8 @@
-"""The value that a round builds on, and the one that it makes. Only here do large collections differ from other values.
+"""The base value and the result of a Paxos round. Only here do large collections differ from other values.
 
 The record of a large collection is a head. It names a revision of the body, and carries the delta from the revision
 before (`zephyr.store.large`). Paxos agrees on heads as on any records. But a round needs the body of its base at this
-node, and *stages* the new body until it ends: for its own replica, and for the owners that cannot apply the delta.
+node, and stages the new body until the round ends: for its own replica, and for the owners that cannot apply the delta.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class RoundValues:
         return key in self._bodies.lacking
 
     def is_near(self, key: Key, now: Instant) -> bool:
-        """Hurry a missing value. Return whether it is worth waiting for."""
+        """Prioritize the fetch of a missing value. Return whether it is worth waiting for."""
         return self._fetcher.is_near(key, now)
 
     def round_due_s(self, key: Key, now: Instant) -> float:
@@ -77,7 +77,7 @@ class RoundValues:
         self._bodies.count_draft(key, size_bytes)
 
     def stage(self, key: Key, evaluation: Evaluation) -> None:
-        """Keep what the new record does not hold, in place of the round's earlier result."""
+        """Keep the new body of a large collection, in place of the round's earlier result."""
         if evaluation.body is not None:
             self.unstage(key)
             revision = self._staged[key] = revision_of(evaluation.record)

@@ -1,4 +1,4 @@
-"""What rounds wait for at their own node: the end of the turn or of a pause, room for a record, or time to compute."""
+"""The local waits of Paxos rounds: for the end of the turn or of a pause, for memory, or for time to compute."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ SMALL_RECORD_BYTES: Final = 4096
 
 
 class RoundWaits:
-    """The waiting rounds of one node. Each wait ends with one call of `RoundState.resume`."""
+    """Parks rounds until they can continue. Each wait ends with one call of `RoundState.resume`."""
 
     def __init__(self, context: JobContext) -> None:
         self.proposals = context.ledger.accounts["proposals"]
         """The records that no quorum has acknowledged yet. Admission sees only the bytes of the commands."""
         self._context = context
         self._ready: list[RoundState] = []
-        self._without_room: list[RoundState] = []
+        self._awaiting_memory: list[RoundState] = []
         self._paused: dict[RoundState, float] = {}
         """State -> the monotonic second at which it resumes."""
 
@@ -32,9 +32,9 @@ class RoundWaits:
         self._context.requests.is_turn_open = True
 
     def end_turn(self, now: Instant) -> None:
-        """Resume the rounds that waited for room, the cheap ones first, and then those that are ready."""
-        if self._without_room:
-            stalled, self._without_room = sorted(self._without_room, key=lambda state: state.is_costly()), []
+        """Resume the rounds that waited for memory, the cheap ones first, and then those that are ready."""
+        if self._awaiting_memory:
+            stalled, self._awaiting_memory = sorted(self._awaiting_memory, key=lambda state: state.is_costly()), []
             for state in stalled:
                 state.resume(now)
         while self._ready:
@@ -59,7 +59,7 @@ class RoundWaits:
         """Return the end of the next pause."""
         return min(self._paused.values()) if self._paused else inf
 
-    # --- room -----------------------------------------------------------------------------------------
+    # --- memory ---------------------------------------------------------------------------------------
 
     def has_room(self, record_bytes: int) -> bool:
         """Return whether a round may send a record of this size."""
@@ -68,8 +68,8 @@ class RoundWaits:
         return self.proposals.used_bytes + min(record_bytes, bytes_max // 2) <= bytes_max
 
     def await_room(self, state: RoundState) -> None:
-        """Resume when there may be room."""
-        self._without_room.append(state)
+        """Resume when there may be memory."""
+        self._awaiting_memory.append(state)
 
     def reserve(self, record_bytes: int) -> None:
         """Count the record of a write that begins."""
@@ -78,7 +78,7 @@ class RoundWaits:
     def release(self, record_bytes: int) -> None:
         """Stop counting the record of a write that has ended."""
         self.proposals.add(-record_bytes)
-        if self._without_room:
+        if self._awaiting_memory:
             self._context.requests.is_turn_open = True
 
     # --- time -----------------------------------------------------------------------------------------

@@ -1,6 +1,7 @@
-"""Surveys: one question to all members at once. They list, explain or sample keys, and never change stored data.
+"""Coverage queries: scatter-gather requests that list, explain or sample keys, and never change stored data.
 
-If refusals leave too few answers, or the ring changes meanwhile, a survey asks again until its deadline.
+The term is Riak's, but a query here goes to all members concerned, and not to a minimal covering set. If refusals leave
+too few replies, or the ring changes meanwhile, the query asks again until its deadline.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
 
 SURVEYS_MAX: Final = 64
-"""Limit of open surveys at one node. Any further one is refused as overload."""
+"""Limit of open coverage queries at one node. Any further one is refused as overload."""
 ASK_AGAIN_S: Final = 0.05
-"""Pause before a survey asks again after refusals. A new ring record reaches all members within milliseconds."""
+"""Pause before a query asks again after refusals. A new ring record reaches all members within milliseconds."""
 
 
 @dataclass
 class CoverageQuery:
-    """One question, and the answers so far."""
+    """One scatter-gather request: whom to ask, the replies so far, and how to combine them."""
 
     question: Message
     deadline_s: float
@@ -40,24 +41,24 @@ class CoverageQuery:
     is_refused: bool = False
     """Whether a member had another ring, or an unconfirmed one."""
     due_s: float = inf
-    """Monotonic second of the next round, or the deadline."""
+    """Monotonic second of the next attempt, or the deadline."""
     replies: dict[NodeId, Message] = field(default_factory=dict)
     waiting: dict[int, NodeId] = field(default_factory=dict)
-    """Id of each call without an answer -> member."""
+    """Id of each call without a reply -> member."""
 
 
 def ring_refusal(context: JobContext, version: RingVersion, now: Instant) -> Refusal | None:
-    """Refuse a question whose answer depends on the ring, unless the caller has the same one, and it is confirmed."""
+    """Refuse a request whose reply depends on the ring, unless the caller has the same one, and it is confirmed."""
     if version != context.replica.version:
         return context.replica.other_ring(version)
     return Refusal(Status.UNCONFIRMED) if now.monotonic_s >= context.replica.confirmed_until_s else None
 
 
 class CoverageQueries:
-    """The open surveys of one node. Their effects leave with those of the other requests."""
+    """Runs this node's coverage queries, with their retries and deadlines. Their effects go into the request table."""
 
     def __init__(self, context: JobContext, services: Services) -> None:
-        """Create the table. This node answers its own questions through `services`, like any other member."""
+        """Create the table. This node answers its own requests through `services`, like any other member."""
         self._context = context
         self._services = services
         self._open: dict[int, CoverageQuery] = {}
@@ -67,7 +68,7 @@ class CoverageQueries:
         return min((query.due_s for query in self._open.values()), default=inf)
 
     def begin(self, query: CoverageQuery, now: Instant) -> int:
-        """Start a survey, and return the id in the `CompleteQuery` that follows."""
+        """Start a coverage query, and return the id in the `CompleteQuery` that follows."""
         if len(self._open) >= SURVEYS_MAX:
             detail = f"{SURVEYS_MAX} listings and explanations are under way"
             return self.refuse(replace(query.conclude({}), failure=Failure.OVERLOADED, detail=detail))
@@ -77,13 +78,13 @@ class CoverageQueries:
         return query.request_id
 
     def refuse(self, result: SurveyResult) -> int:
-        """Like `begin`, for a survey that fails before anybody is asked."""
+        """Like `begin`, for a coverage query that fails before anybody is asked."""
         request_id = self._context.calls.next_id()
         self._context.requests.emit(CompleteQuery(request_id, result))
         return request_id
 
     def poll(self, now: Instant) -> None:
-        """End the surveys whose deadline has passed. Repeat those that were refused, or asked by a former ring."""
+        """End the queries whose deadline has passed. Repeat those that were refused, or asked by a former ring."""
         for query in list(self._open.values()):
             if now.monotonic_s >= query.deadline_s:
                 self._conclude(query, now)
@@ -91,7 +92,7 @@ class CoverageQueries:
                 self._ask(query, now)
 
     def _ask(self, query: CoverageQuery, now: Instant) -> None:
-        """Ask all members by the current ring, and forget the answers of an earlier round."""
+        """Ask all members by the current ring, and forget the replies of an earlier attempt."""
         context, question = self._context, query.question
         version = query.ring_version = context.replica.version
         query.replies, query.waiting, query.is_refused, query.due_s = {}, {}, False, query.deadline_s

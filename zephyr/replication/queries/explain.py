@@ -1,4 +1,4 @@
-"""Explanations: what each member has of one key, and why a read would miss it, for `/cluster/explain`."""
+"""Explains a key for `/cluster/explain`: what each member has of it, and why a read would miss it."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ TIMEOUT_S: Final = 1.0
 def explain(
     context: JobContext, request: ExplainRequest, is_living: Callable[[NodeId], bool], now: Instant
 ) -> CoverageQuery:
-    """Return the survey that asks each member of the ring for its state of a key."""
+    """Return the coverage query that asks each member of the ring for its state of a key."""
     conclude = partial(_explanation, context, request.key)
     return CoverageQuery(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living)
 

@@ -1,8 +1,8 @@
-"""Inspections: the type, size, expiry and perhaps the preview of some keys, for the key browser.
+"""Reports the type, size, expiry and optionally a preview of some keys, for the key browser.
 
 An inspection finds what a read would (`zephyr.replication.reads`): the newest version among the owners, unless that is
-a deletion, has expired, or is below an owner's mark. It needs as many owners in sync. Unlike a read, it asks all
-owners, repairs none, and does not count as a use.
+a deletion, has expired, or is below an owner's version floor. It needs as many owners in sync. Unlike a read, it asks
+all owners, repairs none, and does not count as a use.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ from zephyr.store.large.head import is_head, revision_of, value_bytes
 from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_type, record_version
 
 TIMEOUT_S: Final = 1.0
-"""The answers that have come by then must do."""
+"""After this time, the query uses the replies that have arrived."""
 
 
 def inspect(
     context: JobContext, request: InspectRequest, is_routable: Callable[[NodeId], bool], now: Instant
 ) -> CoverageQuery:
-    """Return the survey that asks the owners of the keys."""
+    """Return the coverage query that asks the owners of the keys."""
     slots = [key_slot(name) for name in request.names]
 
     def is_asked(node_id: NodeId) -> bool:
         return is_routable(node_id) and any(node_id in context.placements.of(slot).owners for slot in slots)
 
-    question = Inspect(request.database, request.names, request.wants_preview)
-    return CoverageQuery(question, now.monotonic_s + TIMEOUT_S, partial(_inspection, context, slots), is_asked)
+    message = Inspect(request.database, request.names, request.wants_preview)
+    return CoverageQuery(message, now.monotonic_s + TIMEOUT_S, partial(_inspection, context, slots), is_asked)
 
 
 def _inspection(context: JobContext, slots: list[int], replies: dict[NodeId, Inspected]) -> Inspection:

@@ -1,11 +1,11 @@
-"""Samples: an estimate of the keys and the memory under each prefix, for the key browser.
+"""Estimates the keys and the memory under each prefix by systematic sampling, for the key browser.
 
 One sample covers `LIST_PAGE_SLOTS_MAX` slots. Each slot is left to its first owner among the members that are asked, so
 each key counts once. That owner picks keys at even distances among all of its keys in those slots. Every key therefore
-has the same chance, however hash tags crowd them, and few keys are counted exactly.
+has the same chance, however hash tags crowd them, and the count is exact if there are only a few keys.
 
-One large collection may outweigh a million other keys. So the memory of those has a sample of its own, which picks at
-even distances among their bytes, and cannot miss a giant.
+One large collection may outweigh a million other keys. So the memory of large collections has a sample of its own,
+which picks at even distances among their bytes, and cannot miss a very large one.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ _SEGMENT: Final = re.compile(rb"[^:/|]*[:/|]|[^._-]*[._-]")
 def sample(
     context: JobContext, request: SampleRequest, is_routable: Callable[[NodeId], bool], now: Instant
 ) -> CoverageQuery:
-    """Return the survey that asks each reachable member for its part of a sample."""
+    """Return the coverage query that asks each reachable member for its part of a sample."""
     members = [item for item in context.replica.member_ids() if is_routable(item) and item not in request.passed_over]
     limit = max(1, min(SAMPLE_KEYS_MAX, KEYS_OF_ALL // max(1, len(members))))
-    question = SampleKeys(request.database, request.prefix, request.first_slot, tuple(members), limit)
-    return CoverageQuery(question, now.monotonic_s + TIMEOUT_S, partial(_sample, members), lambda item: item in members)
+    message = SampleKeys(request.database, request.prefix, request.first_slot, tuple(members), limit)
+    return CoverageQuery(message, now.monotonic_s + TIMEOUT_S, partial(_sample, members), lambda item: item in members)
 
 
 def _sample(members: list[NodeId], replies: dict[NodeId, Sampled]) -> Sample:
@@ -78,7 +78,7 @@ def _is_left_to_this_node(context: JobContext, slot: int, members: set[NodeId]) 
 
 
 class _Sums:
-    """The estimates of one member."""
+    """Adds up one member's estimates, by the segment of the key that follows the prefix."""
 
     def __init__(self, store: Store, request: SampleKeys, unix_ms: int) -> None:
         self.by_segment: dict[bytes, PrefixSum] = {}

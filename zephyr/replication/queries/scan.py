@@ -1,10 +1,11 @@
-"""Scans: the keys of the cluster, page by page.
+"""Cursor-based scans: list the keys of the cluster page by page, with a read quorum for each slot.
 
 A page covers a range of slots, from a cursor on. Each member lists its keys in the slots that it owns, until its part
-of the page is full (`zephyr.replication.queries.scan_part`). The combined page ends where the first of these parts ended.
+of the page is full (`zephyr.replication.queries.scan_part`). The combined page ends where the first of these parts
+ended.
 
-Each slot of the page needs answers from as many owners in sync as a quorum read does. The page ends before the first
-slot with fewer answers. A key that exists during the whole scan is therefore never left out. The newest version of a
+Each slot of the page needs replies from as many owners in sync as a quorum read does. The page ends before the first
+slot with fewer replies. A key that exists during the whole scan is therefore never left out. The newest version of a
 key decides whether it is listed.
 
 A reply does not name the slots that it covers: they follow from the ring. So a member lists keys only for a caller with
@@ -50,42 +51,42 @@ def scan_refusal(context: JobContext, request: ScanRequest) -> Outcome | None:
 def scan(
     context: JobContext, request: ScanRequest, is_routable: Callable[[NodeId], bool], now: Instant
 ) -> CoverageQuery:
-    """Return the survey that asks each reachable member of the ring for its part of a page."""
+    """Return the coverage query that asks each reachable member of the ring for its part of a page."""
     deadline_s = now.monotonic_s + (request.timeout_s or context.settings.request_timeout)
-    question = _question(request, context.calls.cluster_version())
-    return CoverageQuery(question, deadline_s, partial(_page, context, request, question), is_routable)
+    listing = _list_request(request, context.calls.cluster_version())
+    return CoverageQuery(listing, deadline_s, partial(_page, context, request, listing), is_routable)
 
 
-def _question(request: ScanRequest, cluster_version: int) -> ListKeys:
+def _list_request(request: ScanRequest, cluster_version: int) -> ListKeys:
     """Encode a request. Version 1 has only strings in database 0, and counts by listing."""
     slot, after_key, rank = request.cursor
     end_slot = min(slot + LIST_PAGE_SLOTS_MAX, request.slots[-1] + 1 if request.slots else request.end_slot)
-    question = ListKeys(slot, after_key, end_slot, request.prefix, min(request.limit, LIST_PAGE_KEYS_MAX))
+    listing = ListKeys(slot, after_key, end_slot, request.prefix, min(request.limit, LIST_PAGE_KEYS_MAX))
     if cluster_version >= features.DATABASES:
-        question.database, question.value_type = request.database, request.value_type
-        question.is_counting = request.is_counting and not request.prefix and request.value_type is None
+        listing.database, listing.value_type = request.database, request.value_type
+        listing.is_counting = request.is_counting and not request.prefix and request.value_type is None
     if cluster_version < features.RANKED_SCANS:
-        question.after_key = b"" if rank else after_key  # Keys may come twice then, but none is left out.
+        listing.after_key = b"" if rank else after_key  # Keys may come twice then, but none is left out.
     elif after_key and not rank:
-        question.end = slot + 1
+        listing.end = slot + 1
     else:
-        question.rank = rank or FIRST_RANK
-        question.slots = tuple([wanted for wanted in request.slots if wanted < end_slot])
-    return question
+        listing.rank = rank or FIRST_RANK
+        listing.slots = tuple([wanted for wanted in request.slots if wanted < end_slot])
+    return listing
 
 
-def _page(context: JobContext, request: ScanRequest, question: ListKeys, replies: dict[NodeId, KeyList]) -> ScanPage:
-    start: Place = (question.first, question.rank, question.after_key)
+def _page(context: JobContext, request: ScanRequest, listing: ListKeys, replies: dict[NodeId, KeyList]) -> ScanPage:
+    start: Place = (listing.first, listing.rank, listing.after_key)
     ends: list[Place] = [(reply.slot, reply.rank, reply.after_key) for reply in replies.values()]
-    end = min(min(ends, default=_NOWHERE), (question.end, 0, b""))
-    answered_slot = _first_unanswered(context, question.first, min(end[0] + 1, question.end), replies)
+    end = min(min(ends, default=_NOWHERE), (listing.end, 0, b""))
+    answered_slot = _first_unanswered(context, listing.first, min(end[0] + 1, listing.end), replies)
     end = min(end, (answered_slot, 0, b""))
     if end <= start:
-        if replies and question.is_counting and question.rank and answered_slot > question.first:
+        if replies and listing.is_counting and listing.rank and answered_slot > listing.first:
             return ScanPage(cursor=request.cursor)
-        return ScanPage(Failure.UNAVAILABLE, _shortfall(context, question.first))
-    places = [place for place in _live_places(question, replies) if start < place <= end]
-    counts = _counts(context, question.first, end[0], replies) if question.is_counting else {}
+        return ScanPage(Failure.UNAVAILABLE, _shortfall(context, listing.first))
+    places = [place for place in _live_places(listing, replies) if start < place <= end]
+    counts = _counts(context, listing.first, end[0], replies) if listing.is_counting else {}
     if request.covered is not None or request.slots:
         covered = _covered(request, {place[0] for place in places}.union(counts))
         places = [place for place in places if place[0] in covered]
@@ -101,7 +102,7 @@ def _page(context: JobContext, request: ScanRequest, question: ListKeys, replies
     return page
 
 
-def _live_places(question: ListKeys, replies: dict[NodeId, KeyList]) -> list[Place]:
+def _live_places(listing: ListKeys, replies: dict[NodeId, KeyList]) -> list[Place]:
     """Return the places of the keys whose newest version is a value, in no order."""
     versions: dict[bytes, Version] = {}
     hidden: set[bytes] = set()
@@ -114,7 +115,7 @@ def _live_places(question: ListKeys, replies: dict[NodeId, KeyList]) -> list[Pla
                     hidden.add(name)
                 elif hidden:
                     hidden.discard(name)
-    database, is_ranked = question.database, question.rank > 0
+    database, is_ranked = listing.database, listing.rank > 0
     return [
         (key_slot(name), key_rank(in_database(database, name)) if is_ranked else 0, name)
         for name in versions

@@ -1,7 +1,7 @@
 """One member's part of a page of keys (`zephyr.replication.queries.scan`).
 
-It reads the store leaf by leaf (`zephyr.store.ranges`), so its work is bounded however many keys share a hash tag. Only
-a page in the order of bytes has to read a whole slot.
+The member reads the store leaf by leaf (`zephyr.store.ranges`), so its work is bounded however many keys share a hash
+tag. Only a page in the order of bytes has to read a whole slot.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now
             part.out_of_sync.append(slot)
         if (full := part.add(slot)) is not None:
             return full
-    return part.removal_at(request.end)
+    return part.ending_at(request.end)
 
 
 class _ScanPart:
-    """A part, while it is being filled."""
+    """Collects this node's keys or counts for one page, until a limit is reached."""
 
     def __init__(self, store: Store, request: ListKeys, unix_ms: int) -> None:
         self.out_of_sync: list[int] = []
@@ -64,7 +64,7 @@ class _ScanPart:
         self._size_bytes = 0
         self._looked = 0
 
-    def removal_at(self, slot: int, rank: int = 0, after_key: bytes = b"") -> KeyList:
+    def ending_at(self, slot: int, rank: int = 0, after_key: bytes = b"") -> KeyList:
         first = self._first
         part = KeyList(tuple(self._entries), slot, after_key, tuple(self.out_of_sync), (), rank)
         if self._request.rank:
@@ -79,7 +79,7 @@ class _ScanPart:
         if not size:
             return None
         if self._looked >= LOOKED_MAX or len(self._entries) == request.limit:
-            return self.removal_at(slot)
+            return self.ending_at(slot)
         if request.is_counting:
             return self._count(slot, size)
         rank, after_key = (request.rank, request.after_key) if slot == request.first else (FIRST_RANK, b"")
@@ -90,14 +90,14 @@ class _ScanPart:
             if rank > LAST_RANK:
                 return None
             if self._looked >= LOOKED_MAX:
-                return self.removal_at(slot, rank)
+                return self.ending_at(slot, rank)
         return full
 
     def _count(self, slot: int, size: int) -> KeyList | None:
         """Count a slot. That reads its entries only while a flush is being swept."""
         if self._store.may_hold_flushed(slot):
             if size > LOOKED_MAX and self._request.rank:
-                return self.removal_at(slot)  # The caller lists it instead.
+                return self.ending_at(slot)  # The caller lists it instead.
             self._looked += size
         self._counts[slot - self._first] = self._store.count(slot, self._database)
         return None
@@ -118,7 +118,7 @@ class _ScanPart:
         last = rank, after_key
         for place in heapq.nsmallest(room + 1, [place for place in places if place > last]):
             if len(self._entries) == request.limit or self._size_bytes > LIST_PAGE_BYTES_MAX:
-                return self.removal_at(slot, last[0], last[1])
+                return self.ending_at(slot, last[0], last[1])
             self._append(place[1], records[place[1]])
             last = place
         return None

@@ -1,9 +1,9 @@
-"""Anti-entropy: two owners of a slot find the records that differ, and each fetches those that it lacks.
+"""Anti-entropy with Merkle trees, as in Dynamo: two owners compare their slots, and each fetches what it lacks.
 
 Replicas can differ in spite of hints: the coordinator of a write may have stopped, or its hints were dropped or
 expired. Each node therefore compares its slots regularly with those of every other owner. Digests show the ranges that
-differ: `zephyr.replication.repair.merkle`, or `zephyr.compat.wire.slot_digests` before cluster version 3. For
-those, `zephyr.replication.repair.transfer` lists the versions and fetches the newer records. A node fetches only
+differ: `zephyr.replication.repair.merkle`, or `zephyr.compat.wire.slot_digests` before cluster version 3. For those
+ranges, `zephyr.replication.repair.transfer` lists the versions and fetches the newer records. A node fetches only
 records that it lacks itself, because the other owner runs the same comparison.
 
 The work is paced: one request at a time, with pauses. A round covers all members, and the next round starts at least
@@ -33,13 +33,14 @@ from zephyr.replication.repair.transfer import Transfer
 ROUND_S: Final = 60.0
 """Time from the start of one round to the start of the next."""
 SPARE_ENTRIES: Final = 15_000
-"""Entries that a node with room may list in vain in one round, in search of copies that it once had to leave out."""
+"""Entries that a node with free memory may list in vain in one round, in search of copies that it once had to leave
+out."""
 
 _CATCHING_UP: Final = Refusal(Status.UNCONFIRMED, ("still catching up",))
 
 
 class AntiEntropy:
-    """The comparisons of one node with the other owners of its slots, one member at a time."""
+    """Compares this node's slots with each other owner in turn, and fetches the records that this node lacks."""
 
     def __init__(self, node_id: NodeId, rebalancing: Rebalancing, now: Instant) -> None:
         self._id = node_id
@@ -69,7 +70,7 @@ class AntiEntropy:
         return self._rebalancing.is_copying or self._rebalancing.surplus_scan.is_running
 
     def hurry(self, node_ids: Iterable[NodeId], now: Instant) -> None:
-        """Compare with these members at once, because either side may have missed writes. The others follow."""
+        """Compare with these members at once, because either side may have missed writes. The rest follow."""
         first = dict.fromkeys(node_ids, True)
         self._members = first | self._members | first
         self._begin_member(now)

@@ -1,7 +1,7 @@
-"""Departed slots: slots that this node still holds, but no longer owns.
+"""Cleanup: drops the slots that this node no longer owns, like Cassandra's `nodetool cleanup`, but automatically.
 
 After a change of the ring, the new owners copy the slots from the previous ones
-(`zephyr.replication.repair.rebalancing`). The previous owner keeps its departed slots until the change is settled
+(`zephyr.replication.repair.rebalancing`). The previous owner keeps those slots until the change is settled
 (`zephyr.ring.record`), because every new owner has then confirmed that it holds the data. Then the node drops them in
 slices.
 
@@ -30,7 +30,7 @@ SLICE_SLOTS: Final = 1024
 
 
 class SlotCleanup:
-    """The departed slots of one node."""
+    """Drops the slots that this node no longer owns, in time slices, once the ring has settled."""
 
     def __init__(self, node_id: NodeId, store: Store) -> None:
         self._id = node_id
@@ -61,11 +61,11 @@ class SlotCleanup:
         while self._unseen and keys < SLICE_KEYS and slots < SLICE_SLOTS:
             slot = self._unseen[0]
             slots += 1
-            is_departed = self._id not in ring.owners(slot)
-            if is_departed:
+            is_unowned = self._id not in ring.owners(slot)
+            if is_unowned:
                 keys += self._store.drop_slot(slot, SLICE_KEYS - keys)
             if keys < SLICE_KEYS:  # At the limit, a part of a large slot may remain.
                 self._unseen.popleft()
-                if is_departed:
+                if is_unowned:
                     dropped.append(slot)
         return dropped

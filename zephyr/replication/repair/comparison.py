@@ -1,4 +1,4 @@
-"""What anti-entropy needs of a way to compare two owners."""
+"""The interface by which anti-entropy compares two owners, with Merkle trees or with the older slot digests."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Ghosts of a new owner's sources that find no room in its store.
+"""Holds the ghosts (compact tombstones) that rebalancing brings, if they do not fit into the new owner's store.
 
 A node that evicts or expires has its full number of ghosts, and keeps its own. But a source that comes later may have
 missed the write behind another source's ghost. If the new owner copied its older value, the two would be a quorum for
-it. So the ghosts of a slot are held until all sources have sent it, and one that meets an older value gets room.
+it. So the ghosts of a slot are held until all sources have sent it, and a ghost that meets an older value enters the
+store.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from zephyr.store.store import Store
 
 
 class HeldGhosts:
-    """The held ghosts of one node. They are at most as many as its store has, and usually those of a few pages."""
+    """Filters outdated copies by the held ghosts: at most as many as the store has, and usually a few pages' worth."""
 
     def __init__(self, store: Store) -> None:
         self.slots: dict[int, bytes] = {}
@@ -54,7 +55,7 @@ class HeldGhosts:
         self._count -= len(self.slots.pop(slot, b"")) // GHOST.size
 
     def clear(self) -> None:
-        """Forget all."""
+        """Forget all held ghosts."""
         self.slots, self._count = {}, 0
 
     def _of(self, slot: int) -> dict[int, Version]:

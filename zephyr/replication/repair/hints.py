@@ -1,25 +1,25 @@
 """Hinted handoff: the coordinator keeps records for owners that missed a write, and delivers them later.
 
 A hint is the newest record of one key for one target, an owner of that key. The coordinator decides which owners missed
-a write. This module keeps the hints within limits and decides when to send them. The receiving store accepts a record
-only if it is newer than its own.
+a write. Unlike in Dynamo, a hint counts towards a quorum only for a sloppy write. This module keeps the hints within
+limits and decides when to send them. The receiving store accepts a record only if it is newer than its own.
 
 A hint ends in one of these ways:
 
-    delivered    the target answered: it now has this record or a newer one, or has no room for it
+    delivered    the target answered: it now has this record or a newer one, or has no memory for it
     redirected   the target no longer owns the key's slot: each current owner that may lack the record gets a hint
-    expired      the value's deadline passed, the hint is older than `hint_window` by the monotonic clock, the target
+    expired      the value has expired, the hint is older than `hint_window` by the monotonic clock, the target
                  restarts, or this node has joined a cluster whose version lacks such entries
     dropped      the limit for one target or for all hints was reached (`zephyr.protocol.limits.memory_shares`)
 
 Invariant: queued = delivered + redirected + expired + dropped + pending.
 
 A hint must not outlive the memory of its key's deletion. Once this node has forgotten any newer version, the hint of a
-value only removes older ones at its target. A target that has forgotten one takes no such hint for an absent key. A
-member that keeps its place while it restarts gets no hints, because it catches up anyway.
+value only removes older ones at its target. A target that has forgotten a newer version takes no such hint for an
+absent key. A member that keeps its place while it restarts gets no hints, because it catches up anyway.
 
 The target sets the pace: it receives one call at a time, with a limited page of hints, and the next page follows its
-answer. Owners that lack a dropped hint find the difference when they compare their slots
+reply. Owners that lack a dropped hint find the difference when they compare their slots
 (`zephyr.replication.repair.anti_entropy`).
 
 Source: DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store" (2007), section 4.6.
@@ -77,7 +77,7 @@ _Page: TypeAlias = list[tuple[Key, _Hint]]
 
 
 class _MemberHints:
-    """The hints for one member."""
+    """The queue of hints for one target, and the pace of their delivery."""
 
     def __init__(self, node_id: NodeId, calls: Calls) -> None:
         self.node_id = node_id
@@ -90,7 +90,7 @@ class _MemberHints:
 
 
 class HintedHandoff:
-    """The hints of one node."""
+    """Stores hints within their memory limits, and delivers, redirects or expires them."""
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class HintedHandoff:
     # --- keep -----------------------------------------------------------------------------------------
 
     def keep(self, node_id: NodeId, key: Key, record: bytes, from_s: float) -> bool:
-        """Keep a record for a member. Return False if there is no room, or if the member restarts.
+        """Keep a record for a member. Return False if there is no memory, or if the member restarts.
 
         `from_s` is the monotonic second at which `hint_window` starts.
         """
@@ -246,7 +246,7 @@ class HintedHandoff:
         return self._forgotten.may_hide(key_slot(key), record)
 
     def _take_answers(self, target: _MemberHints, page: _Page, ring: Ring, event: PeerAnswered, now: Instant) -> None:
-        """Handle the answer for each hint of a page. Without a valid answer, the hints stay."""
+        """Handle the reply for each hint of a page. Without a valid reply, the hints stay."""
         node_id = target.node_id
         if self._targets.get(node_id) is not target or event.status != Status.OK or len(event.payload) != len(page):
             return

@@ -2,17 +2,19 @@
 
     root -> 1,024 slots -> 64 slots -> 4 slots -> one slot -> its ranges, as far as the store has split them
 
-A *node* is a number. Slots and their ranges have theirs (`zephyr.store.ranges`), and a span of slots has a negative
-one. The store keeps two digests of each range up to date: of the entries that it holds, and of the writes that it has
-seen (`zephyr.store.tree`). The digests of a span are sums, made on demand because each member shares other slots.
+A tree node is identified by a number. Slots and their ranges have their own numbers (`zephyr.store.ranges`), and a span
+of slots has a negative one. The store keeps two digests of each range up to date: of the entries that it holds, and of
+the writes that it has seen (`zephyr.store.tree`). The digests of a span are sums, made on demand because each member
+shares other slots.
 
-Equal *held* digests mean that there is nothing to repair. Different ones often mean nothing either, because each owner
-evicts and expires alone. The walk therefore follows the *gap*: the difference between the two *seen* digests. Writes
-that reach both owners leave it unchanged. A gap stays after a repair, because an owner never sees a write that was
-overwritten or evicted meanwhile. So each node remembers the gaps that it has examined, and follows only new ones.
+Equal `held` digests mean that there is nothing to repair. But unlike in Dynamo, different digests are normal, because
+each owner evicts and expires on its own. The walk therefore follows the *gap*: the difference between the two `seen`
+digests. Writes that reach both owners leave it unchanged. A gap stays after a repair, because an owner never sees a
+write that was overwritten or evicted meanwhile. So each owner remembers the gaps that it has examined, and follows only
+new ones.
 
-A store with room also wants entries that it once had to leave out. It lists some of the other ranges that differ in
-each round, and goes on for as long as that brings records.
+A store with free memory also wants entries that it once had to leave out. It lists some of the other ranges that differ
+in each round, and goes on for as long as that brings records.
 """
 
 from __future__ import annotations
@@ -120,7 +122,7 @@ class SharedTree:
 
 
 class Examined:
-    """What this node remembers of its comparisons with one member."""
+    """Remembers the gaps that were examined with one member, so that later walks skip them."""
 
     def __init__(self) -> None:
         self.gaps: dict[int, int] = {}
@@ -150,7 +152,7 @@ class TreeWalk(ReplicaComparison):
         """Nodes whose children are still to be compared."""
         self._due: list[int] = []
         self._spare: list[int] = []
-        """Ranges with other entries that are still to be listed: in any case, and if there is time."""
+        """Differing ranges that are still to be listed: `_due` in any case, and `_spare` if there is time."""
         self._has_begun_spare = False
         self._gaps: dict[int, int] = {}
         """The gaps of nodes that are not yet examined to the end."""

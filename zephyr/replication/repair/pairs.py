@@ -1,4 +1,4 @@
-"""Pages of pairs of a key and its record: both ends of `Fetch`, by which a transfer gets single records."""
+"""Both ends of `Fetch`, by which a transfer gets single records, in pages of (key, record) pairs."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ def slots_done(request: PullRanges, page: RangePage) -> list[int]:
 
 
 class RangePager:
-    """The place of a caller in its ranges."""
+    """The caller's cursor in its ranges: builds each `PullRanges` request, and moves past each page."""
 
     def __init__(self, store: Store) -> None:
         self.asked: list[int] = []

@@ -1,4 +1,4 @@
-"""Rebalancing: a new owner fetches the data that it missed before its replies count.
+"""Rebalancing: a new owner fetches the data of its slots before its replies count, like a bootstrap in Cassandra.
 
 A node becomes an owner of a slot when it starts, when it joins, or when it takes the place of a dead member. The new
 owner asks every other owner of the slot for all records of it, page by page (`zephyr.replication.repair.transfer`). The
@@ -15,24 +15,24 @@ The sources of a slot are:
   (`zephyr.replication.repair.cleanup`).
 
 A source that gossip calls dead remains a source until it answers or is removed from the ring. It may only be cut off,
-and may hold records that the others lack.
+and may hold records that the other sources lack.
 
 There is one exception. A node whose state file had all of a slot has *resumed* it: like a node that was paused, it has
-every write that it ever acknowledged. Such a slot is in sync once a majority of its owners has sent it, if the others
-were absent. They remain sources.
+every write that it ever acknowledged. Such a slot is in sync once a majority of its owners has sent it, if the
+remaining owners were absent. Those owners remain sources.
 
 The reply of a source with an older ring does not count. That source may still accept a write by its older ring, and
 the new owner would not see it.
 
-The sources of a slot take turns (`zephyr.replication.repair.sources`). The first one sends the records, and each of the
-others only what differs from those. The work is paced: one page at a time from each source, with pauses. Slots with the
-fewest other owners come first, because they are nearest to being lost.
+The sources of a slot take turns (`zephyr.replication.repair.sources`). The first one sends the records, and each later
+source only what differs. The work is paced: one page at a time from each source, with pauses. Slots with the fewest
+other owners come first, because they are nearest to being lost.
 
 If slots get fewer owners than before, the remaining owners fetch them from all former ones in the same way. Otherwise,
 a write that only one of those has would be lost with it. During this *hand-over* the slots stay in sync, and only the
 change of the ring waits. It does not wait for a member that is dead or out of reach.
 
-A node that runs short of memory pauses for a census (`zephyr.replication.repair.retention.surplus_scan`).
+A node that runs short of memory pauses for a surplus scan (`zephyr.replication.repair.retention.surplus_scan`).
 
 A slot is pending while any source still has to send it. A source is removed when it has sent all its slots, or when its
 member is removed from the ring. `zephyr.replication.loss.audit` then checks whether data was lost with it.
@@ -86,7 +86,7 @@ def _within(ascending: Sequence[int], slots: range) -> Sequence[int]:
 
 
 class Rebalancing:
-    """The slots that are in sync, and the transfers of those that are not."""
+    """Tracks which of this node's slots are in sync, and fetches the remaining slots from their other owners."""
 
     def __init__(
         self,
@@ -165,7 +165,7 @@ class Rebalancing:
         return slots
 
     def lacking(self) -> set[int]:
-        """Return those slots, and the ones with a large collection that is still on its way."""
+        """Return the slots that are not in sync, or that have a large collection which is still on its way."""
         return self._pending_slots() | {key_slot(key) for key in self.missing_bodies()}
 
     @property
@@ -196,12 +196,12 @@ class Rebalancing:
         return bool(bodies.awaited) or (self._has_fetched and bool(bodies.lacking))
 
     def missing_bodies(self) -> list[Key]:
-        """Return the keys of those heads."""
+        """Return the keys of the fetched heads whose bodies are still on their way."""
         bodies = self.transfers.store.bodies
         return [*bodies.lacking] if self._has_fetched else [*bodies.awaited]
 
     def follow_bodies(self) -> None:
-        """After the last slot, wait for the states that are missing then. Later writes have their own quorums."""
+        """After the last slot, wait for the revisions that are missing then. Later writes have their own quorums."""
         if self._has_fetched and not self.is_copying:
             self.transfers.store.bodies.await_lacking()
         self._has_fetched = self.is_copying

@@ -1,13 +1,13 @@
-"""Restore: a restarted node checks the pages of its state file, before it catches up.
+"""Warm restart: a node checks the values in its state file against the other owners, before it catches up.
 
-For each page (`zephyr.replication.repair.saved_pages`), the node asks the other owners about its values, and stores
-those that have witnesses (`zephyr.replication.repair.restore_evidence`). Tombstones and ghosts need none, because they can only
-cause a miss. An unconfirmed value becomes a ghost: it may be a write that no other owner has, and their older values
-must not outlive it.
+For each page (`zephyr.replication.repair.saved_pages`), the node asks the other owners about its values, and stores the
+values that other replicas confirm (`zephyr.replication.repair.restore_evidence`). Tombstones and ghosts need no
+confirmation, because they can only cause a miss. An unconfirmed value becomes a ghost: it may be a write that no other
+owner has, and their older values must not outlive it.
 
-The check goes through the pages in *passes*. A pass does not wait for absent owners: it asks about a slot if most of
-its owners are there, and leaves what they cannot decide for the next pass. That begins when such an owner returns, or
-the ring changes.
+The check goes through the pages in passes. A pass does not wait for absent owners: it asks about a slot if most of its
+owners are there, and leaves what they cannot decide for the next pass. The next pass begins when such an owner returns,
+or the ring changes.
 
 During a pass, the node neither fetches slots nor lets others fetch them. Catching up then brings what has changed.
 After a full stop, nobody is therefore in sync before the owners that are back have checked their files.
@@ -33,7 +33,7 @@ from zephyr.store.pages import current_parts
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
 PAGES_ASKED_MAX: Final = 4
-"""Limit of pages whose answers are awaited."""
+"""Limit of pages whose replies are awaited."""
 
 
 class _SavedSlotPart:
@@ -49,8 +49,8 @@ class _SavedSlotPart:
         self.answers: list[bytes] = []
 
 
-class _Question:
-    """A page that waits for answers. They count only if all arrive in time, because they age."""
+class _PageCheck:
+    """A page whose check waits for replies. They count only if all arrive in time, because they go stale."""
 
     def __init__(self, page: SavedPage, deadline_s: float, forgotten_count: int) -> None:
         self.page = page
@@ -60,14 +60,14 @@ class _Question:
         """The parts of which most owners are absent."""
         self.deadline_s = deadline_s
         self.forgotten_count = forgotten_count
-        """That of the store when the owners were asked (`zephyr.store.forgotten`)."""
+        """The store's count of forgotten versions when the owners were asked (`zephyr.store.forgotten`)."""
         self.member_count = 0
         self.calls: dict[int, list[_SavedSlotPart]] = {}
         """The open calls, and the parts that each asks about."""
 
 
 class Restore:
-    """The check of one node's state file."""
+    """Checks this node's state file page by page, stores the confirmed values, and answers the checks of peers."""
 
     def __init__(self, rebalancing: Rebalancing) -> None:
         self.kept = self.outdated = self.unconfirmed = 0
@@ -78,7 +78,7 @@ class Restore:
         self.pages = SavedPages(self._store)
         self.absent: set[NodeId] = set()
         """The owners that this pass, or the last one, could not ask."""
-        self._questions: list[_Question] = []
+        self._checks: list[_PageCheck] = []
         self._has_begun = self._is_halted = False
         self._due_s = inf
         self._pass_version = NO_RING
@@ -92,7 +92,7 @@ class Restore:
     @property
     def pages_left(self) -> int:
         """Number of pages that are due in this pass."""
-        return len(self.pages.due) + len(self._questions)
+        return len(self.pages.due) + len(self._checks)
 
     @property
     def is_checking(self) -> bool:
@@ -106,13 +106,13 @@ class Restore:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        due_s = self._due_s if self.pages.due and len(self._questions) < PAGES_ASKED_MAX else inf
-        return min(due_s, self._questions[0].deadline_s) if self._questions else due_s
+        due_s = self._due_s if self.pages.due and len(self._checks) < PAGES_ASKED_MAX else inf
+        return min(due_s, self._checks[0].deadline_s) if self._checks else due_s
 
     # --- beginning and end ----------------------------------------------------------------------------
 
     def begin(self, stop: str, files_needed: int) -> None:
-        """Begin the check, when this node has a place in the ring. The arguments are those of a file that votes."""
+        """Begin the check, when this node has a place in the ring. The arguments are set if its file votes."""
         self._has_begun, self._due_s, self._pass_version = True, -inf, self._rebalancing.version
         self._stop, self._files_needed = stop, files_needed
         if not stop:
@@ -124,15 +124,15 @@ class Restore:
 
     def halt(self) -> Leftover:
         """End the check for good, because the store is being saved. Return what is still unchecked."""
-        self.pages.due += [question.page for question in self._questions]
-        self._questions, self._is_halted = [], True
+        self.pages.due += [check.page for check in self._checks]
+        self._checks, self._is_halted = [], True
         return Leftover(self.pages, self._store)
 
     def abandon(self) -> None:
         """Drop all that is left of the file."""
         if self.pages_left or self.is_waiting:
             self._rebalancing.resumed.clear()
-        self._questions = []
+        self._checks = []
         self.pages.drop_all()
 
     # --- the check ------------------------------------------------------------------------------------
@@ -149,12 +149,12 @@ class Restore:
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Ask about the next page, or store it if there is nobody to ask."""
         pages = self.pages
-        while self._questions and now.monotonic_s >= self._questions[0].deadline_s:
-            self._put_back(self._questions[0], now)
+        while self._checks and now.monotonic_s >= self._checks[0].deadline_s:
+            self._put_back(self._checks[0], now)
         while pages.due and not pages.fits(0):
             self._drop(pages.due.pop())
         effects: list[Effect] = []
-        if pages.due and len(self._questions) < PAGES_ASKED_MAX and now.monotonic_s >= self._due_s:
+        if pages.due and len(self._checks) < PAGES_ASKED_MAX and now.monotonic_s >= self._due_s:
             effects = self._ask(pages.due.pop(), living, now)
         self.follow(living)
         return effects
@@ -167,87 +167,89 @@ class Restore:
 
     def _ask(self, page: SavedPage, living: Container[NodeId], now: Instant) -> list[Effect]:
         rebalancing = self._rebalancing
-        question = _Question(page, now.monotonic_s + RESTORE.timeout_s, self._store.forgotten.count)
-        self._questions.append(question)
+        check = _PageCheck(page, now.monotonic_s + RESTORE.timeout_s, self._store.forgotten.count)
+        self._checks.append(check)
         asked: dict[NodeId, list[_SavedSlotPart]] = {}
-        for saved in [part for part in question.loaded if rebalancing.owns(part.slot)]:
+        for saved in [part for part in check.loaded if rebalancing.owns(part.slot)]:
             others = rebalancing.others(saved.slot)
             absent = [node_id for node_id in others if node_id not in living]
             self.absent.update(absent)
             if 2 * len(absent) > len(others):
-                question.unasked.append(saved)
+                check.unasked.append(saved)
                 continue
             part = _SavedSlotPart(saved, lacks_owner=bool(absent))
-            question.parts.append(part)
+            check.parts.append(part)
             for node_id in others if part.keys else {}:
                 if node_id in living:
                     asked.setdefault(node_id, []).append(part)
         effects: list[Effect] = []
-        question.member_count = len(asked)
+        check.member_count = len(asked)
         for node_id, shared in asked.items():
             keys = tuple([key for part in shared for key in part.keys])
             request = Vouch(keys, b"".join([part.versions for part in shared]), self._stop)
-            call = self._transfers.calls.open(node_id, request, question.deadline_s, self._on_answered)
-            question.calls[call.call_id] = shared
+            call = self._transfers.calls.open(node_id, request, check.deadline_s, self._on_answered)
+            check.calls[call.call_id] = shared
             effects.append(call)
         if not asked:
-            self._store_page(question, now)
+            self._store_page(check, now)
         return effects
 
-    def _put_back(self, question: _Question, now: Instant) -> None:
-        self._questions.remove(question)
-        self.pages.due.append(question.page)
-        self._due_s = now.monotonic_s + spread(RESTORE.retry_s, question.member_count)
+    def _put_back(self, check: _PageCheck, now: Instant) -> None:
+        self._checks.remove(check)
+        self.pages.due.append(check.page)
+        self._due_s = now.monotonic_s + spread(RESTORE.retry_s, check.member_count)
 
     def _on_answered(self, event: PeerAnswered, now: Instant) -> None:
-        question = next((item for item in self._questions if event.call_id in item.calls), None)
-        if question is None:
+        check = next((item for item in self._checks if event.call_id in item.calls), None)
+        if check is None:
             return
-        parts, reply = question.calls.pop(event.call_id), reply_of(event, Vouched)
+        parts, reply = check.calls.pop(event.call_id), reply_of(event, Vouched)
         statements = reply.statements if isinstance(reply, Vouched) else b""
-        is_late = now.monotonic_s >= question.deadline_s
-        is_late = is_late or not self._store.forgotten.knows_since(question.forgotten_count)
+        is_late = now.monotonic_s >= check.deadline_s
+        is_late = is_late or not self._store.forgotten.knows_since(check.forgotten_count)
         if is_late or len(statements) != sum([len(part.keys) for part in parts]):
-            self._put_back(question, now)
+            self._put_back(check, now)
             return
         at = 0
         for part in parts:
             part.answers.append(statements[at : at + len(part.keys)])
             at += len(part.keys)
-        if not question.calls:
-            self._store_page(question, now)
+        if not check.calls:
+            self._store_page(check, now)
 
-    def _store_page(self, question: _Question, now: Instant) -> None:
-        self._questions.remove(question)
-        owned = [part for part in question.parts if self._rebalancing.owns(part.saved.slot)]
-        current = current_parts(self._store, [part.saved for part in owned], question.forgotten_count)
+    def _store_page(self, check: _PageCheck, now: Instant) -> None:
+        self._checks.remove(check)
+        owned = [part for part in check.parts if self._rebalancing.owns(part.saved.slot)]
+        current = current_parts(self._store, [part.saved for part in owned], check.forgotten_count)
         undecided: list[SlotPart] = []
-        kept = [self._witnessed(part, saved, undecided, now) for part, saved in zip(owned, current, strict=True)]
-        pages, waiting = self.pages, question.unasked + undecided
-        pages.release(question.page)
+        kept = [self._confirmed_part(part, saved, undecided, now) for part, saved in zip(owned, current, strict=True)]
+        pages, waiting = self.pages, check.unasked + undecided
+        pages.release(check.page)
         if waiting:
-            pages.set_aside(question.page.number, question.unasked, undecided)
-        states = pages.release_bodies(question.loaded, waiting)
+            pages.set_aside(check.page.number, check.unasked, undecided)
+        revisions = pages.release_bodies(check.loaded, waiting)
         self._transfers.take_page(kept, now)
-        pages.withdraw(states)
+        pages.withdraw(revisions)
         self._transfers.progress += 1
 
-    def _witnessed(self, part: _SavedSlotPart, saved: SlotPart, undecided: list[SlotPart], now: Instant) -> SlotPart:
+    def _confirmed_part(
+        self, part: _SavedSlotPart, saved: SlotPart, undecided: list[SlotPart], now: Instant
+    ) -> SlotPart:
         """Return what may be stored of a part, and add its waiting values to `undecided`."""
         store, versions = self._store, self.pages.keys.versions
         dropped: set[Key] = set()
         waiting: set[Key] = set()
         for number, key in enumerate(part.keys):
-            verdict = weigh(part.answers, number, self._files_needed)
+            evidence = weigh(part.answers, number, self._files_needed)
             version = part.versions[number * VERSION_BYTES : (number + 1) * VERSION_BYTES]
-            is_outdated = verdict == NEWER or key not in saved.entries
+            is_outdated = evidence == NEWER or key not in saved.entries
             if is_outdated or (versions is not None and versions.statement(key, version) == NEWER):
                 self.outdated += 1
                 dropped.add(key)
-            elif verdict == NOTHING and part.lacks_owner:
+            elif evidence == NOTHING and part.lacks_owner:
                 waiting.add(key)
                 dropped.add(key)
-            elif verdict == NOTHING:
+            elif evidence == NOTHING:
                 self.unconfirmed += 1
                 dropped.add(key)
                 is_newest = (store.stored(saved.slot, key) or b"") < version
@@ -258,7 +260,7 @@ class Restore:
             undecided.append(SlotPart(saved.slot, saved.entries, saved.used_ms).only(waiting))
         return saved.only(saved.entries.keys() - dropped) if dropped else saved
 
-    # --- answers to peers -----------------------------------------------------------------------------
+    # --- replies to peers -----------------------------------------------------------------------------
 
     def objection(self) -> Refusal | None:
         """Return the refusal for a peer that fetches slots while this node may still get entries of them."""
@@ -266,7 +268,7 @@ class Restore:
         return Refusal(Status.OVERLOADED, ("still checking the state file",)) if is_unchecked else None
 
     def serve(self, request: Vouch, version: RingVersion, now: Instant) -> Vouched | Refusal:
-        """Testify for another owner. One with an older ring may have lost its place, and must learn that first."""
+        """Answer another owner's check. An owner with an older ring may have lost its place, and must learn so."""
         rebalancing, versions = self._rebalancing, self.pages.keys.versions
         if version < rebalancing.version:
             return Refusal(Status.OTHER_RING, (rebalancing.version,))

@@ -1,13 +1,14 @@
-"""The evidence on which a saved value is kept, and how an owner gives it.
+"""The rules for keeping a value from a state file, so that a warm restart does not resurrect deleted keys.
 
 The highest version must not simply win after a restart. While the node was away, the other owners may have deleted a
-key and forgotten that. So the absence of a key is never evidence, and a saved value needs *witnesses*: owners that have
-a value of its key. That value may be older than the saved one, because a deletion since would have removed it as well.
+key and forgotten that. So the absence of a key is never evidence, and a saved value needs confirming replicas: owners
+that have a value of its key. That value may be older than the saved one, because a deletion since would have removed it
+as well.
 
     a saved value is    if
     outdated            any owner knows a newer version, be it a value, a tombstone, a ghost or a flush mark
-    kept                an owner that is in sync is a witness. This node would fetch a value from it anyway
-    kept                after a full stop, the files of a majority of the last owners are witnesses. One of them would
+    kept                an owner that is in sync confirms it. This node would fetch a value from it anyway
+    kept                after a full stop, the files of a majority of the last owners confirm it. One of them would
                         have taken part in any write or deletion that a majority acknowledged. If the stop was not
                         recorded, an owner may have stayed up, and files do not count against it
     waiting             otherwise, while an owner is absent. This node then does not count for reads of the key
@@ -46,7 +47,7 @@ STAYED_WITHOUT: Final = 4
 SAVED_VERSION_BYTES: Final = 32
 """Memory of an entry in `SavedVersions`: its row, and a share of its bucket."""
 ACKNOWLEDGED_MAX: Final = 32768
-"""They take 4 MB. Later writes are known by their time (`zephyr.node.saved_state`)."""
+"""Limit of `SavedKeys.acknowledged`: 4 MB. Later writes are known by their time (`zephyr.node.saved_state`)."""
 _MEMORY_PER_BUCKET_BYTES: Final = 8192
 """With the smallest entries, a bucket has about 50 rows."""
 _HASH_BYTES: Final = GHOST_ROW_BYTES - VERSION_BYTES
@@ -54,7 +55,7 @@ _ROW_BYTES: Final = GHOST_ROW_BYTES + 1
 
 
 class SavedVersions:
-    """The versions in this node's file. They outlast its pages, because other owners may check theirs later."""
+    """Indexes the versions in this node's state file. It outlasts the pages, because other owners may ask later."""
 
     def __init__(self, memory_bytes: int) -> None:
         self._buckets = [b""] * (memory_bytes // _MEMORY_PER_BUCKET_BYTES + 1)
@@ -89,14 +90,14 @@ class SavedVersions:
         """Return what the file says of a value with this version."""
         wanted = _hash(key)
         rows = self._buckets[self._number(wanted)]
-        said, at = NOTHING, _find(rows, wanted, 0)
+        statement, at = NOTHING, _find(rows, wanted, 0)
         while at >= 0:
             if rows[at + _HASH_BYTES : at + GHOST_ROW_BYTES] > version:
                 return NEWER
             if rows[at + GHOST_ROW_BYTES]:
-                said = IN_FILE
+                statement = IN_FILE
             at = _find(rows, wanted, at + _ROW_BYTES)
-        return said
+        return statement
 
 
 class SavedKeys:
@@ -168,12 +169,12 @@ def weigh(answers: list[bytes], number: int, files_needed: int) -> int:
     """
     files, is_held, is_vetoed = 1, False, False
     for answer in answers:
-        said = answer[number]
-        if said == NEWER:
+        statement = answer[number]
+        if statement == NEWER:
             return NEWER
-        is_held = is_held or said == IN_SYNC
-        is_vetoed = is_vetoed or said == STAYED_WITHOUT
-        files += said == IN_FILE
+        is_held = is_held or statement == IN_SYNC
+        is_vetoed = is_vetoed or statement == STAYED_WITHOUT
+        files += statement == IN_FILE
     if is_held:
         return IN_SYNC
     return IN_FILE if 0 < files_needed <= files and not is_vetoed else NOTHING

@@ -1,7 +1,7 @@
-"""The pages of a state file, while they are unchecked, and the memory that they take.
+"""Holds the pages of a state file until they are checked, and accounts for their memory.
 
-They stay packed and outside the store, so nothing can serve an unchecked value. A page is *due* until the owners have
-been asked about it. What is left of it then is *waiting*, until an absent owner returns or loses its place.
+The pages stay packed and outside the store, so nothing can serve an unchecked value. A page is `due` until the owners
+have been asked about it. What is left of it then is `waiting`, until an absent owner returns or loses its place.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class SavedPage:
 
     def __init__(self, number: int, packed: bytes) -> None:
         self.number = number
-        """Its position in the file, which is in the order of the slots."""
+        """The page's position in the file, which is in the order of the slots."""
         self.packed = packed
         self.size_bytes = len(packed)
         self.waiting_slots: list[int] = []
@@ -57,7 +57,7 @@ class SavedPage:
 
 
 class SavedPages:
-    """All that a node holds of its state file."""
+    """Holds the unchecked pages, bodies and versions of a state file, within the store's memory limit."""
 
     def __init__(self, store: Store) -> None:
         self.due: list[SavedPage] = []
@@ -67,14 +67,14 @@ class SavedPages:
         self._store = store
         self._versions_bytes = 0
         self._bodies: dict[bytes, int] = {}
-        """State -> memory of the bodies that wait for their heads."""
+        """Revision -> memory of the bodies that wait for their heads."""
         self._headless: list[bytes] = []
-        """The states of those whose page has yet to be read."""
+        """The revisions of the bodies whose page has yet to be read."""
 
     # --- loading --------------------------------------------------------------------------------------
 
     def list_versions(self) -> None:
-        """Let the file be a witness. Call this before its first page."""
+        """Index the file's versions, so that it can confirm other owners' values. Call this before its first page."""
         self.keys.versions = SavedVersions(self._store.bytes_max)
 
     def make_room(self, size_bytes: int, count: int) -> bool:
@@ -87,7 +87,7 @@ class SavedPages:
         return self.fits(size_bytes)
 
     def fits(self, size_bytes: int) -> bool:
-        """Return whether there is room for so much more."""
+        """Return whether this many more bytes fit into memory."""
         store = self._store
         fixed_bytes = store.memory.restored_bytes + store.tombstone_bytes + store.hint_bytes
         return fixed_bytes + size_bytes <= store.memory.limit_bytes * PACKED_SHARE_MAX
@@ -122,7 +122,7 @@ class SavedPages:
                 del self.keys.waiting[slot]
 
     def set_aside(self, number: int, unasked: list[SlotPart], undecided: list[SlotPart]) -> None:
-        """Let the rest of a page wait: the parts for which too few owners are there, and values with few witnesses."""
+        """Let the rest of a page wait: the parts with too few owners present, and the values not yet confirmed."""
         rows: dict[int, bytes] = {}
         for part in undecided:
             rows[part.slot] = rows.get(part.slot, b"") + waiting_rows(part)
@@ -138,11 +138,11 @@ class SavedPages:
         self._store.memory.restored_bytes += page.size_bytes
 
     def release_bodies(self, parts: list[SlotPart], waiting: list[SlotPart]) -> list[bytes]:
-        """Stop counting the bodies of a page, because their heads need the room. Return their states for `withdraw`."""
+        """Stop counting the bodies of a page, whose heads need the memory. Return their revisions for `withdraw`."""
         if not self._bodies:
             return []
-        staying = set(_states(waiting))
-        states = [state for state in _states(parts) if state not in staying]
+        staying = set(_revisions(waiting))
+        states = [state for state in _revisions(parts) if state not in staying]
         self._store.memory.restored_bytes -= sum([self._bodies.pop(state, 0) for state in states])
         return states
 
@@ -154,7 +154,7 @@ class SavedPages:
                 bodies.unfreed.add(body.entries, body.entries.size_bytes)
 
     def forget_versions(self) -> None:
-        """End the file's time as a witness."""
+        """Drop the index of versions. The file then confirms no more values."""
         self._store.memory.restored_bytes -= self._versions_bytes
         self.keys.versions, self._versions_bytes = None, 0
 
@@ -168,7 +168,7 @@ class SavedPages:
 
 
 class Leftover:
-    """The unchecked pages of a node that stops, slot by slot, without what it has refuted since it loaded them."""
+    """Yields the unchecked pages of a stopping node slot by slot, without the values found outdated since loading."""
 
     def __init__(self, pages: SavedPages, store: Store) -> None:
         self._store = store
@@ -181,7 +181,7 @@ class Leftover:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the node knows all that it has refuted. Without versions, it relies on the store's memory."""
+        """Whether the node knows all outdated values. Without versions, it relies on the store's memory."""
         return self._versions is not None or self._is_empty or self._store.forgotten.knows_since(self._forgotten_count)
 
     def of(self, slot: int) -> Iterator[SlotPart]:
@@ -210,5 +210,5 @@ class Leftover:
         return part.only(kept)
 
 
-def _states(parts: list[SlotPart]) -> list[bytes]:
+def _revisions(parts: list[SlotPart]) -> list[bytes]:
     return [revision_of(record) for part in parts for record in part.entries.values() if is_head(record)]

@@ -1,4 +1,4 @@
-"""The sources of a new owner, and whose turn it is to send each slot.
+"""Schedules the sources of rebalancing: which member sends each slot to a new owner, and in which order.
 
 Every other owner of a slot must send it, but only one at a time, so that no record travels twice. The first turns are
 spread over all sources. The order is:
@@ -6,7 +6,7 @@ spread over all sources. The order is:
 1. owners that stay, because only their entries show which records of a departing owner are last copies
    (`zephyr.replication.repair.retention.holders`)
 2. departing owners
-3. members that do not reply, and then those that gossip calls dead, so that they delay no copy from the others
+3. members that do not reply, and then those that gossip calls dead, so that they delay no copy from other sources
 
 At cluster version 1, the staying owners send a slot at the same time. Their copies have no recency, so a node that
 fills up leaves out those that come last, and these must not be the ones that another owner has left out before.
@@ -79,7 +79,7 @@ class TransferSource(Transfer):
 
 
 class TransferSources:
-    """The members that still have to send slots."""
+    """Tracks the members that still have to send slots, and assigns each slot to its next source."""
 
     def __init__(self, make: Callable[[NodeId], TransferSource], cluster_version: Callable[[], int]) -> None:
         self.members: dict[NodeId, TransferSource] = {}
@@ -88,7 +88,7 @@ class TransferSources:
         self._free: list[int] = []
         """Slots in which it is nobody's turn, the most urgent first."""
         self._sent: list[int] = []
-        """Likewise, those that a source has just sent."""
+        """Like `_free`, for the slots that a source has just sent."""
         self._rotation = 0
 
     def is_pending(self, slot: int) -> bool:
@@ -101,7 +101,7 @@ class TransferSources:
         return len(left) <= count_max and all(source.was_absent for source in left)
 
     def pending(self) -> set[int]:
-        """Return all such slots."""
+        """Return the slots that any source still has to send."""
         return set().union(*[slots for item in self.members.values() for slots in (item.slots, item.later)])
 
     def without_pending(self, slots: set[int]) -> set[int]:

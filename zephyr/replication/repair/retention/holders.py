@@ -1,14 +1,14 @@
-"""Holders: which copies are the last ones of their keys, as far as this node knows, and which are surplus.
+"""Decides which of this node's copies may be the last ones of their keys, and which are surplus.
 
 All owners of a key rank it alike, so they would all evict it to make room for the copies that healing brings. One rule
 prevents that: **a copy is surplus only if an owner before this node in the slot's order was seen to hold it.** The
-first holder of a key has nobody before it, so it keeps its copy, whatever the others evict and whatever they had lost
-earlier. Only owners by the current ring count, and only what they have said since they know that ring.
+first holder of a key has nobody before it, so it keeps its copy, whatever the other owners evict and whatever they had
+lost earlier. Only owners by the current ring count, and only what they have said since they know that ring.
 
 All owners compute the same order. The earlier owners come first and take turns from slot to slot, so that each keeps
-the same share of its entries. New owners come last, so that what they fetch is surplus from the start. Once the
-ring has settled, they take turns too. Lists by both orders could rely on each other, so a node counts again before it
-answers a census by the later one.
+the same share of its entries. New owners come last, so that what they fetch is surplus from the start. Once the ring
+has settled, they take turns too. Lists by both orders could rely on each other, so a node scans again before it answers
+a surplus scan by the later order.
 
 Likewise, a fetched copy is an *extra* one, unless it comes from a departing owner, and no staying owner was seen to
 hold it. One new owner then takes it over as the last copy. `zephyr.store.memory` decides what either kind may
@@ -16,11 +16,11 @@ displace.
 
     stage       meaning                                                       next
     ROOMY       copies take free memory, and nothing is noted                 COUNTING, when a page nearly fills it
-    COUNTING    copies wait for the census                                    KNOWN, when the census is complete
+    COUNTING    copies wait for the surplus scan                              KNOWN, when the scan is complete
     KNOWN       the store has its surplus copies, and each page adds to them  see `doubt` and `rest`
 
-Reads can ask for a census too (`zephyr.replication.repair.retention.read_copies`). The other owners may then still
-evict by their policy alone, so that list lasts only for a few writes, and healing makes its own.
+Reads can ask for a surplus scan too (`zephyr.replication.repair.retention.read_copies`). The other owners may then
+still evict by their policy alone, so that list lasts only for a few writes, and healing makes its own.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ BUCKETS: Final = 4096
 
 
 class RetentionStage(Enum):
-    """See the table above."""
+    """How much a node knows about its surplus copies. The module's docstring has the transitions."""
 
     ROOMY = 1
     COUNTING = 2
@@ -48,12 +48,12 @@ class RetentionStage(Enum):
 
 
 class CopyHolders:
-    """What one node knows of the copies at other owners."""
+    """Tracks which entries other owners hold, and gives the store the list of surplus copies to evict."""
 
     def __init__(self, node_id: NodeId, store: Store, ring: AnyRing) -> None:
         self.stage = RetentionStage.ROOMY
         self.scan_number = 0
-        """Rises whenever a census must begin."""
+        """Rises whenever a surplus scan must begin."""
         self.version = NO_RING
         """Version of the first ring with the current owners, in their current order."""
         self._id = node_id
@@ -63,12 +63,12 @@ class CopyHolders:
         self._has_former_order = False
         """Whether the ring has settled since the list began."""
         self._surplus = store.memory.new_surplus()
-        """The list that pages add to. The store gets it when the census is complete."""
+        """The list that pages add to. The store gets it when the surplus scan is complete."""
         self._elsewhere: dict[int, bytes] = {}
         """The entries of inherited slots that staying owners hold: hashes of key and version, 8 bytes each."""
 
     def ring_changed(self, ring: AnyRing, version: RingVersion, before: AnyRing | None, *, is_new: bool) -> None:
-        """Follow a step of the ring. `is_new` says that the owners are other ones."""
+        """Follow a step of the ring. `is_new` says that the owners have changed."""
         if before is None and self._before is not None:
             self.version, self._has_former_order = version, True
         self._ring, self._before = ring, before
@@ -87,8 +87,8 @@ class CopyHolders:
     def doubt(self) -> None:
         """Forget what other owners hold, because they may have lost it.
 
-        A store that depends on its surplus copies needs a new census. Until then, writes still evict the old ones,
-        which are the best guess.
+        A store that depends on its surplus copies needs a new surplus scan. Until then, writes still evict the old
+        ones, which are the best guess.
         """
         if self._store.is_nearly_full and self._has_surplus() and not self._is_for_reads:
             self._begin_scan()
@@ -101,7 +101,7 @@ class CopyHolders:
             self._forget()
 
     def count_for_reads(self) -> bool:
-        """Begin a census, unless surplus copies are known or healing keeps its own count. Return whether one began."""
+        """Begin a surplus scan, unless surplus copies are known or healing has its own. Return whether one began."""
         if self.stage is not RetentionStage.ROOMY and (not self._is_for_reads or self._has_surplus()):
             return False
         self._begin_scan()
@@ -132,7 +132,7 @@ class CopyHolders:
         self.stage, self._store.memory.surplus = RetentionStage.KNOWN, self._surplus
 
     def admits(self, parts: list[SlotPart]) -> bool:
-        """Return whether a page of copies may be stored now. Otherwise, it must be fetched again after the census."""
+        """Return whether a page of copies may be stored now. Otherwise, it must be fetched again after the scan."""
         entries = [part.entries for part in parts if part.entries]
         if entries and self._is_for_reads:
             self._forget()
@@ -187,6 +187,6 @@ class CopyHolders:
 
 
 def _hashed(entry: tuple[Key, bytes]) -> tuple[int, bytes]:
-    """Return the bucket and the hash of a key with a version. Python's hash differs between runs, but no result."""
+    """Return the bucket and the hash of a key with a version. The hash differs between runs, but no result does."""
     code = hash(entry)
     return code % BUCKETS, code.to_bytes(8, signed=True)

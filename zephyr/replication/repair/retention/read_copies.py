@@ -1,7 +1,7 @@
-"""Room for the copies that reads bring, by read repair or after a use report.
+"""The admission policy for the copies that reads bring, by read repair or after a use report.
 
 Another owner has such a key, so the copy is an extra one: it takes free memory, or that of surplus copies. A full node
-that knows of none starts a census.
+that knows of none starts a surplus scan.
 
 One read displaces no copy of a key in use, or a crawler would displace the working set. A key that is refused again and
 again is in steady use itself, and then competes by recency.
@@ -23,29 +23,29 @@ STEADY_REFUSALS: Final = 2
 REFUSED_KEYS_MAX: Final = 8192
 CENSUS_PAUSE_PER_ENTRY_S: Final = 0.0005
 CENSUS_PAUSE_MIN_S: Final = 0.5
-"""A census takes some microseconds for each entry, so reads cause at most about 1 % of such work."""
+"""A surplus scan takes some microseconds for each entry, so reads cause at most about 1 % of such work."""
 
 
 class ReadCopies:
-    """Decides which of these copies one node stores."""
+    """Decides whether this node stores a copy that a read has brought, and frees the memory for it."""
 
     def __init__(self, store: Store, clock: HybridLogicalClock, holders: CopyHolders) -> None:
         self._store = store
         self._clock = clock
         self._holders = holders
         self._refusals: dict[int, int] = {}
-        """By the hash of the key. Python's hash differs between runs, but no result."""
+        """By the hash of the key. Python's hash differs between runs, but no result does."""
         self._next_scan_s = -inf
 
     @property
     def awaits_scan(self) -> bool:
-        """Whether a refused copy may find room soon."""
+        """Whether a refused copy may find memory soon."""
         return self._holders.stage is RetentionStage.COUNTING
 
     def admit(self, slot: int, key: Key, record: bytes, now: Instant) -> bool:
         """Make room for a record that is not outdated, or else leave a ghost of it. Return whether to store it.
 
-        A record that replaces an older entry is a write that this node has missed, and gets room as that does.
+        A record that replaces an older entry is a write that this node has missed, and gets memory like any write.
         """
         store = self._store
         if record_is_tombstone(record) or store.stored(slot, key) or store.is_too_large(key, record):

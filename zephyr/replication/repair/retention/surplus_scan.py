@@ -1,7 +1,8 @@
-"""Census: before a nearly full node makes room for copies, it finds out which of its own copies are surplus.
+"""The surplus scan: before a nearly full node evicts for new copies, it finds out which of its own are surplus.
 
-It asks the owners before it (`zephyr.replication.repair.retention.holders`) for the versions in each slot that it has
-entries of. That is the first half of a transfer, so members of every release answer, and no value travels.
+The node asks the owners before it in each slot's order (`zephyr.replication.repair.retention.holders`) for the versions
+in each slot that it has entries of. That is the first half of a transfer, so members of every release answer, and no
+value travels.
 
 A member that is dead or does not answer is left out. The copies that only it could vouch for then count as last ones.
 """
@@ -35,7 +36,7 @@ class _VersionListing(Transfer):
 
 
 class SurplusScan:
-    """The calls of a census, one at a time to each member."""
+    """Runs a surplus scan: lists the versions at the other owners, with one call at a time to each."""
 
     def __init__(self, transfers: TransferContext, holders: CopyHolders) -> None:
         self._transfers = transfers
@@ -53,7 +54,7 @@ class SurplusScan:
         return self._holders.stage is RetentionStage.COUNTING
 
     def deadline(self) -> float:
-        """Return the monotonic second at which `poll` has work, while the census is running."""
+        """Return the monotonic second at which `poll` has work, while the surplus scan is running."""
         if self._number != self._holders.scan_number or self._cursor < SLOTS or not self._is_merged:
             return -inf
         return min((listing.caller.due_s for listing in self._listings.values()), default=-inf)

@@ -50,7 +50,7 @@ class _PendingReport:
 
 
 class UseReports:
-    """Both ends of the reports."""
+    """Sends this node's use reports and the copies that owners ask for, and handles those of its peers."""
 
     def __init__(self, rebalancing: Rebalancing) -> None:
         self._rebalancing = rebalancing
@@ -102,7 +102,7 @@ class UseReports:
     def _take(
         self, node_id: NodeId, outbox: _PendingReport, copied: list[Key] | None, event: PeerAnswered, now: Instant
     ) -> list[Effect]:
-        """Handle the answer to a report, or to the copies of some keys."""
+        """Handle the reply to a report, or to the copies of some keys."""
         if copied is None:
             reply = reply_of(event, MissingKeys)
             if not isinstance(reply, MissingKeys):
@@ -124,7 +124,7 @@ class UseReports:
             keys.popleft()
         return RestoreCopies(tuple(page.pairs))
 
-    # --- answers to peers -----------------------------------------------------------------------------
+    # --- replies to peers -----------------------------------------------------------------------------
 
     def serve_report(self, request: ReportUses, _version: RingVersion, now: Instant) -> MissingKeys:
         """Count the keys as used, and name those that this node should have."""
@@ -140,7 +140,7 @@ class UseReports:
         """Store copies of keys in use, unless the sender's ring is outdated. Raises ValidationError."""
         if not all(record_is_valid(record) for _, record in request.pairs):
             raise ValidationError("record")
-        # All are judged first, because the room for one may cost the ghost that refuses another.
+        # All are judged first, because making room for one may cost the ghost that refuses another.
         pairs = [(key, found) for key, found in request.pairs if not self._store.is_outdated(key_slot(key), key, found)]
         transfers, read_copies = self._transfers, self._rebalancing.read_copies
         for key, record in pairs if version >= self._rebalancing.version else []:
