@@ -1,4 +1,4 @@
-"""Updates and their outcomes as messages between nodes."""
+"""Encodes and decodes the updates that nodes forward to each other, and their outcomes."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def decode_block(packed: bytes) -> Block:
 
 
 def revision_to_borrow(request: UpdateRequest) -> tuple[Key, bytes] | None:
-    """Return the other key and the step of a large collection that an update refers to, and does not have yet."""
+    """Return the other key and the delta of a large collection that an update refers to, and does not have yet."""
     reference = reference_in(request.commands)
     return None if reference is None or request.borrowed is not None else (reference.key, reference.delta)
 
@@ -90,7 +90,7 @@ def is_lending(request: UpdateRequest) -> bool:
 
 
 def frame_bytes(request: UpdateRequest, message: ForwardUpdate) -> int:
-    """Return the most room that an update or its outcome can take in a shared frame."""
+    """Return the most bytes that an update or its outcome can take in a shared frame."""
     size_bytes = UPDATE_BYTES + len(message.value) + len(request.conditions) * CONDITION_BYTES
     if block := request.commands:
         size_bytes += len(block) * BRIEF_REPLY_BYTES_MAX if has_brief_replies(block) else BATCH_BYTES_MAX

@@ -1,4 +1,4 @@
-"""HTTP's four kinds of update. Its counter is more lenient than that of Redis: `007` is a number."""
+"""Runs HTTP's four kinds of update. The HTTP counter is more lenient than that of Redis: `007` is a number."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The commands of a read on a large collection, part by part, and their replies so far.
+"""Evaluates read commands on a large collection in parts of bounded size, and assembles their replies.
 
-All parts run on one state of the body, so together they are atomic. A part holds the replies to some of the commands.
-A listing takes as many parts as it has windows (`zephyr.redis.listings`), and so does any other long reply.
+All parts run on one revision of the body, so together they are atomic. A part holds the replies to some of the
+commands. A listing takes as many parts as it has windows (`zephyr.redis.listings`), and so does any other long reply.
 No owner therefore holds much more than a part, and the coordinator reserves its memory part by part.
 """
 
@@ -36,26 +36,26 @@ from zephyr.updates.codec import decode_block
 
 PART_BYTES_USUAL: Final = 256 << 10
 PART_WORK_USUAL: Final = 3 << 20
-"""A part ends with the command that reaches either."""
+"""A part ends with the command that reaches either limit."""
 PART_COMMANDS_MAX: Final = 1024
-"""More than a part runs."""
+"""Limit of the commands that are sent for one part. It is more than a part runs."""
 
 
 class ReadPart:
-    """The replies to some commands."""
+    """One part of a read's result: the replies to consecutive commands, of which the last may be incomplete."""
 
     def __init__(self, replies: list[Reply], following: int) -> None:
         self.replies = replies
         self.following = following
-        """Where the last of them continues, or 0."""
+        """Where the last reply continues, or 0."""
 
     def message(self) -> BodyReplies:
-        """Return the part as an answer to a peer."""
+        """Return the part as a reply to a peer."""
         return BodyReplies(pack_reply(self.replies), self.following)
 
 
 def part_of(key: Draft, block: Block, start: int, bytes_max: int, *, windows_picks: bool) -> Work[ReadPart]:
-    """Make the replies to the first commands. The first of all continues at `start`."""
+    """Make the replies to the first commands. The very first command continues at `start`."""
     replies: list[Reply] = []
     size_bytes = 0
     for argv in block:
@@ -79,7 +79,7 @@ def part_of(key: Draft, block: Block, start: int, bytes_max: int, *, windows_pic
 
 
 class LargeRead:
-    """The reading of the state that one head names."""
+    """Tracks a read of one revision of a large collection: makes or requests each part, and collects the replies."""
 
     def __init__(self, request: ReadRequest, head: bytes, value_max: int, start: int = 0) -> None:
         self.head = without_change(head)
@@ -88,7 +88,7 @@ class LargeRead:
         self.size_bytes = 0
         """The size of the replies, while more are to come."""
         self._growth_bytes = 0
-        """What they take more when they are encoded for their client."""
+        """The additional bytes that the replies take when they are encoded for their client."""
         self._windows_bytes = 0
         self._request = request
         self._value_max = value_max
@@ -96,7 +96,7 @@ class LargeRead:
         self._windows: Windows | None = None
 
     def next_commands(self) -> Block:
-        """Return the commands of the next part, and more if there are any: its owner then keeps the state."""
+        """Return the commands of the next part, and more if there are any: its owner then keeps the revision."""
         commands, size_bytes = self._request.commands, 0
         done = stop = len(self._replies)
         while stop < min(len(commands), done + PART_COMMANDS_MAX) and size_bytes < PART_BYTES_USUAL:
@@ -105,7 +105,7 @@ class LargeRead:
         return commands[done:stop]
 
     def message(self) -> ReadBody:
-        """Return the question for the next part."""
+        """Return the request for the next part."""
         request, done = self._request, len(self._replies)
         return ReadBody(request.key, self.head, encode(self.next_commands()), request.seed ^ done, self.start)
 
@@ -123,7 +123,7 @@ class LargeRead:
         return not part.following and len(self._replies) + len(part.replies) == len(self._request.commands)
 
     def takes(self, message: BodyReplies) -> bool:
-        """Add the part in a peer's answer. Return False if it is malformed, which makes this reading useless."""
+        """Add the part in a peer's reply. Return False if it is malformed, which makes this read useless."""
         try:
             replies, following = unpack_reply(message.replies), message.following
             if not isinstance(replies, list) or not 0 < len(replies) <= len(self._request.commands) - len(
@@ -190,6 +190,6 @@ class LargeRead:
 
 
 def reading_for(message: ReadBody, value_max: int) -> LargeRead:
-    """Return the reading that a peer asks for. Raises `ValidationError`."""
+    """Return the read that a peer asks for. Raises `ValidationError`."""
     request = ReadRequest(message.key, seed=message.seed, commands=decode_block(message.commands))
     return LargeRead(request, message.head, value_max, message.start)

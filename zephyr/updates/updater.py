@@ -1,11 +1,11 @@
-"""The update function: from a record and a list of updates to at most one new record, and an outcome for each update.
+"""The change function of CASPaxos: turns a record and a batch of updates into outcomes and at most one new record.
 
 The updates apply in order, and each sees the changes before it. Only the last change is stored, so only it gets the
 record's version as its ETag. Earlier changes get versions that no record ever has. Otherwise an `If-Match` with their
 ETag would overwrite a value that its client has never seen.
 
-A key that is absent at a quorum may still have a value at another owner: one that the others have evicted, or one whose
-write has failed. So a command that removes data writes a tombstone even if it finds nothing.
+A key that is absent at a quorum may still have a value at another owner: one that the quorum's owners have evicted, or
+one whose write has failed. So a command that removes data writes a tombstone even if it finds nothing.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ ROUND_DELTA_BYTES_USUAL: Final = 256 << 10
 
 
 class BaseValue:
-    """What a round has found at a quorum."""
+    """The value that a Paxos round has read, and to which it applies its updates."""
 
     def __init__(self, record: bytes, origin: Version = b"", *, is_ghost: bool = False) -> None:
         self.record = record
@@ -55,7 +55,7 @@ class BaseValue:
         self.removal = b""
         """Why the key has no value, if that is known. A tombstone that deletes nothing passes it on."""
         self.body: Body | None = None
-        """That of the record, if it is a head."""
+        """The body of the record, if the record is a head."""
         self.applied: tuple[Version, ...] = ()
         """The contested plain writes that have taken effect before the record. They succeed if it is written again."""
 
@@ -65,7 +65,7 @@ class BaseValue:
         return entry if entry is None or self.body is None else entry.with_body(self.body)
 
     def is_like(self, other: BaseValue) -> bool:
-        """Return whether updates come to the same on both. It does not matter which deletion a key is absent by."""
+        """Return whether updates have the same result on both values. Which deletion removed a key does not matter."""
         if self.is_ghost != other.is_ghost or self.applied != other.applied:
             return False
         if self.record[:VERSION_BYTES] == other.record[:VERSION_BYTES]:
@@ -74,7 +74,7 @@ class BaseValue:
 
 
 class Evaluation:
-    """What the updates of a round come to. One of them may take several slices, and is then the last."""
+    """Applies a round's updates in order, and holds the result. An update that needs several slices ends the batch."""
 
     def __init__(
         self, updater: Updater, base: BaseValue, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int
@@ -84,13 +84,13 @@ class Evaluation:
         self.record = b""
         """The record to write. Empty without a change."""
         self.body: Body | None = None
-        """That of the record, if it is a head."""
+        """The body of the record, if the record is a head."""
         self.outcomes: list[Outcome] = []
         """One for each update, or for the first ones if `ROUND_WORK_MAX` is used up."""
         self.work = 0
-        """That of the last slice, in the unit of `zephyr.resources.slices`."""
+        """The work of the last slice, in the unit of `zephyr.resources.slices`."""
         self.replaced_bytes = 0
-        """Memory of the leaves and nodes that the updates have made again."""
+        """Memory of the leaves and nodes that the updates have rebuilt."""
         self.fault = ""
         """Describes an unexpected exception in one of the updates, which has failed alone."""
         self._updater = updater
@@ -116,7 +116,7 @@ class Evaluation:
         return peak_bytes(block, body.entries.size_bytes, body.count)
 
     def new_bytes(self) -> int:
-        """Return the memory of the leaves that it has made. Those of new members are known only at the end."""
+        """Return the memory of the leaves built so far. The leaves of new members are known only at the end."""
         if self.body is None or self._requests[-1].borrowed:
             return self.replaced_bytes
         base_bytes = 0 if self._base.body is None else self._base.body.entries.size_bytes
@@ -127,7 +127,7 @@ class Evaluation:
         return len(self.record) > 0 or (self._paused is not None and self._paused.key.accesses & WRITE != 0)
 
     def anew(self) -> Evaluation:
-        """Return the same decision before its first slice, when it holds no memory."""
+        """Return the same evaluation before its first slice, when it holds no memory."""
         return Evaluation(self._updater, self._base, self._requests, self._version, self._now_unix_ms)
 
     def builds_on(self, base: BaseValue) -> bool:
@@ -135,7 +135,7 @@ class Evaluation:
         return base.is_like(self._base)
 
     def holds_for(self, base: BaseValue, requests: Sequence[UpdateRequest], version: Version) -> bool:
-        """Return whether a later read leads to the same decision. If so, the record gets that read's version."""
+        """Return whether a later read leads to the same evaluation. If so, the record gets that read's version."""
         count = self.count()
         if len(requests) < count or any(requests[at] is not self._requests[at] for at in range(count)):
             return False
@@ -191,7 +191,7 @@ class Evaluation:
         return True
 
     def _runs(self, run: BlockRun, request: UpdateRequest) -> bool:
-        """Run a slice of a block. Return whether it has ended."""
+        """Run a slice of a command block. Return whether it has ended."""
         draft = run.key
         work_before, replaced_before = draft.meter.work, draft.meter.replaced_bytes
         has_ended = run.advance()
@@ -256,7 +256,7 @@ class Evaluation:
 
 
 class Updater:
-    """Runs updates within the limits of one node."""
+    """Starts the evaluations of updates, with this node's size limits, scripts and cluster version."""
 
     def __init__(
         self,
