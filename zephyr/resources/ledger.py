@@ -1,6 +1,6 @@
-"""The ledger: every buffer of a node is an account under one total (`zephyr.resources.limits`).
+"""Memory accounting: each kind of buffer is an account under one total for the node (`zephyr.resources.limits`).
 
-It only counts. `zephyr.resources.policy` decides who may have more.
+The ledger only counts. `zephyr.resources.policy` decides who may have more.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from zephyr.resources.limits import (
 
 
 class MemoryTotal:
-    """The sum of all accounts."""
+    """The node's budget for buffers, and how much of it all accounts use together."""
 
     def __init__(self, settings: Settings) -> None:
         self.planned_bytes = total_bytes_of(settings)
@@ -33,7 +33,7 @@ class MemoryTotal:
         self.waiting = 0
         """The number of clients' claims that wait for memory."""
         self.waiting_tasks = 0
-        """The long commands that wait for their peaks."""
+        """The number of long commands that wait for a reservation of their peak memory."""
 
     def free_bytes(self) -> int:
         """Return what is left, including the reserve."""
@@ -44,12 +44,12 @@ class MemoryTotal:
         return self.free_bytes() - self.reserve_bytes
 
     def share(self) -> float:
-        """Return how full it is for large requests, from 0 to 1."""
+        """Return how full the total is for large requests, from 0 to 1."""
         return min(1.0, self.used_bytes / (self.bytes_max - self.reserve_bytes))
 
 
 class MemoryAccount:
-    """The memory of one kind of buffer."""
+    """Counts the memory of one kind of buffer, against its own ceiling and against the total."""
 
     def __init__(self, total: MemoryTotal, bytes_max: int) -> None:
         self.total = total
@@ -62,7 +62,7 @@ class MemoryAccount:
         """
 
     def borrowed_bytes(self) -> int:
-        """Return what it holds beyond its ceiling."""
+        """Return what the account holds beyond its ceiling."""
         return max(0, self.used_bytes - self.bytes_max)
 
     def free_bytes(self) -> int:
@@ -78,7 +78,7 @@ class MemoryAccount:
 
 
 class ClientAccount(MemoryAccount):
-    """An account whose *holders* take their bytes piece by piece, and keep them until their request ends."""
+    """An account that counts bytes by holder. A holder takes them piece by piece, until its client's request ends."""
 
     def __init__(self, total: MemoryTotal, bytes_max: int) -> None:
         super().__init__(total, bytes_max)
@@ -101,16 +101,16 @@ class ClientAccount(MemoryAccount):
         return self.used_bytes - self.held.get(self.overcommitted, 0)
 
     def growing_bytes(self) -> int:
-        """Return those of them that are in no transfer. Their requests may need more before they end."""
+        """Return the shared bytes that are in no transfer. Their requests may need more before they end."""
         transfer_bytes = self.modest_transfer_bytes + self.large_transfer_bytes
         return self.shared_bytes() - transfer_bytes + self.transfers.get(self.overcommitted, 0)
 
     def is_modest(self, size_bytes: int) -> bool:
-        """Return whether a holder of this size is modest."""
+        """Return whether a holder of this size is at most medium-sized (`MODEST_HOLDERS`)."""
         return size_bytes * MODEST_HOLDERS <= self.bytes_max
 
     def charge(self, holder: object, size_bytes: int) -> None:
-        """Count bytes that are in use already, whether or not there is room."""
+        """Count bytes that are in use already, whether or not they fit."""
         before_bytes = self.held.get(holder, 0)
         after_bytes = self.held[holder] = before_bytes + size_bytes
         if before_bytes <= SMALL_HOLDER_BYTES_MAX:
@@ -138,12 +138,12 @@ class ClientAccount(MemoryAccount):
             self.give_back(holder, self.held[holder])
 
     def begin_transfer(self, holder: object) -> None:
-        """Note that all which a holder has only waits for the network."""
+        """Note that all bytes of a holder only wait for the network."""
         self._set_transfer(holder, self.held.get(holder, 0))
         self.on_freed()
 
     def end_transfer(self, holder: object) -> None:
-        """Note that this is no longer so."""
+        """Note that a holder no longer only waits for the network."""
         self._set_transfer(holder, 0)
 
     def _set_transfer(self, holder: object, size_bytes: int) -> None:
@@ -160,7 +160,7 @@ class ClientAccount(MemoryAccount):
 
 
 class MemoryLedger:
-    """The accounts of one node."""
+    """Holds all memory accounts of a node, under their common total."""
 
     def __init__(self, settings: Settings) -> None:
         total = self.total = MemoryTotal(settings)

@@ -1,7 +1,8 @@
-"""The table of a node's memory. The ledger, the metrics and the manual derive from it.
+"""The table of a node's memory accounts and their limits. The ledger, the metrics and the manual derive from it.
 
-A process may take `PROCESS_BYTES` and four thirds of `--memory`. The *store* gets nearly all of `--memory`, and the
-*buffers* get what that formula leaves. The ceilings of the buffers add up to more than their total, which also holds.
+A process may take `PROCESS_BYTES` and four thirds of `--memory`. The store gets nearly all of `--memory`, and the
+buffers get what that formula leaves. The ceilings of the buffers add up to more than their total, which is enforced as
+well.
 """
 
 from __future__ import annotations
@@ -30,18 +31,18 @@ GAPS_SHARE: Final = 1 / 16
 RESERVE_BYTES_MIN: Final = 12 * MIB
 """This much of the total comes out of `PROCESS_BYTES`."""
 TOTAL_BYTES_MIN: Final = 48 * MIB
-"""It holds the commands of any transaction. Nearly half of `PROCESS_BYTES` is code, which the system can drop."""
+"""Enough for the commands of any transaction. Nearly half of `PROCESS_BYTES` is code, which the system can drop."""
 LARGEST_VALUES_IN_TOTAL: Final = 12
 """Four values on their way in, with their copies for two peers."""
 TRACKING_BYTES_MAX: Final = 128 * MIB
 """The garbage collector would take too long over the objects of a larger table."""
 SMALL_HOLDER_BYTES_MAX: Final = 64 << 10
 MODEST_HOLDERS: Final = 12
-"""A body or a response is modest if this many of its size fit under the ceiling of its account."""
+"""A body or a response is medium-sized if this many of its size fit under the ceiling of its account."""
 
 
 class Buffer(NamedTuple):
-    """An account outside the store."""
+    """Describes an account outside the store: what it holds, and what happens when it is full."""
 
     holds: str
     when_full: str
@@ -112,7 +113,7 @@ def total_bytes_of(settings: Settings) -> int:
 
 
 def reserve_bytes_of(settings: Settings) -> int:
-    """Return the end of the total that large requests leave to all other traffic."""
+    """Return the part of the total that large requests leave to all other traffic."""
     return max(RESERVE_BYTES_MIN, buffer_bytes(settings))
 
 
@@ -134,14 +135,14 @@ def _left_bytes(settings: Settings) -> int:
 
 
 class StorePart(NamedTuple):
-    """An account within `--memory`. Values use what it leaves."""
+    """Describes an account within `--memory`. Values use the memory that the account leaves free."""
 
     share: float
     holds: str
     when_full: str
 
     def of(self, memory_bytes: int) -> int:
-        """Return its ceiling."""
+        """Return the account's ceiling."""
         return int(memory_bytes * self.share)
 
 

@@ -1,15 +1,15 @@
-"""Who may have how much of the ledger's total. Callers only ask, and then choose to wait, drop or refuse.
+"""The memory policy: which account may use how much of the total. A caller asks, and then waits, drops or refuses.
 
-The end of the total is a *reserve*:
+The last part of the total is a reserve:
 
     large requests, and tracking       use none of it
-    modest requests                    use a quarter of it
+    medium-sized requests              use a quarter of it
     small ones, and long commands      use half of it, so they pass the large ones, and let those finish
     replication and messages           use all of it
 
-Beyond its ceiling, an account may borrow what the others do not use. A loan comes out of the planned total, so never
-out of the store's memory, and it leaves the reserve and a margin free. Tracking returns its loan when that is recalled,
-and a request when it ends.
+Beyond its ceiling, an account may borrow what other accounts do not use. A loan comes out of the planned total, so
+never out of the store's memory, and it leaves the reserve and a margin free. Tracking returns its loan when that is
+recalled, and a request when it ends.
 
 `zephyr.resources.request_policy` has the rules for the accounts `bodies` and `responses`.
 """
@@ -70,14 +70,14 @@ def may_track(account: MemoryAccount, size_bytes: int) -> bool:
 
 
 def may_prefetch(account: MemoryAccount, size_bytes: int) -> bool:
-    """Return whether the account `pipelines` may take more bytes. No request needs them, so all that wait go first."""
+    """Return whether the account `pipelines` may take more bytes. No request needs them, so waiting claims go first."""
     total = account.total
     free_bytes = min(account.free_bytes(), total.unreserved_bytes())
     return size_bytes <= free_bytes and not (total.waiting or total.waiting_tasks)
 
 
 def recall(ledger: MemoryLedger, size_bytes: int) -> bool:
-    """Ask tracking for as much of its loan as frees these bytes and the margin. Return whether that is any."""
+    """Recall enough of tracking's loan to free these bytes and the margin. Return whether anything was recalled."""
     tracking = ledger.tracking
     owed_bytes = min(tracking.borrowed_bytes(), size_bytes - lendable_bytes(ledger.total))
     if owed_bytes <= 0 or tracking.on_recall is None:
@@ -92,8 +92,8 @@ def recall(ledger: MemoryLedger, size_bytes: int) -> bool:
 def reserves_work(ledger: MemoryLedger, peak_bytes: int) -> bool:
     """Reserve the estimated peak of a long command, unless that must wait.
 
-    It waits only for memory that comes back without it. So one at a time may overdraw the total, beside requests
-    that may be waiting for it.
+    A command waits only for memory that will be freed without its help. So one command at a time may overdraw the
+    total, because the requests that hold the memory may be waiting for that command.
     """
     total, work = ledger.total, ledger.accounts["work"]
     if work.used_bytes and peak_bytes > work.free_bytes():
@@ -107,7 +107,7 @@ def reserves_work(ledger: MemoryLedger, peak_bytes: int) -> bool:
 
 
 def takes_forwarded(ledger: MemoryLedger, size_bytes: int) -> bool:
-    """Count commands that a peer has sent, unless they are large and others have taken the account."""
+    """Count commands that a peer has sent, unless they are large and other commands have filled the account."""
     account = ledger.forwarded
     if size_bytes > SHARED_BYTES_MAX and account.used_bytes and size_bytes > account.free_bytes():
         return False
@@ -119,12 +119,12 @@ def takes_forwarded(ledger: MemoryLedger, size_bytes: int) -> bool:
 
 
 def may_queue_frame(peers: MemoryAccount, size_bytes: int, queued_bytes: int, queue_bytes_max: int) -> bool:
-    """Return whether a link may queue a frame. When the total is used up, only those that are behind may not."""
+    """Return whether a link may queue a frame. When the total is used up, only links that are behind may not."""
     return size_bytes <= peers.total.free_bytes() or queued_bytes <= queue_bytes_max // 2
 
 
 def may_build_answer(peers: MemoryAccount) -> bool:
-    """Return whether a long read for a peer may go on, or unsent answers have piled up."""
+    """Return whether a long read for a peer may go on, or unsent replies have piled up."""
     return peers.used_bytes <= peers.bytes_max or peers.total.free_bytes() > 0
 
 

@@ -1,16 +1,17 @@
-"""Which request gets memory from the accounts `bodies` and `responses`, which waits, and which can never go on.
+"""Grants the memory of the accounts `bodies` and `responses` to requests, and avoids and detects their deadlocks.
 
-A holder gets its next piece in the first of these ways that is open:
+A holder stands for a client or its request. It gets its next piece of memory by the first rule that applies:
 
-    small    Small holders have a share of their own, which no number of larger ones can take.
-    own      The piece fits under the ceiling.
-    loan     The pool has it to spare (`zephyr.resources.policy`).
-    leader   One holder at a time may take as much as the total allows.
+    small         Small holders have a share of their own, which no number of larger ones can take.
+    own           The piece fits under the ceiling.
+    loan          The pool has it to spare (`zephyr.resources.policy`).
+    overcommit    One holder at a time may take as much as the total allows.
 
-A request shows its size only piece by piece. If all could borrow freely, they would fill the total half served, and
-block each other. So the *growing* holders have a limit together, which leaves the leader enough to finish. A *transfer*
-needs no more memory: a response that is being read, or a body whose whole size is reserved. It does not count towards
-that limit, and a leader that has become one makes way for the next.
+A request shows its size only piece by piece. If all requests could borrow freely, they would fill the total half
+served, and deadlock. So the holders that may still grow share a limit, which leaves the overcommitted request enough to
+finish. A *transfer* needs no more memory: it is a response that is being read, or a body whose whole size is reserved.
+A transfer does not count towards that limit, and an overcommitted request that has become a transfer makes way for the
+next one.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from zephyr.resources.limits import SMALL_HOLDER_BYTES_MAX, TOTAL_BYTES_MIN
 from zephyr.resources.policy import lendable_bytes, margin_bytes, pool_bytes
 
 AMPLE_FACTOR: Final = 8
-"""While this many times its size is free, neither large transfers nor small holders count against a new, modest one."""
+"""While this many times its size is free, a new medium-sized holder may ignore large transfers and small holders."""
 WAVE_KEYS_IN_SHORTAGE: Final = 16
 """While responses wait for memory, a batch reads this many keys at a time. Each value may have to be read again."""
 BATCH_CLAIMS_MAX: Final = 128 * WAVE_KEYS_IN_SHORTAGE
@@ -36,27 +37,27 @@ _LASTING: Final = ("subscriptions", "scripts", "journal", "tracking")
 
 
 class _RequestTier:
-    """How far a holder may go, in quarters. Each tier finds memory when those before it have taken all they can."""
+    """The limits for holders of one size, in quarters. Each tier finds memory when the tiers before it are full."""
 
     def __init__(self, *, share: int, margin: int, reserve: int) -> None:
         self.share = share
-        """Of the ceiling, and of the limit of growing holders."""
+        """The tier's quarters of the ceiling, and of the limit of growing holders."""
         self.margin = margin
         self.reserve = reserve
 
 
 _LARGE: Final = _RequestTier(share=3, margin=0, reserve=0)
-_MODEST_SO_FAR: Final = _RequestTier(share=4, margin=1, reserve=1)
+_MEDIUM_SO_FAR: Final = _RequestTier(share=4, margin=1, reserve=1)
 """A holder that asks again. Every large request passes through this tier."""
-_MODEST: Final = _RequestTier(share=5, margin=2, reserve=1)
+_MEDIUM: Final = _RequestTier(share=5, margin=2, reserve=1)
 
 
 def take(
     account: ClientAccount, holder: object, size_bytes: int, *, is_next: bool = False, is_last: bool = False
 ) -> bool:
-    """Give a holder more bytes if there is room. With its piece that `is_last`, it becomes a transfer.
+    """Give a holder more bytes if they fit. With the piece that `is_last`, the holder becomes a transfer.
 
-    While others wait, only one that `is_next` may become large.
+    While other holders wait, only one that `is_next` may become large.
     """
     is_small = account.held.get(holder, 0) + size_bytes <= SMALL_HOLDER_BYTES_MAX and fits_small(account, size_bytes)
     if not (is_small or _admits(account, holder, size_bytes, has_turn=is_next or not account.waiting, is_last=is_last)):
@@ -76,14 +77,14 @@ def fits_small(account: ClientAccount, size_bytes: int) -> bool:
 
 def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn: bool, is_last: bool) -> bool:
     total, held_bytes = account.total, account.held.get(holder, 0)
-    tier = _LARGE if not account.is_modest(held_bytes + size_bytes) else _MODEST_SO_FAR if held_bytes else _MODEST
+    tier = _LARGE if not account.is_modest(held_bytes + size_bytes) else _MEDIUM_SO_FAR if held_bytes else _MEDIUM
     free_bytes = total.unreserved_bytes() + total.reserve_bytes * tier.reserve // 4
     if size_bytes > free_bytes:
         return False
     if holder == account.overcommitted:
         return tier is not _LARGE or _overcommitted_may_take(account, holder, size_bytes)
     own_bytes = account.shared_bytes()
-    if tier is _MODEST and size_bytes * AMPLE_FACTOR <= free_bytes:
+    if tier is _MEDIUM and size_bytes * AMPLE_FACTOR <= free_bytes:
         own_bytes = account.growing_bytes() + account.modest_transfer_bytes - account.small_bytes
     if own_bytes + size_bytes <= account.bytes_max * tier.share // 4:
         return tier is not _LARGE or has_turn or held_bytes > 0
@@ -96,12 +97,12 @@ def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn
 
 
 def _growing_bytes_max(account: ClientAccount) -> int:
-    """Both accounts, and their leaders, get a third each of what exceeds the largest transaction."""
+    """Split what exceeds the largest transaction in three: for both accounts, and for their overcommitted requests."""
     return max(account.bytes_max, (pool_bytes(account.total) - TOTAL_BYTES_MIN) // 3)
 
 
 def _may_borrow(account: ClientAccount, tier: _RequestTier, size_bytes: int, *, has_turn: bool) -> bool:
-    """Memory that anyone waits for is not unused."""
+    """Return whether a holder may take a loan. Memory that anyone waits for does not count as unused."""
     total = account.total
     is_wanted = not has_turn or total.waiting > account.waiting or total.waiting_tasks > 0
     if is_wanted and (tier is _LARGE or not _may_pass(account, size_bytes)):
@@ -110,13 +111,13 @@ def _may_borrow(account: ClientAccount, tier: _RequestTier, size_bytes: int, *, 
 
 
 def _may_pass(account: ClientAccount, size_bytes: int) -> bool:
-    """A stream of modest transfers must not starve those that wait. Once they are many, only much smaller ones pass."""
-    modest_bytes = account.modest_transfer_bytes
-    return 2 * modest_bytes <= account.bytes_max or 2 * size_bytes * len(account.transfers) <= modest_bytes
+    """Keep medium-sized transfers from starving waiting requests: once they are many, only much smaller ones pass."""
+    medium_bytes = account.modest_transfer_bytes
+    return 2 * medium_bytes <= account.bytes_max or 2 * size_bytes * len(account.transfers) <= medium_bytes
 
 
 def _may_overcommit(account: ClientAccount, holder: object, size_bytes: int) -> bool:
-    """What the last leader still holds becomes a loan."""
+    """Return whether a holder may become the overcommitted request. What the previous one holds becomes a loan."""
     if account.overcommitted is None:
         return _overcommitted_may_take(account, holder, size_bytes)
     return not _is_overcommit_growing(account) and _may_borrow(account, _LARGE, size_bytes, has_turn=True)
@@ -127,7 +128,7 @@ def _is_overcommit_growing(account: ClientAccount) -> bool:
 
 
 def _overcommitted_may_take(account: ClientAccount, holder: object, size_bytes: int) -> bool:
-    """It waits for large transfers to return their loans, before it takes the margin or the store's memory."""
+    """Wait for large transfers to return their loans, before overcommitting into the margin or the store's memory."""
     has_lent = account.large_transfer_bytes - account.transfers.get(holder, 0) > account.bytes_max
     return not has_lent or size_bytes <= lendable_bytes(account.total)
 
@@ -147,7 +148,7 @@ def saturation(account: ClientAccount) -> float:
 
 
 def request_bytes_max(ledger: MemoryLedger) -> int:
-    """Return the most that one request can get by waiting for all others."""
+    """Return the most that one request can get by waiting for all other requests to end."""
     lasting_bytes = sum([ledger.accounts[name].used_bytes for name in _LASTING]) - ledger.tracking.borrowed_bytes()
     return ledger.total.bytes_max - ledger.total.reserve_bytes - lasting_bytes
 
@@ -167,7 +168,7 @@ def listing_claim_bytes(ledger: MemoryLedger, held_bytes: int, known_bytes: int,
 
 
 class MemoryClaim:
-    """What a holder waits for, beyond what it has."""
+    """A holder's pending request for more memory from one account."""
 
     def __init__(self, account: ClientAccount, holder: object, size_bytes: int, *, is_last: bool) -> None:
         self.account = account
@@ -179,8 +180,8 @@ class MemoryClaim:
 def grant(ledger: MemoryLedger, claims: list[MemoryClaim], waiting_holders: set[object]) -> set[MemoryClaim]:
     """Give memory to the claims of one account, oldest first. Return those that have got it.
 
-    A holder that has memory already may pass the others, which may need that memory. But it does not pass a claim that
-    only waits for running requests to end.
+    A holder that has memory already may pass older claims, which may need that memory. But it does not pass a claim
+    that only waits for running requests to end.
     """
     granted: set[MemoryClaim] = set()
     coming_bytes = request_bytes_max(ledger) - sum([ledger.held_bytes(holder) for holder in waiting_holders])
@@ -216,7 +217,7 @@ def oversized_claim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> MemoryCl
 
 
 def may_fit_later(ledger: MemoryLedger, claim: MemoryClaim) -> bool:
-    """Return whether such a claim lacks only what the allocator is holding back."""
+    """Return whether an oversized claim lacks only what the allocator is holding back."""
     withheld_bytes = ledger.total.planned_bytes - ledger.total.bytes_max
     return ledger.held_bytes(claim.holder) + claim.size_bytes <= request_bytes_max(ledger) + withheld_bytes
 

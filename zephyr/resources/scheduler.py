@@ -1,15 +1,16 @@
-"""The scheduler of the core's long work (docs/decisions/0065-long-work-in-slices.md).
+"""Schedules long work cooperatively, by fair queueing of work classes (docs/decisions/0065-long-work-in-slices.md).
 
 A turn of the event loop has one allowance of work. While `has_time`, a caller runs its first slice inline, and reports
-it with `spend`. Most requests end there. What has found no time, or needs further slices, becomes a `Task`.
+it with `spend`. Most requests end there. Work that has found no time, or needs further slices, becomes a `Task`.
 
-    a turn begins   the run queue gets about one slice; the kind that has had the least work goes first
+    a turn begins   the run queue gets about one slice; the work class that has had the least work goes first
     it goes on      first slices get the remainder, so that short requests pass the queue
     it ends         if the allowance is used up or tasks wait, the node rests, so that its loop can read
 
-So the kinds that have tasks get equal shares, however many tasks each has. Within a kind, the oldest tasks take turns.
-The others wait and give up their progress, which would hold memory. A task that needs much of it enters the queue only
-when the ledger has reserved its peak.
+So the work classes that have tasks get equal shares, however many tasks each has. The cost of a time slice is counted
+in units of work, and not measured by a clock. Within a class, the oldest tasks run round-robin. The younger tasks wait
+and give up their progress, which would hold memory. A task that needs much memory enters the queue only when the ledger
+has reserved its peak.
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ from zephyr.resources.slices import SLICE_WORK, Sliced, Work
 TURN_WORK_MAX: Final = SLICE_WORK * 3 // 2
 """No slice begins in a turn that has had this much work."""
 SHARE_WORK_MIN: Final = SLICE_WORK // 4
-"""What a `RunQueue` may spend even then. A stream that got one message or one delta into each turn would fall behind."""
+"""What a `RunQueue` may spend even in a full turn. With one message or delta per turn, a stream would fall behind."""
 UNNOTICED_WORK_MAX: Final = SLICE_WORK // 4
-"""Less work is no reason to end a turn. A node without peers may have no other."""
+"""Less work is no reason to end a turn. A node without peers may have no other reason."""
 REST_S: Final = 0.001
 UNRESERVED_BYTES_MAX: Final = 1 << 20
 """A task with a lower peak needs no reservation."""
 UNDER_WAY_MAX: Final = 2
-"""Limit of the tasks of one kind that keep their progress."""
+"""Limit of the tasks of one work class that keep their progress."""
 
 
 class WorkClass(Enum):
-    """The kinds of work. First slices have their own, because most of them are short."""
+    """The classes of work that get equal shares. First slices have their own classes, because most are short."""
 
     ROUNDS = "first slices of rounds"
     COSTLY_ROUNDS = "the same with a large record or a slow script"
@@ -54,10 +55,10 @@ class WorkClass(Enum):
 
 
 class Task:
-    """Work in the run queue."""
+    """Base class of the work that the scheduler runs, one time slice at a time."""
 
     def is_wanted(self, _now: Instant) -> bool:
-        """Hear that a turn begins. Return whether the task must go on."""
+        """Return whether the task must go on. The scheduler asks at the start of each turn."""
         return True
 
     def advance(self, now: Instant) -> bool:
@@ -73,7 +74,7 @@ class Task:
 
 
 class Deferred(Task):
-    """A call that has found no time in its turn."""
+    """Runs a call in a later turn, because its own turn had no time left."""
 
     def __init__(self, call: Callable[[Instant], None]) -> None:
         self._call = call
@@ -85,7 +86,7 @@ class Deferred(Task):
 
 
 class WorkTask(Task):
-    """The task of one generator."""
+    """Runs a `Work` generator as a task, and passes its result to a callback."""
 
     def __init__(
         self,
@@ -120,20 +121,20 @@ class WorkTask(Task):
 
 
 class Worker(Task):
-    """The task of a part that keeps its own backlog. It is in the run queue at most once."""
+    """The task of a component that keeps its own backlog. It is in the run queue at most once."""
 
     def __init__(self, scheduler: Scheduler, kind: WorkClass, run_slice: Callable[[Instant], bool]) -> None:
         """`run_slice` returns whether it has emptied the backlog."""
         self.is_queued = False
         self._scheduler = scheduler
-        self._kind = kind
+        self._work_class = kind
         self._run_slice = run_slice
 
     def wake(self) -> None:
         """Ask for slices in later turns."""
         if not self.is_queued:
             self.is_queued = True
-            self._scheduler.add(self._kind, self)
+            self._scheduler.add(self._work_class, self)
 
     def advance(self, now: Instant) -> bool:
         """Run one slice, and leave the queue if no work is left."""
@@ -142,17 +143,17 @@ class Worker(Task):
 
 
 class RunQueue:
-    """The part of the run queue, and of the allowance, that belongs to one kind."""
+    """The tasks of one work class, with the class's virtual time and its part of the turn's allowance."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.tasks: deque[Task] = deque()
         self.account = scheduler.account
         self.slice_count = 0
         self.lead = 0
-        """How much more work it has had than the kind that ran last. An idle kind saves nothing up."""
+        """Virtual time: this class's work beyond that of the class that ran last. An idle class earns no credit."""
         self._scheduler = scheduler
         self._turn = self._work = 0
-        """The last turn in which it has spent work, and how much."""
+        """The last turn in which this class has spent work, and how much."""
 
     def has_time(self) -> bool:
         """Like `Scheduler.has_time`, but with `SHARE_WORK_MIN` in any case, and never with more than one slice."""
@@ -161,7 +162,7 @@ class RunQueue:
         return self._work < (SLICE_WORK if self._scheduler.has_time() else SHARE_WORK_MIN)
 
     def spend(self, work: int) -> None:
-        """Count work of this kind."""
+        """Count work of this class."""
         scheduler = self._scheduler
         self._work = self._work + work if self._turn == scheduler.turn else work
         self._turn = scheduler.turn
@@ -169,14 +170,14 @@ class RunQueue:
 
 
 class Scheduler:
-    """The allowance and the run queue of one node."""
+    """Limits the work in each turn of the event loop, and shares that allowance between the run queues."""
 
     def __init__(self, ledger: MemoryLedger) -> None:
         self.ledger = ledger
         self.account = ledger.accounts["work"]
         self.turn = 0
         self.work = 0
-        """That of this turn."""
+        """The work spent in this turn."""
         self.task_count = 0
         self.busy_s = -inf
         """The last monotonic second at which a turn was too short for its work."""
@@ -265,11 +266,11 @@ class Scheduler:
         self.is_turn_open = False
 
     def _drop_unwanted(self, now: Instant) -> None:
-        for share in self.shares.values():
-            tasks = share.tasks
+        for queue in self.shares.values():
+            tasks = queue.tasks
             wanted = [task.is_wanted(now) for task in tasks.copy()]  # That may add tasks.
             if not all(wanted):
-                share.tasks = deque([task for at, task in enumerate(tasks) if at >= len(wanted) or wanted[at]])
+                queue.tasks = deque([task for at, task in enumerate(tasks) if at >= len(wanted) or wanted[at]])
                 for task, is_wanted in zip(tasks, wanted, strict=False):
                     if not is_wanted:
                         self._end(task)
@@ -277,21 +278,21 @@ class Scheduler:
     def _run(self, now: Instant) -> None:
         """Run tasks until they have had a slice together, or until one pauses."""
         while self.task_count > len(self._unreserved) and self.has_time():
-            share, work_before = self._next_share(), self.work
-            has_ended = share.tasks[0].advance(now)
-            task = share.tasks.popleft()
-            share.slice_count += 1
-            # A script cannot pause. The short requests of its kind must not pay for that in later turns.
-            share.lead = min(self.work - work_before, SLICE_WORK)
+            queue, work_before = self._next_queue(), self.work
+            has_ended = queue.tasks[0].advance(now)
+            task = queue.tasks.popleft()
+            queue.slice_count += 1
+            # A script cannot pause. The short requests of its class must not pay for that in later turns.
+            queue.lead = min(self.work - work_before, SLICE_WORK)
             if not has_ended:
-                share.tasks.insert(UNDER_WAY_MAX - 1, task)
-                share.lead = max(share.lead, SHARE_WORK_MIN)
+                queue.tasks.insert(UNDER_WAY_MAX - 1, task)
+                queue.lead = max(queue.lead, SHARE_WORK_MIN)
                 return
             self._end(task)
 
-    def _next_share(self) -> RunQueue:
-        first = min([share for share in self.shares.values() if share.tasks], key=lambda share: share.lead)
+    def _next_queue(self) -> RunQueue:
+        first = min([queue for queue in self.shares.values() if queue.tasks], key=lambda queue: queue.lead)
         if lead := first.lead:
-            for share in self.shares.values():
-                share.lead = max(0, share.lead - lead)
+            for queue in self.shares.values():
+                queue.lead = max(0, queue.lead - lead)
         return first

@@ -1,4 +1,4 @@
-"""Long work in *slices*, between which a node serves others (docs/decisions/0065-long-work-in-slices.md).
+"""Cooperative time slicing: long work pauses so that other requests run (docs/decisions/0065-long-work-in-slices.md).
 
 A function whose work grows with its input is a generator. It counts that work on a `Meter`, and pauses when a slice is
 full:
@@ -8,7 +8,7 @@ full:
         if meter.pauses(LOOKUP_WORK):
             yield
 
-It changes nothing that others can see, so whoever runs it may drop it at any pause. The unit of work is a copied byte.
+The generator changes no shared state, so its caller may drop it at any pause. The unit of work is a copied byte.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Meter:
     def __init__(self) -> None:
         self.work = 0
         self.replaced_bytes = 0
-        """Memory of the leaves and nodes that it has made again. They exist twice until its result is published."""
+        """Memory of the leaves and nodes that the task has rebuilt. They exist twice until its result is published."""
         self._slice_end = SLICE_WORK
 
     def is_full(self) -> bool:
@@ -49,7 +49,7 @@ class Meter:
 
 
 class Sliced(Generic[T]):
-    """Work that is under way."""
+    """Drives a `Work` generator one time slice at a time, and keeps its result."""
 
     def __init__(self, work: Work[T]) -> None:
         self._work = work
