@@ -1,4 +1,4 @@
-"""One repetition of a scenario: a fault, a light load beside it, and a watch on every node.
+"""One repetition of a fault scenario: the fault, a light load beside it, and polling of every node.
 
 A scenario gets an episode. It injects a fault, waits until the other nodes have reacted, ends the fault, and waits
 until the cluster is whole again. The episode turns the looks at the nodes into times.
@@ -124,7 +124,7 @@ class Episode:
             self.result.missed.append(what)
 
     async def _until_whole(self, past_numbers: Collection[str], since_s: float) -> None:
-        """Wait until all nodes are registered, ready, and in one ring that both witnesses confirm, at the same time."""
+        """Wait until all nodes are registered, ready, and in one ring that gossip and etcd confirm, all at once."""
         condition, deadline_s = is_whole(self.everybody, past_numbers), since_s + self.limit_s
         while True:
             now_s = self._clock()

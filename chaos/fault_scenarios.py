@@ -1,7 +1,7 @@
 """The catalogue of faults for `zephyr chaos run`. Each scenario is a function over an episode, for all drivers.
 
-A scenario decides which steps come in which order. The driver carries them out, and the episode measures the effect.
-`zephyr chaos list` shows the catalogue.
+A scenario decides which steps come in which order. The driver executes them, and the episode measures the effect.
+In Jepsen's terms, a scenario is a nemesis. `zephyr chaos list` shows the catalogue.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs many random simulations on all cores. It prints tables of the results, and commands that repeat failed runs.
+"""Runs many deterministic simulations on all cores. It prints the results, and commands that repeat failed runs.
 
     python -m zephyr.chaos.simulate --seeds 500                        many seeds of the scenario `cluster`
     python -m zephyr.chaos.simulate --seed 17 --log                    one seed, with its event log
@@ -10,7 +10,7 @@ The scenario `cluster` has whole nodes and etcd under random faults (`cluster_sc
 checks the promises of the data plane (`claims_scenarios`). The scenario `mixed` sends every kind of request to the same
 few keys, and judges the values that come back (`mixed_scenarios`). The scenario `restarts` does so while nodes
 save their state and start again (`restart_scenarios`). The scenario `messages` publishes and subscribes
-(`message_scenarios`). The scenario `tracking` keeps near caches (`_tracking_scenarios`). The scenario `losses`
+(`message_scenarios`). The scenario `tracking` keeps near caches (`tracking_scenarios`). The scenario `losses`
 compares the reports of lost data with the keys that are gone (`loss_scenarios`). In the scenario `late`, clients give
 up on writes that their nodes hold up (`late_scenarios`). The scenario `growth` counts what membership costs slow nodes
 (`growth_scenarios`).

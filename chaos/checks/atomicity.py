@@ -1,4 +1,4 @@
-"""Atomicity check for one key: it tells whether its reads and writes could have happened one after the other.
+"""A linearizability (atomicity) checker for one key, as a read/write register with unique writes.
 
 The check uses the zones of Gibbons and Korach. Each write has a label of its own, and each read has the label of the
 write whose value it saw. All operations with one label are a *cluster*. Two moments of a cluster count: the first end

@@ -1,4 +1,4 @@
-"""Checks that tell whether a run kept the promises of the data plane.
+"""Consistency checkers: they tell whether a run kept the guarantees of the data plane.
 
 The input is a history: all operations of the clients, the faults, and samples of the nodes. Each check is a pure
 function from the history to a verdict: green, red or unknown. A red verdict names the operations that broke the
@@ -558,7 +558,7 @@ def _holds(holding: Holding, floor: Version, absences: _Absences) -> bool:
 
 
 def check_converged(facts: Facts) -> Verdict:
-    """Check that all owners in sync held the same version of each key at the last survey."""
+    """Check that all owners in sync held the same version of each key at the last inventory."""
     verdict = Verdict("replicas-converge")
     if facts.run.evicts:
         return verdict.close("entries may have been evicted")

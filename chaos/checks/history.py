@@ -171,7 +171,7 @@ class Holding(NamedTuple):
     is_in_sync: bool
     """Whether the node was in sync for the key's slot."""
     at_s: float = 0.0
-    """Time of the survey. One survey covers all keys, and a run can have several."""
+    """Time of the inventory. One inventory covers all keys, and a run can have several."""
 
 
 class KeyFact(NamedTuple):

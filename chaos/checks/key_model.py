@@ -1,4 +1,4 @@
-"""The sequential model of one key: what each step replies, and what it leaves. It shares no code with the product.
+"""The sequential specification of one key: each step's reply and effect. It shares no code with the product.
 
 step                     reply                      step                  reply
 get                      value                      set VALUE [MS]        OK

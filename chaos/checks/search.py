@@ -1,4 +1,4 @@
-"""The search for an order of one key's calls in which `key_model` gives the replies that the clients got.
+"""A linearizability checker: it seeks an order of one key's calls in which `key_model` gives the observed replies.
 
 Each call takes effect at one moment between its beginning and its end. The search follows the ends in time, depth
 first, through the *positions* that explain the calls so far: what the key holds, and which of the open calls have had

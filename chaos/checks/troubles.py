@@ -1,4 +1,4 @@
-"""When a cluster was not healthy, and what that has meant for each key.
+"""The periods in which a cluster was unhealthy, and the anomalies that they excuse for each key.
 
 A simulator records facts about each key, and only those excuse a miss. The history of a real cluster has none. There,
 each key of a full cache may have been evicted at any time, and each node may have been one of its owners.
@@ -51,7 +51,7 @@ class KeyTroubles:
 
 
 class Troubles:
-    """The troubles in a sorted history."""
+    """The unhealthy periods of a sorted history, and their effects on each key."""
 
     def __init__(self, history: History) -> None:
         self._history = history

@@ -5,7 +5,7 @@
     containers    the Compose cluster, controlled by plain Docker commands
 
 A scenario (`fault_scenarios`) is written once for `Driver`. It runs with each driver that has its faults. A driver does
-what the scenario asks, returns the pages of the nodes, and undoes all changes when it is closed.
+what the scenario asks, reads the nodes' admin endpoints, and undoes all changes when it is closed.
 
 The event loop's clock may be virtual. So scenarios and watches take the time only from `asyncio`.
 """
@@ -117,7 +117,7 @@ class Driver(abc.ABC):
 
     @abc.abstractmethod
     async def restart(self, node_id: NodeId) -> None:
-        """Start a killed node again, with the same id and a new life."""
+        """Start a killed node again, with the same id and a new generation."""
 
     @abc.abstractmethod
     async def stop(self, node_id: NodeId) -> None:

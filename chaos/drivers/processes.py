@@ -1,7 +1,7 @@
 """The driver of processes: real nodes and a real etcd on this machine, on loopback or in a private network.
 
 `Cluster` has the processes and a client for them. The end-to-end tests use it directly. `ProcessDriver` implements
-`Driver` with it. The processes end when this process ends.
+`Driver` with it. The processes exit when this process exits.
 """
 
 from __future__ import annotations

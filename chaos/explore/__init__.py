@@ -1,7 +1,10 @@
-"""The explorer: it takes the real replication code through every order of messages for a few operations on one key.
+"""The explorer: a bounded, explicit-state model checker for a few operations on one key.
+
+It has no separate model of the protocol: it takes the real replication code through the interleavings of messages and
+faults.
 
     cases      what is explored: the operations, their coordinators, the clocks, and what the owners hold at first
-    _large     the heads and bodies of a large hash
+    large      the heads and bodies of a large hash
     nodes      the real code of one node, and a memo of its reactions
     world      the nodes with the messages between them, and the steps that can follow
     verdict    the final reads, and the judgement by the model of a key

@@ -44,7 +44,7 @@ _NEWER_RING = int(Status.OTHER_RING), (bytes([2] * 16),)
 POLLS_MAX = 100
 """Limit of timers that are due at one moment."""
 _RESTARTED_CALL_IDS = 10_000
-"""The calls of a restarted node are numbered from here, so that it takes no answer to its earlier life for its own."""
+"""A restarted node numbers its calls from here, so that it takes no reply to its earlier generation for its own."""
 
 
 def instant(now_s: float, offset_ms: int = 0) -> Instant:
@@ -222,7 +222,7 @@ class Shell:
                 route = self._setup.node_id, effect.node_id, effect.call_id + self._first_call_id
                 call = self._memo.message(*route, False, int(effect.operation), effect.arguments)
                 if call.code == Operation.BUSY or (call.code == Operation.UPDATE and call.fields[0] != KEY):
-                    # A probe of an owner's fitness ends without a verdict. `Setup.unfit` stands for a bad one.
+                    # An outlier detection probe ends without a result. `Setup.unfit` stands for a bad one.
                     self._receive(self._memo.answer(call, UNSENT, ("no probes",)), now)
                 else:
                     self.sent.append(call)

@@ -1,4 +1,4 @@
-"""Scripts: a run as text. The first line is the case, and each further line is a step or a fault.
+"""Scripts: replayable traces, such as counterexamples. The first line is the case, each other one a step or a fault.
 
     set at n4, incr at n1; present; clocks n4 n1; version 4
     #1 begins at n4: set 100

@@ -1,4 +1,4 @@
-"""The search: depth first through all steps of a case. It skips equivalent orders in three ways.
+"""The state space search: depth first through all steps of a case. It skips equivalent orders in three ways.
 
 - Orders that lead to the same state share all that follows it. So steps at different nodes commute.
 - An idle answer arrives at once (`zephyr.chaos.explore.nodes`).

@@ -1,4 +1,4 @@
-"""The verdict on a state in which all clients have their answers: final reads, and the checks of the mixed workload.
+"""The safety check of a state in which all clients have their replies: final reads, then the workload's checkers.
 
 A read asks each pair of owners, as if no message in flight ever arrived. Of a large hash, it reads all members.
 `zephyr.chaos.checks.values` then judges the calls, so the explorer has no excuses of its own. It only reports what has

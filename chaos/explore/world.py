@@ -1,4 +1,4 @@
-"""The world: the nodes of a case, the messages between them, and the steps that can follow.
+"""The model checker's transition system: the nodes of a case, the messages in flight, and the enabled steps.
 
     step        what happens
     deliver     a message arrives
@@ -10,7 +10,7 @@
     loss        a call or its answer is lost, and the caller hears that the connection broke
     timeout     like `wait`, while the messages between two nodes are in flight; they can stall again from then on
     eviction    an owner evicts its value
-    crash       a node ends for good, with the messages that it has sent; its callers and its client hear of that
+    crash       a node exits for good, with the messages that it has sent; its callers and its client hear of that
     restart     like `crash`, but a new process starts at once. It is empty, and not in sync until the run ends
 
 Messages take no time. A pause moves only the clocks of its own node, so that it commutes with the steps of others.
@@ -33,7 +33,7 @@ from zephyr.store.record import record_is_tombstone
 
 FAULTS = ("loss", "timeout", "eviction", "crash", "restart")
 PAUSE_MAX_S = 0.05
-"""A timer within this time is a pause. One that doubts a peer takes longer, and needs a timeout to beat its answer."""
+"""A timer within this time is a pause. One that suspects a peer takes longer, and needs a timeout to beat its reply."""
 DOWNTIME_S = 0.1
 """How much later a restarted node's clocks begin. It exceeds any pause and clock skew, as the guarantees demand."""
 END_S = BEGIN_S + 10.0

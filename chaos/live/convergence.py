@@ -1,6 +1,6 @@
 """Convergence times: how long after a fault all nodes agree again.
 
-A *look* is one page of one node at one moment. These functions turn looks into seconds, and have no side effects. They
+A *look* is one sample of one node's view. These functions turn looks into seconds, and have no side effects. They
 define when a node's view counts as knowing the fault, and when rings count as equal. The scenarios decide what to do
 and what to wait for.
 
@@ -114,7 +114,7 @@ def knows_gone(look: Look, victim: NodeId) -> bool:
 
 
 def knows_etcd_gone(look: Look, everybody: Collection[NodeId]) -> bool:
-    """Return whether this page shows that etcd is away, or has no registration of some of these nodes."""
+    """Return whether this page shows that etcd is unavailable, or has no registration of some of these nodes."""
     return look.authority != "both" or look.etcd != "connected" or not look.registered.issuperset(everybody)
 
 

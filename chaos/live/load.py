@@ -1,4 +1,4 @@
-r"""A load on real nodes over HTTP, which records the history of the run.
+r"""An HTTP load generator for real nodes, which records the history of the run.
 
 The load has an open loop: requests start at a set rate, whether or not earlier ones are answered. Latencies count from
 the planned start. Each request goes to a random ready node, as behind a load balancer. If a node refuses the
@@ -139,7 +139,7 @@ class Load:
         self._down: dict[NodeId, Fault] = {}
         """Kills of nodes that have not been restarted."""
         self._seen: dict[NodeId, tuple[int, int]] = {}
-        """Node -> (epoch of its life, sequence number of the last event that was read)."""
+        """Node -> (epoch of its generation, sequence number of the last event that was read)."""
         self._written = 0
         self._routes = random.Random(plan.seed)
         """Random source that selects nodes. It is separate, because the selection depends on which nodes are ready."""
@@ -201,7 +201,7 @@ class Load:
         return _Asked(process, "get", self._key(number))
 
     async def _operate(self, asked: _Asked, due_s: float) -> None:
-        """Carry out one operation of the plan."""
+        """Execute one operation of the plan."""
         outcome = await self._ask(asked, [node_id for node_id in self.nodes if self._ready.get(node_id)])
         self.latencies.append(Latency(due_s, self.now_s - due_s, outcome))
 
@@ -209,7 +209,7 @@ class Load:
         return b"load-%d" % number
 
     async def _ask(self, asked: _Asked, left: list[NodeId]) -> OutcomeWord:
-        """Carry out one operation through one of these nodes, and record it."""
+        """Execute one operation through one of these nodes, and record it."""
         invoked_s, value, version = self.now_s, asked.value, b""
         outcome: OutcomeWord = "fail"
         completed_s, node_id, ring, how = inf, next(iter(self.nodes)), "", "no node is ready"
@@ -379,7 +379,7 @@ async def _each(count: int, work: Callable[[int], Awaitable[object]]) -> None:
 
 
 def _outcome_of(status: int) -> OutcomeWord:
-    """Return what a status says about a request (docs/http.md): carried out, refused, or unknown."""
+    """Return what a status says about a request (docs/http.md): executed, refused, or unknown."""
     if status in (200, 201, 204, 404):
         return "ok"
     return "fail" if status in (401, 403, 409, 412, 413, 429, 503, 507, 508) else "info"

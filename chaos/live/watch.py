@@ -1,7 +1,7 @@
-"""A watch on nodes: it reads the page of each node many times a second, and keeps what the page showed.
+"""Polls an admin endpoint of each node many times a second, and keeps what the responses showed.
 
-`Look` has the part of a page that is compared. The caller provides the function that reads a page, and decides what the
-looks mean. Moments are seconds of the event loop's clock.
+`Look` has the part of a response that is compared. The caller provides the function that fetches one, and decides what
+the looks mean. Moments are seconds of the event loop's clock.
 """
 
 from __future__ import annotations

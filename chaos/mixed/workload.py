@@ -1,4 +1,4 @@
-"""What the clients of the mixed workload ask. This module has no clock and sends nothing.
+"""The request generator of the mixed workload. This module has no clock and sends nothing.
 
 Clients come in *bursts*: a few of them begin on one key within a network latency, each through its own nodes. Between
 two bursts a key rests, so that a full cache evicts it. A client is a generator. It yields a call and gets it back with

@@ -4,7 +4,7 @@
 
 declare -A timeline=()  # The events since before_ms, one on each line, by container.
 before_ms=""            # Just before the script called Docker.
-fault_ms=""             # When Docker carried out the fault, which can be seconds later. Empty if it does not say.
+fault_ms=""             # When Docker executed the fault, which can be seconds later. Empty if it does not say.
 
 read_clock() {  # Set $1 to the nodes' time.
     local page

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # What each node believes, from its /debug/views, and the states that a script waits for.
 
-etcd_away_s=10  # Shortest time for which etcd is away.
+etcd_away_s=10  # Shortest time for which etcd is unavailable.
 
 # The last page of each node, by its container. Absent: no answer.
 declare -A gossip etcd routable in_ring ring size step authority number
@@ -78,7 +78,7 @@ is_gone() {  # Whether no survivor uses the victim any more.
     [ -n "$done" ]
 }
 
-is_known() {  # Whether all nodes know that etcd is away, and it was away for long enough.
+is_known() {  # Whether all nodes know that etcd is unavailable, and it has been for long enough.
     all etcd unreachable "$@" && tell "all know"
     all authority gossip "$@" && tell "gossip alone confirms the ring"
     [ -n "${told[all know]:-}" ] && has_passed "$etcd_away_s" "$began_us"

@@ -1,11 +1,11 @@
-"""Random runs that test the promises of the data plane on whole nodes. One seed is one run.
+"""Random runs that test the guarantees of the data plane on whole nodes. One seed is one run.
 
 Several clients read, write and delete a few keys through all nodes. Meanwhile nodes are killed and started again,
 paused, and cut off in one or both directions. Nodes leave the cluster, and join it again. Packets get lost, clocks
 differ by up to 400 ms, and sometimes one clock is far ahead. Each seed draws its kinds of faults, so some runs have
 only one kind. In some runs, hints expire so early that most are lost, the nodes have so little memory that they evict
 entries, or copying takes seconds, as with much data. Then all faults end, and every node gets in sync again. The
-clients read everything through every node, and a survey records what each node holds. `checkers` judges the history.
+clients read everything through every node, and an inventory records each node's data. `checkers` judges the history.
 
 Half of the runs take place in a full cache (`full_cache`). The clients' keys are in use, so eviction is no excuse for
 losing one of them.
@@ -19,8 +19,8 @@ An acknowledged write survives the loss of one replica until the other replicas 
 while all nodes are in sync. Pauses and cuts come at any time. A node that is evicted meanwhile loses its data, and the
 checkers count that.
 
-A replica that missed a write gets it from the hints of its coordinator, or because owners compare their slots
-(docs/guarantees.md, 2). So one survey follows a round of comparisons, and another one follows the last reads.
+A replica that missed a write gets it from the hints of its coordinator, or by anti-entropy
+(docs/guarantees.md, 2). So one inventory follows a round of comparisons, and another one follows the last reads.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ CALM_S = 5.0
 CATCH_UP_WITHIN_S = 60.0
 """Longest time from the last fault until every node is in sync."""
 REPAIR_S = ROUND_S + 15.0
-"""Time from then until the first survey. It is enough for hints and a round of comparisons."""
+"""Time from then until the first inventory. It is enough for hints and a round of comparisons."""
 PROCESSES = 8
 THINK_S = 0.08
 """Average time between two requests of a process."""

@@ -52,7 +52,7 @@ class RandomRun(FaultyCluster):
         self.answered = 0
         self._owners: dict[RingVersion, tuple[NodeId, ...]] = {}
         self._versions: dict[str, RingVersion] = {}
-        """The ring that each life showed last, by the address of the life."""
+        """The ring that each process showed last, by its address."""
         self._count = 0
 
     def run(self) -> None:

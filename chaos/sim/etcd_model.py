@@ -57,7 +57,7 @@ class EtcdModel:
     """Last compacted revision. No watch can start at it or below."""
 
     def execute(self, name: str, effect: EtcdEffect, sent_s: float, now_s: float, deliver: Deliver) -> EtcdEvent | None:
-        """Carry out one call of the client `name`, and return the answer."""
+        """Handle one call of the client `name`, and return the answer."""
         if self.is_read_only and isinstance(effect, GrantLease | TransactKey):
             return EtcdCallFailed(effect, "etcdserver: mvcc: database space exceeded", definite=True)
         match effect:

@@ -57,7 +57,7 @@ class FaultyCluster:
             self.simulation.leave(node_id)
 
     def _restart_in_order(self) -> None:
-        """Stop a node gracefully, and start it again after that. Its new life has another address."""
+        """Stop a node gracefully, and start it again after that. Its new generation has another address."""
         node_id = self._pick()
         if node_id is None:
             return

@@ -2,7 +2,7 @@
 
     lifeguard   loss and starved nodes for two minutes, and one silent death: false deaths with and without Lifeguard;
                 plain SWIM has no kept connections, so the comparison also has Lifeguard over UDP alone
-    crash       a process ends: time until the first and until all others know
+    crash       a process exits: time until the first and until all others know
     container   the same in a container, whose port refuses connections only for a moment
     silent      a machine loses power: the only sign is silence
     pause       a process is paused for some seconds

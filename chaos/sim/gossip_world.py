@@ -5,7 +5,7 @@ The machines are those of the product, and the real codec seals and opens their 
 all machines.
 
 A run records which member declared which other one dead, and whether that process was alive. A *false death* is a live
-process that was declared dead. It counts once for each member, life and incarnation. A paused process is alive.
+process that was declared dead. It counts once for each member, generation and incarnation. A paused process is alive.
 """
 
 from __future__ import annotations
@@ -84,9 +84,9 @@ class Death(NamedTuple):
     member: NodeId
     epoch: int
     incarnation: int
-    """Incarnation that the accusation was about."""
+    """Incarnation that the suspect message was about."""
     condition: Literal["gone", "running", "paused", "unreachable"]
-    """True state of that life at that time. It is alive in all states except `gone`."""
+    """True state of that generation at that time. It is alive in all states except `gone`."""
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ class _Link:
     failures: int = 0
     reason: str = ""
     ended_epoch: int = 0
-    """Life at the other end, if the connection ended without a goodbye. 0: it has not since it was up."""
+    """Generation at the other end, if the connection ended without a goodbye. 0: it has not since it was up."""
     serial: int = 0
     """Number of the current attempt to reconnect. It makes earlier attempts stale."""
 
@@ -143,7 +143,7 @@ PLAIN_SWIM = Variant(_PlainHealth, _PlainMember, _PlainPings, _PlainRelays, _Pla
 
 
 class GossipNode(SocketProcess):
-    """The shell of one machine, which is one life of one node."""
+    """The shell of one machine, which is one generation of one node."""
 
     def __init__(self, world: GossipWorld, host: Host, settings: Settings, member: Member) -> None:
         super().__init__()
@@ -187,7 +187,7 @@ class GossipNode(SocketProcess):
         self.carry_out(self.swim.handle(event, self.now()))
 
     def carry_out(self, effects: list[Effect]) -> None:
-        """Carry out the effects of the machine, and set its timer."""
+        """Execute the effects of the machine, and set its timer."""
         actions = self._actions
         for effect in effects:
             actions[type(effect)](effect)
@@ -457,7 +457,7 @@ class GossipWorld:
         self.rng = random.Random(f"{seed}/world")
         """Random source for scenarios."""
         self.nodes: dict[NodeId, GossipNode] = {}
-        """The current or last life of each node."""
+        """The current or last generation of each node."""
         self.names: dict[str, tuple[Address, ...]] = {}
         """Addresses of the seeds that are names."""
         self.checking = False
@@ -485,11 +485,11 @@ class GossipWorld:
     # --- nodes ----------------------------------------------------------------------------------------
 
     def at(self, name: Name) -> GossipNode | None:
-        """Return the life that runs on a host."""
+        """Return the generation that runs on a host."""
         return self._by_name.get(name)
 
     def running(self) -> list[GossipNode]:
-        """Return each life whose process runs, including paused ones."""
+        """Return each running process, including paused ones."""
         return [node for node in self.nodes.values() if node.host.process is node]
 
     def _make(self, node_id: NodeId, join: tuple[str, ...]) -> GossipNode:
@@ -540,7 +540,7 @@ class GossipWorld:
     def condition(self, observer: GossipNode, node_id: NodeId, epoch: int) -> Literal[
         "gone", "running", "paused", "unreachable"
     ]:  # fmt: skip
-        """Return the true state of a life, as an outside observer sees it."""
+        """Return the true state of a generation, as an outside observer sees it."""
         node = self.nodes.get(node_id)
         if node is None or node.host.process is not node or node.stopped or node.swim.member.epoch != epoch:
             return "gone"
@@ -577,12 +577,12 @@ class GossipWorld:
         assert len(node.host.inbox) <= 10_000
 
     def _forget_life(self, node_id: NodeId) -> None:
-        """Forget the highest incarnations that a node has seen, because its new life starts without them."""
+        """Forget the highest incarnations that a node has seen, because its new generation starts without them."""
         for key in [key for key in self._highest if key[0] == node_id]:
             del self._highest[key]
 
     def disagreements(self) -> list[str]:
-        """Return a sentence for each running node whose live members are not exactly the running lives."""
+        """Return a sentence for each running node whose live members are not exactly the running generations."""
         running = self.running()
         expected = {node.id: node.swim.member.epoch for node in running}
         sentences = []
@@ -598,7 +598,7 @@ class GossipWorld:
         return sentences
 
     def detection(self, member: Member, since_s: float, observers: Iterable[GossipNode]) -> Detection:
-        """Return how long after its end these observers declared a life dead."""
+        """Return how long after its end these observers declared a generation dead."""
         times_s: dict[NodeId, float] = {}
         for death in self.deaths:
             if (death.member, death.epoch) == (member.id, member.epoch) and death.at_s >= since_s:

@@ -5,7 +5,7 @@ build. A node has a small share of a core, and its next events wait until that w
 ring tables, so the work of building one is not included.
 
 A run fails if a living node is declared dead or loses its lease, if the ring does not settle, or if a quorum write
-fails while etcd is away.
+fails while etcd is unavailable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keys that rest during a restart, or change once, and the checks of what becomes of them.
+"""Durability checks for restarts, on keys that stay unchanged or change once.
 
 - `none-revived`: no read returns a value that an acknowledged write or deletion has replaced, whatever was lost.
   The exception is that of the guarantees: an owner has missed the write, and the others forget it before the repair.

@@ -1,4 +1,4 @@
-"""The simulated network: virtual time, the way of a packet between two hosts, and the faults of hosts and ways.
+"""A discrete-event simulation of the network: virtual time, packet delivery, and the faults of hosts and links.
 
 The network decides when a packet arrives, if ever, and when a process can act on it. It does not interpret the data.
 Whole nodes run on it in `simulator`. Gossip alone runs on it in `gossip_world`, behind the kernels of `sockets`.
@@ -125,7 +125,7 @@ class Path:
 
 @dataclass(kw_only=True, eq=False)
 class Process:
-    """One life of a program on a host."""
+    """One run of a program on a host."""
 
     timer_s: float = math.inf
     """Virtual second at which its single timer fires."""

@@ -1,4 +1,4 @@
-"""An operator who changes a healthy cluster, one step after the other: a join, restarts in good order, and drains."""
+"""An operator who changes a healthy cluster, one step after the other: a join, graceful restarts, and drains."""
 
 from __future__ import annotations
 

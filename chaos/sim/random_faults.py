@@ -1,4 +1,7 @@
-"""Random faults that end by themselves, and that a history records. Each run draws its own kinds of them."""
+"""The simulator's nemesis: it injects random, temporary faults, and records them in the history.
+
+Each run draws its own kinds of faults (swarm testing).
+"""
 
 from __future__ import annotations
 

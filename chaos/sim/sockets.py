@@ -5,7 +5,7 @@ whole nodes. Any subclass of `SocketProcess` can use these sockets.
 
 Each fault looks from outside like the real one (docs/membership.md, "Exit evidence"):
 
-- When a process ends, all its peers read the end of their connections. After that, its port refuses new ones
+- When a process exits, all its peers read the end of their connections. After that, its port refuses new ones
   (`process`), or refuses them for 50 to 200 ms and is then silent (`container`). A machine without power is `silent` at
   once.
 - A paused or starved process closes nothing. Its kernel still accepts connections, and keeps data up to the size of the

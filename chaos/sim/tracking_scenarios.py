@@ -7,7 +7,7 @@
     8                 there is room                               the tables of copies are full
     16                full tables get no loan                     they do, and it is recalled again and again
 
-Each run also has episodes of `_hidden_writes`. `zephyr.chaos.checks.near_caches` judges it.
+Each run also has episodes of `hidden_writes`. `zephyr.chaos.checks.near_caches` judges it.
 """
 
 from __future__ import annotations

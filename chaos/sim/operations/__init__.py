@@ -1,4 +1,4 @@
-"""The enumeration of an operator's actions. `zephyr.chaos.operate` is its command.
+"""Bounded exhaustive testing of sequences of an operator's actions. `zephyr.chaos.operate` is its command.
 
 steps     the actions and the moments, and how a sequence is written
 world     a simulated cluster whose phases can be held

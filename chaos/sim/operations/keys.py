@@ -226,7 +226,7 @@ class Keys:
                     key.holders.discard(node_id)
 
     def note_exit(self, node_id: NodeId) -> None:
-        """Take note of a node that has stopped in good order."""
+        """Take note of a node that has stopped gracefully."""
         for key in self._keys.values():
             key.has_restarted |= node_id in key.holders
             key.has_restarted_since |= key.has_late_loss and node_id in key.holders

@@ -1,4 +1,4 @@
-"""Finds every sequence up to a depth, and samples longer ones.
+"""A breadth-first search for every sequence of actions up to a depth, and random sampling of longer ones.
 
 The search goes level by level. Each sequence that passes leads to *situations*: one for each phase that its last action
 begins, and one when the cluster has settled. Only the first sequence that reaches a situation is continued, with each
