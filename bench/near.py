@@ -61,7 +61,7 @@ class Application:
         self._process = process
 
     def ask(self, **order: object) -> Any:
-        """Return the answer to an order. Raises NotMeasurableError."""
+        """Return the reply to a command. Raises NotMeasurableError."""
         assert self._process.stdout is not None
         print(json.dumps(order), file=self._process.stdin, flush=True)
         if not (line := self._process.stdout.readline()):

@@ -1,4 +1,4 @@
-"""Batches: their operations, the order in which these are carried out, and the rows of the answer."""
+"""Batches: their operations, the order in which these are executed, and the rows of the response."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def take(operations: JsonBatch, outcomes: Sequence[Outcome]) -> None:
 
 
 class Store:
-    """Carries operations out, in the order in which they come."""
+    """Executes operations in the order in which they come."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}

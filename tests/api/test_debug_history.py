@@ -48,7 +48,7 @@ def test_steps_of_all_nodes_end_at_the_same_moments(second, next_second):
     assert second + seconds_to_next_step(at(second)) == pytest.approx(next_second)
 
 
-def test_compaction_replaces_the_steps_by_equal_ones():
+def test_defragmentation_replaces_the_steps_by_equal_ones():
     history, store = LoadHistory(RequestCounts()), Mock(evictions=3, bytes_used=7)
     for second in range(3):
         history.sample(store, Instant(second, 1000 * second))

@@ -92,7 +92,7 @@ def test_a_follower_goes_on_after_the_last_event_that_it_has_seen():
 
 
 @pytest.mark.parametrize("shift", [-1, -(10**6), 10**6])
-def test_a_number_of_another_life_brings_all_that_is_kept(shift):
+def test_a_number_of_another_generation_brings_all_that_is_kept(shift):
     node = a_lonely_node()
     last_id = (node.timeline.first if shift < 0 else node.timeline.end) + shift
     events = parsed(EventStreamCursor(node, last_id).take())
@@ -160,7 +160,7 @@ async def test_last_event_id_resumes_the_stream_and_an_invalid_one_restarts_it()
 
 
 @on_both_loops
-async def test_a_silent_stream_gives_signs_of_life():
+async def test_a_silent_stream_sends_heartbeats():
     async with serving(replace(QUICK, stream_idle_s=0.02), real_node=a_lonely_node()) as served:
         client = await served.connect()
         await follow(client)
@@ -405,7 +405,7 @@ async def test_a_node_that_cannot_propose_an_eviction_says_why():
 
 
 @on_both_loops
-async def test_an_order_to_drain_is_proposed_once_and_can_be_ended():
+async def test_a_drain_command_is_proposed_once_and_can_be_ended():
     node = a_node_in_a_ring()
     [own] = node.view.members
     node._rings.view = changed(node.view, members=(own, changed(own, member=changed(a_member(), id="n2"))))

@@ -3,7 +3,7 @@
 A fault is a lost request, a lost reply, or the end of a lease. A filler computes by reading `Play.row`, as early as it
 can: the moment that it gets the right to. The invalidation changes the row, and then the key.
 
-The fillers are alike, or one of them is of 0.5.0, wins a permit as soon as it sees a marker, or raises.
+The fillers are alike, or one of them is of 0.5.0, wins a permit as soon as it sees a fill lease, or raises.
 """
 
 import contextlib
@@ -111,7 +111,7 @@ class Play:
             moves += [(None, "ended lease")] * (
                 ARRIVE not in self.steps.values() or bool(self.asleep) or "a" in writers
             )
-        return moves or [(None, "ended lease")]  # Only a marker whose owner has given up is left.
+        return moves or [(None, "ended lease")]  # Only a fill lease whose owner has given up is left.
 
     def is_writing(self, name):
         return name == "change" if self.steps[name] == ARRIVE else self.steps[name].request.is_write
@@ -218,7 +218,7 @@ async def test_no_order_is_stale_with_permits_a_failing_source_or_an_old_worker(
 
 @pytest.fixture
 def permits(monkeypatch):
-    """Let the first marker that a caller sees offer it a permit. Return the outcomes."""
+    """Let the first fill lease that a caller sees offer it a permit. Return the outcomes."""
     outcomes, wins_permit = [], Fill._wins_permit
 
     def recorded(*arguments):

@@ -1,4 +1,4 @@
-"""`/cluster/health`: whether the whole cluster is well, and each problem in a sentence."""
+"""`/cluster/health`: whether the whole cluster is healthy, and each problem in a sentence."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def said(
     verdict: str = "gossip-first",
     **info: Any,
 ) -> dict[str, Any]:
-    """Return the entry of a node in `/debug/cluster`. Without changes, the node is well."""
+    """Return the entry of a node in `/debug/cluster`. Without changes, the node is healthy."""
     if silence:
         return {"id": name, "answered": False, "reason": silence, "views": None, "info": None}
     members = [{"id": member, "verdict": verdict, "reason": reason} for member, reason in doubts]
@@ -120,7 +120,7 @@ def test_advertise_is_named_for_a_running_member_that_most_cannot_reach(gossip, 
     assert [problem for problem in problems if "--advertise" in problem] == [sentence] * is_named
 
 
-def test_a_cluster_in_one_ring_with_all_copies_is_well():
+def test_a_cluster_in_one_ring_with_all_copies_is_healthy():
     document = page()
     assert (document["healthy"], document["problems"], document["copies_missing"]) == (True, [], 0)
     assert document["ring"] == {"epoch": "7", "digest": "aa11", "owners": 3}

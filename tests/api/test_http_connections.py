@@ -586,7 +586,7 @@ def test_random_misbehaviour_leaves_nothing_behind(seed, loop_factory, caplog):
     assert [record for record in caplog.records if record.name.startswith("aiohttp")] == []
 
 
-# --- life -----------------------------------------------------------------------------------------------
+# --- lifecycle ------------------------------------------------------------------------------------------
 
 
 @on_both_loops

@@ -99,7 +99,7 @@ def test_a_request_that_can_never_fit_is_told_so_at_once():
 
 
 @pytest.mark.parametrize("account", ["bodies", "responses"])
-def test_large_requests_keep_their_order_and_modest_ones_pass(account):
+def test_large_requests_keep_their_order_and_small_ones_pass(account):
     world = World()
     requests = [Request(world, (account, size)).step() for size in (58, 40, 3, 0.5)]
     assert [request.state for request in requests] == ["running", "waiting", "waiting", "running"]
@@ -192,7 +192,7 @@ def test_bodies_of_a_known_size_borrow_more_than_those_that_may_grow():
     assert (count(is_last=False), count(is_last=True)) == (7, 43)
 
 
-def test_requests_that_wait_half_served_leave_memory_for_a_modest_one():
+def test_requests_that_wait_half_served_leave_memory_for_a_small_one():
     world = World()
     run(world, [Request(world, *[("responses", 0.1)] * 120, *[SLOW] * 1000) for _ in range(30)], 400)
     assert world.ledger.responses.waiting > 20

@@ -1,4 +1,4 @@
-"""What the `/debug` page says of load, copies and the troubles of applications, in a real browser without a node."""
+"""What the `/debug` page says of load, copies and the errors of applications, in a real browser without a node."""
 
 from __future__ import annotations
 
@@ -236,7 +236,7 @@ async def test_a_cluster_is_not_called_well_while_health_names_a_problem(new_pag
 @pytest.mark.parametrize(
     ("others", "word"), [((), "Well"), ((dead("n2", in_ring=False, verdict="agree"),), "Degraded")]
 )
-async def test_a_ring_with_too_few_owners_is_not_well_if_a_member_has_died(new_page, others, word):
+async def test_a_ring_with_too_few_owners_is_unhealthy_if_a_member_has_died(new_page, others, word):
     members = member("n1"), *others
     backend = Backend(with_infos({}, members=members, slots_by_copies=[0, 16384, 0, 0]))
     page, _ = await open_page(new_page, backend)

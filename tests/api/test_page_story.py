@@ -71,7 +71,7 @@ async def test_the_story_claims_only_what_the_nodes_know(new_page):
 @pytest.mark.parametrize(
     ("share", "level", "text"), [(0.1, "alarm", "Data was lost"), (0, "watch", "Data may be lost")]
 )
-async def test_not_all_is_well_while_a_report_of_lost_data_stands(new_page, share, level, text):
+async def test_the_cluster_is_unhealthy_while_a_report_of_lost_data_stands(new_page, share, level, text):
     page, _ = await open_page(new_page, Backend(after_a_kill(report(80_000, share))))
     await expect(page.locator("#health")).to_contain_text("are gone")
     await expect(page.locator(f".answers .{level} dd")).to_have_text(text)

@@ -28,7 +28,7 @@ def events(kind, detail, *minutes, member="n3"):
         (step(evictions=500, hits=4, misses=5), "evicts all of its entries within"),
     ],
 )
-def test_a_trouble_of_the_load_is_named_for_a_minute(troubled, words):
+def test_a_problem_with_the_load_is_named_for_a_minute(troubled, words):
     [sentence] = of_load([troubled, *[step()] * (MINUTE_STEPS - 1)], 1000)
     assert words in sentence
     assert list(of_load([troubled, *[step()] * MINUTE_STEPS], 1000)) == []

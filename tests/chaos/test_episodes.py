@@ -61,7 +61,7 @@ def test_a_silent_node_is_out_when_its_lease_is_over_at_the_latest(name):
 
 
 @pytest.mark.thorough
-def test_an_etcd_that_is_away_changes_no_ring():
+def test_an_etcd_that_is_unavailable_changes_no_ring():
     report = play(SCENARIOS["kill-etcd"])
     assert report.has_converged
     for item in report.repetitions:
@@ -120,7 +120,7 @@ def test_a_condition_that_misses_the_limit_is_named_and_ends_the_run():
 
 
 @pytest.mark.thorough
-def test_a_cluster_that_is_not_mended_is_not_whole():
+def test_a_cluster_that_is_not_repaired_is_not_whole():
     async def forget(episode: Episode) -> None:
         await episode.inject(episode.driver.kill(episode.victim))
         await episode.until_gone()

@@ -278,7 +278,7 @@ async def test_an_operation_records_the_ring_that_its_node_had_when_it_was_asked
     assert {item.ring for item in load.history.operations} == {"d1"}
 
 
-async def test_each_death_of_the_run_is_written_down_once_and_those_of_a_nodes_next_life_too(start):
+async def test_each_death_of_the_run_is_written_down_once_and_those_of_a_nodes_next_generation_too(start):
     load, node = await start()
     at_ms = load.history.run.unix_ms_at_zero
     dead = [(4, "member-dead", "n3", at_ms - 9000), (5, "member-dead", "n2", at_ms + 1000)]

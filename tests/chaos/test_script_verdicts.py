@@ -61,7 +61,7 @@ def test_only_what_the_guarantees_allow_passes(facts, during, after, code, text)
     assert done.stdout.splitlines()[-1].startswith("FAIL") == (code != 0)
 
 
-def test_a_ring_that_changes_while_only_etcd_is_away_fails():
+def test_a_ring_that_changes_while_only_etcd_is_unavailable_fails():
     done = bash("""
         url[a]=a; fetch() { echo '{"events": [{"at_unix_ms": 5, "kind": "ring-changed", "member": ""}]}'; }
         read_timelines; give_verdict fault

@@ -50,7 +50,7 @@ CURVE_AND_EXIT = [
 ]
 
 
-def test_views_show_both_witnesses_below_a_line_on_the_ring(node, capfdbinary):
+def test_views_show_both_gossip_and_etcd_below_a_line_on_the_ring(node, capfdbinary):
     node.will_answer(200, WITNESSED)
     code, out, err = run(capfdbinary, "views")
     assert (code, err) == (
@@ -104,7 +104,7 @@ def test_keys_are_removed_by_prefix_only_when_one_is_named(node, capfdbinary):
     assert asked[1] == ("DELETE", "/kv/?prefix=&timeout=60.000")
 
 
-def test_a_member_is_drained_and_the_order_can_be_undone(node, capfdbinary):
+def test_a_member_is_drained_and_the_command_can_be_undone(node, capfdbinary):
     node.will_answer(202, {"member": "n2", "drained": True, "proposed": True})
     node.will_answer(202, {"member": "n2", "drained": True, "proposed": False})
     node.will_answer(202, {"member": "n2", "drained": False, "proposed": True})

@@ -28,7 +28,7 @@ async def found(check: str, *, is_running: bool = False, **values) -> list[Findi
     return [item for item in await examine(settings(**values), lambda: is_running) if item.check == check]
 
 
-async def test_free_ports_are_well():
+async def test_free_ports_pass_the_check():
     assert [item.result for item in await found("ports")] == ["ok"] * 3
 
 
@@ -93,7 +93,7 @@ async def test_seeds_are_looked_up_and_tried():
         assert [item.result for item in await found("seeds", join=seeds)] == ["ok", "warning", "failed"]
 
 
-async def test_memory_that_the_advice_names_is_well():
+async def test_memory_that_the_advice_names_passes_the_check():
     [item] = await found("memory", memory=1 << 40)
     assert item.result == "failed"
     advised = re.search(r"\d+MiB", item.advice)[0]

@@ -109,7 +109,7 @@ def test_unknown_types_and_appended_fields_are_skipped_and_unknown_extensions_ar
     assert envelope(2).open(envelope(2).seal(messages[:1], 7)).messages == ()
 
 
-def test_the_longest_member_fits_into_a_packet_beside_an_ack_or_a_ping_and_an_accusation():
+def test_the_longest_member_fits_into_a_packet_beside_an_ack_or_a_ping_and_a_suspect_message():
     name = "n" * 64
     extensions = {f"{number:02}": "x" * (EXTENSION_BYTES_MAX // EXTENSIONS_MAX - 2) for number in range(EXTENSIONS_MAX)}
     member = Member(name, *["h" * 135 + ":1"] * 3, COUNT_MAX).extended(**extensions)

@@ -142,7 +142,7 @@ def test_an_address_or_a_name_is_advertised(text):
     assert parse_setting("advertise", text) == text
 
 
-def test_an_ipv6_host_may_stand_in_brackets():
+def test_an_ipv6_host_may_be_in_brackets():
     assert parse_setting("host", "[::]") == "::"
     assert parse_setting("advertise", "[fd00::1]") == "fd00::1"
 

@@ -230,7 +230,7 @@ async def test_the_other_scripts_pass_and_leave_no_key(start_with):
         assert keys_of(first) == []
 
 
-async def test_ctrl_c_in_the_middle_mends_what_was_done(start_cluster, docker):
+async def test_ctrl_c_in_the_middle_undoes_what_was_done(start_cluster, docker):
     cluster = await start_cluster(NODES)
     before = await cluster.nodes()
     async with started(*RUN, "disconnect-one", "--driver", "docker", project=cluster.project) as process:

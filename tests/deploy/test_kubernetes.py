@@ -67,6 +67,6 @@ def test_the_nodes_find_each_other_by_a_headless_service_that_lists_all_of_them(
     assert the("StatefulSet")["spec"]["serviceName"] == name
 
 
-def test_the_probes_ask_for_life_and_for_readiness():
+def test_the_probes_ask_for_liveness_and_for_readiness():
     assert NODE["livenessProbe"]["httpGet"]["path"] == "/healthz"
     assert NODE["readinessProbe"]["httpGet"]["path"] == "/readyz"

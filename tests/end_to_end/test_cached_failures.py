@@ -96,7 +96,7 @@ class Crowd:
         return self.computing[-1]
 
     async def settle(self):
-        """Wait until each caller has ended, computes, or waits for the present marker."""
+        """Wait until each caller has ended, computes, or waits for the present fill lease."""
 
         async def is_settled():
             marker = (await self._client.request("GET", "/kv/k")).body
@@ -123,7 +123,7 @@ async def test_few_compute_after_invalidations_and_the_last_one_serves_all(inval
         cache.delete("k")
     await crowd.settle()
     assert len(crowd.computing) == computing
-    crowd.computing[-1].set_result("new")  # After five, it has a permit and not the marker.
+    crowd.computing[-1].set_result("new")  # After five, it has a permit and not the fill lease.
     await until(lambda: sum(call.done() for call in crowd.calls) == CALLERS - computing + 1)
     for item in crowd.computing[:-1]:
         item.set_result("old")
@@ -148,7 +148,7 @@ async def test_a_function_that_always_raises_fails_all_its_callers_in_nine_round
 
 
 @pytest.mark.parametrize("counts", [True, False])
-def test_a_caller_whose_markers_always_fail_ends_all_the_same(counts, cache, monkeypatch):
+def test_a_caller_whose_fill_leases_always_fail_ends_all_the_same(counts, cache, monkeypatch):
     def refuse(error):
         yield from ()
         raise error

@@ -177,7 +177,7 @@ def is_refused(call, *arguments, **options):
     ],
     ids=["get", "get_entry", "get_many", "lookup", "add", "incr", "expire", "replace", "delete"],
 )
-def test_no_method_takes_a_marker_for_a_value(is_missing, cache):
+def test_no_method_takes_a_fill_lease_for_a_value(is_missing, cache):
     assert cache.get_or_set("k", lambda: str(is_missing(cache))) == b"True"
 
 
@@ -221,7 +221,7 @@ def test_a_filler_that_is_slower_than_its_lease_still_stores(cache):
     assert cache.get_or_set("k", outlast, lease=0.01) == cache.get("k") == b"v"
 
 
-async def test_a_caller_that_is_cancelled_at_any_point_leaves_no_marker(cache, lone_node):
+async def test_a_caller_that_is_cancelled_at_any_point_leaves_no_fill_lease(cache, lone_node):
     """Each round cancels some turns of the event loop later, until the call is over by then."""
     for turns in range(10_000):
         async with AsyncClient(lone_node.http, timeout=WAIT_MAX_S) as client:
@@ -311,7 +311,7 @@ def test_a_key_that_hangs_costs_one_wait_and_leaves_the_others_cached(cache, mon
     block_until(lambda: cache.get_or_set("bad", lambda: "made") == b"cached", "that key is cached again")
 
 
-def test_a_failed_look_for_a_marker_does_not_hide_the_outcome_of_a_write(cache, monkeypatch):
+def test_a_failed_look_for_a_fill_lease_does_not_hide_the_outcome_of_a_write(cache, monkeypatch):
     cache.set("k", "v")
     Silence(cache, lambda request: request.method == "HEAD", monkeypatch)
     assert (cache.expire("k", 100), cache.add("k", "other")) == (True, None)
@@ -358,7 +358,7 @@ async def test_the_example_leaves_no_stale_value_after_a_slow_fill(cache, lone_n
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="CURL IS MISSING")
-def test_the_manuals_fill_with_curl_stores_nothing_without_the_marker(cache, lone_node):
+def test_the_manuals_fill_with_curl_stores_nothing_without_the_fill_lease(cache, lone_node):
     [script] = re.findall(r"```sh\n(token=.*?)```", (ROOT / "docs/web-application.md").read_text(), re.DOTALL)
     command = ["/bin/sh", "-c", script.replace("127.0.0.1:8080", lone_node.http)]
     cache.set("report:42", "another caller's")

@@ -128,7 +128,7 @@ async def test_a_killed_node_is_unroutable_at_once_and_out_of_every_ring_soon(st
         assert max(out_s) <= EVICT_AFTER_S + 3
 
 
-# --- etcd is away -------------------------------------------------------------------------------------
+# --- etcd is unavailable ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("nodes", "outage_s"), [short(3, 6), chaos(NODES, 60)])

@@ -21,7 +21,7 @@ from zephyr.chaos.values import incompressible
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(300)]
 
 NAMED_MAX_S = 10.0
-"""From the start of a trouble until the page names its cause: the promise."""
+"""From the start of a problem until the page names its cause: the promise."""
 HUGE_KEY = "report:2026"
 HUGE_VALUE = incompressible(900 * 1024)
 THUMBNAIL = incompressible(40 * 1024)

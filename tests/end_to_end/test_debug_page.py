@@ -171,7 +171,7 @@ async def walk(page: Any) -> None:
     await expect(pause).to_have_attribute("aria-pressed", "false")
 
 
-async def test_the_ring_stands_while_etcd_is_away_and_when_it_comes_back_empty(start_cluster, new_page):
+async def test_the_ring_stands_while_etcd_is_unavailable_and_when_it_comes_back_empty(start_cluster, new_page):
     cluster = await start_cluster(5)
     page, seen = await show(new_page, cluster.nodes[0])
     await cluster.etcd.kill()

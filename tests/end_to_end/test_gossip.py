@@ -61,7 +61,7 @@ def deaths(cluster) -> list[tuple[str, str]]:
 
 
 @pytest.mark.slow
-async def test_all_know_of_a_killed_process_at_once_and_of_its_next_life(start_cluster, figure):
+async def test_all_know_of_a_killed_process_at_once_and_of_its_next_generation(start_cluster, figure):
     cluster = await start_cluster(5, "--log-format", "json", etcd=False)
     victim = cluster.nodes[2]
     for node in cluster.nodes:

@@ -147,7 +147,7 @@ def test_a_second_listing_notes_only_the_changes():
     assert told == [("registration", "n4", "serving, epoch 700"), ("registration-gone", "n3", "its lease ended")]
 
 
-def test_a_lost_lease_leads_to_a_new_lease_and_the_same_life_registers_again():
+def test_a_lost_lease_leads_to_a_new_lease_and_the_same_generation_registers_again():
     machine = Fixture().registered()
     machine.poll(at(3.6))
     effects = machine.on_kept_alive(LeaseKeptAlive(77, 0, 3.6), at(3.7))
@@ -255,7 +255,7 @@ def elsewhere(epoch: int) -> KeyValue:
     return pair(KEYS.member("n1"), encode_registration(member, SHAPE), 8)
 
 
-def test_a_registration_of_an_earlier_life_at_the_same_address_is_replaced_at_once():
+def test_a_registration_of_an_earlier_generation_at_the_same_address_is_replaced_at_once():
     machine = Fixture().machine
     machine.start(at(0))
     machine.on_snapshot(EtcdSnapshotRead(10, (ring_pair(), registration("n1", epoch=900, revision=8))), at(0.1))
@@ -320,7 +320,7 @@ def test_a_node_that_changes_overwrites_its_own_registration():
     assert machine.registrations["n1"].member == leaving
 
 
-def test_an_earlier_epoch_of_this_process_is_no_other_life():
+def test_an_earlier_epoch_of_this_process_is_no_other_generation():
     machine = Fixture().registered()
     [put] = calls(machine.announce(changed(MEMBER, epoch=2000), at(1)))
     assert isinstance(put, TransactKey), "no process is probed"

@@ -22,7 +22,7 @@ MIN_S = PACE.suspicion_multiplier * PACE.probe_interval_s
 ELSEWHERE = "victim:9"
 """A forged address: the packet that names it came from elsewhere."""
 OTHER_PLACE = "elsewhere:2"
-"""The address of another life of an id."""
+"""The address of another generation of an id."""
 
 
 def at(second: float) -> Instant:
@@ -105,7 +105,7 @@ def notes(effects: list[object]) -> list[str]:
 
 
 def elsewhere(node_id: str, epoch: int) -> Member:
-    """Return another life of an id, at another address."""
+    """Return another generation of an id, at another address."""
     return replace(member(node_id, epoch), gossip=OTHER_PLACE)
 
 

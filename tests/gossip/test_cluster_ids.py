@@ -73,7 +73,7 @@ def test_the_timeline_names_each_foreign_cluster_once_and_only_a_few():
     assert len(notes(one.effects)) == NEIGHBORS_MAX
 
 
-def test_a_node_that_cannot_read_the_clusters_version_is_ignored_with_its_accusations():
+def test_a_node_that_cannot_read_the_clusters_version_is_ignored_with_its_suspect_messages():
     one = One("a")
     one.swim.set_identity(cluster(A), at(0))
     assert not one.hear("old", Dead("a", EPOCH, 0, "old"), Alive(OLD, 0))
@@ -101,7 +101,7 @@ def test_extensions_survive_relays_that_still_send_version_1():
     assert not one.swim.status("a").member.extensions, "the next life may run another release"
 
 
-def test_a_hello_supplies_the_extensions_even_before_gossip_knows_that_life():
+def test_a_hello_supplies_the_extensions_even_before_gossip_knows_that_generation():
     one, whole = One("a", "b"), member("a", EPOCH + 1).extended(release="9")
     one.event(PeerConnected(whole))
     one.hear("b", Alive(member("a", EPOCH + 1), 0))

@@ -1,4 +1,4 @@
-"""Death certificates: the evidence with which one member called another dead, and where other certificates are."""
+"""Death certificates: the evidence with which one member called another dead, and where other nodes keep theirs."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_an_accuser_keeps_the_failed_probe_and_its_own_state():
     assert certificate.own_pause_s == 0.0
 
 
-def test_a_certificate_names_the_helpers_and_those_who_nacked():
+def test_a_death_certificate_names_the_helpers_and_those_who_nacked():
     one = One("a", "b", "c", "d")
     target = None
     while target is None:
@@ -139,7 +139,7 @@ def test_each_confirmation_that_shortens_the_time_out_is_a_step_of_its_curve():
     assert certificate.timeout_s == third
 
 
-def test_exit_evidence_stands_in_the_certificate_with_its_observers_and_time_out():
+def test_exit_evidence_is_stored_in_the_death_certificate_with_its_observers_and_time_out():
     one = One("a", "b", "c")
     one.event(PeerDisconnected("a", "reset"))
     one.event(PeerRefused("a", EPOCH))
@@ -153,7 +153,7 @@ def test_exit_evidence_stands_in_the_certificate_with_its_observers_and_time_out
     assert certificate.probes == (), "no member had to be probed"
 
 
-def test_a_member_that_refutes_leaves_no_certificate():
+def test_a_member_that_refutes_leaves_no_death_certificate():
     one = One("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     assert one.swim.certificates.open == ("a",)
@@ -175,7 +175,7 @@ def test_evidence_of_a_refuted_suspicion_is_not_used_for_the_next_one():
     assert all(probe.at_unix_ms >= at(since_s - 10).unix_ms for probe in certificate.probes)
 
 
-def test_a_node_that_hears_of_a_death_knows_where_its_certificate_is():
+def test_a_node_that_hears_of_a_death_knows_where_its_death_certificate_is():
     one = One("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"), Dead("a", EPOCH, 0, "b"))
     assert one.swim.certificates.of("a") == ReportedDeath(member("a"), "b", "b:1", UNIX_MS)
@@ -188,7 +188,7 @@ def test_an_accuser_that_is_not_known_has_no_address():
     assert one.swim.certificates.of("a") == ReportedDeath(member("a"), "somebody", "", UNIX_MS)
 
 
-def test_an_echo_of_a_verdict_from_an_earlier_life_of_this_node_is_no_certificate():
+def test_an_echo_of_a_death_from_an_earlier_generation_of_this_node_is_no_death_certificate():
     one = One("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     one.hear("b", Dead("a", EPOCH, 0, "me"))
@@ -205,7 +205,7 @@ def test_the_latest_death_of_a_member_replaces_the_one_before():
     assert one.certificate("a").incarnation == 1
 
 
-def test_a_node_that_was_paused_says_so_in_the_certificate():
+def test_a_node_that_was_paused_says_so_in_the_death_certificate():
     one = One("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     pause_s = 50.0
@@ -217,7 +217,7 @@ def test_a_node_that_was_paused_says_so_in_the_certificate():
     assert certificate.declared_unix_ms - certificate.suspected_unix_ms > (certificate.timeout_s + pause_s - 2) * 1000
 
 
-def test_the_newest_certificates_are_kept():
+def test_the_newest_death_certificates_are_kept():
     certificates = DeathCertificates()
     for number in range(CERTIFICATES_MAX + 10):
         certificates.heard(member(f"m{number}"), "b", "b:1", at(number))

@@ -11,7 +11,7 @@ from zephyr.protocol.events import OpenStream, ResolveSeeds, SeedsResolved, Stre
 from zephyr.protocol.gossip import Alive, Dead, Left, Packet, Ping, Sync, SyncEntry
 
 
-def test_the_dead_are_asked_now_and_then_so_that_a_healed_partition_mends():
+def test_the_dead_are_asked_now_and_then_so_that_a_healed_partition_merges():
     one = One("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     effects = one.until(1.5 * DEAD_PING_INTERVAL_S)
@@ -65,7 +65,7 @@ def test_a_seed_that_resolves_is_asked_for_all_it_knows():
     assert one.state("a") == "alive"
 
 
-def test_seeds_are_visited_now_and_then_even_when_all_is_well():
+def test_seeds_are_visited_now_and_then_even_when_the_cluster_is_healthy():
     one = One("a", "b", join=("a:2", "x:2"))
     times_s = resolve_times(one, 300.0, SeedsResolved(("a:2", "x:2"), ()))
     assert 300 / (1.25 * SEED_REVISIT_S) - 1 <= len(times_s) <= 300 / (0.75 * SEED_REVISIT_S) + 1

@@ -1,4 +1,4 @@
-"""Exit evidence: the signs that the process of a member has ended, and the witnesses of it."""
+"""Exit evidence: the signs that the process of a member has exited, and the members that report them."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_seen_by_one_of_several_it_shortens_nothing():
     assert one.swim.table.members["a"].suspicion.exit_deadline_s is None
 
 
-def test_of_two_members_one_witness_is_all_there_is():
+def test_of_two_members_one_reporter_is_all_there_is():
     one = One("a")
     ended(one)
     one.until(0.06 + 0.26)
@@ -87,7 +87,7 @@ def test_any_heartbeat_withdraws_the_exit_evidence(sign):
         ("b", Exit("a", EPOCH, "x")),
     ],
 )
-def test_witnesses_are_members_and_name_the_life_they_saw(sender, message):
+def test_reporters_are_members_and_name_the_generation_they_saw(sender, message):
     one = One("a", "b", "c")
     ended(one)
     one.until(0.06)
@@ -95,7 +95,7 @@ def test_witnesses_are_members_and_name_the_life_they_saw(sender, message):
     assert one.swim.table.members["a"].suspicion.exit_deadline_s is None
 
 
-def test_the_word_of_a_witness_comes_from_a_living_member_in_its_present_life():
+def test_an_exit_report_comes_from_a_living_member_in_its_present_generation():
     for sender, epoch in (("c", EPOCH), ("b", EPOCH - 1)):
         one = One("a", "b", "c")
         one.hear("b", Dead("c", EPOCH, 0, "b"))
@@ -119,7 +119,7 @@ def test_an_old_observation_of_an_exit_does_not_count():
     assert one.swim.table.members["a"].suspicion.exit_deadline_s is not None
 
 
-def test_a_slow_member_might_still_be_a_witness_so_one_alone_shortens_nothing():
+def test_a_slow_member_might_still_be_a_reporter_so_one_alone_shortens_nothing():
     one = One("a", "b")
     one.hear("b", Suspect("b", EPOCH, 0, "a"))
     ended(one)
@@ -128,7 +128,7 @@ def test_a_slow_member_might_still_be_a_witness_so_one_alone_shortens_nothing():
     assert one.swim.table.members["a"].suspicion.exit_deadline_s is None
 
 
-def test_when_all_others_ended_at_once_no_witness_is_waited_for():
+def test_when_all_others_exited_at_once_no_reporter_is_waited_for():
     one = One("a", "b")
     ended(one)
     ended(one, "b")
@@ -139,14 +139,14 @@ def test_when_all_others_ended_at_once_no_witness_is_waited_for():
     assert (one.state("a"), one.state("b")) == ("dead", "dead")
 
 
-def test_evidence_of_an_earlier_life_counts_for_nothing():
+def test_evidence_of_an_earlier_generation_counts_for_nothing():
     one = One("a")
     ended(one, epoch=EPOCH - 1)
     one.until(0.5)
     assert one.state("a") == "alive"
 
 
-def test_a_slow_witness_waits_longer():
+def test_a_slow_reporter_waits_longer():
     one = One("a")
     one.swim._health.score = 3
     ended(one)

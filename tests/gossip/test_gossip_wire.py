@@ -263,7 +263,9 @@ def test_a_packet_that_is_filled_by_the_overhead_is_never_above_its_bound(severa
         sender.keyring = keyring
         packet = sender.seal(chosen, COUNT_MAX)
         assert len(packet) <= PACKET_BYTES_MAX
-        receiver = Envelope(cluster, sender_id, keyring, random.Random(2).randbytes)  # An older life: not its own.
+        receiver = Envelope(
+            cluster, sender_id, keyring, random.Random(2).randbytes
+        )  # An older generation: not its own.
         assert len(receiver.open(packet).messages) == len(chosen)
 
 
@@ -379,7 +381,7 @@ def test_an_authentic_body_that_names_another_cluster_is_foreign():
 
 
 @KEYRINGS
-def test_a_node_refuses_what_this_life_of_itself_sent(keyring):
+def test_a_node_refuses_what_this_generation_of_itself_sent(keyring):
     node = envelope("n1", keyring)
     nack = [encode_message(Nack(1))]
     assert cause_of(node.open, node.seal(nack, EPOCH)) == "own"
@@ -387,7 +389,7 @@ def test_a_node_refuses_what_this_life_of_itself_sent(keyring):
 
 
 @KEYRINGS
-def test_a_node_hears_another_life_of_its_own_id_so_that_a_name_conflict_is_seen(keyring):
+def test_a_node_hears_another_generation_of_its_own_id_so_that_a_name_conflict_is_seen(keyring):
     node, duplicate = envelope("n1", keyring), envelope("n1", keyring)
     nack = [encode_message(Nack(1))]
     node.seal(nack, EPOCH)
@@ -726,7 +728,7 @@ def test_packets_may_come_late_within_the_window_and_not_beyond_it():
         assert cause_of(receiver.open, packet) == "replayed"
 
 
-def test_a_packet_of_an_older_life_is_replayed():
+def test_a_packet_of_an_older_generation_is_replayed():
     sender, receiver = pair(KEYRING)
     nack = [encode_message(Nack(1))]
     older, newer = sender.seal(nack, EPOCH), sender.seal(nack, EPOCH + 1)
@@ -734,7 +736,7 @@ def test_a_packet_of_an_older_life_is_replayed():
     assert cause_of(receiver.open, older) == "replayed"
 
 
-def test_a_newer_life_may_begin_again_at_any_sequence():
+def test_a_newer_generation_may_begin_again_at_any_sequence():
     receiver = envelope("n2", KEYRING)
     nack = [encode_message(Nack(1))]
     first_life, second_life = envelope("n1", KEYRING), envelope("n1", KEYRING)

@@ -1,4 +1,4 @@
-"""Two processes with one node id: the known life keeps the id as long as it answers."""
+"""Two processes with one node id: the known generation keeps the id as long as it answers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Packet, Ping, Suspect
 
 @pytest.mark.parametrize("keyring", ["", "keys"])
 @pytest.mark.parametrize("state", ["alive", "suspect", "dead"])
-def test_a_process_that_restarts_with_an_earlier_clock_learns_of_its_previous_life(state, keyring):
+def test_a_process_that_restarts_with_an_earlier_clock_learns_of_its_previous_generation(state, keyring):
     one = One("a", "b", gossip_keyring=keyring)
     if state != "alive":
         one.hear("b", (Dead if state == "dead" else Suspect)("a", EPOCH, 0, "b"))
@@ -48,14 +48,14 @@ def test_a_process_does_not_answer_its_own_echo(extensions):
     assert one.swim.incarnation == 1
 
 
-def test_the_goodbye_of_a_newcomer_elsewhere_does_not_end_the_life_that_answers():
+def test_the_goodbye_of_a_newcomer_elsewhere_does_not_end_the_generation_that_answers():
     one = One("a", "b")
     question = asked_at(one.hear("b", Left("a", EPOCH + 1, 0)), "a:2")
     answer_as(one, question, "a", EPOCH)
     assert (one.state("a"), one.swim.table.members["a"].member.epoch) == ("alive", EPOCH)
 
 
-def test_the_goodbye_of_a_life_that_came_and_went_unheard_ends_the_one_before_which_is_silent():
+def test_the_goodbye_of_a_generation_that_came_and_went_unheard_ends_the_one_before_which_is_silent():
     one = One("a", "b")
     question = asked_at(one.hear("b", Left("a", EPOCH + 1, 0)), "a:2")
     one.event(StreamFailed(question.stream_id, "refused"))
@@ -68,14 +68,14 @@ def stops(effects: list[object]) -> list[str]:
     return [effect.reason for effect in effects if isinstance(effect, Stop)]
 
 
-def test_a_later_life_at_the_same_address_is_believed_at_once():
+def test_a_later_generation_at_the_same_address_is_believed_at_once():
     one = One("a", "b")
     assert asked_at(one.hear("b", Alive(member("a", EPOCH + 5), 0)), "a:2") is None
     assert one.swim.table.members["a"].member.epoch == EPOCH + 5
 
 
 @pytest.mark.parametrize("teller", ["a", "b"])
-def test_a_later_life_elsewhere_is_not_believed_while_the_known_one_answers(teller):
+def test_a_later_generation_elsewhere_is_not_believed_while_the_known_one_answers(teller):
     one = One("a", "b")
     question = asked_at(one.hear(teller, Alive(elsewhere("a", EPOCH + 5), 0)), "a:2")
     assert one.hear("b", Alive(elsewhere("a", EPOCH + 6), 0)) == [], "one question is enough"
@@ -85,28 +85,28 @@ def test_a_later_life_elsewhere_is_not_believed_while_the_known_one_answers(tell
     assert SyncEntry(member("a"), 0, "alive") in opened.messages[0].entries
 
 
-def test_a_later_life_elsewhere_is_believed_when_the_known_one_is_silent():
+def test_a_later_generation_elsewhere_is_believed_when_the_known_one_is_silent():
     one = One("a", "b")
     question = asked_at(one.hear("b", Alive(elsewhere("a", EPOCH + 5), 0)), "a:2")
     one.event(StreamFailed(question.stream_id, "refused"))
     assert one.swim.table.members["a"].member == elsewhere("a", EPOCH + 5)
 
 
-def test_a_later_life_elsewhere_is_believed_when_another_member_has_the_known_address_by_now():
+def test_a_later_generation_elsewhere_is_believed_when_another_member_has_the_known_address_by_now():
     one = One("a", "b")
     question = asked_at(one.hear("b", Alive(elsewhere("a", EPOCH + 5), 0)), "a:2")
     answer_as(one, question, "c", EPOCH)
     assert one.swim.table.members["a"].member == elsewhere("a", EPOCH + 5)
 
 
-def test_a_newcomer_stops_when_the_earlier_life_of_its_id_answers():
+def test_a_newcomer_stops_when_the_earlier_generation_of_its_id_answers():
     one = One("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", EPOCH - 5), 0)), OTHER_PLACE)
     assert one.swim.is_id_contested
     assert stops(answer_as(one, question, "me", EPOCH - 5)) == [f"another live process has the id me, at {OTHER_PLACE}"]
 
 
-def test_a_node_stops_for_a_later_life_only_when_that_one_answers_twice():
+def test_a_node_stops_for_a_later_generation_only_when_that_one_answers_twice():
     one = One("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", EPOCH + 5), 0)), OTHER_PLACE)
     assert not stops(answer_as(one, question, "me", EPOCH + 5))
@@ -125,7 +125,7 @@ def test_a_node_outlasts_a_newcomer_that_is_started_again_and_again():
 
 
 @pytest.mark.parametrize(("epoch", "own_epoch"), [(EPOCH - 5, EPOCH), (EPOCH + 5, EPOCH + 6)])
-def test_a_memory_of_another_life_stops_nobody_and_a_later_one_is_outdone(epoch, own_epoch):
+def test_a_memory_of_another_generation_stops_nobody_and_a_later_one_is_outdone(epoch, own_epoch):
     one = One("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", epoch), 0)), OTHER_PLACE)
     assert not stops(one.event(StreamFailed(question.stream_id, "refused")))
@@ -155,14 +155,14 @@ def test_a_process_that_was_silent_when_its_successor_began_is_not_listened_to()
 @pytest.mark.parametrize(
     ("pause_s", "is_later"), [(DUPLICATE_TIMEOUT_S - 1.0, False), (DUPLICATE_TIMEOUT_S + 1.0, True)]
 )
-def test_a_node_goes_on_as_a_later_life_after_a_pause_in_which_it_could_be_replaced(pause_s, is_later):
+def test_a_node_goes_on_as_a_later_generation_after_a_pause_in_which_it_could_be_replaced(pause_s, is_later):
     one = One("a", epoch=1000)
     one.now_s = one.swim.deadline() + pause_s
     one._did(one.swim.poll(at(one.now_s)))
     assert (one.swim.member.epoch > 1000) == is_later
 
 
-def test_a_life_of_the_own_id_in_etcd_is_asked_until_it_was_silent():
+def test_a_generation_of_the_own_id_in_etcd_is_asked_until_it_was_silent():
     one = One("a")
     registered = [elsewhere("me", EPOCH + 5), member("me", EPOCH - 5)]
     question = asked_at(one._did(one.swim.introduce(registered, at(0))), OTHER_PLACE)
@@ -170,7 +170,7 @@ def test_a_life_of_the_own_id_in_etcd_is_asked_until_it_was_silent():
     assert asked_at(one.until(60.0), OTHER_PLACE) is None
 
 
-def test_an_earlier_life_that_runs_elsewhere_learns_of_the_later_one_by_tcp():
+def test_an_earlier_generation_that_runs_elsewhere_learns_of_the_later_one_by_tcp():
     one = One("a", "b")
     effects = one.hear_from(ELSEWHERE, "a", Ping(5, "me"), Ping(6, "me"), epoch=EPOCH - 1)
     [stream] = [effect for effect in effects if isinstance(effect, OpenStream)]
@@ -181,7 +181,7 @@ def test_an_earlier_life_that_runs_elsewhere_learns_of_the_later_one_by_tcp():
 
 
 @pytest.mark.parametrize("kind", [Suspect, Dead])
-def test_an_accusation_of_a_later_life_is_refuted_by_the_node_that_is_asked_in_its_place(kind):
+def test_a_suspect_message_of_a_later_generation_is_refuted_by_the_node_that_is_asked_in_its_place(kind):
     one = One("a")
     accusation = kind("me", EPOCH + 5, 0, "a")
     one.hear("a", accusation)

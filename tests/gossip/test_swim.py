@@ -151,7 +151,7 @@ def test_a_node_refutes_a_suspicion_that_it_receives_by_tcp():
     assert one.swim.incarnation == 1
 
 
-def test_a_silent_life_says_nothing_of_the_next_one():
+def test_a_silent_generation_says_nothing_of_the_next_one():
     one = One("a")
     one.ping()
     one.hear("a", Alive(member("a", EPOCH + 1), 0), epoch=EPOCH + 1)
@@ -324,7 +324,7 @@ def test_in_a_cluster_that_grew_nobody_is_overdue_by_the_rhythm_of_the_small_one
         ("left", Alive(member("a", EPOCH + 1), 0), ("alive", EPOCH + 1, 0)),
     ],
 )
-def test_words_about_a_member_are_ordered_by_life_and_incarnation(known, message, expected):
+def test_messages_about_a_member_are_ordered_by_generation_and_incarnation(known, message, expected):
     one = One("a", "b")
     one.hear("b", Alive(member("a"), 4))
     before = {"suspect": Suspect("a", EPOCH, 4, "b"), "dead": Dead("a", EPOCH, 4, "b"), "left": Left("a", EPOCH, 4)}
@@ -414,7 +414,7 @@ def test_a_node_refutes_what_is_said_of_it_by_a_higher_incarnation():
     assert one.hear("a", Dead("me", EPOCH - 1, 99, "b")) == [], "that was another life"
 
 
-def test_a_dead_member_that_still_sends_receives_its_accusation():
+def test_a_dead_member_that_still_sends_receives_its_suspect_message():
     one = One("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     assert ("a:2", Dead("a", EPOCH, 0, "me")) in one.said(one.hear("a", Ping(1, "me")), Dead)

@@ -1,4 +1,4 @@
-"""Stand-ins for the two witnesses, with states that a test sets."""
+"""Fakes of the two membership sources, gossip and etcd, with states that a test sets."""
 
 from math import inf
 

@@ -1,4 +1,4 @@
-"""One member's proposals for the ring record, with witnesses that a test sets."""
+"""One member's proposals for the ring record, with membership sources that a test sets."""
 
 import random
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""How an order of an operator gets into the ring's record."""
+"""How an admin command gets into the ring record."""
 
 from membership_sources import SETTINGS, Etcd, Gossip, at, ring
 from proposers import COPY, IDS, SWITCH, Side, changing
@@ -11,7 +11,7 @@ from zephyr.protocol.model import Failure, FlushRequest, Outcome
 from zephyr.ring.record import AdminCommands, RingRecord
 
 
-def test_an_order_to_drain_changes_the_record_and_not_the_ring():
+def test_a_drain_command_changes_the_record_and_not_the_ring():
     side = Side(*IDS, own="n3")
     side.proposer.admin_commands.drain("n4", is_drained=True)
     record = side.poll(1)
@@ -19,13 +19,13 @@ def test_an_order_to_drain_changes_the_record_and_not_the_ring():
     assert record.why == "an operator drains n4"
 
 
-def test_a_node_out_of_the_ring_may_propose_an_order():
+def test_a_node_out_of_the_ring_may_propose_an_admin_command():
     side = Side("n9", own="n9", record=ring(*IDS))
     side.proposer.admin_commands.drain("n4", is_drained=True)
     assert side.poll(1).admin_commands.drained == ("n4",)
 
 
-def test_an_order_is_taken_during_every_step_of_a_change():
+def test_an_admin_command_is_taken_during_every_step_of_a_change():
     for record in (COPY, SWITCH):
         side = changing(record)
         side.gossip.copies()
@@ -39,7 +39,7 @@ def test_an_order_is_taken_during_every_step_of_a_change():
         )
 
 
-def test_an_order_is_proposed_again_until_the_record_shows_it():
+def test_an_admin_command_is_proposed_again_until_the_record_shows_it():
     side = Side(*IDS)
     side.proposer.admin_commands.drain("n4", is_drained=True)
     first = side.poll(1)
@@ -50,14 +50,14 @@ def test_an_order_is_proposed_again_until_the_record_shows_it():
     assert not side.proposer.admin_commands
 
 
-def test_an_order_waits_until_etcd_holds_the_newest_record():
+def test_an_admin_command_waits_until_etcd_holds_the_newest_record():
     admin_commands = PendingAdminCommands(SETTINGS, Etcd(ring("n1")), Gossip(), Gossip().progress)
     admin_commands.drain("n2", is_drained=True)
     assert admin_commands.next_record(ring("n1", "n2"), at(0)) is None
     assert admin_commands
 
 
-def test_an_order_can_be_ended():
+def test_an_admin_command_can_be_ended():
     drained = ring(*IDS).amend("n1", "", AdminCommands(drained=("n2", "n4")))
     side = Side(*IDS, record=drained)
     side.proposer.admin_commands.drain("n4", is_drained=False)

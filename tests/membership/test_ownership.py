@@ -63,7 +63,7 @@ def test_a_comparison_with_an_etcd_that_lost_the_record_confirms_no_ring():
         assert side.ownership.state(at(second)) == state
 
 
-def test_more_than_half_of_the_members_confirm_the_ring_while_etcd_is_away():
+def test_more_than_half_of_the_members_confirm_the_ring_while_etcd_is_unavailable():
     side = Side()
     side.etcd.reachable = False
     assert side.state(1) == "unconfirmed"
@@ -197,7 +197,7 @@ def test_without_etcd_a_node_in_the_ring_is_always_an_owner(second):
     assert Side(has_etcd=False).state(second) == "owner"
 
 
-def test_a_new_process_is_no_owner_before_a_witness_has_confirmed_its_ring():
+def test_a_new_process_is_no_owner_before_a_membership_source_has_confirmed_its_ring():
     side = Side()
     assert (side.ownership.state(at(0)), side.ownership.until_s) == ("out", -inf)
     side.etcd.record = None
@@ -205,7 +205,7 @@ def test_a_new_process_is_no_owner_before_a_witness_has_confirmed_its_ring():
     assert side.ownership.until_s == -inf
 
 
-def test_an_etcd_with_a_later_record_still_counts_as_a_witness():
+def test_an_etcd_with_a_later_record_still_counts_as_a_membership_source():
     side = Side()
     side.etcd.record = RING.next("n2", "a change")
     side.ownership.update(RING, at(0))

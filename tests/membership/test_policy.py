@@ -1,4 +1,4 @@
-"""The table of rules, which follow from the words of the two witnesses."""
+"""The reconciler's decision table: what follows from a member's states in gossip and in etcd."""
 
 import string
 from itertools import product
@@ -11,7 +11,7 @@ from zephyr.membership.policy import POLICY, EtcdFact, GossipFact, MemberFacts, 
 COMBINATIONS = [
     MemberFacts(in_ring, etcd, gossip)
     for in_ring, etcd, gossip in product((True, False), get_args(EtcdFact), get_args(GossipFact))
-    if etcd != "drained" or gossip in ("alive", "suspect")  # An order to drain counts for members that are heard.
+    if etcd != "drained" or gossip in ("alive", "suspect")  # A drain command counts for members that are heard.
 ]
 
 
@@ -43,7 +43,7 @@ COMBINATIONS = [
         (False, "drained", "alive", ""),
     ],
 )
-def test_the_witnesses_words_lead_to_a_proposal(in_ring, etcd, gossip, proposal):
+def test_the_states_in_gossip_and_etcd_lead_to_a_proposal(in_ring, etcd, gossip, proposal):
     assert rule_for(MemberFacts(in_ring, etcd, gossip)).proposal == proposal
 
 

@@ -81,7 +81,7 @@ def test_a_question_that_was_asked_while_half_of_the_ring_was_silent_is_repeated
     assert side.poll(1 + ASK_AGAIN_S + ANSWER_S, n4="remove") is None
 
 
-def test_a_majority_that_both_witnesses_call_gone_is_removed_by_a_minority():
+def test_a_majority_that_both_gossip_and_etcd_call_gone_is_removed_by_a_minority():
     side = Side(*IDS)
     gone = dict.fromkeys(("n2", "n3", "n4"), "remove by any")
     side.poll(1, **gone)
@@ -105,7 +105,7 @@ def test_a_member_that_leaves_is_removed_at_once_and_the_last_ones_when_they_sai
     assert side.poll(1, n1="let go", n2="let go").ids == ("n1",)
 
 
-def test_an_operators_removal_needs_no_witness_and_is_ordered_once():
+def test_an_operators_removal_needs_no_membership_source_and_is_requested_once():
     side = Side(*IDS)
     side.poll(0)
     side.proposer.order_removal("n3")

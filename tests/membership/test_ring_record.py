@@ -1,4 +1,4 @@
-"""The ring's record: its text, its limits, and the order of its versions."""
+"""The ring record: its text, its limits, and the order of its versions."""
 
 import contextlib
 import json
@@ -275,7 +275,7 @@ def test_a_field_of_any_value_in_the_ring_before_is_read_or_refused(field, value
         assert decode_record(changed(CHANGING, before={**BEFORE, field: value})).former is not None
 
 
-# --- orders of operators ----------------------------------------------------------------------------------
+# --- admin commands ------------------------------------------------------------------------------------
 
 
 def test_drained_members_stay_drained_through_every_change_of_the_ring():
@@ -288,7 +288,7 @@ def test_drained_members_stay_drained_through_every_change_of_the_ring():
         assert decode_record(record.text) == record
 
 
-def test_a_record_without_orders_has_the_text_that_older_programs_wrote():
+def test_a_record_without_admin_commands_has_the_text_that_older_programs_wrote():
     assert b"drained" not in first("n1").text
     assert decode_record(first("n1").text).admin_commands == AdminCommands()
 

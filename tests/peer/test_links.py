@@ -192,7 +192,7 @@ async def test_a_member_that_registers_again_keeps_its_links_and_its_calls(world
     assert len(n1.connections) == 1
 
 
-async def test_a_new_life_is_dialled_at_once_though_the_old_one_is_in_back_off(world, monkeypatch):
+async def test_a_new_generation_is_dialled_at_once_though_the_old_one_is_in_back_off(world, monkeypatch):
     monkeypatch.setattr("zephyr.peer.link.RECONNECT_DELAYS_S", (1000.0, 1000.0))
     n1, n2 = await world.node("n1"), await world.node("n2")
     address = n2.member.peer

@@ -1,7 +1,7 @@
 """Client libraries through every kind of change of one cluster: the parts that the failover tests share.
 
 A client is named `LIBRARY/WAY` or `LIBRARY/WAY/VARIANT`. Each language has an *application*, which gets its `PLAN` in
-the environment, and orders on stdin:
+the environment, and commands on stdin:
 
     start CLIENT ADDRESS...    create the client, and increment counters in turn with it, in a few lanes
     scan CLIENT                count the pages with it

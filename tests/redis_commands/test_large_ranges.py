@@ -33,7 +33,7 @@ def test_removing_most_members_costs_those_that_stay(ranked, kept):
 
 
 def run_and_replicate(key, *block):
-    """Return the replies, after checking that the step leads a replica to the same members."""
+    """Return the replies, after checking that the delta leads a replica to the same members."""
     before = key.body
     replies = key.block([*block])
     if is_head(key.record) and key.body is not before:
@@ -83,7 +83,7 @@ def test_any_range_goes_alone_in_a_transaction_or_in_a_script(cluster_version, m
 
 
 @pytest.mark.parametrize(("cluster_version", "last", "reply"), [(3, 3, 4), (3, 7, 8), (3, 5, None), (4, 5, 6)])
-def test_a_range_whose_members_exceed_a_step_on_both_sides_needs_cluster_version_4(cluster_version, last, reply):
+def test_a_range_whose_members_exceed_a_delta_on_both_sides_needs_cluster_version_4(cluster_version, last, reply):
     key = OneKey(cluster_version=cluster_version)
     for number in range(12):
         key(b"zadd", KEY, b"%d" % number, b"%d" % number + bytes(1_000_000))

@@ -36,7 +36,7 @@ def test_without_a_ring_requests_wait_for_a_moment_and_are_refused(request_):
     assert (outcome.failure, outcome.detail) == (Failure.UNAVAILABLE, "this node knows no ring yet")
 
 
-def test_a_request_that_came_before_the_first_ring_is_carried_out_by_it():
+def test_a_request_that_came_before_the_first_ring_is_executed_by_it():
     new, ring = build(), build("n1").replica.ring
     new.begin(WriteRequest(b"key", b"value"), at(1))
     new.use(ring, RING_TWO)

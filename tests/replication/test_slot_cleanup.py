@@ -1,4 +1,4 @@
-"""Departed slots: which of them a node drops, and when."""
+"""Cleanup of slots that a node no longer owns: which of them it drops, and when."""
 
 from sides import UNIX_MS, empty_store
 

@@ -219,7 +219,7 @@ def test_updates_of_one_turn_share_a_call_from_version_2_on(version, operations)
 
 
 @pytest.mark.parametrize(("old", "chosen"), [((), "n3"), (("n3",), "n4")])
-def test_a_node_of_the_previous_release_does_not_stand_in_because_it_would_forward_back(old, chosen):
+def test_a_node_of_the_previous_release_is_no_substitute_because_it_would_forward_back(old, chosen):
     coordinator = build("n1", "n2", "n3", "n4")
     route(coordinator, old=old)
     coordinator.updates.outliers.unfit.add("n2")

@@ -132,7 +132,7 @@ async def test_a_subscription_to_keyspace_events_succeeds_and_is_named(command, 
         assert name.encode() not in json.dumps((await info(served))["troubles"]).encode()
 
 
-async def test_what_a_protocol_expects_is_no_trouble(served, redis):
+async def test_what_a_protocol_expects_is_no_error(served, redis):
     await redis(
         "GET a", "SET a 1", "SET a 2 NX", f"EVALSHA {'0' * 40} 0", "CLIENT MAINT_NOTIFICATIONS ON", "COMMAND DOCS"
     )
@@ -336,7 +336,7 @@ async def test_slowlog_has_the_latest_entries_with_shortened_arguments():
     ids=["sliding", "barrier", "without a key", "split"],
 )
 @pytest.mark.parametrize("is_queued", [False, True])
-async def test_a_refusal_that_a_script_ignores_is_among_the_troubles(served, redis, keys, text, is_queued):
+async def test_a_refusal_that_a_script_ignores_is_among_the_errors(served, redis, keys, text, is_queued):
     words = ["EVAL", text, len(keys), *keys]
     assert (await redis("MULTI", words, "EXEC"))[-1] == [1] if is_queued else await redis(words) == 1
     [row] = served.api.commands.counts.error_stats.rows()

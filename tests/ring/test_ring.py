@@ -175,7 +175,7 @@ def test_a_ring_of_one_member_gives_it_every_slot():
 @pytest.mark.slow
 @settings(deadline=None, max_examples=25)
 @given(member_lists(), st.integers(1, 7))
-def test_replicas_stand_in_as_many_zones_as_there_are_up_to_n(members, replicas):
+def test_replicas_are_in_as_many_zones_as_there_are_up_to_n(members, replicas):
     zone_of = {member.id: member.zone for member in members}
     zones_wanted = min(replicas, len(set(zone_of.values())))
     ring = build_ring(members, replicas, 16)

@@ -19,7 +19,7 @@ BEFORE, FOLLOWING = ring(*IDS), ring("n5", "n6", "n7")
 
 
 @given(st.lists(st.sampled_from(IDS), unique=True), st.integers(0, SLOTS - 1))
-def test_the_owners_that_are_left_keep_their_order_and_without_any_the_next_ones_stand_in(lost, slot):
+def test_the_owners_that_are_left_keep_their_order_and_without_any_the_next_ones_take_over(lost, slot):
     survivors = SurvivingRing(BEFORE, tuple(lost), FOLLOWING)
     left = tuple(item for item in BEFORE.owners(slot) if item not in lost)
     assert survivors.owners(slot) == (left or FOLLOWING.owners(slot))

@@ -37,7 +37,7 @@ def small_pieces(monkeypatch):
 
 @pytest.fixture(autouse=True)
 def patient_close(monkeypatch):
-    """A close that gives up leaves the lock to its thread, and the next life would find the folder taken."""
+    """A close that gives up leaves the lock to its thread, and the next process would find the folder taken."""
     monkeypatch.setattr(state_disk, "RELEASE_MAX_S", NEVER_S)
 
 
@@ -236,7 +236,7 @@ async def test_a_disk_that_refuses_a_large_write_as_a_whole_gets_what_fits(folde
     assert await load(folder) == STATE[: len(STATE) // 16]
 
 
-async def test_the_next_life_warns_if_the_speed_of_the_last_large_save_is_too_low_for_its_data(folder, monkeypatch):
+async def test_the_next_process_warns_if_the_speed_of_the_last_large_save_is_too_low_for_its_data(folder, monkeypatch):
     disk = await opened(folder)
     try:
         os.setxattr(folder, "user.test", b"")
@@ -260,7 +260,7 @@ async def test_the_next_life_warns_if_the_speed_of_the_last_large_save_is_too_lo
         assert len(patient.notices(20 << 20)) == count
 
 
-async def test_the_next_life_knows_why_a_save_was_incomplete(folder):
+async def test_the_next_process_knows_why_a_save_was_incomplete(folder):
     disk = await opened(folder)
     try:
         os.setxattr(folder, "user.test", b"")

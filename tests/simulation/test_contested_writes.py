@@ -340,7 +340,9 @@ MUTANTS = {
         WriteHistory, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY, None)),
-    "a recovering round gives up": (lineage.LineageQuery, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum")),
+    "a recovering round gives up": (
+        lineage.LineageQuery, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum"),
+    ),
 }  # fmt: skip
 
 

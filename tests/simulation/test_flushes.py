@@ -96,7 +96,7 @@ def test_a_write_that_a_replica_missed_is_not_handed_over_after_a_flush(cluster)
 
 
 @pytest.mark.slow
-def test_a_flush_is_refused_while_etcd_is_away_and_unknown_when_it_goes_away_meanwhile(cluster):
+def test_a_flush_is_refused_while_etcd_is_unavailable_and_unknown_when_it_fails_meanwhile(cluster):
     cluster.write_all(b"old")
     stamp = cluster.ask("n1", WriteRequest(b"key-", None))
     cluster.etcd_fails()

@@ -19,11 +19,11 @@ def test_processes_that_end_at_once_are_known_within_two_seconds_to_all_that_are
     assert not world.false_deaths
 
 
-def test_one_that_looks_ended_to_a_single_member_lives_on_beside_a_slow_one():
+def test_one_that_looks_exited_to_a_single_member_lives_on_beside_a_slow_one():
     world = GossipWorld(1)
     first, second, third = world.converged_start(3)
     world.run_until(10.0)
-    world.network.pause(third.host, 3.0)  # Suspected for a while, and no witness of anything.
+    world.network.pause(third.host, 3.0)  # Suspected for a while, and no reporter of anything.
     world.network.refuse_peers(second.host, refuses=True)
     world.run_until(13.5)
     assert not world.false_deaths

@@ -84,7 +84,7 @@ def test_a_leaving_node_serves_until_its_shutdown_delay_is_over(cluster):
 
 
 @pytest.mark.thorough
-def test_a_node_that_hears_nobody_does_not_remove_the_next_life_of_a_member_that_left(cluster):
+def test_a_node_that_hears_nobody_does_not_remove_the_next_generation_of_a_member_that_left(cluster):
     cluster.simulation.leave("n2")
     cluster.wait(0.5)
     assert cluster.rings()["n1"] == ["n1", "n3", "n4", "n5"]
@@ -194,7 +194,7 @@ def test_a_removed_member_is_forgotten_in_time():
     assert [item.member.id for item in cluster.node("n1").view.members] == ["n1", "n3", "n4", "n5"]
 
 
-# --- the life of a cluster ----------------------------------------------------------------------------
+# --- the lifecycle of a cluster -----------------------------------------------------------------------
 
 
 @pytest.mark.thorough

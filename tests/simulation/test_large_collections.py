@@ -83,7 +83,7 @@ def test_a_read_fetches_a_long_change_only_to_repair_with_it(scene):
 
 
 @pytest.mark.slow
-def test_a_listing_by_parts_shows_one_state_amid_changes(scene):
+def test_a_listing_by_parts_shows_one_revision_amid_changes(scene):
     reading = scene.begin(scene.outsider, block([b"hgetall", KEY], [b"hlen", KEY], [b"hkeys", KEY]))
     scene.keep_sending([scene.first], block([b"hincrby", KEY, b"count", b"1"], [b"hdel", KEY, b"field-1"]), 0.002)
     scene.wait(0.3)
@@ -281,7 +281,7 @@ def test_dump_gives_only_what_restore_takes():
 
 
 @pytest.mark.thorough
-def test_one_step_changes_a_bounded_amount_but_may_remove_any_range(scene):
+def test_one_delta_changes_a_bounded_amount_but_may_remove_any_range(scene):
     for batch in range(9):
         names = [b"%d-%d" % (batch, number) + bytes(99_000) for number in range(10)]
         scene.run(scene.first, [b"zadd", b"z", *[word for name in names for word in (b"1", name)]])
@@ -305,7 +305,7 @@ def test_collections_stay_packed_before_cluster_version_3():
 
 
 @pytest.mark.slow
-def test_a_reference_copies_one_state_to_the_owners_of_another_key(scene):
+def test_a_reference_copies_one_revision_to_the_owners_of_another_key(scene):
     target = next(key for key in map(b"copy-%d".__mod__, range(99)) if scene.owners(key)[0] == scene.outsider)
     restore = [b"restore", target, b"0", reference_to(KEY, scene.finish(scene.first, ReadRequest(KEY)).record)]
     scene.run(scene.first, [b"hdel", KEY, b"field-0"])

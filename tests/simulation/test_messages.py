@@ -64,7 +64,7 @@ def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
 
 
 @pytest.mark.slow
-def test_a_witness_reveals_the_last_message_of_a_node_that_is_out_of_reach(cluster):
+def test_a_third_node_reveals_the_last_message_of_a_node_that_is_out_of_reach(cluster):
     cluster.cut("n2", "n1")
     cluster.subscribe("n1")
     cluster.wait(4)

@@ -157,7 +157,7 @@ def test_after_a_death_the_explanation_keeps_a_cause_that_a_read_through_the_new
 
 
 @pytest.mark.thorough
-def test_nodes_send_no_ending_at_cluster_version_3():
+def test_nodes_send_no_removal_at_cluster_version_3():
     scene = Scene(redis="6379", version_max=3)
     node = scene.node(scene.first)
     for end in ENDS.values():

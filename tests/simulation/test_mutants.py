@@ -248,7 +248,8 @@ MUTANTS = {
         seeded(test_stale_owners.test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old),
     ),
     "a lease is enough to be an owner": Mutant(
-        OwnershipLease, "_by_etcd", trusts_its_lease, test_stale_owners.test_a_long_lease_confirms_no_node_that_is_cut_off,
+        OwnershipLease, "_by_etcd", trusts_its_lease,
+        test_stale_owners.test_a_long_lease_confirms_no_node_that_is_cut_off,
     ),
     "a pause is never noticed": Mutant(
         OwnershipLease, "was_paused", lambda *_: False,

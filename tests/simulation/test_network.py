@@ -374,7 +374,7 @@ def test_a_machine_that_loses_power_is_silent_until_the_kernel_gives_up(connecte
     assert connected.told() == [("disconnected", "h1", False, "timed out")]
 
 
-def test_a_frame_to_a_new_life_of_a_silent_host_is_reset(connected):
+def test_a_frame_to_a_new_generation_of_a_silent_host_is_reset(connected):
     connected.network.crash(connected.hosts[1], "silent")
     connected.processes[1] = connected.start(connected.hosts[1])
     connected.network.send_frame(connected.hosts[0], "h1", b"x")

@@ -139,7 +139,7 @@ def test_an_etcd_that_comes_and_goes_changes_no_ring(cluster, period_s):
 
 
 @pytest.mark.thorough
-def test_a_node_that_joins_while_etcd_is_away_coordinates_and_owns_data_when_it_is_back(cluster):
+def test_a_node_that_joins_while_etcd_is_unavailable_coordinates_and_owns_data_when_it_is_back(cluster):
     cluster.etcd_fails()
     cluster.wait(10)
     cluster.simulation.start("n6")
@@ -157,7 +157,7 @@ def test_a_node_that_joins_while_etcd_is_away_coordinates_and_owns_data_when_it_
 
 
 @pytest.mark.thorough
-def test_a_member_that_dies_while_etcd_is_away_keeps_its_place_until_etcd_is_back(cluster):
+def test_a_member_that_dies_while_etcd_is_unavailable_keeps_its_place_until_etcd_is_back(cluster):
     cluster.etcd_fails()
     cluster.wait(5)
     cluster.simulation.crash("n4")

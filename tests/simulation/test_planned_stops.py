@@ -1,4 +1,4 @@
-"""Stopping and starting in good order loses nothing, at any moment. `zephyr.chaos.operate` plays all orders."""
+"""Stopping and starting gracefully loses nothing, at any moment. `zephyr.chaos.operate` plays all orders."""
 
 from itertools import product
 from math import inf

@@ -185,7 +185,7 @@ def return_at_once(cluster):
 
 
 @pytest.mark.parametrize(("stage", "is_confirmed"), [(ShutdownStage.OPEN, True), (ShutdownStage.PARTING, False)])
-def test_a_witness_that_restarts_takes_no_knowledge_with_it(stage, is_confirmed):
+def test_a_third_node_that_restarts_takes_no_knowledge_with_it(stage, is_confirmed):
     cluster = cut_off_from_n2()
     cluster.drops = lambda caller, effect: caller == "n1" or (caller, effect.node_id) == ("n2", "n1")
     while cluster.nodes["n3"].node.hub.shutdown.stage is not stage:

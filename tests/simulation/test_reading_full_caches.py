@@ -85,7 +85,7 @@ def test_keys_in_steady_use_survive_a_crawler_and_a_second_kill(begins):
 
 
 @pytest.mark.slow
-def test_writes_leave_room_for_further_copies_so_that_these_need_no_census():
+def test_writes_leave_room_for_further_copies_so_that_these_need_no_surplus_scan():
     cluster = FullCluster(["n1", "n2", "n3"])
     for number in range(5):
         key = b"small-%d" % number
@@ -99,7 +99,7 @@ def test_writes_leave_room_for_further_copies_so_that_these_need_no_census():
 
 
 @thorough
-def test_writes_end_a_census_for_reads_so_that_a_healthy_cluster_keeps_its_redundancy():
+def test_writes_end_a_surplus_scan_for_reads_so_that_a_healthy_cluster_keeps_its_redundancy():
     cluster, keys = full(is_healed=False)
     crawl(cluster, held(cluster, keys, (1, 2)))
     assert censuses(cluster)

@@ -139,7 +139,7 @@ def write_all(cluster: Cluster, keys: list[bytes], value: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_a_read_mends_the_replica_that_lacks_the_newest(cluster):
+def test_a_read_repairs_the_replica_that_lacks_the_newest(cluster):
     key = key_of(cluster, lambda owners: "n1" in owners)
     cluster.ask("n1", WriteRequest(key, b"old"))
     behind = next(owner for owner in cluster.owners(key) if owner != "n1")

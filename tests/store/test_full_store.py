@@ -152,7 +152,7 @@ def test_a_lowered_limit_takes_the_unused_entries():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
-def test_compaction_changes_no_entry_while_writes_go_on(policy, monkeypatch):
+def test_defragmentation_changes_no_entry_while_writes_go_on(policy, monkeypatch):
     monkeypatch.setattr("zephyr.store.defragmentation.SLICE_OBJECTS", 50)
     cache = Cache(policy)
     records = {b"%d" % number: cache.put(b"%d" % number, 50, expires_unix_ms=1 << 42) for number in range(100)}
@@ -165,7 +165,7 @@ def test_compaction_changes_no_entry_while_writes_go_on(policy, monkeypatch):
 
 
 @pytest.mark.parametrize("keys_per_slot", [1, 4, 21])
-def test_compaction_leaves_the_store_no_larger(keys_per_slot):
+def test_defragmentation_leaves_the_store_no_larger(keys_per_slot):
     cache = Cache()
     for tag, number in itertools.product(range(20), range(keys_per_slot)):
         cache.put(b"{%d}%d" % (tag, number), 50)

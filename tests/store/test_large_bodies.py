@@ -1,4 +1,4 @@
-"""Bodies against a dict, their snapshots and steps, and their place in the store."""
+"""Bodies against a dict, their snapshots and deltas, and their place in the store."""
 
 import random
 from bisect import bisect_left
@@ -115,7 +115,7 @@ def test_a_malformed_page_is_refused(leaves):
     assert not Snapshot(b"", is_ranked=False).takes(encode(leaves), 0)
 
 
-def test_steps_join_and_a_malformed_one_is_refused():
+def test_deltas_join_and_a_malformed_one_is_refused():
     body = empty_body(is_ranked=False)
     first = pack_delta(NO_REVISION, b"1" * 16, {b"a": b"1", b"b": b""}, body)
     joined = join_deltas([first, pack_delta(b"1" * 16, b"2" * 16, {b"a": None}, body)])
@@ -127,7 +127,7 @@ def test_steps_join_and_a_malformed_one_is_refused():
 
 
 def in_slices(delta, body):
-    """Return the body after a step, and the work of each slice."""
+    """Return the body after a delta, and the work of each slice."""
     meter, ends = Meter(), [0]
     sliced = Sliced(applying(delta, body, meter))
     while not sliced.advance():
@@ -136,7 +136,7 @@ def in_slices(delta, body):
 
 
 @pytest.mark.parametrize("is_ranked", [False, True])
-def test_a_step_of_changes_and_cuts_gives_the_same_body_in_slices_of_bounded_work(monkeypatch, is_ranked):
+def test_a_delta_of_changes_and_cuts_gives_the_same_body_in_slices_of_bounded_work(monkeypatch, is_ranked):
     monkeypatch.setattr(slices, "SLICE_WORK", 100_000)
     monkeypatch.setattr(ordered, "PASS_KEYS_MAX", 20)
     monkeypatch.setattr(ordered, "RUN_KEYS_MAX", 100)
@@ -197,7 +197,7 @@ def make_store(size_bytes):
     )
 
 
-def test_the_log_and_past_states_stay_within_their_share_and_end():
+def test_the_log_and_past_revisions_stay_within_their_share_and_end():
     store, writer = make_store(1 << 20), Writer()
     for number in range(500):
         store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(100)}), NOW_MS)
@@ -235,8 +235,8 @@ def alive_bytes(trees):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(6))
-def test_earlier_states_are_charged_for_the_leaves_that_they_keep_alive(seed):
-    """Some members are far above the average, and one in a while above the whole share of past states."""
+def test_earlier_revisions_are_charged_for_the_leaves_that_they_keep_alive(seed):
+    """Some members are far above the average, and one in a while above the whole share of past revisions."""
     store, writer, rng, revisions = make_store(4 << 20), Writer(), random.Random(seed), []
     store.apply(SLOT, KEY, writer.head({b"%d" % number: b"" for number in range(1000)}), NOW_MS)
     for turn in range(150):
@@ -255,7 +255,7 @@ def test_earlier_states_are_charged_for_the_leaves_that_they_keep_alive(seed):
 
 
 @pytest.mark.parametrize("is_ranked", [False, True])
-def test_a_snapshot_that_takes_the_steps_between_its_pages_ends_as_the_latest_state(is_ranked):
+def test_a_snapshot_that_takes_the_deltas_between_its_pages_ends_as_the_latest_revision(is_ranked):
     """Its sources have the same entries in different leaves."""
     rng = random.Random(3)
 
@@ -282,7 +282,7 @@ def test_a_snapshot_that_takes_the_steps_between_its_pages_ends_as_the_latest_st
         assert_like(snapshot.body(), body.items(0, body.count), rng)
 
 
-def test_pinned_states_give_way_to_values_when_they_are_idle_but_a_lent_one_not_before():
+def test_pinned_revisions_give_way_to_values_when_they_are_idle_but_a_lent_one_not_before():
     store, writer = make_store(1 << 20), Writer()
     for keep in store.bodies.pin, store.bodies.lend:
         store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(1000) for number in range(200)}), NOW_MS)

@@ -146,7 +146,7 @@ def test_below_the_hard_limit_only_writes_evict(monkeypatch, private_mib, evicts
     assert store.items < before - 5
 
 
-async def test_compaction_evicts_nothing_from_a_full_store(monkeypatch):
+async def test_defragmentation_evicts_nothing_from_a_full_store(monkeypatch):
     monkeypatch.setattr("zephyr.store.defragmentation.SLICE_OBJECTS", 50)
     monkeypatch.setattr(memory_guard, "SLICE_PAUSE_S", 0)
     process = Process(monkeypatch, Settings(memory=192 * MIB))
@@ -164,7 +164,7 @@ async def test_compaction_evicts_nothing_from_a_full_store(monkeypatch):
     assert (store.items, store.memory.grace_bytes) == (400, 0)
 
 
-async def test_compaction_frees_the_names_that_the_interpreter_has_cached(monkeypatch):
+async def test_defragmentation_frees_the_names_that_the_interpreter_has_cached(monkeypatch):
     """Each JSON decoder leaves such names behind, and each of them can pin an arena."""
     process = Process(monkeypatch, Settings(memory=192 * MIB))
     names = [f"name_{number}" for number in range(100)]

@@ -77,7 +77,7 @@ def test_no_extra_copy_displaces_last_ones_however_large_it_is(policy, idle_ms):
     assert all(map(cache.has, last))
 
 
-def test_compaction_keeps_the_surplus_copies_listed():
+def test_defragmentation_keeps_the_surplus_copies_listed():
     cache, last, _ = full()
     for _ in cache.store.compact(MEMORY):
         cache.fill(1)

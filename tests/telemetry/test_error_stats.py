@@ -20,7 +20,7 @@ def test_a_row_tells_recent_requests_from_old_ones_and_keeps_few_steps():
 
 
 @pytest.mark.parametrize("repeats", [1, 3])
-def test_a_flood_of_names_neither_grows_the_table_nor_hides_a_later_trouble(repeats):
+def test_a_flood_of_names_neither_grows_the_table_nor_hides_a_later_error(repeats):
     troubles, flooder = ErrorStats(), Sender("redis", "10.0.0.1:2000")
     for number in range(1000):
         troubles.count(flooder, f"X{number}", "unknown-command", "", number / 100, count=repeats, is_public=False)

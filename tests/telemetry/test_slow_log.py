@@ -47,7 +47,7 @@ def test_a_length_of_0_turns_it_off():
     assert not offer(SlowLog(Settings(slowlog_length=0)), b"a", 9.0, 0, 1 << 20)
 
 
-def test_compaction_renews_every_object_of_an_entry_and_changes_no_field():
+def test_defragmentation_renews_every_object_of_an_entry_and_changes_no_field():
     def fields(entry):
         return {**vars(entry), "sender": None, **vars(entry.sender), **dict(enumerate(entry.arguments))}
 

@@ -175,7 +175,7 @@ class Crowd:
         self._fill()
 
     def _fill(self) -> None:
-        """Write until each node is at its limit, or has evicted. While a node compacts, its limit keeps moving."""
+        """Write until each node is at its limit, or has evicted. While a node defragments, its limit keeps moving."""
         earlier = self._infos()
 
         def most_free_bytes() -> int:
