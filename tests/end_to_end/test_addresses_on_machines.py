@@ -1,4 +1,4 @@
-"""Nodes on machines of their own, which are network namespaces: the README's command, and an address that changes."""
+"""Nodes on machines of their own, which are network namespaces: the manual's command, and an address that changes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from zephyr.system.children import die_with_parent
 
 pytestmark = [pytest.mark.networks, pytest.mark.thorough]
 
-README = Path(__file__).parents[2] / "README.md"
+ROOT = Path(__file__).parents[2]
+MANUAL = ROOT / "docs/deployment.md"
 
 
 def moved(host: str) -> str:
@@ -44,9 +45,9 @@ class Machines:
     nodes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def start(self, number: int) -> subprocess.Popen[bytes]:
-        """Type the README's command at a machine: with this etcd, and another id on each."""
-        command = re.search(r"^ *zephyr (node --id n1 (?:.*\\\n)*.*)$", README.read_text(), re.MULTILINE)
-        assert command, "the README has no command for a node"
+        """Type the manual's command at a machine: with this etcd, and another id on each."""
+        command = re.search(r"^ *zephyr (node --id n1 (?:.*\\\n)*.*)$", MANUAL.read_text(), re.MULTILINE)
+        assert command, "the manual has no command for a node"
         text = command[1].replace("\\\n", " ").replace("--id n1", f"--id n{number + 1}")
         text = re.sub(r"--etcd \S+", f"--etcd {self.etcd}", text)
         inside = ["ip", "netns", "exec", self.network.namespaces[number], sys.executable, "-m", "zephyr"]
@@ -90,7 +91,7 @@ async def machines(make_network: Callable[[int], Network], tmp_path: Path) -> As
     async with AsyncExitStack() as stack:
         network = make_network(3)
         hosts, secrets = [network.host(number) for number in range(3)], tmp_path / "secrets"
-        run(str(README.parent / "deploy/create-secrets.sh"), str(secrets), network.here, *hosts, moved(hosts[0]))
+        run(str(ROOT / "deploy/create-secrets.sh"), str(secrets), network.here, *hosts, moved(hosts[0]))
         files = {"trusted-ca": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
         flags = [f"--{flag}-file={secrets}/etcd/{name}" for flag, name in files.items()]
         etcd = EmbeddedEtcd(arguments=("--client-cert-auth", *flags), scheme="https")

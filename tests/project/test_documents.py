@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from pathlib import Path
 
@@ -16,14 +17,20 @@ CODE = re.compile(r"```.*?```|(?<=\n\n)(?:    [^\n]*\n+)+|`[^`]+`", re.DOTALL)
 """Fenced blocks, indented blocks and words in backquotes."""
 TAKE_FLAGS_OF_NODES = ("node", "config show", "doctor", "health")
 ARCHITECTURE = (ROOT / "docs/architecture.md").read_text()
-STEPS = re.findall(r"^\| `([\w/]+\.py)` \| `([\w.]+)` \|", ARCHITECTURE, re.MULTILINE)
+CODE_LINKS = sorted(set(re.findall(r"\[`([\w.]+)`]\(\.\./([\w/]+\.py)\)", ARCHITECTURE)))
 
 
-@pytest.mark.parametrize(("file", "function"), STEPS)
-def test_each_step_of_the_architecture_is_a_function_of_its_file(file, function):
-    source = (ROOT / "zephyr" / file).read_text()
-    for name in function.split("."):
-        assert re.search(rf"^ *(?:async )?(?:def|class) {name}\b", source, re.MULTILINE), f"{file} has no {name}"
+def test_each_name_that_the_architecture_links_to_is_defined_in_that_file():
+    assert len(CODE_LINKS) > 30
+    for path, file in CODE_LINKS:
+        scope = ast.parse((ROOT / file).read_text())
+        for name in path.split("."):
+            scope = next((item for item in scope.body if getattr(item, "name", "") == name), None)
+            assert scope is not None, f"{file} has no {path}"
+
+
+def test_the_readme_has_the_first_diagram_of_the_architecture():
+    assert re.search(r"```mermaid.*?```", ARCHITECTURE, re.DOTALL)[0] in (ROOT / "README.md").read_text()
 
 
 def in_commands(page, pattern):
