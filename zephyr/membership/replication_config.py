@@ -17,9 +17,9 @@ from zephyr.protocol.versions import needs_version
 from zephyr.ring.record import ReplicationConfig, RingRecord
 
 
-def with_shape(member: Member, settings: Settings) -> Member:
+def with_config(member: Member, settings: Settings) -> Member:
     """Return this node's member for gossip. Without etcd, it carries the replication config as an extension."""
-    return member if settings.etcd else member.extended(config=f"{settings.replicas}/{settings.virtual_nodes}")
+    return member if settings.etcd else member.extended(shape=f"{settings.replicas}/{settings.virtual_nodes}")
 
 
 def agreed_config(

@@ -14,7 +14,7 @@ from zephyr.membership.exchange import RingRecordExchange
 from zephyr.membership.ownership import OwnershipLease
 from zephyr.membership.proposals import ASK_AGAIN_S
 from zephyr.membership.reconciler import Reconciler
-from zephyr.membership.replication_config import with_shape
+from zephyr.membership.replication_config import with_config
 from zephyr.membership.stopping import with_machine
 from zephyr.membership.trust import ClusterTrust
 from zephyr.membership.warm_restart import WarmRestart
@@ -84,7 +84,7 @@ class ControlPlane:
         """`on_record` is called with each new record, before its ring is built."""
         member = with_machine(member, settings)
         self.etcd = EtcdMembership(settings, member, rng, now) if settings.etcd else None
-        self.swim = Swim(settings, with_shape(member, settings), rng)
+        self.swim = Swim(settings, with_config(member, settings), rng)
         self.reconciler = Reconciler(settings, self.etcd, self.swim, rng)
         self.trust = ClusterTrust(settings, self.etcd, self.swim, now)
         self._cluster_version = 1
@@ -211,7 +211,7 @@ class ControlPlane:
 
     def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:
         if not self.reconciler.eviction_objection(event.node_id):
-            self.reconciler.order_removal(event.node_id)
+            self.reconciler.request_removal(event.node_id)
         return []
 
     def _on_drain_requested(self, event: DrainRequested, _now: Instant) -> list[Effect]:
