@@ -211,7 +211,7 @@ services:
             server-template node 200 node:8080 check
             server any node:8080 backup resolve-opts allow-dup-ip
         .endif
-      # Closes the connections to a node that has gone silent. docs/decisions/0068-one-address.md says why no setting does.
+      # Closes the connections to a node that has gone silent. docs/decisions/deployment.md#compose-proxy says why no setting does.
       WATCHDOG: |
         -- This follows the 4 s of two failed checks. It exceeds the 5 s after which a read goes to another node.
         local SILENT_MAX_MS = 5500

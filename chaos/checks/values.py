@@ -98,7 +98,7 @@ class _Key:
 
     def _terms(self, call: Call, *, is_required: bool) -> Terms:
         troubles, period = self._troubles, (call.invoked_s, call.completed_s)
-        is_troubled = troubles.faults.touch(*period)
+        has_problems = troubles.faults.touch(*period)
         is_unsure = call.outcome == "info" or troubles.ring_changes.touch(*period)
         evicted_s = self.own.last_eviction_s(call.completed_s if call.outcome != "info" else inf)
         wrong_clocks_s = [from_s for from_s, until_s in troubles.wrong_clocks if until_s >= call.invoked_s]
@@ -108,8 +108,8 @@ class _Key:
             self._over_s(call),
             may_miss=call.is_read and self._flushes.touch(*period),
             evicted_s=-inf if call.steps == (("outlives",),) else evicted_s,
-            shows_early=not call.is_read and (is_unsure or (call.is_plain_write and is_troubled)),
-            sees_early=is_required and is_troubled and not call.is_plain_write and not call.is_flush,
+            shows_early=not call.is_read and (is_unsure or (call.is_plain_write and has_problems)),
+            sees_early=is_required and has_problems and not call.is_plain_write and not call.is_flush,
             may_lose_tag=bool(call.tag) and self._is_disturbed(call),
             gives_tag=is_required and call.number in self._tags,
             skew_s=2 * troubles.run.clock_skew_max_ms / 1000 + TICK_S,

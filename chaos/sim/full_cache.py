@@ -25,7 +25,7 @@ START_S = 3.8
 """All nodes are in the ring by then, and they are full before the first fault."""
 STEP_S = 0.25
 GRACE_PER_SPAN = 2
-"""An entry is promised protection for twice as long as it has been in use (decision 11)."""
+"""An entry is promised protection for twice as long as it has been in use (`zephyr.store.protected`)."""
 
 
 def full_settings(settings: Settings) -> Settings:

@@ -27,7 +27,7 @@ from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
 from zephyr.node import Node
 from zephyr.protocol.events import CompleteQuery, CompleteRequest, Event, Started, TimerFired
-from zephyr.protocol.model import AnyRequest, Instant, Member, Outcome, SurveyRequest
+from zephyr.protocol.model import AnyRequest, Instant, Member, Outcome, QueryRequest
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.slots import key_slot
 from zephyr.runtime.client_security import ClientSecurity
@@ -98,7 +98,7 @@ class TappedNode:
         self.asked.append(request)
         if self.failing is not None:
             raise self.failing
-        if self.gate is None and not isinstance(request, SurveyRequest):
+        if self.gate is None and not isinstance(request, QueryRequest):
             return self.decide(request)
         request_id, task = len(self._waiting), asyncio.ensure_future(self._decide_later(request, self.gate))
         task.add_done_callback(lambda _: task.cancelled() or done(request_id, task.result()))

@@ -141,7 +141,7 @@ async def test_many_pages_cost_the_peers_no_more_than_one():
             assert peer.asked == ["/debug/views", "/info"]
             patch.setattr(gather, "KEPT_S", 0.0)
             patch.setattr(gather, "KEPT_PER_PEER_S", 0.0)
-            served.api.pages.gatherer._states._fresh_until_s = 0.0
+            served.api.pages.collector._states._fresh_until_s = 0.0
             await gathered(served)
             await gathered(served)
             assert peer.asked == ["/debug/views", "/info"] * 3
@@ -213,8 +213,8 @@ async def test_a_node_that_stops_waits_for_no_peer():
     async with listening(peer), serving(real_node=a_node(a_row("n2", peer.address))) as served:
         client = await served.connect()
         client.send(b"GET /debug/cluster HTTP/1.1\r\nHost: h\r\n\r\n")
-        await until(lambda: served.api.pages.gatherer._states.running is not None, "the peers are being asked")
-        running = served.api.pages.gatherer._states.running
+        await until(lambda: served.api.pages.collector._states.running is not None, "the peers are being asked")
+        running = served.api.pages.collector._states.running
         await asyncio.wait_for(served.api.close(), DEADLINE_S)
         assert running.done()
 
@@ -318,7 +318,7 @@ async def test_a_redirect_leads_nowhere_and_no_cookie_is_kept():
         assert target.asked == []
         async with serving(real_node=a_node(a_row("n2", peer.address))) as served:
             await gathered(served)
-            served.api.pages.gatherer._states._fresh_until_s = 0.0
+            served.api.pages.collector._states._fresh_until_s = 0.0
             await gathered(served)
     assert len(peer.headers) == 4
     assert not any("cookie" in head.lower() for head in peer.headers)
@@ -436,7 +436,7 @@ async def test_an_accuser_that_is_no_member_is_not_asked_and_no_death_is_404():
         client = await served.connect()
         document = strict((await client.ask("GET", "/debug/cluster/certificate/n3")).body)
         assert document["accuser"] == "n2"
-        assert served.api.pages.gatherer._http._session is None, "the address in the stub is not verified"
+        assert served.api.pages.collector._http._session is None, "the address in the stub is not verified"
         assert (await client.ask("GET", "/debug/cluster/certificate/n4")).problem == "no-certificate"
         assert (await client.ask("GET", "/debug/cluster/certificate/%00")).problem == "unknown-member"
 

@@ -53,7 +53,7 @@ def test_a_record_of_version_2_fences_the_release_out_and_places_keys_as_before(
     assert record == FIRST.upgrade("n1", 2)
     assert record.version.hex() == "fe74301a97ffc20000000206b7d1288a"
     assert record.config == FIRST.config
-    assert json.loads(record.next("n1", "reshaped", shape=ReplicationConfig(2, 64)).text)["hash_version"] == 2
+    assert json.loads(record.next("n1", "reshaped", config=ReplicationConfig(2, 64)).text)["hash_version"] == 2
     assert record.version > FIRST.next("n1", "much later", above=1 << 31).version
 
 

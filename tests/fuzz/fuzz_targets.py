@@ -328,7 +328,7 @@ def registration(data: bytes) -> bool:
         return False
     member = found.member
     assert (
-        decode_registration("n1", encode_registration(member, found.config, found.cluster_id, found.cluster_version))
+        decode_registration("n1", encode_registration(member, found.shape, found.cluster_id, found.cluster_version))
         == found
     )
     encode_message(messages.Alive(member, 0))

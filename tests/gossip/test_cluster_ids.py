@@ -12,7 +12,7 @@ from one_member import EPOCH, One, at, member, notes
 from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
-from zephyr.gossip.foreign_clusters import NEIGHBORS_MAX
+from zephyr.gossip.foreign_clusters import FOREIGN_CLUSTERS_MAX
 from zephyr.gossip.swim import Swim
 from zephyr.protocol.events import (
     ForeignRefused,
@@ -70,7 +70,7 @@ def test_the_timeline_names_each_foreign_cluster_once_and_only_a_few():
     assert [notes(one.event(ForeignRefused("x", "x:2", A))) for _ in range(2)] == [["foreign-cluster"], []]
     for number in range(100):
         one.event(ForeignRefused("x", "x:2", f"{number:016}"))
-    assert len(notes(one.effects)) == NEIGHBORS_MAX
+    assert len(notes(one.effects)) == FOREIGN_CLUSTERS_MAX
 
 
 def test_a_node_that_cannot_read_the_clusters_version_is_ignored_with_its_suspect_messages():

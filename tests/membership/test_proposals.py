@@ -108,7 +108,7 @@ def test_a_member_that_leaves_is_removed_at_once_and_the_last_ones_when_they_sai
 def test_an_operators_removal_needs_no_membership_source_and_is_requested_once():
     side = Side(*IDS)
     side.poll(0)
-    side.proposer.order_removal("n3")
+    side.proposer.request_removal("n3")
     assert side.proposer.is_ordered("n3")
     following = side.record = side.poll(1)
     assert following.ids == ("n1", "n2", "n4")
@@ -213,7 +213,7 @@ def test_a_member_leaves_the_ring_only_if_a_living_one_stays(other):
 def test_a_dead_member_that_an_operator_removes_is_lost():
     side = Side(*IDS)
     side.gossip.says("n3", "dead")
-    side.proposer.order_removal("n3")
+    side.proposer.request_removal("n3")
     assert side.poll(0).former.lost == ("n3",)
 
 
@@ -249,7 +249,7 @@ def test_members_that_leave_during_copying_are_removed_at_once_and_during_the_sw
 def test_an_operators_removal_outlasts_the_steps_of_another_change():
     side = changing(SWITCH)
     side.gossip.show(COPY, 0, "n2")
-    side.proposer.order_removal("n3")
+    side.proposer.request_removal("n3")
     assert side.poll(1) is None
     side.record = SWITCH.advance("n2")
     assert side.poll(2).ids == ("n1", "n2", "n5")

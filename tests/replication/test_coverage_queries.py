@@ -8,7 +8,7 @@ from sides import at, build, sends
 from zephyr.protocol.model import ExplainRequest, Failure, ScanCursor, ScanRequest
 from zephyr.protocol.operations import Explain, ListKeys
 from zephyr.protocol.peer import Status
-from zephyr.replication.queries.coverage import SURVEYS_MAX, CoverageQueries
+from zephyr.replication.queries.coverage import QUERIES_MAX, CoverageQueries
 from zephyr.replication.queries.explain import TIMEOUT_S, explain, serve_explain
 from zephyr.replication.queries.scan import scan
 from zephyr.replication.queries.scan_part import serve_list
@@ -32,8 +32,8 @@ class Asking:
 
 def test_explanations_and_listings_beyond_the_bound_are_refused_and_ask_nobody():
     node = Asking()
-    calls = [call for number in range(SURVEYS_MAX) for call in sends(node.begin(*KINDS[number % 2]))]
-    assert len(calls) == 2 * SURVEYS_MAX, "each asks both peers"
+    calls = [call for number in range(QUERIES_MAX) for call in sends(node.begin(*KINDS[number % 2]))]
+    assert len(calls) == 2 * QUERIES_MAX, "each asks both peers"
     for kind in KINDS:
         [refused] = node.begin(*kind)
         assert refused.result.failure is Failure.OVERLOADED
@@ -41,7 +41,7 @@ def test_explanations_and_listings_beyond_the_bound_are_refused_and_ask_nobody()
         node.coordinator.failed(call.call_id, "lost", NOW, sent=True)
     assert len(node.begin(*KINDS[1])) == 2, "one has ended"
     node.surveys.poll(at(1 + TIMEOUT_S))
-    assert len(node.coordinator.end_turn(NOW)) >= SURVEYS_MAX // 2
+    assert len(node.coordinator.end_turn(NOW)) >= QUERIES_MAX // 2
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -19,7 +19,7 @@ class Node:
         self.store = empty_store()
         self.clock = HybridLogicalClock("n1")
         self.write(*KEYS)
-        self.departed = SlotCleanup("n1", self.store)
+        self.cleanup = SlotCleanup("n1", self.store)
 
     def write(self, *keys: bytes) -> None:
         for key in keys:
@@ -27,9 +27,9 @@ class Node:
 
     def use(self, ring: Ring, *, is_settled: bool) -> None:
         """Use a ring until nothing is due."""
-        self.departed.ring_changed(ring, is_settled=is_settled)
-        while self.departed.deadline() < float("inf"):
-            self.departed.poll(ring)
+        self.cleanup.ring_changed(ring, is_settled=is_settled)
+        while self.cleanup.deadline() < float("inf"):
+            self.cleanup.poll(ring)
 
     def kept(self) -> set[bytes]:
         return {key for key in KEYS if self.store.peek(key_slot(key), key, UNIX_MS) is not None}
@@ -50,8 +50,8 @@ def test_a_node_that_was_drained_drops_all_that_it_holds():
     node = Node()
     node.use(OTHERS, is_settled=True)
     assert node.kept() == set(KEYS), "it may have been cut off"
-    node.departed.ring_changed(OTHERS, is_settled=True, is_emptied=True)
-    node.departed.poll(OTHERS)
+    node.cleanup.ring_changed(OTHERS, is_settled=True, is_emptied=True)
+    node.cleanup.poll(OTHERS)
     node.use(OTHERS, is_settled=True)
     assert node.kept() == set(), "another change does not stop it"
 
@@ -59,8 +59,8 @@ def test_a_node_that_was_drained_drops_all_that_it_holds():
 def test_a_change_that_begins_while_slots_are_dropped_keeps_the_others():
     node = Node()
     node.write(*(b"more-%d" % number for number in range(4000)))
-    node.departed.ring_changed(SHARED, is_settled=True)
-    node.departed.poll(SHARED)
+    node.cleanup.ring_changed(SHARED, is_settled=True)
+    node.cleanup.poll(SHARED)
     occupied = node.store.occupied_slots()
     node.use(OTHERS, is_settled=False)
     assert node.store.occupied_slots() == occupied
@@ -79,8 +79,8 @@ def test_a_node_that_is_out_of_the_ring_drops_nothing_and_brings_its_copies_alon
 def test_no_poll_drops_more_than_a_slice():
     node = Node()
     node.write(*(b"more-%d" % number for number in range(4000)))
-    node.departed.ring_changed(SHARED, is_settled=True)
+    node.cleanup.ring_changed(SHARED, is_settled=True)
     slots = len(node.store.occupied_slots())
-    node.departed.poll(SHARED)
+    node.cleanup.poll(SHARED)
     assert 0 < slots - len(node.store.occupied_slots()) <= SLICE_SLOTS
-    assert node.departed.deadline() == float("-inf"), "there is more to look at"
+    assert node.cleanup.deadline() == float("-inf"), "there is more to look at"

@@ -27,8 +27,8 @@ from zephyr.replication.write_states import (
 ASKED, STORED, NEWER_WRITE, NEWER_ROUND = (
     OwnerState[name] for name in ("ASKED", "STORED", "NEWER_WRITE", "NEWER_ROUND")
 )
-YES = {STORED, NEWER_WRITE, OwnerState.STAND_IN_STORED}
-PERHAPS = {ASKED, OwnerState.DEFERRED, OwnerState.FETCHING, OwnerState.DISAGREES, OwnerState.STAND_IN_ASKED}
+YES = {STORED, NEWER_WRITE, OwnerState.FALLBACK_STORED}
+PERHAPS = {ASKED, OwnerState.DEFERRED, OwnerState.FETCHING, OwnerState.DISAGREES, OwnerState.FALLBACK_ASKED}
 FAILED = {OwnerState.MISSED, OwnerState.EXCLUDED}
 NEW_VERSION = {WriteStep.RESTAMP, WriteStep.RESTAMP_BLINDLY, WriteStep.HAND_OVER}
 BY_COUNTING = {WriteStep.DONE, WriteStep.WAIT, WriteStep.AWAIT_RING, WriteStep.FAIL}

@@ -46,7 +46,7 @@ def test_clients_never_take_the_memory_of_replication_and_all_returns_to_zero(st
         assert ledger.total.free_bytes() >= ledger.total.reserve_bytes // 2
         assert 0 <= account.growing_bytes() <= account.bytes_max * 5 // 4 + 4 * SMALL_HOLDER_BYTES_MAX
         assert account.small_bytes == sum(size for size in account.held.values() if size <= SMALL_HOLDER_BYTES_MAX)
-        assert account.modest_transfer_bytes + account.large_transfer_bytes == sum(account.transfers.values())
+        assert account.medium_transfer_bytes + account.large_transfer_bytes == sum(account.transfers.values())
         assert all(size <= account.held[name] for name, size in account.transfers.items())
     for holder in "abcd":
         ledger.bodies.release(holder)

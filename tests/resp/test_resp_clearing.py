@@ -7,7 +7,7 @@ from resp_wire import packed, serving
 from short_memory import limit
 from waiting import until
 
-from zephyr.api.resp.wire.parser import RespParser, words_bytes
+from zephyr.api.resp.wire.parser import RespParser, argv_bytes
 from zephyr.protocol.model import Failure
 from zephyr.resources.request_policy import take
 
@@ -69,7 +69,7 @@ async def test_a_long_deletion_in_a_transaction_holds_the_memory_of_its_words_be
     redis, bodies, words = await served.connect(), served.admission.bodies, [b"DEL", *NAMES[:1500]]
     assert await redis("MULTI") == "+OK"
     redis.writer.write(packed(words)[:-1])
-    await until(lambda: bodies.used_bytes > 0.95 * words_bytes(words))
+    await until(lambda: bodies.used_bytes > 0.95 * argv_bytes(words))
     redis.writer.write(b"\n")
     assert (await redis.read(), await redis("EXEC")) == ("+QUEUED", [0])
     await until(lambda: is_all_given_back(served))

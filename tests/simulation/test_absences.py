@@ -85,7 +85,7 @@ class Saving(Cluster):
         self.signal(*node_ids)
         return self.exits(*node_ids)
 
-    def order_stop(self, by="n1", *, hold=False):
+    def request_stop(self, by="n1", *, hold=False):
         assert not self.node(by).stop_objection()
         self.simulation._handle(self.simulation.nodes[by], StopRequested(hold))
 
@@ -467,7 +467,7 @@ def test_a_node_that_is_cut_off_does_not_stop_the_others():
 @pytest.mark.slow
 def test_an_operator_stops_all_members():
     cluster = Saving()
-    cluster.order_stop()
+    cluster.request_stop()
     assert cluster.exits(*THREE) == RESTART
     assert sorted(cluster.headers) == THREE
 
@@ -475,7 +475,7 @@ def test_an_operator_stops_all_members():
 @pytest.mark.thorough
 def test_members_that_hold_may_be_replaced_one_by_one_however_long_it_takes():
     cluster = Saving()
-    cluster.order_stop(hold=True)
+    cluster.request_stop(hold=True)
     cluster.wait(2)
     assert sorted(cluster.headers) == THREE
     assert cluster.ready() == THREE

@@ -13,7 +13,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication import flush_versions, reads
 from zephyr.replication.queries import scan
-from zephyr.replication.reads import Copy, QuorumRead
+from zephyr.replication.reads import OwnerCopy, QuorumRead
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.replication.repair.merkle import TreeWalk
@@ -105,7 +105,7 @@ def scans_go_through_a_node_that_reaches_no_other():
 COUNT = QuorumRead._count
 MUTANTS = {
     "ghosts are ignored": (
-        QuorumRead, "_count", lambda read, node_id, copy: COUNT(read, node_id, Copy(copy.version, b"", copy.counts)),
+        QuorumRead, "_count", lambda read, node_id, copy: COUNT(read, node_id, OwnerCopy(copy.version, b"", copy.counts)),
         an_owner_misses_a_value_that_then_expires,
     ),
     "reads repair no replica": (

@@ -123,7 +123,7 @@ def test_a_rename_that_leaves_its_content_under_both_names_is_red(monkeypatch, s
 
 @pytest.mark.thorough
 def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch):
-    monkeypatch.setattr(moves, "ending_cause", lambda _ending: DELETED)
+    monkeypatch.setattr(moves, "removal_cause", lambda _ending: DELETED)
     monkeypatch.setattr(KeyMove, "_was_evicted_unchanged", lambda *_: False)
     assert any("outlives" in text for seed in (37, 5, 1, 9, 17) for text in violations(MixedRun(seed)))
 
@@ -133,7 +133,7 @@ def as_if_no_owner_held_the_old_key(monkeypatch):
     find = Bodies.find
 
     def find_under_own_key(bodies, key, state):
-        link, holding = bodies._states.latest.get(state), bodies.holdings.get(key)
+        link, holding = bodies._revisions.latest.get(state), bodies.holdings.get(key)
         is_foreign = link is not None and (holding is None or holding.latest is not link)
         return bodies.offered.get(state) if is_foreign else find(bodies, key, state)
 

@@ -256,7 +256,7 @@ def test_gossip_shows_what_its_bounds_turned_away_and_how_long_deaths_took():
     counters = GossipCounters(send_errors=Counter(ENETUNREACH=2), streams=Counter(refused=3))
     metrics.sources.append(counters.metrics)
     node.swim._outbox.overflows["members"] += 4
-    node.swim._verdicts.detections, node.swim._verdicts.detections_s = 2, 0.7
+    node.swim._suspicion_handler.detections, node.swim._suspicion_handler.detections_s = 2, 0.7
     found = samples(metrics)
     assert found['zephyr_gossip_send_errors_total{cause="ENETUNREACH"}'] == 2
     assert found['zephyr_gossip_streams_total{result="refused"}'] == 3

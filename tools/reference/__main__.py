@@ -17,7 +17,7 @@ def generated() -> dict[str, str]:
     return {
         "docs/settings.md": settings_page(),
         "docs/cli.md": with_cli_rows((ROOT / "docs/cli.md").read_text()),
-        "docs/serving-internals.md": with_memory_rows((ROOT / "docs/serving-internals.md").read_text()),
+        "docs/memory.md": with_memory_rows((ROOT / "docs/memory.md").read_text()),
         "docs/redis-reference.md": with_command_rows((ROOT / "docs/redis-reference.md").read_text()),
     }
 

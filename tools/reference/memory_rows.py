@@ -1,4 +1,4 @@
-"""The tables of memory in docs/serving-internals.md."""
+"""The tables of memory in docs/memory.md."""
 
 from __future__ import annotations
 

@@ -251,7 +251,7 @@ class ClientSocket:
         """Continue, because the client has read its responses."""
         raise NotImplementedError
 
-    def last_words(self, refused: RefusedError) -> bytes:
+    def closing_error(self, refused: RefusedError) -> bytes:
         """Encode the error with which the connection ends."""
         raise NotImplementedError
 
@@ -261,10 +261,10 @@ class ClientSocket:
 
     def body_timed_out(self, refused: RefusedError) -> None:
         """Refuse the request whose body is overdue, and end the connection."""
-        self.write(self.last_words(refused))
+        self.write(self.closing_error(refused))
         self.linger()
 
-    def runs_remains(self) -> bool:
+    def runs_unread(self) -> bool:
         """Return whether clients of this protocol may send requests and close without reading the responses."""
         return False
 
@@ -471,7 +471,7 @@ class ClientSocket:
     def end(self, cause: str, refused: RefusedError | None = None) -> None:
         """Close the connection. Data that was written is still sent, for at most `linger_s`."""
         if refused is not None:
-            self.write(self.last_words(refused))
+            self.write(self.closing_error(refused))
         self.all.count_closed(cause)
         self._let_go()
         self.transport.close()
@@ -498,10 +498,10 @@ class ClientSocket:
         report_fault(error, client=self.caller.address)
         refused = RefusedError(errors.INTERNAL_ERROR, "the node's log says more")
         if self.step == "end":
-            self.last_words(refused)  # Called only to count the error.
+            self.closing_error(refused)  # Called only to count the error.
             self.transport.abort()
         else:
-            self.write(self.last_words(refused))
+            self.write(self.closing_error(refused))
             self.linger()
 
     def _let_go(self) -> None:
@@ -519,9 +519,9 @@ class ClientSocket:
 
     def outlives(self, error: BaseException | None) -> bool:
         """Return whether the requests that have arrived still run after the connection has broken with this error."""
-        return self.runs_remains() and isinstance(error, ConnectionError) and self.step != "end"
+        return self.runs_unread() and isinstance(error, ConnectionError) and self.step != "end"
 
-    def run_remains(self, remains: DrainingTransport, error: BaseException | None) -> None:
+    def run_unread(self, remains: DrainingTransport, error: BaseException | None) -> None:
         """Run the requests left in a broken connection, as if the client had half-closed it and kept reading.
 
         After a reset, they get one request timeout.
@@ -539,7 +539,7 @@ class ClientSocket:
         if self.outlives(error):
             remains = DrainingTransport(self.transport, self, self.caller.guard)
             self.transport = remains
-            self.run_remains(remains, error)
+            self.run_unread(remains, error)
             return
         self.step, self.error = "end", error
         self.all.forget(self)

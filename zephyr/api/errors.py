@@ -132,7 +132,7 @@ def no_string(value_type: ValueType) -> str:
     return f"the key holds {type_words(value_type)}: read it with a Redis client, or overwrite or delete it"
 
 
-def is_trouble(problem: Problem) -> bool:
+def counts_as_error(problem: Problem) -> bool:
     """Return whether a problem counts as an error. A miss and an unmet condition are normal results."""
     return problem is not NOT_FOUND and problem is not PRECONDITION_FAILED
 

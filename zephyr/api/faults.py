@@ -1,4 +1,4 @@
-"""Reports unexpected exceptions in the code that serves clients (docs/decisions/0019-faults-end-the-node.md)."""
+"""Reports unexpected exceptions in the code that serves clients (docs/decisions/core.md#unexpected-exceptions)."""
 
 from __future__ import annotations
 

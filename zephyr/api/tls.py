@@ -162,7 +162,7 @@ class TlsLayer:
         else:
             refused = RefusedError(errors.TLS_REQUIRED, "this port requires TLS: use https:// or rediss://")
             connection.all.count_closed("plaintext")
-            connection.write(connection.last_words(refused))
+            connection.write(connection.closing_error(refused))
             connection.linger()
 
     def _receive(self, data: bytes) -> None:
@@ -218,7 +218,7 @@ class TlsLayer:
         """Notify the connection, and break the reference cycle: the collector does not see OpenSSL's memory."""
         if self._connection.outlives(error):
             self._socket = draining = DrainingTransport(self._socket, self, self._connection.caller.guard)
-            self._connection.run_remains(draining, error)
+            self._connection.run_unread(draining, error)
             return
         self._leave_handshake("ended")
         self._server.plaintext.discard(self)

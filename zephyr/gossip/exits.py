@@ -32,7 +32,7 @@ EXIT_ROUND_TRIPS = 4
 EXIT_REST_S = 1.0
 """Refused connections to a member do not count for this long after it answered by UDP, because its process is
 running."""
-LIFE_SETTLED_S = 1.0
+GENERATION_SETTLED_S = 1.0
 """Time that this node must have known a generation before a lost connection counts as that generation's. A restarted
 process closes its old connections before other members hear of its new generation."""
 EXIT_OBSERVERS_MAX = 8
@@ -63,7 +63,7 @@ class ExitDetector:
         """Ping the member by UDP at once, because a lost connection alone is no evidence."""
         record = self._table.members.get(event.node_id)
         if record is not None and not event.is_goodbye:
-            is_settled = now.monotonic_s >= record.generation_since_s + LIFE_SETTLED_S
+            is_settled = now.monotonic_s >= record.generation_since_s + GENERATION_SETTLED_S
             record.ended_epoch = record.member.epoch if is_settled else -1
             self._check(record, now)
 
@@ -143,11 +143,11 @@ class ExitDetector:
         return any(other is not record and not other.has_exited_from_here for other in self._table.live)
 
     def _drop_old_reports(self, record: MemberEntry, now: Instant) -> None:
-        if now.monotonic_s > record.exit_testimony_s + EXIT_TESTIMONY_S:
+        if now.monotonic_s > record.exit_reported_s + EXIT_TESTIMONY_S:
             me = self._own.member.id
             record.exit_observers = tuple(observer for observer in record.exit_observers if observer == me)
 
-    def on_testimony(self, message: Exit, now: Instant) -> None:
+    def on_exit_report(self, message: Exit, now: Instant) -> None:
         """Count the exit report of another member, which must be alive."""
         record = self._table.members.get(message.id)
         observer = self._table.members.get(message.observer)
@@ -157,7 +157,7 @@ class ExitDetector:
         known = record.exit_observers
         if observer.state == "alive" and message.observer not in known and len(known) < EXIT_OBSERVERS_MAX:
             record.exit_observers = (*known, message.observer)
-            record.exit_testimony_s = now.monotonic_s
+            record.exit_reported_s = now.monotonic_s
             self._pass_on(message, now)
             self._weigh(record, now)
 

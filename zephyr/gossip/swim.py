@@ -489,7 +489,7 @@ class Swim:
         if sender is None or sender.live_index < 0 or sender.member.epoch != packet.epoch:
             return
         if message.id != self._own.member.id:
-            self._exits.on_testimony(message, now)
+            self._exits.on_exit_report(message, now)
         else:
             self._own.refute_exit(message, now)
 

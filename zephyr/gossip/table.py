@@ -97,9 +97,20 @@ class MemberEntry(MemberStatus):
     """This node's state for one other member, including the bookkeeping that only gossip uses."""
 
     __slots__ = (
-        "alive_message", "ended_epoch", "exit_sequence", "exit_testimony_s", "forget_armed", "greeting", "is_in_round",
-        "is_refused", "is_silent", "known_generation_asked_s", "later_generation_asked_s", "live_index",
-        "refusals_ignored_until_s", "suspicion",
+        "alive_message",
+        "ended_epoch",
+        "exit_reported_s",
+        "exit_sequence",
+        "forget_armed",
+        "greeting",
+        "is_in_round",
+        "is_refused",
+        "is_silent",
+        "known_generation_asked_s",
+        "later_generation_asked_s",
+        "live_index",
+        "refusals_ignored_until_s",
+        "suspicion",
     )  # fmt: skip
 
     def __init__(self, member: Member, incarnation: int, now_s: float) -> None:
@@ -126,7 +137,7 @@ class MemberEntry(MemberStatus):
         there was none, or when this node had only just heard of that generation."""
         self.refusals_ignored_until_s = -inf
         """Monotonic seconds until which refused connections do not count as exit evidence."""
-        self.exit_testimony_s = -inf
+        self.exit_reported_s = -inf
         """Monotonic seconds at which another member last reported that it saw this member exit."""
         self.clear_exit()
 

@@ -156,7 +156,7 @@ class RingProposer:
         self._progress.unwatch("founding")
         self._progress.unwatch("absence")
 
-    def order_removal(self, node_id: NodeId) -> None:
+    def request_removal(self, node_id: NodeId) -> None:
         """Remove a member whatever the membership sources say. A member that is running joins again."""
         self._evictions[node_id] = None
         self.hurry()

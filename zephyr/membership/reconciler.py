@@ -105,10 +105,10 @@ class Reconciler:
         """
         self._saved_unix_ms, self._expected_until_s = saved_unix_ms, now.monotonic_s + self.settings.restart_grace
 
-    def order_removal(self, node_id: NodeId) -> None:
+    def request_removal(self, node_id: NodeId) -> None:
         """Handle an operator's eviction. It also ends the wait for other members that may have saved."""
         self._expected_until_s = -inf
-        self.proposer.order_removal(node_id)
+        self.proposer.request_removal(node_id)
 
     def learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Use a record if it is newer than the known one."""

@@ -68,7 +68,7 @@ def no_place(record: RingRecord | None, node_id: NodeId) -> str:
     return needs_version(features.ABSENCES, "keeping a place") if record.cluster_version < features.ABSENCES else ""
 
 
-def has_heir(reconciler: Reconciler, view: ClusterView) -> bool:
+def has_handoff_target(reconciler: Reconciler, view: ClusterView) -> bool:
     """Return whether a member stays that can take this node's data. One that is being drained would get it back."""
     if reconciler.record is None or (reconciler.absences.away and reconciler.record.full_stop is not None):
         return False
@@ -80,7 +80,7 @@ def plan_stop(reconciler: Reconciler, view: ClusterView, ring: Ring, since_s: fl
     record, settings, away = reconciler.record, reconciler.settings, reconciler.absences.away
     if record is None or not record.places:
         return StopPlan(obstacle="it knows no ring")
-    patience = PATIENCE_SHARE if has_heir(reconciler, view) else LAST_CHANCE_SHARE
+    patience = PATIENCE_SHARE if has_handoff_target(reconciler, view) else LAST_CHANCE_SHARE
     if record.version != view.version:
         return StopPlan(obstacle="the ring is changing", patience=1.0)
     if obstacle := no_place(record, settings.id):

@@ -64,7 +64,7 @@ class BackgroundRepair:
         self.anti_entropy = AntiEntropy(settings.id, self.rebalancing, now)
         self.restore = Restore(self.rebalancing)
         self._use_reports = UseReports(self.rebalancing)
-        self.departed = SlotCleanup(settings.id, transfers.store)
+        self.cleanup = SlotCleanup(settings.id, transfers.store)
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
@@ -105,7 +105,7 @@ class BackgroundRepair:
     @property
     def has_slices(self) -> bool:
         """Whether slots are left to scan, to audit or to drop. `poll` needs time for that."""
-        return self._is_scanning or self._is_auditing or self.departed.deadline() == -inf
+        return self._is_scanning or self._is_auditing or self.cleanup.deadline() == -inf
 
     @property
     def _is_scanning(self) -> bool:
@@ -127,7 +127,7 @@ class BackgroundRepair:
         """Begin the work that a new ring causes. `before` is the former ring without its lost members."""
         record, ring = new.record, new.ring
         is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
-        self.departed.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
+        self.cleanup.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
         self.rebalancing.ring_changed(ring, record.version, now, before)
 
     def reconnected(self, node_id: NodeId, now: Instant) -> None:
@@ -140,7 +140,7 @@ class BackgroundRepair:
         """Send the calls that are due. With `has_time`, also do one slice of each kind of work."""
         if has_time and self.has_slices:
             self._run_queue.spend(SLICES_WORK)
-            self.audit.copies.forget(self.departed.poll(ring))
+            self.audit.copies.forget(self.cleanup.poll(ring))
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done

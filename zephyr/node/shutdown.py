@@ -20,7 +20,7 @@ from zephyr.membership.stopping import (
     StopPlan,
     are_all_stopping,
     full_stop,
-    has_heir,
+    has_handoff_target,
     no_place,
     plan_stop,
     running_members,
@@ -151,7 +151,7 @@ class Shutdown:
             self._due_s = self._times.delay_until_s if self.state == "running" else self._due_s
         return self._follow_table(now)
 
-    def order_stop(self, event: StopRequested, now: Instant) -> list[Effect]:
+    def request_stop(self, event: StopRequested, now: Instant) -> list[Effect]:
         """Begin to propose a full stop."""
         if self.state == "running":
             self._command, self._command_until_s, self._due_s = event, now.monotonic_s + ORDER_KEPT_S, now.monotonic_s
@@ -265,7 +265,9 @@ class Shutdown:
         if plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now)):
             return None if is_patient else "may keep place"
         is_holder = self._can_save() and not no_place(reconciler.record, self._settings.id)
-        is_stranded = is_holder and (not has_heir(reconciler, self._rings.view) or bool(reconciler.objection()))
+        is_stranded = is_holder and (
+            not has_handoff_target(reconciler, self._rings.view) or bool(reconciler.objection())
+        )
         if self.state == "deciding":
             return None if is_patient else "nobody to hand off to" if is_stranded else "must hand off"
         if not is_holder:

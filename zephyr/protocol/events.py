@@ -27,7 +27,7 @@ from zephyr.protocol.model import (
     ClusterView,
     Member,
     NodeId,
-    SurveyResult,
+    QueryResult,
     TimelineEntry,
 )
 
@@ -370,7 +370,7 @@ class CompleteQuery(Struct):
     """Complete the coverage query with this id: a scan, an explanation, an inspection or a sample."""
 
     request_id: int
-    result: SurveyResult
+    result: QueryResult
 
 
 # --- effects: subscribers ---------------------------------------------------------------------------

@@ -67,7 +67,7 @@ SCRIPT_PATTERNS: Final = 4
 """Scripts have string patterns and `pcall`."""
 SHORT_ROUNDS: Final = 4
 """An owner handles Paxos's prepare and accept in one call, so that most updates take one round trip."""
-ENDINGS: Final = 4
+REMOVAL_CAUSES: Final = 4
 """Version floors and the tombstones of updates carry the cause of the key's removal."""
 READINESS_REPORTS: Final = 4
 """Nodes tell those with a Sentinel port whether they are ready."""

@@ -26,12 +26,12 @@ WAIT_S: Final = 1.0
 """The subscribers of a node that has not answered by then are left out."""
 SERVED_S: Final = 0.75 * WAIT_S
 """A node that has not finished counting for a peer by then says so, so that it is not silently left out."""
-CENSUSES_MAX: Final = 256
+COUNT_QUERIES_MAX: Final = 256
 NAME_OVERHEAD_BYTES: Final = 8
 NAME_WORK: Final = 512
 """The work of counting one name, without matching it."""
 LISTED_NAME_WORK: Final = 32
-_TOO_BUSY: Final = f"{CENSUSES_MAX} questions about subscribers are open at this node"
+_TOO_BUSY: Final = f"{COUNT_QUERIES_MAX} questions about subscribers are open at this node"
 _TOO_SLOW: Final = "the names at one node take too long to match; use a simpler pattern"
 _TOO_MANY: Final = f"the names at one node exceed {SHARED_BYTES_MAX} bytes; use a narrower pattern"
 _COUNTS: Final = Decoder(dict[bytes, Annotated[int, Meta(ge=1, le=1 << 32)]])
@@ -97,7 +97,7 @@ class SubscriberCounter:
         """Return the outcome at this node, or None if `on_done` gets it later."""
         if (count.glob is None or not self._counting) and self._advance(count):
             return count.outcome()
-        if len(self._counting) >= CENSUSES_MAX:
+        if len(self._counting) >= COUNT_QUERIES_MAX:
             return Outcome(Failure.OVERLOADED, _TOO_BUSY)
         self._counting.append(count)
         self._worker.wake()
@@ -135,7 +135,7 @@ class SubscriberCounter:
         query, peers = CountSubscribers(request.kind, request.pattern, request.names), self._peers
         if own.failure is not None or request.is_local or not peers.epochs or not peers.calls.has(features.PUBSUB):
             return own
-        if len(self._open) >= CENSUSES_MAX:
+        if len(self._open) >= COUNT_QUERIES_MAX:
             return Outcome(Failure.OVERLOADED, _TOO_BUSY)
         self._open[request_id] = _Open(own.replies, len(peers.epochs), now_s + WAIT_S)
         for node_id in peers.epochs:

@@ -25,7 +25,7 @@ from zephyr.redis.types.large import LargeMembers
 from zephyr.redis.types.members import packing
 from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.entry import pack_entry
-from zephyr.store.large.head import standstill
+from zephyr.store.large.head import empty_delta
 from zephyr.store.record import DELTA_BYTES_MIN, VERSION_ZERO, ValueType, record_type
 
 DUMPS: Final = CommandGroup("Keys")
@@ -56,7 +56,7 @@ def reference_to(key: Key, head: bytes) -> bytes:
     kind = KINDS.get(record_type(head))
     if kind is None:
         raise UnsupportedError("ERR the key holds a type of a later release")
-    return _sealed(_REFERENCE_TAG + kind.tag + standstill(head) + bytes([key_database(key)]) + key_name(key))
+    return _sealed(_REFERENCE_TAG + kind.tag + empty_delta(head) + bytes([key_database(key)]) + key_name(key))
 
 
 def reference_in(block: Sequence[Argv]) -> Reference | None:

@@ -39,7 +39,7 @@ class TransferPace(NamedTuple):
 
 REBALANCING: Final = TransferPace(tries_max=10)
 """Only a hand-over gives up."""
-CENSUS: Final = TransferPace(tries_max=5)
+SURPLUS_SCAN: Final = TransferPace(tries_max=5)
 ANTI_ENTROPY: Final = TransferPace(pause_s=0.005, retry_s=0.0)
 """A member that fails is left for the next round. The pause is this short only while there is a reason to hurry."""
 RESTORE: Final = TransferPace(pause_s=0.0, retry_s=0.2)

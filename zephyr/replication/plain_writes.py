@@ -90,7 +90,7 @@ class PlainWrite(QuorumWrite):
         self._stamp(now)
         if not self.store_or_defer(now, is_new=True):
             return False
-        if self.is_troubled and is_overtaken(self.states, is_plain=True) and self._restamps < RESTAMPS_MAX:
+        if self.has_problems and is_overtaken(self.states, is_plain=True) and self._restamps < RESTAMPS_MAX:
             self._restamp(now)
             return False
         return True

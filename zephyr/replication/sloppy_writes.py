@@ -43,7 +43,7 @@ class SloppyWrite(PlainWrite):
     def _choose_fallback(self, owner: NodeId) -> None:
         if self._candidates is None:
             self._candidates = self.context.routes.fallbacks(self.placement.writers, self.slot)
-        self.states[owner] = OwnerState.STAND_IN_ASKED if self._candidates else OwnerState.MISSED
+        self.states[owner] = OwnerState.FALLBACK_ASKED if self._candidates else OwnerState.MISSED
         if self._candidates:
             self._chosen[self._candidates.pop(0)] = owner
 
@@ -66,7 +66,7 @@ class SloppyWrite(PlainWrite):
                 self.stray_copies |= {owner}
             self._choose_fallback(owner)
         else:
-            self.states[owner] = OwnerState.STAND_IN_STORED
+            self.states[owner] = OwnerState.FALLBACK_STORED
 
     def end_attempt(self) -> None:
         """Count the owner of a silent fallback as one that may get the record."""

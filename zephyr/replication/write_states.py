@@ -9,10 +9,10 @@ through `_overtaken_step`.
     DEFERRED          is this node, and lets a peer check the version first  perhaps
     FETCHING          has stored a head, and is fetching its body            perhaps
     DISAGREES         has not confirmed the base, and has stored nothing     perhaps
-    STAND_IN_ASKED    has missed a sloppy write; a fallback was asked        perhaps         yes
+    FALLBACK_ASKED    has missed a sloppy write; a fallback was asked        perhaps         yes
     STORED            has the record, or has accepted it before              yes
     NEWER_WRITE       has seen a newer plain write instead                   yes
-    STAND_IN_STORED   has missed a sloppy write; a fallback has it           yes             yes
+    FALLBACK_STORED   has missed a sloppy write; a fallback has it           yes             yes
     NEWER_ROUND       has refused it for the promise or record of a round    no              yes
     MISSED            has failed, or cannot be reached                       no              yes
     EXCLUDED          will never take this record                            no
@@ -42,10 +42,10 @@ class OwnerState(Enum):
     DEFERRED = auto()
     FETCHING = auto()
     DISAGREES = auto()
-    STAND_IN_ASKED = auto()
+    FALLBACK_ASKED = auto()
     STORED = auto()
     NEWER_WRITE = auto()
-    STAND_IN_STORED = auto()
+    FALLBACK_STORED = auto()
     NEWER_ROUND = auto()
     MISSED = auto()
     EXCLUDED = auto()
@@ -202,7 +202,7 @@ def is_unseen(states: States, placement: ReplicaPlacement, facts: WriteFacts) ->
 
 def acknowledges(state: OwnerState) -> bool:
     """Return whether an owner counts towards the quorum."""
-    return state is OwnerState.STORED or state is OwnerState.NEWER_WRITE or state is OwnerState.STAND_IN_STORED
+    return state is OwnerState.STORED or state is OwnerState.NEWER_WRITE or state is OwnerState.FALLBACK_STORED
 
 
 def is_undecided(state: OwnerState) -> bool:
@@ -212,13 +212,13 @@ def is_undecided(state: OwnerState) -> bool:
         or state is OwnerState.DEFERRED
         or state is OwnerState.FETCHING
         or state is OwnerState.DISAGREES
-        or state is OwnerState.STAND_IN_ASKED
+        or state is OwnerState.FALLBACK_ASKED
     )
 
 
 def needs_hint(state: OwnerState) -> bool:
     """Return whether an owner lacks the record, and could take it later."""
-    return state in (OwnerState.MISSED, OwnerState.NEWER_ROUND, OwnerState.STAND_IN_ASKED, OwnerState.STAND_IN_STORED)
+    return state in (OwnerState.MISSED, OwnerState.NEWER_ROUND, OwnerState.FALLBACK_ASKED, OwnerState.FALLBACK_STORED)
 
 
 def owners_that(predicate: Callable[[OwnerState], bool], states: States) -> list[NodeId]:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from zephyr.config import Settings
 from zephyr.resources.limits import (
-    MODEST_HOLDERS,
+    MEDIUM_HOLDERS,
     SMALL_HOLDER_BYTES_MAX,
     ceilings,
     least_total_bytes,
@@ -87,7 +87,7 @@ class ClientAccount(MemoryAccount):
         """The sum of the small holders."""
         self.transfers: dict[object, int] = {}
         """The part of `held` that only waits for the network, and so comes back without any further memory."""
-        self.modest_transfer_bytes = self.large_transfer_bytes = 0
+        self.medium_transfer_bytes = self.large_transfer_bytes = 0
         self.overcommitted: object = None
         """The one holder that is exempt from the ceiling (`zephyr.resources.request_policy`)."""
         self.waiting = 0
@@ -102,12 +102,12 @@ class ClientAccount(MemoryAccount):
 
     def growing_bytes(self) -> int:
         """Return the shared bytes that are in no transfer. Their requests may need more before they end."""
-        transfer_bytes = self.modest_transfer_bytes + self.large_transfer_bytes
+        transfer_bytes = self.medium_transfer_bytes + self.large_transfer_bytes
         return self.shared_bytes() - transfer_bytes + self.transfers.get(self.overcommitted, 0)
 
-    def is_modest(self, size_bytes: int) -> bool:
-        """Return whether a holder of this size is at most medium-sized (`MODEST_HOLDERS`)."""
-        return size_bytes * MODEST_HOLDERS <= self.bytes_max
+    def is_medium(self, size_bytes: int) -> bool:
+        """Return whether a holder of this size is at most medium-sized (`MEDIUM_HOLDERS`)."""
+        return size_bytes * MEDIUM_HOLDERS <= self.bytes_max
 
     def charge(self, holder: object, size_bytes: int) -> None:
         """Count bytes that are in use already, whether or not they fit."""
@@ -153,8 +153,8 @@ class ClientAccount(MemoryAccount):
             self._count_transfer(size_bytes, 1)
 
     def _count_transfer(self, size_bytes: int, sign: int) -> None:
-        if self.is_modest(size_bytes):
-            self.modest_transfer_bytes += sign * size_bytes
+        if self.is_medium(size_bytes):
+            self.medium_transfer_bytes += sign * size_bytes
         else:
             self.large_transfer_bytes += sign * size_bytes
 

@@ -37,7 +37,7 @@ LARGEST_VALUES_IN_TOTAL: Final = 12
 TRACKING_BYTES_MAX: Final = 128 * MIB
 """The garbage collector would take too long over the objects of a larger table."""
 SMALL_HOLDER_BYTES_MAX: Final = 64 << 10
-MODEST_HOLDERS: Final = 12
+MEDIUM_HOLDERS: Final = 12
 """A body or a response is medium-sized if this many of its size fit under the ceiling of its account."""
 
 

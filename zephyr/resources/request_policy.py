@@ -77,7 +77,7 @@ def fits_small(account: ClientAccount, size_bytes: int) -> bool:
 
 def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn: bool, is_last: bool) -> bool:
     total, held_bytes = account.total, account.held.get(holder, 0)
-    tier = _LARGE if not account.is_modest(held_bytes + size_bytes) else _MEDIUM_SO_FAR if held_bytes else _MEDIUM
+    tier = _LARGE if not account.is_medium(held_bytes + size_bytes) else _MEDIUM_SO_FAR if held_bytes else _MEDIUM
     free_bytes = total.unreserved_bytes() + total.reserve_bytes * tier.reserve // 4
     if size_bytes > free_bytes:
         return False
@@ -85,7 +85,7 @@ def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn
         return tier is not _LARGE or _overcommitted_may_take(account, holder, size_bytes)
     own_bytes = account.shared_bytes()
     if tier is _MEDIUM and size_bytes * AMPLE_FACTOR <= free_bytes:
-        own_bytes = account.growing_bytes() + account.modest_transfer_bytes - account.small_bytes
+        own_bytes = account.growing_bytes() + account.medium_transfer_bytes - account.small_bytes
     if own_bytes + size_bytes <= account.bytes_max * tier.share // 4:
         return tier is not _LARGE or has_turn or held_bytes > 0
     may_grow = is_last or account.growing_bytes() + size_bytes <= _growing_bytes_max(account) * tier.share // 4
@@ -112,7 +112,7 @@ def _may_borrow(account: ClientAccount, tier: _RequestTier, size_bytes: int, *, 
 
 def _may_pass(account: ClientAccount, size_bytes: int) -> bool:
     """Keep medium-sized transfers from starving waiting requests: once they are many, only much smaller ones pass."""
-    medium_bytes = account.modest_transfer_bytes
+    medium_bytes = account.medium_transfer_bytes
     return 2 * medium_bytes <= account.bytes_max or 2 * size_bytes * len(account.transfers) <= medium_bytes
 
 

@@ -1,4 +1,4 @@
-"""Schedules long work cooperatively, by fair queueing of work classes (docs/decisions/0065-long-work-in-slices.md).
+"""Schedules long work cooperatively, by fair queueing of work classes (docs/decisions/core.md#time-slices).
 
 A turn of the event loop has one allowance of work. While `has_time`, a caller runs its first slice inline, and reports
 it with `spend`. Most requests end there. Work that has found no time, or needs further slices, becomes a `Task`.
@@ -149,7 +149,7 @@ class RunQueue:
         self.tasks: deque[Task] = deque()
         self.account = scheduler.account
         self.slice_count = 0
-        self.lead = 0
+        self.virtual_time = 0
         """Virtual time: this class's work beyond that of the class that ran last. An idle class earns no credit."""
         self._scheduler = scheduler
         self._turn = self._work = 0
@@ -283,16 +283,16 @@ class Scheduler:
             task = queue.tasks.popleft()
             queue.slice_count += 1
             # A script cannot pause. The short requests of its class must not pay for that in later turns.
-            queue.lead = min(self.work - work_before, SLICE_WORK)
+            queue.virtual_time = min(self.work - work_before, SLICE_WORK)
             if not has_ended:
                 queue.tasks.insert(UNDER_WAY_MAX - 1, task)
-                queue.lead = max(queue.lead, SHARE_WORK_MIN)
+                queue.virtual_time = max(queue.virtual_time, SHARE_WORK_MIN)
                 return
             self._end(task)
 
     def _next_queue(self) -> RunQueue:
-        first = min([queue for queue in self.shares.values() if queue.tasks], key=lambda queue: queue.lead)
-        if lead := first.lead:
+        first = min([queue for queue in self.shares.values() if queue.tasks], key=lambda queue: queue.virtual_time)
+        if virtual_time := first.virtual_time:
             for queue in self.shares.values():
-                queue.lead = max(0, queue.lead - lead)
+                queue.virtual_time = max(0, queue.virtual_time - virtual_time)
         return first

@@ -1,4 +1,4 @@
-"""Fail-fast: an unexpected exception exits the process: see docs/decisions/0019-faults-end-the-node.md."""
+"""Fail-fast: an unexpected exception exits the process: see docs/decisions/core.md#unexpected-exceptions."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from zephyr.protocol.model import Version
 from zephyr.protocol.plain import Plain
 from zephyr.store.compression import compress, expand
 from zephyr.store.large.body import Body
-from zephyr.store.large.head import standstill
+from zephyr.store.large.head import empty_delta
 from zephyr.store.record import (
     FLAG_COMPRESSED,
     FLAG_LARGE,
@@ -77,7 +77,7 @@ class UnpackedEntry(Plain):
 
     def with_body(self, body: Body) -> UnpackedEntry:
         """Return the entry of a head with its body, and without the change that has led to it."""
-        delta = standstill(self.value)
+        delta = empty_delta(self.value)
         return UnpackedEntry(delta, self.content_type, self.expires_unix_ms, self.value_type, self.extensions, body)
 
     def with_expiry(self, expires_unix_ms: int) -> UnpackedEntry:

@@ -285,7 +285,7 @@ class Updater:
 
     def has_removal_causes(self) -> bool:
         """Return whether tombstones may tell their cause."""
-        return self._cluster_version() >= features.ENDINGS
+        return self._cluster_version() >= features.REMOVAL_CAUSES
 
     def compresses(self) -> bool:
         """Return whether new strings are compressed."""

@@ -19,7 +19,7 @@ HIDDEN_COMMAND = "(unknown)"
 _QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
 
 
-def experience(error_stats: ErrorStats, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
+def client_stats_fields(error_stats: ErrorStats, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
     """Return the fields `errors`, `errors_recent`, `troubles` (the error statistics) and `slow`."""
     rows = [_error_row(row, now_s) for row in error_stats.rows()]
     return {

@@ -23,7 +23,7 @@ NO_ETCD = "unconfirmed"
 """The `verdict` on every live member while a node cannot reach etcd. One sentence about etcd replaces them all."""
 MANY_ERRORS = 30
 """This many recent errors in the cluster raise a notice. Libraries cause a few, when they probe for commands."""
-TROUBLES_NAMED_MAX = 3
+ERRORS_NAMED_MAX = 3
 MEMBERS_NAMED_MAX = 5
 
 NodeEntry: TypeAlias = dict[str, Any]
@@ -141,7 +141,7 @@ def _of_errors(answered: Iterable[NodeEntry], *, sees_keys: bool) -> Iterable[st
         for row in (_info(node) if sees_keys else without_clients_text(_info(node))).get("troubles", ()):
             counts[f"{row['command']}, {row.get('summary') or row['reason']}"] += row["recent"] or 0
     if counts.total() >= MANY_ERRORS:
-        named = "; ".join(f"{name}: {count}" for name, count in (+counts).most_common(TROUBLES_NAMED_MAX))
+        named = "; ".join(f"{name}: {count}" for name, count in (+counts).most_common(ERRORS_NAMED_MAX))
         yield f"{counts.total()} requests were refused or failed in the last {RECENT_S} s ({named}); see zephyr top"
 
 

@@ -23,7 +23,7 @@ from zephyr.api.access import AccessControl, Role, audit
 from zephyr.api.admin import debug
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.admin.browser import KeyBrowser
-from zephyr.api.admin.client_stats import experience
+from zephyr.api.admin.client_stats import client_stats_fields
 from zephyr.api.admin.copies import ReplicaCounter, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, EventStreamCursor
 from zephyr.api.admin.gather import StatusCollector
@@ -111,7 +111,7 @@ class AdminEndpoints:
     def __post_init__(self) -> None:
         self._started = self.now()
         self._openapi_document: dict[str, Any] = {}
-        self.gatherer = StatusCollector(self.settings.id)
+        self.collector = StatusCollector(self.settings.id)
         self.history = LoadHistory(self.metrics.requests)
         self._copies = ReplicaCounter(self.served_node)
         self._reservations: DiskReservations | None = None
@@ -166,7 +166,7 @@ class AdminEndpoints:
 
     async def close(self) -> None:
         """Stop serving requests."""
-        await self.gatherer.close()
+        await self.collector.close()
         if self._reservations is not None:
             await self._reservations.close()
         await self._runner.cleanup()
@@ -270,18 +270,18 @@ class AdminEndpoints:
         return _written(asset.response(request.headers.get("If-None-Match", "").encode("utf-8", "surrogateescape")))
 
     async def _cluster(self, request: web.Request) -> web.Response:
-        gathered = await self.gatherer.cluster(self.served_node().view, self._own_entry, self._copies)
+        gathered = await self.collector.cluster(self.served_node().view, self._own_entry, self._copies)
         return self._page(gathered.document if _sees_keys(request) else gathered.without_keys, b"application/json")
 
     async def _health(self, request: web.Request) -> web.Response:
-        nodes, not_asked = await self.gatherer.doubts(self.served_node().view, self._own_entry)
+        nodes, not_asked = await self.collector.doubts(self.served_node().view, self._own_entry)
         return self._json(health_page(self.settings.id, nodes, not_asked, sees_keys=_sees_keys(request)))
 
     def _own_entry(self) -> dict[str, Any]:
         return {"views": self._own_views(), "info": self._own_info()}
 
     async def _history(self, _request: web.Request) -> web.Response:
-        document = await self.gatherer.history(self.served_node().view, self._own_history)
+        document = await self.collector.history(self.served_node().view, self._own_history)
         return self._page(document, b"application/json")
 
     async def _cluster_certificate(self, request: web.Request) -> web.Response:
@@ -289,16 +289,16 @@ class AdminEndpoints:
         node, node_id = self.served_node(), _named(request)
         held = node.death_certificate(node_id)
         if isinstance(held, ReportedDeath) and (
-            original := await self.gatherer.certificate(node.view, held.accuser, node_id)
+            original := await self.collector.certificate(node.view, held.accuser, node_id)
         ):
             return self._json(original)
         return await self._certificate(request)
 
     def use_peer_links(self, send: Callable[[SendPeer], None]) -> None:
         """Exchange status documents with other members over the peer links."""
-        self.gatherer.links = PeerPages(self.served_node(), send, self._page_for_peer)
+        self.collector.links = PeerPages(self.served_node(), send, self._page_for_peer)
         if self.disk is not None:
-            self._reservations = DiskReservations(self.served_node(), self.disk, self.gatherer.links)
+            self._reservations = DiskReservations(self.served_node(), self.disk, self.collector.links)
 
     def _page_for_peer(self, path: str) -> OwnPage:
         match path.split("/"):
@@ -326,7 +326,7 @@ class AdminEndpoints:
         page["notices"] += [*of_load(self.history.steps, page["items"]), *of_events(node.timeline, now.unix_ms)]
         page["notices"] += node.tracker.notices(now)
         page["incident"] = latest_incident(node.timeline)
-        page |= experience(self.metrics.requests.error_stats, self.slow_log, monotonic_s())
+        page |= client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s())
         recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}
         return {**page, "redis_port": self.redis_port, **recent, **self.security_status()}
 

@@ -29,7 +29,7 @@ from zephyr.system.tasks import Tasks, spawn
 RESERVE_MAX_S = 8.0
 RELEASE_MAX_S = 1.0
 """Deadlines for a member's replies. A refusal comes before the default timeout of `zephyr stop`."""
-ORDERS_MAX = 16
+STOP_COMMANDS_MAX = 16
 """Limit of the stop commands for which a node holds a reservation, and of the calls that wait for the lock."""
 KEPT_S = 20.0
 assert RESERVE_MAX_S + ORDER_KEPT_S < KEPT_S, "a reservation lasts until the stop begins"
@@ -121,7 +121,9 @@ class DiskReservations:
 
     async def serve(self, verb: str, by: NodeId) -> dict[str, Any]:
         """Handle `reserve` or `release`. The work goes on if the caller gives up, so it is never left half done."""
-        if len(self._tasks) >= ORDERS_MAX or (verb == "reserve" and len(self._expiry_timers) >= ORDERS_MAX):
+        if len(self._tasks) >= STOP_COMMANDS_MAX or (
+            verb == "reserve" and len(self._expiry_timers) >= STOP_COMMANDS_MAX
+        ):
             return msgspec.structs.asdict(DiskReservationResult("too many stops are under way"))
         work = self._reserve(by) if verb == "reserve" else self._release(by)
         return msgspec.structs.asdict(await asyncio.shield(spawn(asyncio.get_running_loop(), work, self._tasks)))

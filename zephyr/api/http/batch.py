@@ -175,7 +175,7 @@ class JsonBatch:
 
     def _problem(self, problem: Problem, detail: str) -> dict[str, Any]:
         """Return the members of a row with an error, and note it for the counts."""
-        if errors.is_trouble(problem):
+        if errors.counts_as_error(problem):
             self._problems.append((problem, detail))
         return errors.problem_members(problem, detail)
 

@@ -61,7 +61,7 @@ ROOM_WAIT_S: Final = 0.002
 DENIALS_MAX: Final = 3
 """A body is lost when all sources have denied having it this many times in a row."""
 MOVE_SHARE: Final = 1 / 128
-MOVE_STEPS: Final = 1024
+MOVE_DELTAS: Final = 1024
 """A snapshot moves when its backlog has this share of the store, or this many deltas."""
 FAILED_MOVES_MAX: Final = 3
 NEAR_S: Final = 1.0
@@ -269,7 +269,7 @@ class BodyFetcher:
     def _should_move(self, task: _BodyFetch) -> bool:
         """Return whether the backlog is long, or has a gap. A move needs a page since the last request."""
         lack = task.lack
-        is_long = lack.backlog_bytes > self._store.bytes_max * MOVE_SHARE or len(lack.backlog) > MOVE_STEPS
+        is_long = lack.backlog_bytes > self._store.bytes_max * MOVE_SHARE or len(lack.backlog) > MOVE_DELTAS
         return (is_long or lack.has_gap) and task.asked_at is None and task.failed_moves < FAILED_MOVES_MAX
 
     def _ask(self, task: _BodyFetch, holding: HeldCollection, head: bytes, now: Instant) -> None:

@@ -1,4 +1,4 @@
-"""Evaluates the updates of a Paxos round in time slices (docs/decisions/0065-long-work-in-slices.md).
+"""Evaluates the updates of a Paxos round in time slices (docs/decisions/core.md#time-slices).
 
 For its first `SHORT_TURNS_MAX` turns of the event loop, the round keeps its promises, and its updates keep their
 deadlines. After that, the round counts as long:

@@ -174,7 +174,7 @@ class Accept(QuorumWrite):
         """Report a conflict, and set the timer for the owners that are fetching."""
         if step is WriteStep.CONFLICT:
             self.end(self.failed(Failure.CONFLICT, "another write came in between"), now)
-        elif step is WriteStep.WAIT and self.is_troubled and OwnerState.FETCHING in self.states.values():
+        elif step is WriteStep.WAIT and self.has_problems and OwnerState.FETCHING in self.states.values():
             self.state = "asking" if self.waiting else "idle"
             self.wake_at(min(self.due_s, now.monotonic_s + self._pause_s))
         else:
@@ -255,7 +255,7 @@ class FastAccept(Accept):
         if step is WriteStep.INSIST:
             self._insist(now)
             self.advance(now)
-        elif step is WriteStep.WAIT and self.is_troubled and not self.is_confirmed:
+        elif step is WriteStep.WAIT and self.has_problems and not self.is_confirmed:
             self.wake_at(min(self.due_s, now.monotonic_s + SLOW_S))
         else:
             Accept.take_step(self, step, facts, now)

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from zephyr.protocol.calls import Services
 from zephyr.protocol.events import CompleteQuery, PeerAnswered
-from zephyr.protocol.model import NO_RING, Failure, Instant, NodeId, RingVersion, SurveyResult
+from zephyr.protocol.model import NO_RING, Failure, Instant, NodeId, QueryResult, RingVersion
 from zephyr.protocol.operations import OPERATION_OF, OPERATIONS, Fields, Message, Refusal, call_of, decode_answer
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
 
-SURVEYS_MAX: Final = 64
+QUERIES_MAX: Final = 64
 """Limit of open coverage queries at one node. Any further one is refused as overload."""
 ASK_AGAIN_S: Final = 0.05
 """Pause before a query asks again after refusals. A new ring record reaches all members within milliseconds."""
@@ -32,7 +32,7 @@ class CoverageQuery:
 
     question: Message
     deadline_s: float
-    conclude: Callable[[dict[NodeId, Any]], SurveyResult]
+    conclude: Callable[[dict[NodeId, Any]], QueryResult]
     """Makes the result from the replies."""
     is_asked: Callable[[NodeId], bool]
     request_id: int = 0
@@ -69,15 +69,15 @@ class CoverageQueries:
 
     def begin(self, query: CoverageQuery, now: Instant) -> int:
         """Start a coverage query, and return the id in the `CompleteQuery` that follows."""
-        if len(self._open) >= SURVEYS_MAX:
-            detail = f"{SURVEYS_MAX} listings and explanations are under way"
+        if len(self._open) >= QUERIES_MAX:
+            detail = f"{QUERIES_MAX} listings and explanations are under way"
             return self.refuse(replace(query.conclude({}), failure=Failure.OVERLOADED, detail=detail))
         query.request_id = self._context.calls.next_id()
         self._open[query.request_id] = query
         self._ask(query, now)
         return query.request_id
 
-    def refuse(self, result: SurveyResult) -> int:
+    def refuse(self, result: QueryResult) -> int:
         """Like `begin`, for a coverage query that fails before anybody is asked."""
         request_id = self._context.calls.next_id()
         self._context.requests.emit(CompleteQuery(request_id, result))

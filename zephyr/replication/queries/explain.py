@@ -95,7 +95,7 @@ def serve_explain(context: JobContext, request: Explain, _version: RingVersion, 
     is_owner = context.placements.of(slot).is_owner
     role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
     record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms), with_removal=True)
-    mark = mark if mark != VERSION_ZERO and context.calls.has(features.ENDINGS) else b""
+    mark = mark if mark != VERSION_ZERO and context.calls.has(features.REMOVAL_CAUSES) else b""
     if record is None:
         ghost = replica.store.ghost(slot, key)
         return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role, mark=mark)

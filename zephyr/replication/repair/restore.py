@@ -27,7 +27,7 @@ from zephyr.protocol.pages import SlotPart
 from zephyr.protocol.peer import Status
 from zephyr.replication.pacing import RESTORE, spread
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, testify, weigh
+from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, give_evidence, weigh
 from zephyr.replication.repair.saved_pages import Leftover, SavedPage, SavedPages
 from zephyr.store.pages import current_parts
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
@@ -275,7 +275,7 @@ class Restore:
         if request.stop and versions is not None and not self._has_begun:
             return Refusal(Status.OVERLOADED, ("does not know yet whether its state file counts",))
         unix_ms = self._transfers.clock.now_unix_ms(now.unix_ms)
-        return testify(request, self._store, self._is_in_sync, versions if request.stop else None, unix_ms)
+        return give_evidence(request, self._store, self._is_in_sync, versions if request.stop else None, unix_ms)
 
     def _is_in_sync(self, slot: int) -> bool:
         return self._rebalancing.owns(slot) and self._rebalancing.is_in_sync(slot)

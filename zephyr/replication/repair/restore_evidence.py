@@ -136,7 +136,7 @@ def waiting_rows(part: SlotPart) -> bytes:
     return b"".join([_hash(key) + record[:VERSION_BYTES] + b"\1" for key, record in part.entries.items()])
 
 
-def testify(
+def give_evidence(
     request: Vouch, store: Store, is_in_sync: Callable[[int], bool], file: SavedVersions | None, now_unix_ms: int
 ) -> Vouched:
     """Answer a restarted owner. `file` is this node's, if both files vote. Raises ValidationError."""

@@ -129,14 +129,14 @@ def join_deltas(deltas: list[bytes]) -> bytes:
     return pairs + count.to_bytes(4, "big") + base_of(deltas[0]) + deltas[-1][_REVISION_AT:]
 
 
-def standstill(delta: bytes) -> bytes:
+def empty_delta(delta: bytes) -> bytes:
     """Return an empty delta that only names the revision to which `delta` leads."""
     return bytes(4) + revision_of(delta) + delta[_REVISION_AT:]
 
 
 def without_change(head: bytes) -> bytes:
     """Return the head with an empty delta, for callers that need not build its revision."""
-    return head[: record_value_at(head)] + standstill(head)
+    return head[: record_value_at(head)] + empty_delta(head)
 
 
 def applying(delta: bytes, base: Body, meter: Meter, *, is_prefix: bool = False) -> Work[Body]:

@@ -58,7 +58,7 @@ class _ReadWithTtl(FanOut):
         return PartialReply(replies, status_of(result) if isinstance(result, Exception) else 200)
 
 
-def slide(session: RedisSession, argv: list[bytes], later: deque[Parsed], now: Instant) -> int:
+def pipeline_fill(session: RedisSession, argv: list[bytes], later: deque[Parsed], now: Instant) -> int:
     """Pipeline a CLIENT CACHING or a whole cache fill. Return the number of commands taken, or 0 if neither matches."""
     spec = BY_SPELLING.get(argv[0])
     if (spec is not _CLIENT and spec is not _MULTI) or session.transaction is not None or session.is_only_subscriber:
@@ -100,7 +100,7 @@ def _pipeline_transaction(session: RedisSession, multi: list[bytes], later: dequ
     window, share = session.window, KeyShare(session.key(read[1]), spec, [ttl, read])
     session.last_command = _EXEC.name
     window.add(CommandBlock(window, _MULTI, multi, _NO_REQUEST, _QUEUED), now)
-    _ReadWithTtl(session, share, [_PTTL, spec]).slide_share(
+    _ReadWithTtl(session, share, [_PTTL, spec]).pipeline_share(
         CommandBlock(window, _EXEC, last, ReadRequest(b"")), share, now
     )
     return 4

@@ -99,7 +99,7 @@ class FanOut(BlockGroup):
         window.add(call, now)
         self._start([*pending.shares], [self._request(share) for share in pending.shares], now)
 
-    def slide_share(self, call: CommandBlock, share: KeyShare, now: Instant) -> None:
+    def pipeline_share(self, call: CommandBlock, share: KeyShare, now: Instant) -> None:
         """Put a command into the window whose reply a subclass makes from one share of reads."""
         self._call, call.group = call, self
         self._window.add(call, now)

@@ -171,7 +171,7 @@ class Pipeline:
         window.ticket = tracking.ticket()
         if self._prepared or refusal is not None or not isinstance(argv, list):
             return False
-        count = cached_reads.slide(session, argv, self._queue, self._began)
+        count = cached_reads.pipeline_fill(session, argv, self._queue, self._began)
         self.taken += max(0, count - 1)
         return count > 0
 

@@ -29,7 +29,7 @@ from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec
 from zephyr.api.resp.tracking import encode_invalidations
 from zephyr.api.resp.wire.encoding import NULL_ARRAY, ChunkedReply, encode_into
-from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, words_bytes
+from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol import features
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import ReadRequest
@@ -51,7 +51,7 @@ def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, 
     """Queue a command for EXEC. Raises `CommandError`."""
     if spec.handler is refuse:
         refuse(session)
-    transaction.add(QueuedCommand(spec, argv, words_bytes(argv)))
+    transaction.add(QueuedCommand(spec, argv, argv_bytes(argv)))
     transaction.may_write |= spec.may_write
     transaction.may_publish |= spec.kind is CommandKind.PUBLISH
     transaction.is_cached |= spec.handler is caching and argv[2].lower() == b"yes"

@@ -277,7 +277,7 @@ def _protocol_error(detail: str) -> Error:
     return Error(f"ERR Protocol error: {detail}", MALFORMED.name)
 
 
-def words_bytes(argv: list[bytes]) -> int:
+def argv_bytes(argv: list[bytes]) -> int:
     """Return the memory of a parsed command."""
     return sum(map(len, argv)) + WORD_OVERHEAD_BYTES * (len(argv) + 1)
 
@@ -287,7 +287,7 @@ def unpacked(keys: PackedKeys, bytes_max: int) -> list[bytes]:
     argv, size_bytes = [keys.name], 0
     for part in keys.parts():
         argv += part
-        size_bytes += words_bytes(part) - WORD_OVERHEAD_BYTES
+        size_bytes += argv_bytes(part) - WORD_OVERHEAD_BYTES
         if size_bytes > bytes_max:
             raise TooLargeError(f"ERR the command is larger than {bytes_max} bytes; send it without MULTI")
     return argv

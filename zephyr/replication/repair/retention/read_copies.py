@@ -21,8 +21,8 @@ from zephyr.store.store import Store
 STEADY_REFUSALS: Final = 2
 """One read can offer a copy twice: as a repair, and after its report."""
 REFUSED_KEYS_MAX: Final = 8192
-CENSUS_PAUSE_PER_ENTRY_S: Final = 0.0005
-CENSUS_PAUSE_MIN_S: Final = 0.5
+SCAN_PAUSE_PER_ENTRY_S: Final = 0.0005
+SCAN_PAUSE_MIN_S: Final = 0.5
 """A surplus scan takes some microseconds for each entry, so reads cause at most about 1 % of such work."""
 
 
@@ -60,7 +60,7 @@ class ReadCopies:
             return True
         store.refuse(slot, key, record_version(record))
         if not self.awaits_scan and now.monotonic_s >= self._next_scan_s and self._holders.count_for_reads():
-            self._next_scan_s = now.monotonic_s + max(CENSUS_PAUSE_MIN_S, CENSUS_PAUSE_PER_ENTRY_S * store.items)
+            self._next_scan_s = now.monotonic_s + max(SCAN_PAUSE_MIN_S, SCAN_PAUSE_PER_ENTRY_S * store.items)
         if len(self._refusals) >= REFUSED_KEYS_MAX:
             self._refusals.clear()
         self._refusals[hash(key)] = refusals if self.awaits_scan else refusals + 1

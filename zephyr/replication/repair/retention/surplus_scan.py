@@ -32,7 +32,7 @@ class _VersionListing(Transfer):
     def __init__(self, transfers: TransferContext, holders: CopyHolders, node_id: NodeId) -> None:
         super().__init__(transfers, lambda _slot: False, is_needed=False, holders=holders)
         self.source = node_id
-        self.caller = PacedCaller(transfers.calls, pacing.CENSUS)
+        self.caller = PacedCaller(transfers.calls, pacing.SURPLUS_SCAN)
 
 
 class SurplusScan:
