@@ -1,4 +1,4 @@
-"""All exceptions that this package raises on purpose.
+"""The base exception of this package, and the exceptions that its layers share.
 
 An exception is for errors that a caller must handle at once: bad settings, bad bytes, or a failed etcd call. The
 request path returns failures as values instead (`zephyr.protocol.model.Failure`), because a refused request is an

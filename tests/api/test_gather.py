@@ -229,9 +229,9 @@ async def test_the_document_says_why_a_member_did_not_answer():
     assert (found["answered"], found["reason"]) == (False, "answers as n7")
     for garbage in (b"", b"\xff", b"{", b"[" * 100_000, b"9" * 10_000, b"[]", b"null", b'"text"'):
         found = await what_is_said_of(Peer(answered(garbage)))
-        assert (found["answered"], found["reason"]) == (False, "its answer cannot be read"), garbage[:10]
+        assert (found["answered"], found["reason"]) == (False, "its response cannot be parsed"), garbage[:10]
     found = await what_is_said_of(Peer(b"what?\r\n\r\n"))
-    assert (found["answered"], found["reason"]) == (False, "its answer cannot be read")
+    assert (found["answered"], found["reason"]) == (False, "its response cannot be parsed")
     found = await what_is_said_of(Peer(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{"))
     assert (found["answered"], found["reason"]) == (False, "the connection ended")
     found = await what_is_said_of(Peer())
@@ -288,7 +288,7 @@ async def test_silent_and_dripping_peers_are_given_up(monkeypatch):
         async with serving(real_node=a_node(*rows)) as served:
             document = await gathered(served)
     nodes = {node["id"]: node for node in document["nodes"]}
-    assert nodes["m0"]["reason"] == nodes["m1"]["reason"] == f"nothing came within {SHORT_S:g} s"
+    assert nodes["m0"]["reason"] == nodes["m1"]["reason"] == f"no response within {SHORT_S:g} s"
 
 
 @pytest.mark.parametrize("length", ["declared", "chunked", "unknown"])
@@ -297,14 +297,14 @@ async def test_an_answer_that_is_too_large_is_not_read_to_its_end(length):
     head = {"declared": f"Content-Length: {size}", "chunked": "Transfer-Encoding: chunked", "unknown": "X: y"}[length]
     body = b"%x\r\n" % size + b" " * size if length == "chunked" else b" " * size
     found = await what_is_said_of(Peer(f"HTTP/1.1 200 OK\r\n{head}\r\n\r\n".encode() + body))
-    assert found["reason"] == f"its answer has more than {gather.ANSWER_BYTES_MAX} bytes"
+    assert found["reason"] == f"its response has more than {gather.ANSWER_BYTES_MAX} bytes"
 
 
 async def test_a_packed_answer_is_not_unpacked():
     packed = gzip.compress(b" " * 50_000_000)
     peer = Peer(answered(packed, "Content-Encoding: gzip"))
     found = await what_is_said_of(peer)
-    assert found["reason"] == "its answer cannot be read"
+    assert found["reason"] == "its response cannot be parsed"
     assert "Accept-Encoding: identity" in peer.headers[0]
 
 

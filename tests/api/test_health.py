@@ -129,15 +129,15 @@ def test_a_cluster_in_one_ring_with_all_copies_is_healthy():
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"slots_pending": 40}, "n3 has still to copy 40 slots"),
-        ({"slots_pending": 40, "copied_in_s": 2.6}, "n3 has still to copy 40 slots, in about 3 s"),
-        ({"slots_pending": None}, "n3 did not say what it has still to copy"),
+        ({"slots_pending": 40}, "n3 still has 40 slots to copy"),
+        ({"slots_pending": 40, "copied_in_s": 2.6}, "n3 still has 40 slots to copy, in about 3 s"),
+        ({"slots_pending": None}, "n3 did not report its rebalancing progress"),
         ({"ready": False}, "n3 is not ready"),
         ({"ring": ("6", "bb22")}, "n3 has ring 6, n1 has ring 7"),
         ({"ring": ("7", "bb22")}, "n3 has ring 7 (bb22), n1 has ring 7 (aa11)"),
         ({"ring": ("0", "0000")}, "n3 has no ring, n1 has ring 7"),
         ({"etcd": "connection refused"}, "n3 cannot reach etcd: connection refused"),
-        ({"silence": "connection refused"}, "n3 did not answer: connection refused"),
+        ({"silence": "connection refused"}, "n3 did not respond: connection refused"),
         ({"doubts": (("n2", "gossip says dead"),)}, "n2, as n3 sees it: gossip says dead"),
     ],
 )
@@ -161,7 +161,7 @@ def test_a_dead_member_is_a_problem_only_while_it_is_in_the_ring():
 def test_a_node_that_is_starting_says_so_and_blames_nobody_else():
     rows = [(name, "etcd cannot be reached from here") for name in NAMES]
     nodes = [said("n1"), said("n2", ring=("0", ""), verdict="unconfirmed", doubts=rows), said("n3")]
-    assert health_page("n2", nodes, [])["problems"] == ["n2 is starting, and knows no ring yet"]
+    assert health_page("n2", nodes, [])["problems"] == ["n2 is starting, and has no ring yet"]
     assert health_page("n1", nodes, [])["problems"] == ["n2 has no ring, n1 has ring 7"]
     nodes[1] = said("n2", ring=("0", ""), etcd="connection refused")
     assert "n2 cannot reach etcd: connection refused" in health_page("n2", nodes, [])["problems"]
@@ -195,8 +195,8 @@ async def test_a_node_asks_the_others_and_names_those_that_are_silent():
     document = json.loads(answer.body)
     assert (answer.status, document["node"], document["healthy"]) == (200, "n1", False)
     assert (document["answered"], document["silent"]) == (["n1", "n2"], ["n3"])
-    assert "n2 did not say what it has still to copy" in document["problems"]
-    assert "n3 did not answer: answers 503" in document["problems"]
+    assert "n2 did not report its rebalancing progress" in document["problems"]
+    assert "n3 did not respond: answers 503" in document["problems"]
 
 
 @pytest.mark.parametrize(("state", "notices"), [("ready", ["summary"]), ("blocked", ["summary"]), ("finished", [])])
@@ -219,7 +219,7 @@ def test_an_unfinished_change_of_the_keyring_is_a_notice_and_an_open_cluster_has
     found = health_page("n1", nodes, [])
     assert found["healthy"]
     assert found["notices"][-3:] == [
-        "n1 keeps its earlier keys: broken",
+        "n1 keeps its previous keyring: broken",
         "the keyrings differ: [aa] on n1; [] on n2",
         "plaintext is still accepted from peers on n2: no keyring",
     ]
@@ -236,10 +236,10 @@ def test_copies_left_out_and_a_shrunken_store_are_notices():
 
 
 def test_what_a_state_file_lost_is_a_notice_and_what_needs_help_is_a_problem():
-    lost = page(state_file={"losses": ["the file is cut short"], "notices": ["its last save was incomplete: full"]})
+    lost = page(state_file={"losses": ["the file is truncated"], "notices": ["its last save was incomplete: full"]})
     assert lost["healthy"]
     assert lost["notices"] == [
-        "n3 lost data of its state file: the file is cut short",
+        "n3 lost data from its state file: the file is truncated",
         "n3: its last save was incomplete: full",
     ]
     stuck = page(state_file={"waiting_values": 5, "waiting_for": ["n1"], "problems": ["it cannot remove it"]})

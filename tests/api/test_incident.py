@@ -48,7 +48,7 @@ CASES: dict[str, tuple[Entries, dict[str, Any]]] = {
     "an unrelated disconnect": ([(3, "peer-disconnected", "n3", ""), *SILENT], {"kind": "silence", "gossip_s": 4}),
     "hearsay": (SILENT[1:], {"began_unix_ms": 14_000, "gossip_s": None}),
     "a refuted suspicion": ([*SUSPECTED, (11, "member-refuted", "n3", ""), BACK], {"kind": None}),
-    "a graceful restart": ([*SUSPECTED, (11, "member-left", "n3", "said goodbye"), BACK], {"kind": None}),
+    "a graceful restart": ([*SUSPECTED, (11, "member-left", "n3", "left gracefully"), BACK], {"kind": None}),
     "an outage afterwards": ([*HEALED, *OUTAGE], {"kind": "etcd", "members": [], "back_s": 4}),
     "an outage meanwhile": ([*killed(28, "n3"), *OUTAGE], {"kind": "exit", "back_s": None}),
     "a start before etcd": ([(3, "etcd-unreachable", "", "refused; retrying"), OUTAGE[1]], {"kind": None}),

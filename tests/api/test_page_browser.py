@@ -150,11 +150,11 @@ async def test_a_value_goes_when_its_ttl_ends_and_refusals_are_explained(browsin
         await page.get_by_role("button", name="brief").click()
         await expect(page.locator(".preview .string")).to_have_text("secret")
         await page.evaluate("() => { const later = performance.now() + 3600000; performance.now = () => later; }")
-        await expect(page.locator(".preview")).to_contain_text("It has no value any more.")
+        await expect(page.locator(".preview")).to_contain_text("The key no longer exists.")
         await expect(page.locator(".listing tbody tr").first).to_contain_text("ended")
         backend.served.node.put(b"deleted", b"", tombstone=True)
         await page.get_by_role("button", name="deleted").click()
-        await expect(page.locator(".preview")).to_contain_text(re.compile(r"deleted\s+It has no value any more"))
+        await expect(page.locator(".preview")).to_contain_text(re.compile(r"deleted\s+The key no longer exists"))
 
         row = {"key": "k", "type": None, "size_bytes": None, "ttl_ms": None}
         backend.refusals["/debug/keys"] = {"json": {"keys": [row], "cursor": None, "searched": 1, "detailed": False}}
@@ -163,7 +163,7 @@ async def test_a_value_goes_when_its_ttl_ends_and_refusals_are_explained(browsin
         backend.refusals["/debug/keys"] = {"json": {"keys": [], "cursor": "AQ", "searched": 0.4, "detailed": True}}
         await browse(page)
         await expect(page.locator(".listing")).to_contain_text("The search has covered 40 % of the slots.")
-        await expect(page.get_by_role("button", name="Search on")).to_be_enabled()
+        await expect(page.get_by_role("button", name="Keep searching")).to_be_enabled()
         backend.refusals["/debug/keys"] = {"status": 403, "json": {"detail": "this needs the role read"}}
         await browse(page)
         await expect(page.locator(".browser")).to_contain_text("The keys are not shown: this needs the role read.")

@@ -44,7 +44,7 @@ KILLED = (member("n1"), member("n2"), dead("n3"))
 RESTARTING = (member("n1"), member("n2"), dead("n3", verdict="restarting", reason="it is restarting"))
 AWAY = {"state": "unreachable", "revision": 7, "lease_ttl_s": 2.0, "reason": "etcd:2379: connection refused"}
 OFF = {"state": "off", "revision": 0, "lease_ttl_s": None, "reason": ""}
-UNCONFIRMED = "gossip says alive, etcd cannot be reached from here; the ring stands"
+UNCONFIRMED = "gossip says alive, etcd cannot be reached from here; the ring stays unchanged"
 WITHOUT_ETCD = tuple(
     member(name, verdict="unconfirmed", reason=UNCONFIRMED, etcd={"state": "unreachable", "revision": 7, "since_s": 5})
     for name in ("n1", "n2", "n3")
@@ -59,23 +59,23 @@ def three(*members: dict[str, Any], **values: Any) -> dict[str, Any]:
 OLDER_RING = {"epoch": "6", "digest": "ff00ff00ff00", "owners": ["n1"], "by": "n2", "why": "n2 joined"}
 NO_RING = {"epoch": "0", "digest": "000000000000", "owners": [], "by": "", "why": ""}
 VERDICTS = {
-    "calm": (three(*THREE), "calm", ["All is well: 3 members, one ring. Etcd and gossip agree on every member."]),
+    "calm": (three(*THREE), "calm", ["Healthy: 3 members, one ring. Etcd and gossip agree on every member."]),
     "drained": (
         three(*THREE, ring={**NO_RING, "epoch": "7", "owners": ["n1", "n2"], "drained": ["n3"]}),
         "calm",
-        ["All is well: 2 members, one ring. n3 is drained. Etcd and gossip agree on every member."],
+        ["Healthy: 2 members, one ring. n3 is drained. Etcd and gossip agree on every member."],
     ),
     "alone": (
         cluster(answer(views("n1", member("n1", etcd={"state": "off", "revision": 0, "since_s": 1}),
                              authority="gossip", etcd=OFF))),
         "calm",
-        ["All is well: 1 member owns all data. Gossip hears everybody."],
+        ["Healthy: 1 member owns all data. Gossip reaches all members."],
     ),
     "killed": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *KILLED)), silence("n3", "connection refused")),
         "watch",
         [("n3: gossip says dead for 4.2 s, etcd still holds its lease; it leaves the ring after 5 s. "
-         "All 2 nodes that answer report this.")],
+         "All 2 responding nodes report this.")],
     ),
     "restarting": (
         cluster(answer(views("n1", *RESTARTING)), answer(views("n2", *RESTARTING)), silence("n3", "restarting")),
@@ -89,10 +89,10 @@ VERDICTS = {
          "n1 says dead; n2 says alive.")],
     ),
     "known to others alone": (
-        cluster(answer(views("n1", *THREE)), answer(views("n2", *KILLED)), silence("n3", "nothing came within 1 s")),
+        cluster(answer(views("n1", *THREE)), answer(views("n2", *KILLED)), silence("n3", "no response within 1 s")),
         "watch",
         ["n3: the members do not agree. n1 says alive; n2 says dead.",
-         "n3 did not answer n1: nothing came within 1 s."],
+         "n3 did not answer n1: no response within 1 s."],
     ),
     "another ring": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE)),
@@ -118,13 +118,13 @@ VERDICTS = {
     "etcd is away": (
         three(*WITHOUT_ETCD, authority="gossip", authority_since_s=3.0, etcd=AWAY),
         "watch",
-        [("Etcd cannot be reached for 3.0 s: ring 7 stands, and nobody joins or leaves it "
+        [("Etcd has been unreachable for 3.0 s: ring 7 is frozen, so no member joins or leaves it "
          "(etcd:2379: connection refused).")],
     ),
     "etcd alone": (
         three(*THREE, authority="etcd", authority_since_s=2.0),
         "watch",
-        ["Gossip hears too few members for 2.0 s, or by TCP only: etcd alone confirms ring 7."],
+        ["Gossip has reached too few members for 2.0 s, or by TCP only: etcd alone confirms ring 7."],
     ),
     "cut from etcd at one": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE, authority="gossip"))),
@@ -139,12 +139,12 @@ VERDICTS = {
     "a lease is left": (
         three(*THREE, dead("n4", in_ring=False, verdict="agree")),
         "calm",
-        ["All is well: 3 members, one ring. Etcd still lists n4."],
+        ["Healthy: 3 members, one ring. Etcd still lists n4."],
     ),
     "no ring yet": (
         cluster(answer(views("n1", *THREE, ring=NO_RING, authority="none", authority_since_s=1.0))),
         "alarm",
-        ["n1 knows no ring for 1.0 s: neither etcd nor another member has told it one."],
+        ["n1 has had no ring for 1.0 s: neither etcd nor another member has provided one."],
     ),
     "nobody": (
         cluster(answer(views("n1", *THREE, authority="none", authority_since_s=7.0)), silence("n2", "host unreachable"),
@@ -158,14 +158,14 @@ VERDICTS = {
     ),
 }  # fmt: skip
 ANSWERS = {
-    **dict.fromkeys(VERDICTS, ("Degraded", "No trouble seen", "Agree")),
-    **dict.fromkeys(("calm", "drained"), ("Well", "No trouble seen", "Agree")),
-    **dict.fromkeys(("killed", "not known to all"), ("Degraded", "No trouble seen", "Disagree on n3")),
-    **dict.fromkeys(("no ring yet", "nobody"), ("Not well", "Not known", "Agree")),
-    "a lease is left": ("Well", "No trouble seen", "Disagree on n4"),
-    "alone": ("Well", "No trouble seen", "No etcd is used"),
-    "known to others alone": ("Degraded", "No trouble seen", "Disagree on n3"),
-    "etcd is away": ("Degraded", "No trouble seen", "etcd is unreachable"),
+    **dict.fromkeys(VERDICTS, ("Degraded", "No problems seen", "Agree")),
+    **dict.fromkeys(("calm", "drained"), ("Healthy", "No problems seen", "Agree")),
+    **dict.fromkeys(("killed", "not known to all"), ("Degraded", "No problems seen", "Disagree on n3")),
+    **dict.fromkeys(("no ring yet", "nobody"), ("Unhealthy", "Unknown", "Agree")),
+    "a lease is left": ("Healthy", "No problems seen", "Disagree on n4"),
+    "alone": ("Healthy", "No problems seen", "No etcd is used"),
+    "known to others alone": ("Degraded", "No problems seen", "Disagree on n3"),
+    "etcd is away": ("Degraded", "No problems seen", "etcd is unreachable"),
 }
 """Of the cluster, of applications, and of gossip and etcd."""
 
@@ -209,7 +209,7 @@ async def test_a_cluster_of_any_size_fits_the_screen(show, count, width, is_dark
     names = [f"node-{number}" for number in range(1, count + 1)]
     members = [member(name) if number % 7 != 3 else dead(name) for number, name in enumerate(names)]
     asked = names[: gather.PEERS_MAX]
-    nodes = [answer(views(name, *members)) if number % 7 != 3 else silence(name, "nothing came within 1 s")
+    nodes = [answer(views(name, *members)) if number % 7 != 3 else silence(name, "no response within 1 s")
              for number, name in enumerate(asked)]  # fmt: skip
     page, seen = await show(
         Backend(cluster(*nodes, not_asked=tuple(names[len(asked) :]))), width=width, height=844, is_dark=is_dark
@@ -295,8 +295,8 @@ async def test_a_key_is_explained_where_the_node_can(show):
     )
     shown = await page.locator(".key ol.owners li").all_inner_texts()
     assert [re.sub(r"\s+", " ", text).strip() for text in shown] == [
-        "n2 has a value; keeps it for n3 00ff", "n3 cannot be asked",
-        "n1 has a deletion, older; it still fetches what it missed 00fe",
+        "n2 has a value; hints for n3 00ff", "n3 is unreachable",
+        "n1 has a tombstone, older; it is still catching up 00fe",
     ]  # fmt: skip
     await expect(page.locator(".key ul.owners li")).to_contain_text("n9 remembers only a version")
     assert seen.complaints == []
@@ -335,7 +335,7 @@ async def test_hot_keys_are_named_with_the_node_that_they_burden_most(show):
     second = info("n2", hot_keys={"user%3A1": 0.42})
     backend = Backend(cluster(answer(views("n1", *THREE[:2]), first), answer(views("n2", *THREE[:2]), second)))
     page, _ = await show(backend)
-    await expect(page.locator(".hot-keys")).to_contain_text("Used most: user:1 (42 % at n2), xxx")
+    await expect(page.locator(".hot-keys")).to_contain_text("Hot keys: user:1 (42 % at n2), xxx")
     assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "a long key is broken"
 
 
@@ -363,7 +363,7 @@ async def test_a_certificate_that_cannot_be_had_is_said_to_be_elsewhere(show):
         "member": "n3", "accuser": "n2", "accuser_url": None, "declared_at_unix_ms": event["at_unix_ms"],
     }  # fmt: skip
     await page.locator(".events").get_by_role("button", name="why?").click()
-    await expect(dialog).to_contain_text("The certificate is kept by n2, which cannot be asked just now.")
+    await expect(dialog).to_contain_text("The death certificate is held by n2, which is unreachable at the moment.")
 
 
 async def test_a_page_that_nobody_looks_at_asks_nothing(show):
@@ -385,8 +385,8 @@ async def test_the_last_answer_stays_on_the_page_while_the_node_is_away(show):
     backend = Backend(three(*THREE))
     page, seen = await show(backend)
     backend.is_away = True
-    await expect(page.locator(".banner.lost .lines")).to_contain_text("n1 has not answered for")
-    await expect(page.locator(".answers dd")).to_have_text(["Not known"] * 3)
+    await expect(page.locator(".banner.lost .lines")).to_contain_text("n1 has not responded for")
+    await expect(page.locator(".answers dd")).to_have_text(["Unknown"] * 3)
     await expect(page.locator(".matrix tbody tr")).to_have_count(5)
     backend.is_away = False
     await expect(page.locator(".banner.calm")).to_be_visible()

@@ -93,7 +93,7 @@ async def test_slots_are_counted_by_their_live_copies_and_healing_by_its_slowest
     await expect(page.locator(".causes .alarm p")).to_have_text(
         f"7 of the slots have no live copy, 6 % 1 live copy, 25 % 2 live copies. Healing is at 50 %: {left}"
     )
-    await expect(page.locator(".answers dd")).to_have_text(["Not well", "Affected", "Agree"])
+    await expect(page.locator(".answers dd")).to_have_text(["Unhealthy", "Affected", "Agree"])
     assert await page.locator(".ring .fetching").count() == 2
     assert seen.complaints == []
 
@@ -110,7 +110,7 @@ async def test_what_is_normal_or_over_is_no_cause(new_page):
     page, _ = await open_page(new_page, backend)
     await expect(page.locator(".troubles tbody tr")).to_have_text([re.compile(r"XADD\s+unknown command\s+0\s+18\s")])
     await expect(page.locator(".slowest tbody tr")).to_contain_text(["mostly running"] * 2)
-    await expect(page.locator(".banner .lines")).to_contain_text("All is well")
+    await expect(page.locator(".banner .lines")).to_contain_text("Healthy:")
     await expect(page.locator(".causes li")).to_have_text(
         ["No refused, slow or huge request was seen in the last minute."]
     )
@@ -136,7 +136,7 @@ async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
             "INCR of k was slow. It took 2.0 s at n2, mostly waiting.",
         ]
     )
-    assert "All is well" not in await page.locator(".banner").inner_text()
+    assert "Healthy:" not in await page.locator(".banner").inner_text()
     assert (await page.title()).startswith("! ")
 
 
@@ -198,7 +198,13 @@ async def test_no_member_is_red_and_each_mark_of_the_timeline_is_explained(new_p
     document = cluster(answer(views("n1", *members)), silence("n25", "connection refused"))
     page, _ = await open_page(new_page, Backend(document, events))
     await expect(page.locator(".timeline .legend li")).to_contain_text(
-        ["D declared dead", "P new ring proposed", "G registration gone", "change of the ring", "a witness is missing"]
+        [
+            "D declared dead",
+            "P new ring proposed",
+            "G registration gone",
+            "change of the ring",
+            "gossip or etcd is unavailable",
+        ]
     )
     swatches = page.locator(".matrix thead .swatch")
     colours = await swatches.evaluate_all("all => all.map((it) => getComputedStyle(it).backgroundColor)")
@@ -221,7 +227,7 @@ async def test_memory_is_advised_while_recent_misses_are_of_evicted_keys(new_pag
     backend = Backend(with_infos({}, {}, {}, misses=misses_summary([{"miss_causes_recent": counts}])))
     page, _ = await open_page(new_page, backend)
     await expect(page.locator(".causes li")).to_contain_text(["More memory would help. 30 % of the last minute's 100"])
-    await expect(page.locator(".answers dd")).to_have_text(["Well", "No trouble seen", "Agree"])
+    await expect(page.locator(".answers dd")).to_have_text(["Healthy", "No problems seen", "Agree"])
     backend.pages["/debug/cluster"]["misses"] = misses_summary([{"miss_causes": counts}])
     await expect(page.locator(".causes")).not_to_contain_text("More memory")
 
@@ -230,17 +236,17 @@ async def test_a_cluster_is_not_called_well_while_health_names_a_problem(new_pag
     page, _ = await open_page(new_page, Backend(with_infos({}, {}, {}, problems=["n2 is not ready", "nor is n3"])))
     await expect(page.locator(".banner.watch .remark")).to_have_text("Problem n2 is not ready, and 1 more")
     await expect(page.locator(".answers dd").first).to_have_text("Degraded")
-    assert "All is well" not in await page.locator(".banner").inner_text()
+    assert "Healthy:" not in await page.locator(".banner").inner_text()
 
 
 @pytest.mark.parametrize(
-    ("others", "word"), [((), "Well"), ((dead("n2", in_ring=False, verdict="agree"),), "Degraded")]
+    ("others", "word"), [((), "Healthy"), ((dead("n2", in_ring=False, verdict="agree"),), "Degraded")]
 )
 async def test_a_ring_with_too_few_owners_is_unhealthy_if_a_member_has_died(new_page, others, word):
     members = member("n1"), *others
     backend = Backend(with_infos({}, members=members, slots_by_copies=[0, 16384, 0, 0]))
     page, _ = await open_page(new_page, backend)
-    await expect(page.locator(".answers dd")).to_contain_text([word, "No trouble seen"])
+    await expect(page.locator(".answers dd")).to_contain_text([word, "No problems seen"])
 
 
 async def test_the_first_notice_of_health_leads_to_all(new_page):

@@ -59,7 +59,10 @@ async def test_the_story_claims_only_what_the_nodes_know(new_page):
         (after_a_kill(copies_left_out=7), "The ring settled in 6.0 s."),
         (after_a_kill(incident=KILL | {"members": ["n2", "n3"]}), "n4 died 12 s ago, as n2 saw it."),
         (after_a_kill(incident=KILL | {"owners_left": 2}), "The ring settled in 6.0 s."),
-        (after_a_kill(incident=KILL | {"kind": "silence"}), "n4 went silent 12 s ago. From the first suspicion"),
+        (
+            after_a_kill(incident=KILL | {"kind": "silence"}),
+            "n4 went silent 12 s ago. Counting from the first suspicion",
+        ),
     ):
         backend.pages |= Backend(document).pages
         await expect(page.locator(".story")).to_contain_text(text)
@@ -77,7 +80,7 @@ async def test_the_cluster_is_unhealthy_while_a_report_of_lost_data_stands(new_p
     await expect(page.locator(f".answers .{level} dd")).to_have_text(text)
     banner = await page.locator(".banner").inner_text()
     assert banner.count("<i>slots</i> are gone") == 1
-    assert "All is well" not in banner
+    assert "Healthy:" not in banner
 
 
 async def test_each_error_that_is_the_clusters_fault_counts_as_a_failure(new_page):

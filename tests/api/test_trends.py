@@ -57,7 +57,7 @@ def test_suspicions_are_named_while_half_an_hour_has_more_than_ten_of_one_member
 
 def test_restarts_are_named_while_an_hour_has_more_than_three_of_one_member():
     timeline = events("member-alive", "restarted", *range(4)) + events("member-alive", "restarted", 4, 5, member="n2")
-    timeline += events("member-alive", "was called dead, and refuted", 6, 7, member="n2")
+    timeline += events("member-alive", "was marked dead, and refuted it", 6, 7, member="n2")
     [sentence] = of_events(timeline, 59 * MINUTE_MS)
     assert sentence.startswith("saw n3 restart")
     assert list(of_events(timeline, 60 * MINUTE_MS)) == []

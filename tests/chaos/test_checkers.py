@@ -438,7 +438,7 @@ def test_a_death_that_no_fault_explains_is_false():
     assert Story().add(Fault("kill", ("n2",), 4, 9), Death("n1", "n2", 5)).is_green("false-deaths")
     assert Story().add(Fault("pause", ("n1",), 4, 9), Death("n1", "n2", 10)).is_green("false-deaths"), "the observer's"
     assert Story().add(Fault("loss", (), 4, 9), Death("n1", "n2", 10)).is_green("false-deaths")
-    assert Story().add(Fault("leave", ("n2",), 4, 9), Death("n1", "n2", 5)).is_red("false-deaths"), "it said goodbye"
+    assert Story().add(Fault("leave", ("n2",), 4, 9), Death("n1", "n2", 5)).is_red("false-deaths"), "it left gracefully"
     assert Story().add(Fault("kill", ("n3",), 4, 9), Death("n1", "n2", 5)).is_red("false-deaths")
     assert Story().add(Fault("kill", ("n2",), 4, 9), Death("n1", "n2", 60)).is_red("false-deaths"), "long ago"
     assert Story().add(Fault("kill", ("n2",), 6, 9), Death("n1", "n2", 5)).is_red("false-deaths"), "before it"

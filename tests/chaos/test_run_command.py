@@ -107,7 +107,7 @@ def test_failed_requests_are_shown(run_command, monkeypatch):
         (["run", "kill-one", "-n", "2"], "2 is not in the range 3<=x<=30"),
         (["run", "kill-one", "--repeat", "0"], "0 is not in the range"),
         (["run", "kill-one", "--limit", "soon"], "'soon' is not a duration"),
-        (["run", "kill-one", "--hold", "0s"], "0s is not above 0"),
+        (["run", "kill-one", "--hold", "0s"], "0s must be above 0"),
         (["run", "kill-one", "--project", "mine"], "--project and --fresh need the driver docker, not process"),
         (["run", "kill-one", "--driver", "docker", "--project", "mine", "--fresh"], "--fresh starts a new one"),
         (["run", "kill-one", "--check", "--driver", "docker"], "--check needs the driver process, not docker"),

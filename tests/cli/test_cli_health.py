@@ -58,11 +58,11 @@ def test_the_health_of_the_cluster_is_exit_code_0_or_1(node, first_process, capf
     well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "digest": "aa11", "owners": 3}}
     port = str(node.server.server_port)
     node.will_answer(200, well)
-    node.will_answer(200, {**well, "healthy": False, "problems": ["n3 has still to copy 40 slots"]})
+    node.will_answer(200, {**well, "healthy": False, "problems": ["n3 still has 40 slots to copy"]})
     result = run(capfdbinary, "health", "--cluster", "--http", port)
-    assert result == (0, b"healthy: ring 7 has 3 owners, and all copies are made\n", "")
+    assert result == (0, b"healthy: ring 7 has 3 owners, and all data is fully replicated\n", "")
     code, out, err = run(capfdbinary, "health", "--http", port, "--cluster")
-    assert (code, out) == (1, b"n3 has still to copy 40 slots\n")
+    assert (code, out) == (1, b"n3 still has 40 slots to copy\n")
     assert err == "zephyr: the cluster is not healthy\n"
     assert [request[1] for request in node.requests] == ["/cluster/health"] * 2
 

@@ -45,8 +45,11 @@ CERTIFICATE = {
     "phi": 1.5, "rtt_ms": 0.3, "local_health": 0, "event_loop_lag_s": 0.0, "members_live": 5,
 }  # fmt: skip
 CURVE_AND_EXIT = [
-    "time to refute: 24 s (n2) -> 11.4 s (n1); at least 4 s, at most 24 s, 2 confirmations expected; over after 0.25 s",
-    "exit seen by n2, n1; from n1: refused a connection and silent by UDP; time to refute cut to 0.25 s",
+    (
+        "suspicion timeout: 24 s (n2) -> 11.4 s (n1); at least 4 s, at most 24 s, 2 confirmations expected; "
+        "expired after 0.25 s"
+    ),
+    "exit seen by n2, n1; from n1: refused a connection and no reply over UDP; suspicion timeout cut to 0.25 s",
 ]
 
 
@@ -111,7 +114,7 @@ def test_a_member_is_drained_and_the_command_can_be_undone(node, capfdbinary):
     node.will_answer(409, {"detail": "n1 is the only member that owns data: add another node first"})
     proposed = "draining n2 is proposed; `zephyr members` shows the progress\n"
     assert run(capfdbinary, "drain", "n2") == (0, b"", proposed)
-    assert run(capfdbinary, "drain", "n2") == (0, b"", "draining n2 was ordered before\n")
+    assert run(capfdbinary, "drain", "n2") == (0, b"", "draining n2 was already requested\n")
     assert run(capfdbinary, "drain", "n2", "--undo") == (0, b"", "n2 may own data again\n")
     assert "the only member" in refused(run(capfdbinary, "drain", "n1"), 1)
     asked = [request[:2] for request in node.requests]
@@ -155,17 +158,17 @@ def test_followed_events_are_printed_until_the_node_is_gone(node, capfdbinary):
 
 
 def test_a_stream_that_cannot_be_followed_has_its_exit_code(node, nobody, capfdbinary):
-    node.will_answer(503, {"detail": "the most is 32"})
+    node.will_answer(503, {"detail": "the limit is 32"})
     node.will_answer(200, b"<html>", Content_Type="text/html")
     node.will_answer(200, b"event: view\ndata: nonsense\n\n", Content_Type="text/event-stream")
     node.will_answer(None)
-    assert refused(run(capfdbinary, "events", "-f"), 4) == "zephyr: the most is 32\n"
+    assert refused(run(capfdbinary, "events", "-f"), 4) == "zephyr: the limit is 32\n"
     assert "not come from a ZephyrCache node" in refused(run(capfdbinary, "events", "-f"), 1)
     assert "not come from a ZephyrCache node" in refused(run(capfdbinary, "events", "-f"), 1)
     assert refused(run(capfdbinary, "events", "-f"), 2)
     assert nobody in refused(run(capfdbinary, "events", "-f", "--url", nobody), 2)
     assert len(node.requests) == 4
-    node.will_answer(503, {"detail": "the most is 32"})
+    node.will_answer(503, {"detail": "the limit is 32"})
     assert refused(run(capfdbinary, "events", "-f", "--url", f"{nobody},{node.url}"), 4)
 
 
@@ -217,12 +220,12 @@ def test_a_certificate_is_printed_in_a_few_lines(node, capfdbinary):
     code, out, err = run(capfdbinary, "certificate", "n3")
     assert (code, err) == (0, "")
     assert out.decode().splitlines() == [
-        "n3 was declared dead by n1 at 2023-11-14T22:13:20.250Z: its process ended",
-        "life: epoch 9, incarnation 1",
+        "n3 was declared dead by n1 at 2023-11-14T22:13:20.250Z: its process exited",
+        "generation: epoch 9, incarnation 1",
         "suspected 0.250 s before, at 2023-11-14T22:13:20.000Z, by n2, confirmed by n1",
         *CURVE_AND_EXIT,
-        "pinged at 2023-11-14T22:13:20.000Z: no answer within 0.5 s; asked n2, n4 (n4 got no answer either); tried TCP",
-        "at the verdict: phi 1.5, round trip 0.3 ms, n1's local health 0 and event-loop lag 0 s, 5 members live",
+        "pinged at 2023-11-14T22:13:20.000Z: no answer within 0.5 s; asked n2, n4 (n4 got no ack either); tried TCP",
+        "when declared dead: phi 1.5, round trip 0.3 ms, n1's local health 0 and event-loop lag 0 s, 5 members live",
     ]
     assert json.loads(run(capfdbinary, "certificate", "n3", "-o", "json")[1]) == CERTIFICATE
 
@@ -238,7 +241,7 @@ def test_a_certificate_of_silence_without_confirmation_is_printed_too(node, capf
     node.will_answer(200, certificate)
     text = run(capfdbinary, "certificate", "n3")[1].decode()
     for part in (
-        "it did not answer",
+        "it did not reply",
         "not confirmed",
         "was paused for 1.5 s",
         "no other member to ask",
@@ -266,12 +269,12 @@ def test_the_certificate_is_fetched_from_the_accuser_if_the_node_cannot_get_it(n
         for answer in answers:
             node.will_answer(*answer)
         result = run(capfdbinary, "certificate", "n3")
-        assert "n1 kept the certificate" in refused(result, code)
+        assert "n1 holds the death certificate" in refused(result, code)
         assert result[1].decode() == "n3 was declared dead by n1; this node learned it at 2023-11-14T22:13:20.250Z\n"
 
 
 def test_no_certificate_is_exit_code_3(node, capfdbinary):
-    node.will_answer(404, {"detail": "this node has no report of a death of n9"})
+    node.will_answer(404, {"detail": "this node has no death certificate for n9"})
     assert refused(run(capfdbinary, "certificate", "n9"), 3)
     node.will_answer(404, {"detail": "no such id"})
     assert refused(run(capfdbinary, "certificate", "\udcff\n/"), 3)

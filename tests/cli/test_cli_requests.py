@@ -29,7 +29,7 @@ def test_each_refusal_has_its_exit_code_and_the_nodes_own_words(status, code, no
 @pytest.mark.parametrize("body", [b"", b"<html>", b"[]", b"{}", b"\xff"])
 def test_a_refusal_without_words_says_its_status(body, node, capfdbinary):
     node.will_answer(502, body)
-    assert refused(run(capfdbinary, "get", "key"), 1) == "zephyr: the answer has status 502\n"
+    assert refused(run(capfdbinary, "get", "key"), 1) == "zephyr: the response has status 502\n"
 
 
 def test_a_node_that_cannot_be_reached_is_exit_code_2(nobody, capfdbinary):
@@ -114,11 +114,11 @@ def test_an_answer_from_another_server_is_an_error_in_one_line(node, capfdbinary
     for command in (("get", "k"), ("put", "k", "v"), ("del", "k"), ("ttl", "k"), ("incr", "k"), ("members",)):
         for status in (200, 404):
             node.will_answer(status, b"<html>", is_node=False)
-            assert f"{node.url} is no ZephyrCache node" in refused(run(capfdbinary, *command), 1)
+            assert f"{node.url} is not a ZephyrCache node" in refused(run(capfdbinary, *command), 1)
     node.will_answer(301, is_node=False, Location="https://cache/kv/k")
     assert "it redirects to https://cache/kv/k" in refused(run(capfdbinary, "put", "k", "v"), 1)
     node.will_answer(503, is_node=False)
-    assert "the answer has status 503" in refused(run(capfdbinary, "get", "k"), 4), "no node answers this proxy"
+    assert "the response has status 503" in refused(run(capfdbinary, "get", "k"), 4), "no node answers this proxy"
     node.will_answer(200, {"hello": "world"})
     assert "not come from a ZephyrCache node" in refused(run(capfdbinary, "ring", "show"), 1)
 

@@ -25,11 +25,11 @@ def test_a_release_that_reserves_no_room_needs_no_force(node, capfdbinary):
     node.will_answer(202, {"members": ["n1"], "hold": True})
     code, _, err = run(capfdbinary, "stop", "--force", "--hold")
     assert (code, node.requests[1][1]) == (0, "/cluster/stop?hold=true")
-    assert "reserves no room" in err
+    assert "reserves no disk space" in err
 
 
 def test_a_node_without_the_route_is_named_as_an_old_release(node, capfdbinary):
-    node.will_answer(404, {"title": "No such page", "detail": "there is no page at this path"})
+    node.will_answer(404, {"title": "No such page", "detail": "there is no endpoint at this path"})
     code, _, err = run(capfdbinary, "stop")
     assert code == 1
     assert "upgrade it" in err

@@ -223,7 +223,7 @@ def test_explain_shows_what_each_node_holds(node, capfdbinary):
     code, out, err = run(capfdbinary, "explain", "a/b")
     assert (code, err) == (0, "a/b: slot 7, owners n2, n1\n")
     assert out.decode().splitlines() == [
-        "node\towner\tin sync\tstate\tversion\texpires\tkeeps it for",
+        "node\towner\tin sync\tstate\tversion\texpires\thints for",
         "n2\tyes\tyes\tvalue\t00ff\t2023-11-14T22:13:20.123Z\t",
         "n3\tno\tno\tabsent\t\t\tn1, n4",
     ]

@@ -23,7 +23,7 @@ def answer(at_ms, *nodes, not_asked=()):
     return {"node": nodes[0]["id"], "now_unix_ms": at_ms, "nodes": list(nodes), "not_asked": list(not_asked)}
 
 
-SILENT = {"id": "n9", "reason": "nothing came within 1 s", "views": None, "info": None}
+SILENT = {"id": "n9", "reason": "no response within 1 s", "views": None, "info": None}
 
 
 def shown(table: NodeTable) -> list[str]:
@@ -108,14 +108,16 @@ def test_the_database_of_a_hot_key_is_not_escaped_like_its_name():
 
 
 def test_a_node_that_is_silent_says_why(table):
-    assert "n9             nothing came within 1 s" in [line for line, _ in table.lines(24)]
+    assert "n9             no response within 1 s" in [line for line, _ in table.lines(24)]
 
 
 def test_the_number_of_the_ring_does_not_read_as_a_share_of_its_owners(table):
     assert "ring 7 has 2 owners" in table.summary
 
 
-@pytest.mark.parametrize(("since_s", "words"), [(20, "1 of 1 nodes answer, n4 died;"), (3600, "1 of 1 nodes answer;")])
+@pytest.mark.parametrize(
+    ("since_s", "words"), [(20, "1 of 1 nodes respond, n4 died;"), (3600, "1 of 1 nodes respond;")]
+)
 def test_the_summary_names_a_recent_death_after_its_row_has_gone(since_s, words):
     survivor, table = node("n1"), NodeTable()
     survivor["views"]["members"] = [{"id": "n4", "gossip": {"state": "dead", "since_s": since_s}}]

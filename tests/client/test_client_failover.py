@@ -379,7 +379,7 @@ def dns(monkeypatch):
 async def test_a_request_gives_up_on_silent_dns_and_all_callers_share_one_lookup(dns, connect):
     cache = connect("cache.test", timeout=0.05)
     for _ in range(3):
-        with pytest.raises(UnreachableError, match="no answer from DNS in time"):
+        with pytest.raises(UnreachableError, match="the DNS lookup timed out"):
             await asyncio.wait_for(cache.get("k"), WAIT_MAX_S)
     assert await cache.get_or_set("k", lambda: "computed") == b"computed"
     await until(lambda: dns.asked)

@@ -19,7 +19,7 @@ def doubted(capsys, *arguments):
 @pytest.mark.parametrize(
     ("name", "text", "value", "says"),
     [
-        *[("state-dir", word, word, "is no switch") for word in ("true", "On", "yes", "1")],
+        *[("state-dir", word, word, "is not a switch") for word in ("true", "On", "yes", "1")],
         *[("state-dir", path, path, "not expanded") for path in ("$HOME/z", "/a/${USER}", "/a/$(POD)", "%TEMP%/z")],
         ("otlp-endpoint", "http://collector/${TENANT}", "http://collector/${TENANT}", "not expanded"),
         ("slowlog-threshold", "100", "100s", "100 means seconds, not microseconds"),
@@ -47,9 +47,7 @@ def test_a_variable_in_the_path_of_any_file_gets_a_warning_that_does_not_repeat_
 def test_a_redis_port_with_another_reach_than_its_sibling_gets_a_warning(name, host, own, capsys):
     values, warning = doubted(capsys, "--redis-open", "--host", host, "--redis", f"{own}:6379", f"--{name}", "7000")
     assert values[name] == f"{host}:7000"
-    assert (
-        f"--{name}: a port alone is one of --host, not of the host in --redis, so it listens at {host}:7000" in warning
-    )
+    assert f"--{name}: a bare port uses --host, not the host in --redis, so it listens at {host}:7000" in warning
 
 
 @pytest.mark.parametrize(

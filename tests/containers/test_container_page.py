@@ -34,7 +34,7 @@ async def test_a_killed_container_is_named_known_to_all_removed_and_then_all_agr
 
     await docker("kill", victim.name)
     killed_s = time.monotonic()
-    # It may be named twice: gossip calls it dead, and it did not answer.
+    # It may be named twice: gossip calls it dead, and it did not reply.
     await verdict.get_by_text(victim.id, exact=True).first.wait_for(timeout=DEADLINE_S * 1000)
     named_s = time.monotonic() - killed_s
     figure("the banner names a killed container", named_s)
@@ -53,6 +53,6 @@ async def test_a_killed_container_is_named_known_to_all_removed_and_then_all_agr
     assert told.index(f"{victim.id} declared dead") < told.index(f"ring changed: \u2212{victim.id}")
 
     await page.get_by_role("button", name="why?").first.click()
-    await expect(page.get_by_role("dialog")).to_contain_text("Its process ended.")
+    await expect(page.get_by_role("dialog")).to_contain_text("Its process exited.")
     assert all(url.startswith(f"{serving.url}/") for url in seen.urls)
     assert seen.complaints == []

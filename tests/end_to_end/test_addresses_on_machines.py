@@ -110,7 +110,7 @@ async def machines(make_network: Callable[[int], Network], tmp_path: Path) -> As
         yield machines
 
 
-async def test_the_command_of_the_readme_makes_one_cluster_of_three_machines(machines):
+async def test_the_command_of_the_manual_makes_one_cluster_of_three_machines(machines):
     await machines.wait_for_ring()
 
 

@@ -222,8 +222,8 @@ async def test_the_alerts_about_a_node_that_is_behind_end(watched, new_node):
     with paused(second):
         first.kill()
         cluster.start(first)
-        await alerts.fires("CopiesMissing", "has still to copy")
-    await alerts.ends("CopiesMissing", "has still to copy")
+        await alerts.fires("CopiesMissing", "slots to copy")
+    await alerts.ends("CopiesMissing", "slots to copy")
 
     closed = f"127.0.0.1:{free_port()}"
     cluster.nodes.append(added := new_node(2))
@@ -318,9 +318,9 @@ async def test_the_alerts_about_files_and_limits_end(watched, tmp_path):
     [node] = cluster.nodes
 
     keyring.write_text("no key")
-    await alerts.fires("SecretFileUnusable", "earlier keys")
+    await alerts.fires("SecretFileUnusable", "previous keyring")
     keyring.write_text(key)
-    await alerts.ends("SecretFileUnusable", "earlier keys")
+    await alerts.ends("SecretFileUnusable", "previous keyring")
 
     with contextlib.ExitStack() as stack:
 

@@ -40,7 +40,7 @@ async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused
     target.set("a:both", "new")
     summary = b"2 copied (4 bytes), 1 already there, 0 expired or deleted, 0 failed\n"
     result = copy(node.http, "--prefix", "a:")
-    assert (result[1], "another value for 1 key, which it keeps: a:both;" in refused(result, 0)) == (summary, True)
+    assert (result[1], "a different value for 1 key, which it keeps: a:both;" in refused(result, 0)) == (summary, True)
     page = target.request("GET", "/kv/a:page").headers
     assert headers.items() <= page.items()
     assert "x-zephyr-ttl" not in page, "max-age is not a TTL"
@@ -92,7 +92,7 @@ async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(s
     assert (target.get("r:+"), target.request("GET", key_path("r:+") + "?database=1").body) == (b"0", b"1")
     assert b"missing\t15\tr:+h\ta hash" in copy(old.http, "--verify")[1]
     assert b"need a Redis port" in copy(old.http, "--dry-run")[1]
-    assert "no port of the cluster in --from" in refused(copy(f"http://{old.http},redis://{new.redis}"), 1)
+    assert "not a port of the cluster in --from" in refused(copy(f"http://{old.http},redis://{new.redis}"), 1)
     assert "the same cluster" in copy(f"redis://{old.redis}", "--to", old.http)[2]
 
 

@@ -84,7 +84,7 @@ def test_verify_finds_each_kind_of_difference_and_no_other(sides, copy):
     assert verify(copy, *arguments) == (1, expected)
     code, out, err = copy(*arguments, "-o", "json")
     assert (code, json.loads(out)["kept_different"]) == (0, [*expected.values()].count("value"))
-    assert "the target has another value for 11 keys" in refused((code, out, err), 0)
+    assert "the target has a different value for 11 keys" in refused((code, out, err), 0)
 
 
 @pytest.mark.slow

@@ -280,7 +280,7 @@ def test_a_malformed_url_is_not_repeated(url, copy):
 def test_a_wrong_port_fails_at_once(ports, old, copy):
     assert "refused" in refused(copy(free_port(), old), 2)
     assert "the only URL" in refused(copy(f"redis://127.0.0.1:{old},redis://127.0.0.1:{ports[1]}", ports[3]), 1)
-    assert "no Redis port" in refused(copy(old, f"redis://{ports[3]}"), 1)
+    assert "not a Redis port" in refused(copy(old, f"redis://{ports[3]}"), 1)
 
 
 @pytest.mark.thorough

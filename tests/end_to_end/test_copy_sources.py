@@ -300,4 +300,4 @@ def test_a_half_moved_slot_of_the_target_takes_keys(half_moved, old, back, copy,
         add(source, "set", "{a} paged", range(600), size=70)
     monkeypatch.setattr(sys.modules["zephyr.cli.copy"], "WAIT_MAX_S", 0)
     code, out, err = copy(old, port, "--overwrite", "-o", "json")
-    assert (code, json.loads(out)["copied"], "its slot is half-moved" in err) == (1, 11, True)
+    assert (code, json.loads(out)["copied"], "the key's slot is being migrated" in err) == (1, 11, True)

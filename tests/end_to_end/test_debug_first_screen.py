@@ -32,7 +32,7 @@ async def test_the_first_screen_has_the_answers_and_the_key_box_before_and_durin
     shown = [await show(new_page, n1, width=width, height=height) for width, height in FIRST_SCREENS]
     (wide, _), (narrow, _) = shown
     for page, _ in shown:
-        await see_first_screen(page, "healthy", ["Well", "No trouble seen", "Agree"], ["No refused, slow or huge"])
+        await see_first_screen(page, "healthy", ["Healthy", "No problems seen", "Agree"], ["No refused, slow or huge"])
 
     async with connected(int(n1.redis.partition(":")[2])) as redis:
         await redis("SELECT 1", "SET cart:7 apples")
@@ -54,8 +54,8 @@ async def test_the_first_screen_has_the_answers_and_the_key_box_before_and_durin
     n4.kill()
     for page, _ in shown:
         await expect(page.locator(".story")).to_contain_text(re.compile(r"etcd not yet\. The other .* 2 live copies"))
-        await see_first_screen(page, "kill", ["Degraded", "No trouble seen", "Disagree on n4"], ["No refused"])
+        await see_first_screen(page, "kill", ["Degraded", "No problems seen", "Disagree on n4"], ["No refused"])
     await expect(wide.locator(".matrix table")).to_be_in_viewport(ratio=0.99)
-    await expect(wide.locator(".key .owners li", has_text="n4")).to_have_text("n4 cannot be asked")
+    await expect(wide.locator(".key .owners li", has_text="n4")).to_have_text("n4 is unreachable")
     assert (await cluster.json(n1, "/debug/cluster"))["problems"][0].startswith("n4: gossip says dead")
     assert [seen.complaints for _, seen in shown] == [[], []]

@@ -92,11 +92,11 @@ async def test_three_kills_of_five_are_red_and_their_loss_stays_on_the_page(star
     cluster.start(victims[0])
     await cluster.wait_ready(victims[0])
     await page.goto(f"http://{victims[0].http}/debug#key={key}")
-    await expect(page.locator(".answers dd")).to_have_text(["Well again", "Data was lost", "Agree"])
+    await expect(page.locator(".answers dd")).to_have_text(["Healthy again", "Data was lost", "Agree"])
     health = await cluster.json(victims[0], "/cluster/health")
     summary, banner = health["data_loss"]["reports"][-1]["summary"], await page.locator(".banner").inner_text()
     assert banner.count(summary) == 1
-    assert not re.search("All is well|No slot lost|Healed", banner)
+    assert not re.search("Healthy:|No slot lost|Healed", banner)
     await expect(page.locator("#health")).to_contain_text(summary)
     await page.press("#key", "Enter")
     await expect(page.locator(".key .answer")).to_contain_text("Its slot lost all its copies")

@@ -94,11 +94,11 @@ async def see_it_die(cluster, new_page, figure) -> None:
     for observer in ("n1", "n2", "n3", "n5"):
         await expect(cell(page, observer, 4)).to_have_text(re.compile("dead"))
     figure("the matrix shows that all know", time.monotonic() - began_s)
-    await expect(cell(page, "n4", 1)).to_contain_text("did not answer: gossip has declared it dead")
+    await expect(cell(page, "n4", 1)).to_contain_text("did not respond: gossip has declared it dead")
     await expect(cell(page, "etcd", 4)).to_have_text(re.compile("^R"))
     await expect(verdict(page)).to_contain_text("n4: gossip says dead")
     await expect(verdict(page)).to_contain_text("etcd still holds its lease; it leaves the ring after 5 s")
-    await expect(verdict(page)).to_contain_text("All 4 nodes that answer report this.")
+    await expect(verdict(page)).to_contain_text("All 4 responding nodes report this.")
     await expect(page.locator("#spoken")).to_contain_text("n4: gossip says dead, etcd still holds its lease")
     await expect(page.locator(".facts")).to_contain_text("4 of 5 not n4")
     await expect(page.locator(".live-copies")).to_contain_text(re.compile(r"2 live copies: (9|10)\u202f\d{3}"))
@@ -120,8 +120,8 @@ async def see_it_die(cluster, new_page, figure) -> None:
 
     await page.locator(".event.opens").click()
     dialog = page.get_by_role("dialog", name="Death certificate of n4")
-    await expect(dialog).to_contain_text("Its process ended.")
-    await expect(dialog).to_contain_text("Its end was seen by")
+    await expect(dialog).to_contain_text("Its process exited.")
+    await expect(dialog).to_contain_text("Its exit was seen by")
     await take_pictures(page, "debug-certificate")
     await dialog.get_by_role("button", name="Close").click()
     await expect(dialog).to_be_hidden()
@@ -175,9 +175,11 @@ async def test_the_ring_stands_while_etcd_is_unavailable_and_when_it_comes_back_
     cluster = await start_cluster(5)
     page, seen = await show(new_page, cluster.nodes[0])
     await cluster.etcd.kill()
-    await expect(verdict(page)).to_contain_text("Etcd cannot be reached for")
+    await expect(verdict(page)).to_contain_text("Etcd has been unreachable for")
     await expect(verdict(page)).to_contain_text("connection refused")
-    await expect(page.locator(".facts .witnesses dd")).to_have_text(re.compile("^gossip alone for .* the ring stands"))
+    await expect(page.locator(".facts .witnesses dd")).to_have_text(
+        re.compile("^gossip alone for .* the ring stays unchanged")
+    )
     await expect(cell(page, "etcd", 1)).to_have_text(re.compile("etcd cannot be reached"))
     await expect(cell(page, "ring", 5)).to_have_text(re.compile("in the ring"))
     await page.fill("#key", "user:{42}:name")
@@ -205,8 +207,8 @@ async def test_a_page_outlives_the_node_that_serves_it(start_cluster, new_page):
     page, seen = await show(new_page, first)
     before = await happened(page)
     first.kill()
-    await expect(verdict(page)).to_contain_text("n1 has not answered for")
-    await expect(page.locator("header")).to_contain_text("no answer")
+    await expect(verdict(page)).to_contain_text("n1 has not responded for")
+    await expect(page.locator("header")).to_contain_text("no response")
     await expect(page.locator(".matrix tbody tr")).to_have_count(5)
     cluster.start(first)
     await expect(page.locator(".banner.calm")).to_be_visible()
@@ -224,7 +226,7 @@ async def test_a_node_that_does_not_answer_is_named_and_does_not_delay_the_page(
     stopped = cluster.nodes[2]
     os.kill(stopped.process.pid, signal.SIGSTOP)
     try:
-        await expect(verdict(page)).to_contain_text("n3 did not answer n1: nothing came within 1 s.")
+        await expect(verdict(page)).to_contain_text("n3 did not answer n1: no response within 1 s.")
         await expect(verdict(page)).to_contain_text("n3: gossip suspects it for")
         await expect(cell(page, "n2", 1)).to_have_text(re.compile("alive"))
     finally:

@@ -272,6 +272,6 @@ def test_a_node_that_cannot_start_is_named_with_its_reason_and_its_log_is_kept(s
     out, err = process.communicate(timeout=DEMO_MAX_S)
     assert (process.returncode, out) == (1, "")
     last = err.splitlines()[-1]  # Any of the nodes may be the first to end.
-    assert "ended by itself with exit code 1; its last line was: broken on purpose" in last
+    assert "exited unexpectedly with code 1; its last line was: broken on purpose" in last
     kept = next(line.removeprefix("Logs: ") for line in err.splitlines() if line.startswith("Logs: "))
     assert "broken on purpose" in (Path(kept) / f"{last.split()[1]}.log").read_text()

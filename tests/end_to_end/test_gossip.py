@@ -189,7 +189,7 @@ ELSEWHERE = ["--host", "127.0.0.9", "--http", "8080", "--peer", "7846", "--gossi
         (
             ["--advertise", TOO_LONG, *ELSEWHERE],
             None,
-            "--id, --zone and --advertise: others would refuse the names of n1: ",
+            "--id, --zone and --advertise: other nodes would refuse the names of n1: ",
         ),
         ([], base64.b64encode(bytes(16)), "line 1: a key of 16 bytes, 32 expected"),
         ([], b"no key", "line 1: not base64"),

@@ -206,8 +206,10 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
         assert "needs cluster version 4" in heavy.refusals[-1]
 
         await upgrade.roll(old, first)
-        assert f"{first.id} may lack room: its release cannot reserve room" in await upgrade.restart_all(old)
-        assert "reserves no room" in await upgrade.restart_all(NEW)
+        assert f"{first.id} may lack disk space: its release cannot reserve disk space" in await upgrade.restart_all(
+            old
+        )
+        assert "reserves no disk space" in await upgrade.restart_all(NEW)
         for program in (old, NEW) * is_long:
             await upgrade.roll(program)
         await upgrade.finish()

@@ -106,7 +106,7 @@ async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what
     resource.prlimit(second.process.pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
     status, body = await cluster.request(first, "POST", "/cluster/stop")
     obstacle = f"n2 cannot save: it needs 2.0 MiB in {folder}: File too large"
-    assert (status, json.loads(body)["detail"]) == (409, f"{obstacle}; --force stops all the same")
+    assert (status, json.loads(body)["detail"]) == (409, f"{obstacle}; use --force to stop anyway")
     assert not list(folder.glob("*.part"))
 
     status, body = await cluster.request(first, "POST", "/cluster/stop?force=true")
@@ -117,5 +117,5 @@ async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what
     await cluster.wait_ready()
     await until(is_healthy)
     [loss] = [notice for notice in (await health())["notices"] if "lost data" in notice]
-    assert loss.startswith("n2 lost data of its state file: the file is cut short")
+    assert loss.startswith("n2 lost data from its state file: the file is truncated")
     assert {(await cluster.request(second, "GET", f"/kv/{number}"))[0] for number in range(40)} == {200}

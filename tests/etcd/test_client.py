@@ -255,7 +255,7 @@ async def test_a_stopped_etcd_costs_a_call_its_deadline_and_is_used_again_when_i
         await dialogue.until_answered()
         await etcd.pause()
         failed = await dialogue.ask(CheckKeys(), EtcdCallFailed)
-        assert failed.reason == f"{etcd.endpoint}: no answer in time"
+        assert failed.reason == f"{etcd.endpoint}: timed out"
         etcd.resume()
         await dialogue.until_answered()
     finally:
@@ -279,7 +279,7 @@ async def test_a_timeout_replaces_the_connection_unless_the_node_lags_and_has_no
         client.endpoints.learn = lambda *_: None
         client.endpoints.learned = () if is_alone else (f"127.0.0.1:{free_port()}",)
         with patch.object(client, "_settings", dataclasses.replace(client._settings, etcd_timeout=0.1)):
-            assert "no answer in time" in (await dialogue.ask(CheckKeys(), EtcdCallFailed)).reason
+            assert "timed out" in (await dialogue.ask(CheckKeys(), EtcdCallFailed)).reason
         assert (client._connection is connection) == is_kept
     finally:
         etcd.resume()
@@ -608,7 +608,7 @@ async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_wat
             with patch.object(dialogue.client, "_settings", hasty):
                 dialogue.client.execute(CheckKeys())
                 ended = await dialogue.next(EtcdWatchEnded)
-                assert "no answer in time" in ended.reason
+                assert "timed out" in ended.reason
                 await dialogue.next(EtcdCallFailed)
             await dialogue.ask(CheckKeys(), EtcdKeysChecked)
         finally:

@@ -92,7 +92,7 @@ async def test_a_pause_of_an_etcd_that_has_ended_or_does_not_stop_is_an_error(et
     process = etcd._process
     os.kill(etcd.pid, signal.SIGKILL)
     await process.wait()
-    with pytest.raises(EtcdError, match="has ended"):
+    with pytest.raises(EtcdError, match="has exited"):
         await etcd.pause()
 
 

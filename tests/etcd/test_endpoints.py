@@ -29,7 +29,7 @@ def surveyed(endpoints, found):
 def test_a_learned_address_is_used_only_after_a_survey_has_found_the_cluster_there():
     endpoints = following()
     assert endpoints.usable == (A, B)
-    assert surveyed(endpoints, {A: DEAD[A], B: OURS, C: "no answer in time", D: OURS}).usable == (B, D, A)
+    assert surveyed(endpoints, {A: DEAD[A], B: OURS, C: "timed out", D: OURS}).usable == (B, D, A)
 
 
 def test_learned_addresses_are_left_alone_while_the_configured_ones_work():
@@ -74,7 +74,7 @@ def test_a_node_returns_to_its_cluster_from_one_that_had_run_beside_it(member, w
     endpoints.learn(OTHER, ["http://e:2379"])
     answers = DEAD | {A: OTHER, member: OURS}
     asked = (*endpoints.configured, *endpoints.candidates)
-    surveyed(endpoints, {address: answers.get(address, "no answer in time") for address in asked})
+    surveyed(endpoints, {address: answers.get(address, "timed out") for address in asked})
     assert (endpoints.cluster_id, endpoints.usable[0]) == (final_id, member if was_beside else A)
 
 

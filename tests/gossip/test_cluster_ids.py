@@ -38,7 +38,7 @@ async def test_datagrams_and_streams_of_another_id_are_refused_counted_and_repor
     async with running(one, two):
         one.send(two.address, PING)
         one.ask(two.address, PING)
-        assert "closed without an answer" in await one.failure()
+        assert "closed the connection without a reply" in await one.failure()
         await polled(lambda: two.counters.drops == {"foreign-id": 2})
         assert set(two.events) == {ForeignRefused("n1", one.address, A), ForeignRefused("n1", "", A)}
 

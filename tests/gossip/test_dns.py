@@ -131,8 +131,8 @@ async def test_a_seed_that_is_none_is_a_failure():
     resolved = await resolve_seeds(["nonsense", "dns:name", "ä..b:1", f"{'a' * 70}.test:1"], Resolver())
     assert resolved.addresses == ()
     assert resolved.failures == (
-        "seed nonsense: it is no HOST:PORT",
-        "seed dns:name: it is no HOST:PORT",
+        "seed nonsense: expected HOST:PORT",
+        "seed dns:name: expected HOST:PORT",
         "seed ä..b:1: no address of ä..b, misformatted domain name",
         f"seed {'a' * 70}.test:1: no address of {'a' * 70}.test, misformatted domain name",
     )

@@ -158,7 +158,7 @@ async def test_closing_leaves_nothing_and_frees_the_port_at_once():
                 async with asyncio.timeout(WAIT_MAX_S):
                     await one.transport.close()
                 assert idle.recv(1) == b""
-            assert await two.failure() == f"{address} closed without an answer"
+            assert await two.failure() == f"{address} closed the connection without a reply"
             assert len(one.events) == 1
             one.send(two.address, PING)
             one.ask(two.address, PING)

@@ -108,7 +108,7 @@ async def test_a_peer_that_closes_without_an_answer_has_its_own_error():
     node = Node("n1")
     async with Listener(close) as other, running(node):
         node.ask(other.address, PING)
-        assert await node.failure() == f"{other.address} closed without an answer"
+        assert await node.failure() == f"{other.address} closed the connection without a reply"
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ async def test_an_answer_that_is_none_is_not_authentic(answer, cause):
     async with Listener(garble) as other, running(node):
         node.ask(other.address, PING)
         reason = await node.failure()
-        assert reason.startswith(f"the answer of {other.address} is not authentic: {cause}")
+        assert reason.startswith(f"the reply of {other.address} is not authentic: {cause}")
         assert node.counters.drops == {cause: 1}
 
 
@@ -150,7 +150,7 @@ async def test_an_answer_of_another_cluster_is_not_authentic():
 @pytest.mark.parametrize(
     ("address", "reason"),
     [
-        ("nonsense", "nonsense cannot be reached: it is no HOST:PORT"),
+        ("nonsense", "nonsense cannot be reached: expected HOST:PORT"),
         ("nowhere:1", "nowhere:1 cannot be reached: no address of nowhere"),
     ],
 )
@@ -212,7 +212,7 @@ async def test_a_reply_that_is_too_long_is_counted_and_the_stream_closed():
     async with pair() as (one, two):
         two.answer = lambda _event: (padding(STREAM_BYTES_MAX),)
         one.ask(two.address, PING)
-        assert await one.failure() == f"{two.address} closed without an answer"
+        assert await one.failure() == f"{two.address} closed the connection without a reply"
         assert two.counters.send_errors == {"oversized": 1}
 
 
@@ -269,7 +269,7 @@ async def test_a_request_without_a_reply_is_closed_in_time(monkeypatch):
     monkeypatch.setattr(streams, "REPLY_TIMEOUT_S", 0.05)
     async with pair() as (one, two):
         one.ask(two.address, PING)
-        assert await one.failure() == f"{two.address} closed without an answer"
+        assert await one.failure() == f"{two.address} closed the connection without a reply"
         assert two.counters.streams == {"served": 1, "late": 1}
 
 

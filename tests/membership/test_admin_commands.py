@@ -152,8 +152,8 @@ def test_a_flush_that_is_late_says_what_is_known():
     flushing.end(1)
     late = flushing.end(20)
     assert late.failure is Failure.UNKNOWN
-    assert "the order stands; n3, n4 may still answer" in late.detail
-    assert "does not show the order yet" in Flushing().end(20, ring(*IDS)).detail
+    assert "the flush is recorded; n3, n4 may return" in late.detail
+    assert "is not in the ring record yet" in Flushing().end(20, ring(*IDS)).detail
 
 
 def test_a_flush_that_another_change_overtook_is_proposed_again():

@@ -57,7 +57,7 @@ def test_every_combination_of_words_has_a_rule(facts):
     if facts.gossip in ("dead", "gone", "left"):
         assert not rule.routed, "a member that is called dead gets no requests"
     if facts.etcd == "silent":
-        assert not rule.proposal, "the ring stands while etcd cannot be reached"
+        assert not rule.proposal, "the ring stays unchanged while etcd cannot be reached"
 
 
 def test_every_rule_is_used():

@@ -238,7 +238,7 @@ BEFORE = json.loads(first("n1").next("n1", "n2 joined", put=[Place("n2", 1.0, ""
         ({"step": "copy", "before": {**BEFORE, "replicas": 0}}, r"replicas"),
         ({"by": ""}, r"\$.by"),
         ({"why": "w" * (RING_WHY_CHARACTERS_MAX + 1)}, r"\$.why"),
-        ({"new": "x" * RING_RECORD_BYTES_MAX}, "longer than"),
+        ({"new": "x" * RING_RECORD_BYTES_MAX}, "too long for"),
     ],
 )
 def test_a_record_with_a_bad_field_is_refused_with_the_reason(fields, reason):

@@ -256,10 +256,10 @@ async def test_a_peer_that_is_left_out_receives_a_goodbye_and_its_calls_fail(wor
     await world.changes.until(lambda: peer.requests)
     unwritten = n1.send("s1", Operation.READ, b"k")
     n1.set_peers()
-    assert await n1.failure(written) == ("s1 is no peer any more", True)
-    assert await n1.failure(unwritten) == ("s1 is no peer any more", False)
+    assert await n1.failure(written) == ("s1 is no longer a peer", True)
+    assert await n1.failure(unwritten) == ("s1 is no longer a peer", False)
     await world.changes.until(lambda: peer.ended == 1)
-    assert peer.frames[-1] == Goodbye("s1 is no peer any more")
+    assert peer.frames[-1] == Goodbye("s1 is no longer a peer")
     assert len(peer.requests) == 1
     assert len(n1.connections) == 1
 

@@ -74,7 +74,7 @@ async def test_a_peer_that_reads_no_more_costs_only_its_own_requests_and_is_cut(
     monkeypatch.setattr("zephyr.peer.connection.DRAIN_TIMEOUT_S", 0.3)
     link.connection.pause_writing()  # The timer starts anew, now that the buffers are full.
     await world.changes.until(n1.disconnections)
-    assert n1.disconnections()[0] == "it read nothing for 0.3 s"
+    assert n1.disconnections()[0] == "the peer read nothing for 0.3 s"
     assert n1.transport.counters.connections["stalled"] == 1
     sent = [sent for _, sent in list(n1.failures.values())[overloaded:]]
     assert sent.count(True) >= 1
@@ -192,7 +192,7 @@ async def test_a_request_longer_than_the_peer_reads_costs_that_request_only(worl
     n2.transport.frame_bytes_max = frame_bytes_max(1000)  # as releases before 0.3 do
     n1.set_peers(n2.member)
     queued = n1.send("n2", Operation.WRITE, b"k", bytes(700_000))
-    reason = f"too large: it reads {frame_bytes_max(1000)} bytes"
+    reason = f"too large: the peer accepts at most {frame_bytes_max(1000)} bytes"
     assert await n1.failure(queued) == (reason, False)
     direct = n1.send("n2", Operation.WRITE, b"k", bytes(700_000))
     assert (await n1.failure(direct))[1] is False

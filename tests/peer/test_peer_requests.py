@@ -133,7 +133,7 @@ async def test_a_request_whose_time_is_over_is_not_sent(world):
     n1, n2 = await world.node("n1"), await world.node("n2")
     await n1.join(n2)
     assert await n1.failure(n1.send("n2", Operation.READ, b"k", timeout_s=-1)) == (
-        "its time was over before it was sent",
+        "the request timed out before it was sent",
         False,
     )
     assert not n2.served

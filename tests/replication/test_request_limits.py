@@ -33,7 +33,7 @@ def test_without_a_ring_requests_wait_for_a_moment_and_are_refused(request_):
     lost.begin(request_, at(1))
     assert lost.poll(at(1.9)) == []
     outcome = completed(lost.poll(at(2.2)))
-    assert (outcome.failure, outcome.detail) == (Failure.UNAVAILABLE, "this node knows no ring yet")
+    assert (outcome.failure, outcome.detail) == (Failure.UNAVAILABLE, "this node has no ring yet")
 
 
 def test_a_request_that_came_before_the_first_ring_is_executed_by_it():

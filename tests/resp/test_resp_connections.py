@@ -100,7 +100,7 @@ async def test_the_script_cache_drops_the_least_recently_used(redis):
 async def test_what_is_too_large_gets_an_error_changes_nothing_and_keeps_the_connection(served, redis):
     for command, error in [
         (["SET", "", "v"], "at least one byte"),
-        (["GET", "k" * 1025], "the most is 1024"),
+        (["GET", "k" * 1025], "the limit is 1024"),
         *((["SET", "a", bytes(size)], f"than {MIB} bytes (--value-max)") for size in (MIB + 1, 2 * MIB, 12 * MIB)),
         (["MSET", *["a", bytes(MIB)] * 12], "the command is larger"),
         (["MSET", "a", "1", "b", bytes(MIB + 1)], "value too large"),

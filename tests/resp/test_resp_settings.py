@@ -48,7 +48,7 @@ def test_settings_that_cannot_work_are_refused():
         members_of(settings(redis="8082", processes="2"))
     with pytest.raises(ConfigError, match="--redis-cluster-port: it needs a port in --redis"):
         settings(redis_cluster_port="7379")
-    with pytest.raises(ConfigError, match="another port than --redis"):
+    with pytest.raises(ConfigError, match="a different port from --redis"):
         settings(redis="6379", redis_cluster_port="6379")
     with pytest.raises(ConfigError, match="--redis-cluster-port: other machines can reach"):
         settings(redis="6379", redis_cluster_port="0.0.0.0:7379")
@@ -82,8 +82,8 @@ async def test_a_standalone_port_that_others_cannot_reach_is_not_announced():
     ("texts", "complaint"),
     [
         ({"redis": "off"}, "--redis-sentinel-port: it needs a port in --redis"),
-        ({"redis": "26379"}, "another port than --redis$"),
-        ({"redis_cluster_port": "26379"}, "another port than --redis-cluster-port"),
+        ({"redis": "26379"}, "a different port from --redis$"),
+        ({"redis_cluster_port": "26379"}, "a different port from --redis-cluster-port"),
         ({"redis_cluster": "on"}, "it needs a standalone --redis"),
         ({"redis_sentinel_port": "0.0.0.0:26379"}, "--redis-sentinel-port: other machines can reach"),
         ({"redis_sentinel_port": "off", "redis_sentinel_names": "a"}, "it needs a port in --redis-sentinel-port"),

@@ -78,7 +78,7 @@ async def test_a_transaction_that_has_begun_is_not_shed_as_a_new_command(monkeyp
 async def test_replies_stay_in_step_after_a_bug_in_a_later_part(served, monkeypatch):
     monkeypatch.setattr(fan_out, "command_request", None)
     redis = await begin(served, "ECHO 1", "ECHO 2", "INCR a", "INCR b", "ECHO 3")
-    failed = "-ERR outcome unknown: the node failed, and its log says more"
+    failed = "-ERR outcome unknown: the node failed; see its log"
     assert await redis.read(6) == [b"1", b"2", failed, failed, b"3", "+PONG"]
 
 

@@ -164,7 +164,7 @@ os._exit(0)
     await asyncio.to_thread(subprocess.run, [sys.executable, "-c", program], check=True)
     disk = await opened(folder)
     assert not await disk.load(pytest.fail)
-    assert disk.status() == ([], ["its last process ended before it had saved"])
+    assert disk.status() == ([], ["its last process exited before it had saved"])
     await disk.close()
     assert not list(folder.iterdir())
 
@@ -329,7 +329,7 @@ async def test_a_disk_that_cannot_reserve_says_so_without_writing_and_saves(fold
     disk = await opened(folder)
     monkeypatch.setattr(state_folder, "_fallocate", fallocate)
     for size_bytes in (1 << 20, 2 << 20):
-        assert await disk.reserve(size_bytes) == ("", "its disk has enough now, but cannot reserve it")
+        assert await disk.reserve(size_bytes) == ("", "its disk has enough space now, but cannot reserve it")
         assert (folder / "n1@dev.part").stat().st_size == 0
     assert await disk.save(iter(ITEMS)) == ""
     await disk.close()

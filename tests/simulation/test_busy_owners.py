@@ -115,7 +115,7 @@ def test_reads_that_wait_too_long_are_overloaded_and_their_work_ends(monkeypatch
     busy = scene.working()[0]
     scene.wait(2.4)
     assert (scene.open_count(), scene.working()) == (0, [])
-    assert scene.failures() == {(Failure.OVERLOADED, f"{busy} has too much long work to run this read in time")}
+    assert scene.failures() == {(Failure.OVERLOADED, f"{busy} is too busy with long commands to run this read in time")}
 
 
 @anywhere

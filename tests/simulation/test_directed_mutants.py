@@ -105,7 +105,7 @@ def scans_go_through_a_node_that_reaches_no_other():
 COUNT = QuorumRead._count
 MUTANTS = {
     "ghosts are ignored": (
-        QuorumRead, "_count", lambda read, node_id, copy: COUNT(read, node_id, OwnerCopy(copy.version, b"", copy.counts)),
+        QuorumRead, "_count", lambda read, owner, copy: COUNT(read, owner, OwnerCopy(copy.version, b"", copy.counts)),
         an_owner_misses_a_value_that_then_expires,
     ),
     "reads repair no replica": (

@@ -88,7 +88,7 @@ def test_a_node_that_is_cut_off_disconnects_its_subscribers_and_serves_no_new_on
     cluster.tcp_stalled["n1"] = True
     assert cluster.ask("n3", SubscriberCountRequest(CHANNEL, None, (b"news",))).replies == {b"news": 1}
     cluster.wait(2.1)
-    assert sorted(cluster.heard) == ["n1 does not answer", "this node reaches too few of the others"]
+    assert sorted(cluster.heard) == ["n1 does not answer", "this node cannot reach a majority of the members"]
     assert (cluster.subscribe("n1"), cluster.publish("n1", b"")) == (Failure.UNAVAILABLE, Failure.UNKNOWN)
     assert (cluster.subscribe("n2"), cluster.publish("n3", b"")) == (None, 1)
 

@@ -103,7 +103,7 @@ def test_subscribers_stay_at_nodes_that_hold_while_a_majority_runs():
     assert cluster.heard == [b"held"]
     cluster.leave("n2")
     cluster.wait(4)
-    assert cluster.heard[1:] == ["this node reaches too few of the others"]
+    assert cluster.heard[1:] == ["this node cannot reach a majority of the members"]
 
 
 @WAYS

@@ -268,7 +268,7 @@ def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch)
     ("change", "words"),
     [
         (lambda file: file, ""),
-        (lambda file: file[:-1], "cut short"),
+        (lambda file: file[:-1], "truncated"),
         (lambda file: file.replace(b"old", b"odd"), "damaged"),
         (lambda _file: b"something else", "not a state file"),
     ],

@@ -85,7 +85,7 @@ def test_a_damaged_page_costs_only_its_own_entries(three_pages):
 def test_a_torn_file_keeps_its_whole_pages(three_pages):
     header, (first, second, _), end, _ = three_pages
     loaded, found = read(header + first + second[:100])
-    assert (loaded.problem, found) == ("the file is cut short", read(header + first + end)[1])
+    assert (loaded.problem, found) == ("the file is truncated", read(header + first + end)[1])
 
 
 def test_pages_without_room_are_passed_over(three_pages):

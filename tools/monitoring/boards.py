@@ -188,7 +188,7 @@ NODE = Board(
               {"{{instance}}": f"rate(zephyr_redis_delivered_messages_total[{RATE}])"}),
         Panel("Invalidations of near caches", "Invalidations for clients with CLIENT TRACKING, by reason.", "ops",
               {"{{reason}}": f"sum by (reason) (rate(zephyr_tracking_invalidations_total[{RATE}]))"}),
-        Panel("Lag of near caches", "Age of the oldest news from a member whose changes the node follows.", "s",
+        Panel("Lag of near caches", "Age of the oldest report from a member whose changes the node follows.", "s",
               {"{{instance}}": "zephyr_tracking_lag_seconds"}),
         Panel("File descriptors", "Used share of the limit.", "percentunit",
               {"{{instance}}": "process_open_fds / process_max_fds"}),

@@ -28,7 +28,7 @@ TOO_LARGE: Final = RefusedError(
     errors.ANSWER_TOO_LARGE, f"the values of one response exceed {VALUES_BYTES_MAX} bytes; read this key by itself"
 )
 """The result of each read from the one that takes the values of a batch beyond `VALUES_BYTES_MAX`."""
-TOO_LATE: Final = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
+TOO_LATE: Final = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the batch's deadline has passed")
 
 Result: TypeAlias = Outcome | RefusedError
 

@@ -496,7 +496,7 @@ class ClientSocket:
     def end_after_fault(self, error: Exception) -> None:
         """End the connection after an unexpected exception, because its responses may be out of step."""
         report_fault(error, client=self.caller.address)
-        refused = RefusedError(errors.INTERNAL_ERROR, "the node's log says more")
+        refused = RefusedError(errors.INTERNAL_ERROR, "see the node's log for details")
         if self.step == "end":
             self.closing_error(refused)  # Called only to count the error.
             self.transport.abort()

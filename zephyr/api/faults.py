@@ -21,6 +21,6 @@ def report_fault(error: Exception, **fields: object) -> None:
     One that has passed through the core makes the process exit.
     """
     if any(_CORE.search(frame.f_code.co_filename) for frame, _ in walk_tb(error.__traceback__)):
-        context = {"message": "the core may be half changed", "exception": error, "handle": None}
+        context = {"message": "the core's state may be inconsistent", "exception": error, "handle": None}
         asyncio.get_running_loop().call_exception_handler(context)
     log.error("request-failed", exc_info=error, **fields)

@@ -43,7 +43,7 @@ DURATION_MAX_S = 3600.0
 """Longest duration that an option accepts."""
 SILENCE_MAX_S = 45.0
 """Silence after which a followed node counts as gone. A node sends a heartbeat every 15 s."""
-NOT_A_NODE = "the answer does not come from a ZephyrCache node; check --url"
+NOT_A_NODE = "the response does not come from a ZephyrCache node; check --url"
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -59,7 +59,7 @@ def duration_s(_context: click.Context, _parameter: click.Parameter, text: str |
         return None
     value_s = seconds(text)
     if not 0 < value_s <= DURATION_MAX_S:
-        raise click.BadParameter(f"{text} is not above 0 and at most 1h.")
+        raise click.BadParameter(f"{text} must be above 0 and at most 1h.")
     return value_s
 
 

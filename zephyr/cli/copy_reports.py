@@ -146,7 +146,7 @@ class CopyReport(KeysReport["KeyResult"]):
         different, unchecked = self._kept.counts["value"], self._kept.counts["unchecked"]
         if different:
             keys = f"{_keys(different)}, which it keeps: {self._kept.examples('value')}"
-            print_warnings([f"the target has another value for {keys}; if the source is right, add --overwrite"])
+            print_warnings([f"the target has a different value for {keys}; if the source is right, add --overwrite"])
         if unchecked:
             reason = self._kept.named["unchecked"][0].detail
             print_warnings([f"the target keeps {_keys(unchecked)} that could not be compared: {reason}"])
@@ -241,7 +241,7 @@ class VerifyReport(KeysReport["KeyComparison"]):
         """Return the counts as one line."""
         text = (
             "{equal:,} equal, {missing:,} missing in the target, {extra:,} only in the target, "
-            "{value:,} with another value, {expiry:,} with another expiry"
+            "{value:,} with a different value, {expiry:,} with a different expiry"
         )
         return (f"{text}, {{unchecked:,}} not compared" if self.counts["unchecked"] else text).format_map(self.counts)
 

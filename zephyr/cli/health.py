@@ -68,7 +68,9 @@ def _print_cluster_health(document: dict[str, Any]) -> None:
     ring = document["ring"]
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
     left_out = document.get("copies_left_out")
-    copies = f"but {left_out} copies were left out for lack of memory" if left_out else "and all copies are made"
+    copies = (
+        f"but {left_out} copies were left out for lack of memory" if left_out else "and all data is fully replicated"
+    )
     click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners, {copies}{drained}")
 
 

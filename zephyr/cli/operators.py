@@ -100,7 +100,7 @@ def drain(*, node_id: str, is_undone: bool, urls: list[str], timeout_s: float, o
     elif is_undone:
         click.echo(f"{node_id} may own data again", err=True)
     else:
-        how = "is proposed; `zephyr members` shows the progress" if document["proposed"] else "was ordered before"
+        how = "is proposed; `zephyr members` shows the progress" if document["proposed"] else "was already requested"
         click.echo(f"draining {node_id} {how}", err=True)
 
 
@@ -154,9 +154,9 @@ def _view_cells(view: dict[str, Any]) -> tuple[Any, ...]:
 @click.argument("node_id", metavar="ID")
 @client_options
 def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) -> None:
-    """Explain why a member was last declared dead, from the certificate of its accuser.
+    """Explain why a member was last declared dead, from its accuser's death certificate.
 
-    The exit code is 3 when there is no certificate.
+    The exit code is 3 when there is no death certificate.
     """
     path = f"/debug/cluster/certificate/{_quoted_id(node_id)}"
     names = ("member", "accuser", "accuser_url", "declared_at_unix_ms")
@@ -176,7 +176,7 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
         where = document["accuser_url"] or "an unknown address"
         because = f" ({failure})" if failure is not None else ""
         code = EXIT_NOT_FOUND if failure is None else failure.exit_code
-        raise CliError(f"{document['accuser']} kept the certificate, at {where}{because}", code)
+        raise CliError(f"{document['accuser']} holds the death certificate, at {where}{because}", code)
 
 
 def _explanation(document: dict[str, Any]) -> Iterator[str]:
@@ -187,16 +187,16 @@ def _explanation(document: dict[str, Any]) -> Iterator[str]:
         return
     suspicion, evidence = document["suspicion"], document["exit"]
     lasted_s = (document["declared_at_unix_ms"] - document["suspected_at_unix_ms"]) / 1000
-    cause = "its process ended" if document["cause"] == "exit" else "it did not answer"
+    cause = "its process exited" if document["cause"] == "exit" else "it did not respond"
     yield f"{declared} at {moment(document['declared_at_unix_ms'])}: {cause}"
-    yield f"life: epoch {document['epoch']}, incarnation {document['incarnation']}"
+    yield f"generation: epoch {document['epoch']}, incarnation {document['incarnation']}"
     first, *others = document["accusers"]
     confirmed = f", confirmed by {', '.join(others)}" if others else ", not confirmed"
     yield f"suspected {lasted_s:.3f} s before, at {moment(document['suspected_at_unix_ms'])}, by {first}{confirmed}"
     curve = " -> ".join(f"{step['timeout_s']:g} s ({step['accuser']})" for step in suspicion["timeouts"])
     yield (
-        f"time to refute: {curve}; at least {suspicion['min_s']:g} s, at most {suspicion['max_s']:g} s, "
-        f"{suspicion['confirmations_expected']} confirmations expected; over after {suspicion['timeout_s']:g} s"
+        f"suspicion timeout: {curve}; at least {suspicion['min_s']:g} s, at most {suspicion['max_s']:g} s, "
+        f"{suspicion['confirmations_expected']} confirmations expected; expired after {suspicion['timeout_s']:g} s"
     )
     if suspicion["own_pause_s"]:
         yield f"{document['accuser']} itself was paused for {suspicion['own_pause_s']:g} s of that time"
@@ -206,26 +206,26 @@ def _explanation(document: dict[str, Any]) -> Iterator[str]:
         yield _probe_line(probe)
     round_trip = "not measured" if document["rtt_ms"] is None else f"{document['rtt_ms']:g} ms"
     yield (
-        f"at the verdict: phi {document['phi']:g}, round trip {round_trip}, {document['accuser']}'s local health "
+        f"when declared dead: phi {document['phi']:g}, round trip {round_trip}, {document['accuser']}'s local health "
         f"{document['local_health']} and event-loop lag {document['event_loop_lag_s']:g} s, "
         f"{document['members_live']} members live"
     )
 
 
 def _exit_line(evidence: dict[str, Any], accuser: str) -> str:
-    signs = (("refused", "refused a connection"), ("udp_silent", "silent by UDP"))
+    signs = (("refused", "refused a connection"), ("udp_silent", "no reply over UDP"))
     seen = " and ".join(text for name, text in signs if evidence[name]) or "nothing was seen"
     timeout_s = evidence["timeout_s"]
-    ending = "" if timeout_s is None else f"; time to refute cut to {timeout_s:g} s"
+    ending = "" if timeout_s is None else f"; suspicion timeout cut to {timeout_s:g} s"
     return f"exit seen by {', '.join(evidence['observers'])}; from {accuser}: {seen}{ending}"
 
 
 def _probe_line(probe: dict[str, Any]) -> str:
     waited = "" if probe["direct_timeout_s"] is None else f" within {probe['direct_timeout_s']:g} s"
-    nacks = f" ({', '.join(probe['nacks'])} got no answer either)" if probe["nacks"] else ""
+    nacks = f" ({', '.join(probe['nacks'])} got no ack either)" if probe["nacks"] else ""
     asked = f"; asked {', '.join(probe['helpers'])}{nacks}" if probe["helpers"] else "; no other member to ask"
     tried = "; tried TCP" if probe["tcp_tried"] else ""
-    return f"pinged at {moment(probe['at_unix_ms'])}: no answer{waited}{asked}{tried}"
+    return f"pinged at {moment(probe['at_unix_ms'])}: no ack{waited}{asked}{tried}"
 
 
 def _quoted_id(node_id: str) -> str:

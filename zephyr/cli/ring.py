@@ -45,7 +45,7 @@ def ring_plan(*, added: int | None, removed: tuple[str, ...], urls: list[str], t
     """Show which slots would move if members joined or left. This is a dry run."""
     pairs = [("remove", item) for item in removed] + ([("add", str(added))] if added is not None else [])
     if not pairs:
-        raise CliError("set the change to plan: --add NUMBER, --remove ID, or both", EXIT_USAGE)
+        raise CliError("specify the change to plan: --add NUMBER, --remove ID, or both", EXIT_USAGE)
     response = ask(urls, timeout_s, "GET", f"/cluster/plan?{query_of(pairs)}")
     document = document_of(response, "node", "gained", "bytes_gained", "members")
     if output == "json":

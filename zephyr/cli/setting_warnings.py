@@ -23,7 +23,7 @@ def setting_warnings(name: str, text: str, value: Any) -> Iterator[str]:
     if isinstance(value, str) and not SPECS[name].secret and _VARIABLE.search(value):
         yield "variables are not expanded, so the text is taken as it is; write the value, or ~ for the home folder"
     if name == "state_dir" and value.lower() in TRUE_WORDS:
-        yield f"{value} is no switch, but a folder in the working directory; give a path, such as /var/lib/zephyr"
+        yield f"{value} is not a switch, but a folder in the working directory; give a path, such as /var/lib/zephyr"
     if name == "slowlog_threshold" and value >= 1 and _BARE_NUMBER.fullmatch(text):
         yield f"{value:g} means seconds, not microseconds as in Redis; write {value:g}us, {value:g}ms or {value:g}s"
 
@@ -36,7 +36,7 @@ def listener_warnings(values: Mapping[str, Any], settings: Settings) -> list[str
         others = [other for other in with_host if settings.is_reachable(other) != settings.is_reachable(name)]
         if values[name] and name not in with_host and others:
             warnings.append(
-                f"{flag(name)}: a port alone is one of --host, not of the host in {flag(others[0])}, "
+                f"{flag(name)}: a bare port uses --host, not the host in {flag(others[0])}, "
                 f"so it listens at {getattr(settings, name)}; write HOST:PORT"
             )
     return warnings

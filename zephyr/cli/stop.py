@@ -14,16 +14,16 @@ from zephyr.client import Response
     "--hold", "is_held", is_flag=True,
     help="Let each member wait for SIGTERM after saving. Use it where a supervisor restarts what exits.",
 )  # fmt: skip
-@click.option("--force", "is_forced", is_flag=True, help="Stop even if a member has no room, or no --state-dir.")
+@click.option("--force", "is_forced", is_flag=True, help="Stop even if a member lacks disk space or a --state-dir.")
 @client_options
 def stop(*, is_held: bool, is_forced: bool, urls: list[str], timeout_s: float, output: str) -> None:
-    """Stop the whole cluster. Every member reserves room in its --state-dir, saves its data there, and exits."""
+    """Stop the whole cluster. Every member reserves space in its --state-dir, saves its data there, and exits."""
     response = _request_stop(urls, timeout_s, ["hold=true"] * is_held + ["force=true"] * is_forced)
     document = document_of(response, "members", "hold")
     if output == "json":
         print_json(document)
     else:
-        for warning in document.get("warnings", ["this node runs a release that reserves no room"]):
+        for warning in document.get("warnings", ["this node runs a release that reserves no disk space"]):
             click.echo(printable(f"warning: {warning}"), err=True)
         then = "wait for SIGTERM" if document["hold"] else "exit"
         click.echo(printable(f"stopping {', '.join(document['members'])}: they save their data and {then}"), err=True)

@@ -92,7 +92,7 @@ def rows_of(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> list[No
 def _row(entry: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: float) -> NodeRow:
     views, info = entry["views"], entry["info"]
     if not views or not info:
-        return NodeRow(entry["id"], silence=entry["reason"] or "no data in the answer")
+        return NodeRow(entry["id"], silence=entry["reason"] or "no data in the response")
     bytes_max = info["bytes_max"]
     row = NodeRow(
         entry["id"],
@@ -214,7 +214,7 @@ class NodeTable:
         dead = [row["id"] for row in (views or {}).get("members", ()) if _has_died_lately(row["gossip"])]
         died = f", {dead[0] if len(dead) == 1 else len(dead)} died" if dead else ""
         self.summary = (
-            f"{len(answered)} of {len(self.rows)} nodes answer{not_asked}{died}; {ring}"
+            f"{len(answered)} of {len(self.rows)} nodes respond{not_asked}{died}; {ring}"
             f"{number(requests_s)} req/s, {number(missing)} slots to copy"
         )
 
@@ -330,7 +330,7 @@ def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interv
             try:
                 now = look()
             except CliError as error:
-                table.summary = redact(f"no answer: {error}")
+                table.summary = redact(f"no response: {error}")
                 continue
             if not table.is_paused:
                 table.take(now, before)

@@ -368,7 +368,7 @@ def flush(
 ) -> None:
     """Remove all keys with a prefix, and wait until no member serves them."""
     if prefix is None:
-        raise CliError("set the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
+        raise CliError("specify the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
     path = f"/kv/?{query_of([('prefix', prefix), ('database', database or None)])}&timeout={server_timeout_s:.3f}"
     document = document_of(ask(urls, timeout_s, "DELETE", path), "prefix", "flushed", "version")
@@ -398,7 +398,7 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
     click.echo(f"{readable(key)}: slot {document.get('slot')}, owners {', '.join(document['owners'])}", err=True)
     hint_at_other_databases(key, document, urls, timeout_s)
     rows = [_replica_cells(row) for row in document["replicas"]]
-    print_table(("node", "owner", "in sync", "state", "version", "expires", "keeps it for"), rows)
+    print_table(("node", "owner", "in sync", "state", "version", "expires", "hints for"), rows)
     losses = document.get("data_loss", {}).get("reports", ())
     if miss := document.get("miss"):
         click.echo(f"a read misses: {_miss_text(miss, has_losses=bool(losses))}", err=True)

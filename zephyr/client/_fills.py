@@ -174,7 +174,7 @@ class Fill:
                 if (yield from _write(self._requests.delete(claim.key, lease.etag))):
                     return
         except ClientError as error:
-            log.debug("the marker of %r stays until its lease ends: %r", self._key, str(error))
+            log.debug("the fill lease of %r stays until it lapses: %r", self._key, str(error))
 
     # --- the right to store -------------------------------------------------------------------------
 
@@ -256,7 +256,7 @@ class Fill:
             if lease is None or _token(lease.value) != self._token:
                 return False
             etag = lease.etag
-        raise UnavailableError("the marker keeps changing")
+        raise UnavailableError("the fill lease keeps changing")
 
     # --- reading ------------------------------------------------------------------------------------
 

@@ -48,4 +48,4 @@ class Lookups:
 
 def outcome_of(step: Resolve, lookup: Future[list[str] | Failed]) -> list[str] | Failed:
     """Return the result of a lookup for which the caller waits no longer."""
-    return lookup.result() if lookup.done() else Failed(step.url, socket.gaierror("no answer from DNS in time"))
+    return lookup.result() if lookup.done() else Failed(step.url, socket.gaierror("the DNS lookup timed out"))

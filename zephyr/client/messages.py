@@ -120,11 +120,11 @@ class Response(NamedTuple):
             return None
         kind = UnavailableError if self.is_transient else _REJECTIONS.get(self.status, RejectedError)
         problem = self._problem()
-        detail = problem.get("detail") or problem.get("title") or f"the answer has status {self.status}"
+        detail = problem.get("detail") or problem.get("title") or f"the response has status {self.status}"
         if kind is RejectedError and not self.is_from_node:
             place = self.headers.get("location")
-            why = f"it redirects to {place}" if place else f"its answer has status {self.status}"
-            return ClientError(f"{self.url} is no ZephyrCache node: {why}; check the URL")
+            why = f"it redirects to {place}" if place else f"its response has status {self.status}"
+            return ClientError(f"{self.url} is not a ZephyrCache node: {why}; check the URL")
         return kind(str(detail), self.status, self.retry_after)
 
     def _problem(self) -> dict[str, Any]:

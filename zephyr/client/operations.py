@@ -319,7 +319,7 @@ class Operations:
             raise ValueError("a target starts with / and is percent-encoded")
         for name in (request.method, *request.headers):
             if not _TOKEN.fullmatch(name):
-                raise ValueError(f"{name!r} is no name of a method or header")
+                raise ValueError(f"{name!r} is not a valid method or header name")
         for name, text in request.headers.items():
             if _LINE_BREAK.search(text):
                 raise ValueError(f"{name} cannot contain a line break or NUL")

@@ -35,7 +35,7 @@ class HttpPages:
                 async for piece in response.content.iter_any():
                     body += piece
                     if len(body) > self._bytes_max:
-                        raise NoAnswerError(f"its answer has more than {self._bytes_max} bytes")
+                        raise NoAnswerError(f"its response has more than {self._bytes_max} bytes")
         except aiohttp.ClientError as error:
             raise NoAnswerError(_told(error)) from None
         return bytes(body)
@@ -68,4 +68,4 @@ def _told(error: aiohttp.ClientError) -> str:
         case aiohttp.ClientConnectionError() | aiohttp.ClientPayloadError():
             return "the connection ended"
         case _:
-            return "its answer cannot be read"
+            return "its response cannot be parsed"

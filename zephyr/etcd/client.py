@@ -259,7 +259,7 @@ class EtcdClient:
                 async with asyncio.timeout(deadline_s - monotonic_s()):
                     target = _target(await self._resolver.addresses(host), port)
             except TimeoutError:
-                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, "no answer from DNS in time") from None
+                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, "the DNS lookup timed out") from None
             except OSError as error:
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, error_name(error)) from None
             options["grpc.default_authority"] = address  # TLS checks the certificate against this name.
@@ -520,7 +520,7 @@ class EtcdClient:
         finally:
             call.cancel()
         if response is grpc.aio.EOF:
-            raise EtcdError("etcd ended the keep-alive without an answer")
+            raise EtcdError("etcd ended the keep-alive without a response")
         return int(response.TTL)
 
     async def _revoke(self, channel: grpc.aio.Channel, options: dict[str, Any], lease_id: int) -> None:
@@ -668,7 +668,7 @@ def _reason(endpoint: str, error: grpc.aio.AioRpcError) -> str:
         if fragment in details:
             return f"{endpoint}: {explanation}"
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return f"{endpoint}: no answer in time"
+        return f"{endpoint}: timed out"
     if "Connection refused" in details:
         return f"{endpoint}: connection refused"
     if any(word in details for word in _CLOSED):

@@ -376,7 +376,7 @@ class EtcdMembership:
         if now.monotonic_s >= self._leave_deadline_s and not self.left:
             self._leave_deadline_s = inf
             self.left = True
-            effects.append(note(now, "left", self.session.member.id, "no answer from etcd; the lease ends by itself"))
+            effects.append(note(now, "left", self.session.member.id, "no response from etcd; the lease will expire"))
         effects += self.mirror.poll(now)
         if self._proposed is not None and self._propose.start_if_due(now):
             record, followed_revision = self._proposed

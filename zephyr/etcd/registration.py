@@ -96,7 +96,7 @@ def decode_registration(node_id: str, value: bytes, mod_revision: int = 0, lease
     try:
         found = _read(value)
     except RecursionError:
-        raise ValueError("JSON of too many levels") from None
+        raise ValueError("JSON is nested too deeply") from None
     if found.id != node_id:
         raise ValueError(f"its id is {found.id!r}, its key says {node_id!r}")
     shape = found.replicas, found.virtual_nodes

@@ -97,7 +97,7 @@ class AliveHandler:
                 now,
                 "member-alive",
                 member.id,
-                "restarted" if is_new_generation else f"was called {before}, and refuted",
+                "restarted" if is_new_generation else f"was marked {before}, and refuted it",
             )
         elif before == "suspect":
             self._outbox.note(now, "member-refuted", member.id, f"incarnation {message.incarnation}")
@@ -160,4 +160,4 @@ class AliveHandler:
         self._suspicion_handler.set_state(record, "left", now)
         self._outbox.spread(message.id, encode_message(message), now)
         self._suspicion_handler.schedule_forget(record, now)
-        self._outbox.note(now, "member-left", message.id, "said goodbye")
+        self._outbox.note(now, "member-left", message.id, "left gracefully")

@@ -103,7 +103,7 @@ def socket_target(host: str, port: int) -> Target:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
     except UnicodeError:
-        raise OSError(None, "it is no name") from None
+        raise OSError(None, "not a valid host name") from None
     family, _, _, _, address = found[0]
     return family, address
 

@@ -78,7 +78,7 @@ class StreamClient:
             return StreamFailed(effect.stream_id, f"{address} is silent: no answer within {effect.timeout_s:g} s")
         except WireError as error:
             self._endpoint.drop(error, address)
-            return StreamFailed(effect.stream_id, f"the answer of {address} is not authentic: {error}")
+            return StreamFailed(effect.stream_id, f"the reply of {address} is not authentic: {error}")
         except OSError as error:
             return StreamFailed(effect.stream_id, _describe_failure(error, address))
         self._endpoint.counters.streams["answered"] += 1
@@ -97,7 +97,7 @@ class StreamClient:
         try:
             host, port = parse_address(address)
         except ValueError:
-            raise OSError(None, "it is no HOST:PORT") from None
+            raise OSError(None, "not in the form HOST:PORT") from None
         targets = [socket_target(literal, port) for literal in await self._endpoint.resolver.addresses(host)]
         targets.sort(key=lambda target: target[0] not in self._endpoint.families)
         failure = OSError(None, f"{host} has no address")
@@ -249,5 +249,5 @@ def _describe_failure(error: OSError, address: Address) -> str:
     if isinstance(error, ConnectionRefusedError):
         return f"{address} refused the connection"
     if isinstance(error, ConnectionResetError | BrokenPipeError):
-        return f"{address} closed without an answer"
+        return f"{address} closed the connection without a reply"
     return f"{address} cannot be reached: {error_name(error)}"

@@ -450,7 +450,7 @@ class Demo:
                 if node.process is not None and node.ended:
                     code = node.process.returncode
                     raise ZephyrError(
-                        f"{node.id} ended by itself with exit code {code}; its last line was: {self._last_line(node)}"
+                        f"{node.id} exited unexpectedly with code {code}; its last line was: {self._last_line(node)}"
                     )
             if time.monotonic() > deadline_s:
                 raise ZephyrError(f"{otherwise} after {longest_s:.0f} s")

@@ -184,7 +184,7 @@ class EmbeddedEtcd:
         Its health endpoint says so. With TLS, an open port is enough.
         """
         if self._process is None or self._process.returncode is not None:
-            raise ZephyrError(f"etcd ended at once; its log: {self.log.read_text()[-500:]}")
+            raise ZephyrError(f"etcd exited during startup; its log: {self.log.read_text()[-500:]}")
         try:
             reader, writer = await asyncio.open_connection(self.host, self._port)
         except OSError:
@@ -223,7 +223,7 @@ class EmbeddedEtcd:
         except TimeoutError:
             raise EtcdError(f"etcd has not stopped within {PAUSE_MAX_S:.0f} s of SIGSTOP") from None
         except (ProcessLookupError, ChildProcessError):
-            raise EtcdError("etcd has ended") from None
+            raise EtcdError("etcd has exited") from None
 
     def resume(self) -> None:
         """Let etcd continue after `pause` (SIGCONT)."""

@@ -179,7 +179,7 @@ def _late(awaited: list[NodeId]) -> Outcome:
     """Describe the state of a flush that is out of time."""
     if awaited:
         names = ", ".join(awaited)
-        detail = f"the order stands; {names} may still answer with older values until the order reaches them: ask again"
+        detail = f"the flush is recorded; {names} may return older values until it reaches them: retry"
     else:
-        detail = "the ring's record does not show the order yet, and may still take it: ask again"
+        detail = "the flush is not in the ring record yet, but may still take effect: retry"
     return Outcome(Failure.UNKNOWN, detail)

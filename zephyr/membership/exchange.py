@@ -84,7 +84,7 @@ class RingRecordExchange:
         """
         received = self._decoded(request.text)
         if request.text and received is None:
-            return bad_request("a ring's record"), None
+            return bad_request("a ring record"), None
         is_newer = record is not None and record.version > max(version, version_of(received))
         return RingText(record.text if is_newer and record is not None else b""), received
 

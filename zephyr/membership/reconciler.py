@@ -249,7 +249,7 @@ class Reconciler:
 
     def no_ring_detail(self) -> str:
         """Return the reason to refuse a request while the ring has no members."""
-        return f"this node knows no ring yet: {self.why_no_ring()}"
+        return f"this node has no ring yet: {self.why_no_ring()}"
 
     def why_no_ring(self) -> str:
         """Return what a node without a ring waits for."""
@@ -469,7 +469,7 @@ class Reconciler:
         if not self.proposer.admin_commands.has_room_for(prefix, self.record.admin_commands, now):
             first_end_ms = min((mark.ends_unix_ms for mark in self.record.admin_commands.flushes), default=now.unix_ms)
             detail = (
-                f"{FLUSHES_MAX} prefixes were flushed lately: flush a shorter one that covers several, delete the keys"
+                f"{FLUSHES_MAX} prefixes were flushed recently: flush a shorter one that covers some, delete the keys"
                 f" that /scan lists, or wait {max(1, (first_end_ms - now.unix_ms) // 1000)} s"
             )
             return Outcome(Failure.OVERLOADED, detail)

@@ -26,7 +26,7 @@ from zephyr.pubsub.inbox import STREAMS_MAX, Inbox
 from zephyr.pubsub.peers import ASK_EVERY_S, GRACE_S, QUIET_S, SILENCE_S, SPARE_S, Peers, stream_of
 from zephyr.pubsub.subscribers import Subscribers
 
-NO_MAJORITY: Final = "this node reaches too few of the others"
+NO_MAJORITY: Final = "this node cannot reach a majority of the members"
 
 
 class _PolledPeer:

@@ -31,7 +31,7 @@ NAME_OVERHEAD_BYTES: Final = 8
 NAME_WORK: Final = 512
 """The work of counting one name, without matching it."""
 LISTED_NAME_WORK: Final = 32
-_TOO_BUSY: Final = f"{COUNT_QUERIES_MAX} questions about subscribers are open at this node"
+_TOO_BUSY: Final = f"{COUNT_QUERIES_MAX} subscriber count queries are running at this node"
 _TOO_SLOW: Final = "the names at one node take too long to match; use a simpler pattern"
 _TOO_MANY: Final = f"the names at one node exceed {SHARED_BYTES_MAX} bytes; use a narrower pattern"
 _COUNTS: Final = Decoder(dict[bytes, Annotated[int, Meta(ge=1, le=1 << 32)]])

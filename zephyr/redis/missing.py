@@ -50,7 +50,7 @@ _BY_REASON: Final = {
     "may evict any key; keep elsewhere what must not be lost": "bless",
     # Scripts
     "has no functions; run the code as a script, with EVAL or EVALSHA": "function fcall fcall_ro",
-    "ends a long script by itself": "script|kill",
+    "stops a long script automatically": "script|kill",
     "has no debugger for scripts, and does not show their source": "script|debug script|show",
     "loads no modules, such as those for JSON, search, time series and Bloom filters": "module",
     # Connections
@@ -101,7 +101,7 @@ _BY_REASON: Final = {
     "shows latency in SLOWLOG, zephyr top and its metrics": "latency|doctor latency|graph commandlog",
     "shows memory in INFO memory and zephyr top": "memory|stats memory|doctor memory|malloc-stats",
     "frees memory by itself": "memory|purge",
-    "shows its inner state on the page /debug, and that of a key with zephyr explain": "debug",
+    "shows its internal state at /debug, and that of a key with zephyr explain": "debug",
     "shows its version in INFO server": "lolwut",
 }
 _REASONS: Final = {name.encode(): reason for reason, names in _BY_REASON.items() for name in names.split()}

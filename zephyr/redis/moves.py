@@ -253,7 +253,7 @@ class KeyMove:
     def _take_dumped(self, outcome: Outcome) -> None:
         payload, expires_unix_ms, _ = _replies(outcome)
         if not isinstance(payload, bytes) or not isinstance(expires_unix_ms, int):
-            raise CommandError("the old key has got a value that DUMP cannot move")
+            raise CommandError("the old key now has a value that DUMP cannot move")
         self._content = Content(payload, max(0, expires_unix_ms))
 
     def _settles_absence(self, copied: Content) -> Generator[Request, Outcome, bool]:
@@ -264,7 +264,7 @@ class KeyMove:
         if _succeeded(outcome).record is not None:
             return False
         if removal_cause(outcome.removal) not in (DELETED, FLUSHED, EXPIRED):
-            raise CommandError("the old key has gone meanwhile, and may have been evicted with later updates")
+            raise CommandError("the old key disappeared meanwhile, and may have been evicted with later updates")
         if self._written.version and not self._written.existed:
             outcome = yield UpdateRequest(self._new, "delete", (Condition(True, (self._written.version,)),))
             if outcome.failure is None:

@@ -86,7 +86,7 @@ class FlushVersions:
                 if node_id != self._id and node_id not in item.clocks_ms and not self._has_exited(node_id)
             ]
             if missing and waited_s >= request.timeout_s:
-                detail = f"{', '.join(missing)} did not answer in time, and no key was removed: ask again"
+                detail = f"{', '.join(missing)} did not answer in time, and no key was removed; try again"
                 effects.append(CompleteRequest(request_id, Outcome(Failure.UNKNOWN, detail)))
                 del self._rounds[request_id]
                 continue

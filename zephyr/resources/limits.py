@@ -64,7 +64,7 @@ BUFFERS: Final = {
         "Data on its way to or from other nodes. The ceiling is for each of them",
         "One slow peer misses writes, and gets hints. If two fall behind, or the only one, heavy requests wait",
     ),
-    "stragglers": Buffer("Answered writes that wait for their last owner", "That owner gets a hint at once"),
+    "stragglers": Buffer("Acknowledged writes that wait for their last owner", "That owner gets a hint at once"),
     "messages": Buffer(
         "Published messages that some node lacks", "`PUBLISH` gets `overloaded`, or a late node's subscribers reconnect"
     ),
@@ -148,11 +148,13 @@ class StorePart(NamedTuple):
 
 STORE_PARTS: Final = {
     "tombstones": StorePart(TOMBSTONES_SHARE, "Recent deletions", "The oldest become ghosts"),
-    "ghosts": StorePart(GHOSTS_SHARE, "Marks of evicted and expired values", "The oldest are forgotten"),
+    "ghosts": StorePart(GHOSTS_SHARE, "Compact tombstones of evicted and expired values", "The oldest are forgotten"),
     "hints": StorePart(HINTS_SHARE, "Writes that another owner has missed", "Anti-entropy repairs that owner instead"),
     "revisions": StorePart(1 / 64, "Large collections as they were in the last 3 s", "The oldest are dropped"),
     "pins": StorePart(1 / 16, "Revisions that were changed during a long read", "In a full store, the read restarts"),
-    "deltas": StorePart(1 / 64, "Their changes of the last minute", "A late owner fetches the whole collection"),
+    "deltas": StorePart(
+        1 / 64, "The last minute's changes to large collections", "A late owner fetches the whole collection"
+    ),
     "backlogs": StorePart(1 / 8, "Changes of collections that this node is fetching", "It fetches those again"),
     "copies": StorePart(1 / 4, "Collections that `COPY` and `RENAME` are bringing", "They run one after the other"),
 }

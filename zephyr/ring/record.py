@@ -360,16 +360,16 @@ def decode_record(text: bytes) -> RingRecord:
     try:
         _read_header(text).check()
         if len(text) > RING_RECORD_BYTES_MAX:
-            raise ValueError("longer than a ring's record may be")
+            raise ValueError("too long for a ring record")
         text.decode()  # The decoder does not check the fields that it skips.
         found = _read(text)
     except RecursionError:
-        raise ValueError("JSON of too many levels") from None
+        raise ValueError("JSON is nested too deeply") from None
     needs_id = found.cluster_version >= features.CLUSTER_ID
     if needs_id != bool(found.cluster_id) or found.hash_version <= _fence(found.cluster_version):
         raise ValueError(f"cluster_id or hash_version does not fit cluster version {found.cluster_version}")
     if (found.step == "settled") != (found.before is None):
-        raise ValueError(f"step {found.step!r} does not fit the ring before")
+        raise ValueError(f"step {found.step!r} does not match the previous ring")
     if list(found.drained) != sorted(set(found.drained)):
         raise ValueError("drained members that are not sorted")
     _check_absence(found)

@@ -80,7 +80,7 @@ async def _ports(settings: Settings, is_running: Callable[[], bool]) -> AsyncIte
             elif await asyncio.to_thread(is_running):
                 yield Finding("ports", "ok", f"{flag(name)} {address} is used by the node that runs here")
             else:
-                advice = f"`ss -lnptu 'sport = :{port}'` names the program; end it, or set another {flag(name)}"
+                advice = f"`ss -lnptu 'sport = :{port}'` names the program; stop it, or set another {flag(name)}"
                 yield Finding("ports", "failed", f"{flag(name)} {address} is taken by another program", advice)
         else:
             yield Finding("ports", "ok", f"{flag(name)} {address} is free")
@@ -248,7 +248,7 @@ def _memory(settings: Settings) -> Iterator[Finding]:
     found = f"--memory {settings.memory >> 20}MiB needs {needed / (1 << 20):.0f} MiB of the available {limit >> 20} MiB"
     if needed > limit * 1.01:  # The default of --memory needs exactly this share, except for rounding.
         fitting = max(0, int((limit - PROCESS_BYTES) * CONTAINER_SHARE)) >> 20
-        advice = f"lower --memory to {fitting}MiB or raise the limit; else the system will end the node"
+        advice = f"lower --memory to {fitting}MiB or raise the limit; otherwise the system will kill the node"
         yield Finding("memory", "failed", found, advice)
     elif needed_bytes(settings) > limit * 1.01:
         advice = f"raise the limit to {(needed_bytes(settings) >> 20) + 1} MiB, or lower --value-max"

@@ -24,7 +24,7 @@ def end_at_once(error: BaseException) -> NoReturn:
 
     After such an exception, the state of the core may be inconsistent, so nothing may use it again.
     """
-    log.critical("fault", detail="this node ends, and the others take over", exc_info=error)
+    log.critical("fault", detail="this node exits, and the other nodes take over", exc_info=error)
     log_file.drain()
     os._exit(EXIT_FAULT)
 

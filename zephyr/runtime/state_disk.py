@@ -94,7 +94,7 @@ class StateDisk:
             self._unusable = f"its --state-dir is unusable ({error_name(error)})"
             return
         if self._folder.had_part:
-            self._notices.append("its last process ended before it had saved")
+            self._notices.append("its last process exited before it had saved")
         with contextlib.suppress(OSError):
             if removed := await _call(partial(self._folder.remove_abandoned, settings.tombstone_grace)):
                 log.info("state-files-removed", of=",".join(removed), detail="older than --tombstone-grace")
@@ -226,7 +226,7 @@ class StateDisk:
                 log.warning("state-not-reserved", bytes=size_bytes, reason=error_name(error))
                 needed = f"{ceil(size_bytes * 10 / (1 << 20)) / 10:.1f} MiB"
                 return f"it needs {needed} in {self._settings.state_dir}: {error_name(error)}", ""
-            return "", "" if is_reserved else "its disk has enough now, but cannot reserve it"
+            return "", "" if is_reserved else "its disk has enough space now, but cannot reserve it"
 
     async def unreserve(self) -> None:
         """Release the reserved disk space, unless `save` has taken it."""

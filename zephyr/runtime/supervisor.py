@@ -60,7 +60,7 @@ def members_of(settings: Settings) -> list[Settings]:
     for name in settings.listeners:
         hosts[name], firsts[name] = parse_address(getattr(settings, name))
         if not firsts[name]:
-            raise ConfigError(f"--processes: {flag(name)} needs a port that stays, not port 0")
+            raise ConfigError(f"--processes: {flag(name)} needs a fixed port, not port 0")
     shared = {name: firsts[name] for name in SHARED if name in firsts}
     firsts |= {name: port + 1 for name, port in shared.items()}
     taken = {*shared.values(), *(first + number for first in firsts.values() for number in range(count))}

@@ -237,7 +237,7 @@ class StateReader:
         self._kind = self._count = self._checksum = self._seed = 0
         self.departure: Departure | None = None
         self._entries = self._size_bytes = self._damaged = self._left_out = 0
-        self._end_problem = "the file is cut short"
+        self._end_problem = "the file is truncated"
         self._other_losses: dict[str, None] = {}
         """Descriptions of the losses that cannot be counted in entries."""
 

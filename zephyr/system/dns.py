@@ -284,7 +284,7 @@ async def _resolve(seed: str, resolver: Resolver) -> tuple[list[Address], str]:
         host, port = parse_address(name if scheme == "dns" else seed)
         hosts = await (resolver.records(host) if scheme == "dns" else resolver.addresses(host))
     except ValueError:
-        return [], f"seed {seed}: it is no HOST:PORT"
+        return [], f"seed {seed}: expected HOST:PORT"
     except OSError as error:
         return [], f"seed {seed}: {error.args[-1]}"
     return [format_address(host, port) for host in hosts], ""

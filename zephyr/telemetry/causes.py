@@ -27,12 +27,12 @@ def causes(values: Mapping[str, Any], unix_s: float) -> Iterator[str]:
     if values.get("zephyr_event_loop_lag_seconds", 0) > LAG_S:
         yield f"its event loop was over {LAG_S * 1000:.0f} ms late in the last seconds"
     if _share(values, "process_resident_memory_bytes", "zephyr_memory_limit_bytes") > MEMORY_SHARE:
-        yield f"it takes over {MEMORY_SHARE:.0%} of the memory of its container or machine"
+        yield f"it uses over {MEMORY_SHARE:.0%} of the memory of its container or machine"
     if _share(values, "process_open_fds", "process_max_fds") > BOUND_SHARE:
         yield f"it uses over {BOUND_SHARE:.0%} of its {values['process_max_fds']:.0f} file descriptors"
     for resource, share in values.get("zephyr_saturation_ratio", {}).items():
         if share > BOUND_SHARE and resource != "hints":
-            yield f"its bound of {resource} is over {BOUND_SHARE:.0%} full"
+            yield f"it uses over {BOUND_SHARE:.0%} of its limit for {resource}"
     for setting, expires_s in values.get("zephyr_certificate_expires_timestamp_seconds", {}).items():
         if expires_s - unix_s < CERTIFICATE_DAYS * 86400:
             yield f"the certificate of --{setting} is valid only until {datetime.fromtimestamp(expires_s, UTC):%F}"

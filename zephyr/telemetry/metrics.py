@@ -124,12 +124,12 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         ),
         "zephyr_requests_in_flight": _gauge("Client requests waiting for peers."),
         "zephyr_hedged_reads": _counter("Reads that asked one more replica because another was slow."),
-        "zephyr_updates": _counter("Updates, such as increments, that this node ran for its clients or for peers."),
-        "zephyr_update_rounds": _counter("Completed rounds. One round runs all updates that wait for a key."),
-        "zephyr_update_retries": _counter("Rounds that started again because of another write or a ring change."),
-        "zephyr_unfit_owners": _gauge("Live members that this node passes over for updates."),
+        "zephyr_updates": _counter("Atomic read-modify-writes, such as INCR, that this node ran for clients or peers."),
+        "zephyr_update_rounds": _counter("Completed Paxos rounds. Each runs all updates that wait for a key."),
+        "zephyr_update_retries": _counter("Paxos rounds retried because of another write or a ring change."),
+        "zephyr_unfit_owners": _gauge("Live members that outlier detection skips for updates."),
         "zephyr_unconfirmed": _counter(
-            "Requests delayed or rejected because this node's ownership was not confirmed."
+            "Requests delayed or rejected because this node had no valid ownership lease."
         ),
         "zephyr_queued_requests": _gauge("Client requests waiting for admission, by queue.", "queue", series_max=4),
         "zephyr_queue_delay_seconds": _gauge(
@@ -142,7 +142,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Utilisation of each bounded resource. At 1, requests wait or are rejected.", "resource", series_max=8
         ),
         "zephyr_buffer_bytes": _gauge("Memory of data in flight, by account.", "account", series_max=len(BUFFERS)),
-        "zephyr_buffer_bytes_max": _gauge("The total that all those accounts share."),
+        "zephyr_buffer_bytes_max": _gauge("Limit shared by all accounts of `zephyr_buffer_bytes`."),
     },
     "Redis clients": {
         "zephyr_redis_connections": _gauge("Open connections of Redis clients. `zephyr_connections` includes them."),
@@ -158,26 +158,26 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         "zephyr_redis_delivered_messages": _counter("Messages for subscribers, once for each subscription."),
         "zephyr_redis_waiting_message_bytes": _gauge("Messages that subscribers have yet to read."),
         "zephyr_tracking_clients": _gauge("Connections with `CLIENT TRACKING`."),
-        "zephyr_tracking_keys": _gauge("Keys of which those clients may have a copy, without `BCAST`."),
+        "zephyr_tracking_keys": _gauge("Keys that tracking clients may have cached, without `BCAST`."),
         "zephyr_tracking_invalidations": _counter(
-            "Invalidations for those clients, by reason. Dropping all copies counts once for each client.", "reason",
+            "Invalidations for tracking clients, by reason. Dropping all copies counts once for each client.", "reason",
             series_max=len(REASONS),
         ),
-        "zephyr_tracking_lag_seconds": _gauge("Age of the oldest news from a member whose changes this node follows."),
-        "zephyr_tracking_unfollowed_members": _gauge("Members whose changes it needs and cannot follow."),
+        "zephyr_tracking_lag_seconds": _gauge("Age of the oldest report from a member that this node follows."),
+        "zephyr_tracking_unfollowed_members": _gauge("Members whose changes this node needs but cannot follow."),
     },
     "Data and memory": {
         "zephyr_store_items": _gauge("Live entries."),
         "zephyr_store_bytes": _gauge("Memory of values, tombstones and hints."),
         "zephyr_store_bytes_max": _gauge("Limit of `zephyr_store_bytes`."),
-        "zephyr_store_withheld_bytes": _gauge("Amount by which that limit is lowered to keep the process in bounds."),
+        "zephyr_store_withheld_bytes": _gauge("Reduction of the store's limit under memory pressure."),
         "zephyr_store_saved_bytes": _gauge("Memory that compression saves on the stored values."),
         "zephyr_memory_bytes": _gauge("Memory by component; `ghosts` is an estimate.", "part", series_max=4),
         "zephyr_memory_limit_bytes": _gauge(
             "Memory available to this process: the container's limit, or the machine's memory, divided by --processes."
         ),
         "zephyr_store_tombstones": _gauge("Tombstones of deleted keys."),
-        "zephyr_store_ghosts": _gauge("Ghosts: versions retained for expired and evicted entries."),
+        "zephyr_store_ghosts": _gauge("Ghosts: compact tombstones of expired and evicted entries."),
         "zephyr_evictions": _counter("Entries evicted to free memory."),
         "zephyr_hot_key_ratio": _gauge(
             "Lower bound of the hottest key's share of accesses on this node. `GET /info` names the key."
@@ -234,11 +234,11 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Share of the cluster's slots that lost all copies in the last 24 hours (`lost`), or else may have lost "
             "acknowledged writes (`at-risk`).", "state", series_max=2,
         ),
-        "zephyr_data_loss_timestamp_seconds": _gauge("Time of the last such loss; 0 without one."),
+        "zephyr_data_loss_timestamp_seconds": _gauge("Time of the last data loss; 0 without one."),
         "zephyr_repair_pending_slots": _gauge(
             "Slots that this node must still fetch from other replicas."
         ),
-        "zephyr_repair_left_seconds": _gauge("Estimated time until those slots are fetched."),
+        "zephyr_repair_left_seconds": _gauge("Estimated time until the pending slots are fetched."),
         "zephyr_repair_records": _counter("Records fetched from other owners."),
         "zephyr_repair_left_out": _counter("Copies that rebalancing refused or displaced for lack of memory."),
         "zephyr_repair_bytes": _counter("Bytes of the records fetched from other owners."),
@@ -246,7 +246,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Records sent to replicas after a read found a missing or outdated entry there."
         ),
         "zephyr_collection_catch_ups": _counter(
-            "Times that a large collection was behind here: mended from a log, by a snapshot, or lost.", "result",
+            "Times that a large collection was behind here: repaired by deltas or a snapshot, or lost.", "result",
             series_max=3,
         ),
         "zephyr_compared_slots": _counter(
@@ -279,7 +279,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         ),
         "zephyr_peer_bytes": _counter("Peer traffic in bytes.", "direction", series_max=2),
         "zephyr_peer_plaintext_accepted": _gauge("1 while the peer port accepts connections without TLS."),
-        "zephyr_keyring_unusable": _gauge("1 while the keyring file is invalid, and the node keeps its earlier keys."),
+        "zephyr_keyring_unusable": _gauge("1 while the keyring file is invalid, and the node keeps its previous keys."),
         "zephyr_peer_wire_errors": _counter(
             "Peer connections dropped for protocol errors.", "cause", series_max=16
         ),
@@ -301,7 +301,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Gossip TCP streams, by result: completed, served, rejected at the limit, or timed out.", "result",
             series_max=8,
         ),
-        "zephyr_gossip_refutations": _counter("Accusations that this node had to refute."),
+        "zephyr_gossip_refutations": _counter("Claims that this node had failed, which it refuted."),
         "zephyr_gossip_overflows": _counter(
             "Items that gossip refused because of a limit, by limit.", "bound", series_max=16
         ),

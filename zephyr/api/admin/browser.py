@@ -112,7 +112,7 @@ class KeyBrowser:
     def _admitted(self) -> Iterator[None]:
         self._node()  # This raises while the node starts.
         if self._in_flight >= REQUESTS_MAX:
-            raise RefusedError(errors.OVERLOADED, f"this node already browses keys for {REQUESTS_MAX} requests")
+            raise RefusedError(errors.OVERLOADED, f"this node is already serving {REQUESTS_MAX} key browser requests")
         self._in_flight += 1
         try:
             yield

@@ -246,14 +246,14 @@ class StatusCollector:
         try:
             views = _taken(narrow(await self._read(asked, "/debug/views")), VIEWS)
             if views["node"] != member.id:
-                raise NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
+                raise NoAnswerError(f"identifies itself as {views['node']}")  # noqa: TRY301  # as other reasons
             entry |= {"answered": True, "views": views}
             entry["info"] = await self._get(asked, "/info", INFO)
             if entry["info"]["slots_pending"] and self._is_linked(member):
                 entry["lacking"] = await self._get(asked, LACKING_PATH, LACKING)
         except (TimeoutError, NoAnswerError) as error:
             if not entry["answered"]:
-                failure = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
+                failure = str(error) or f"no response within {ANSWER_MAX_S:g} s"
                 entry["reason"] = _GONE.get(row.gossip, failure)
         return entry | {"took_ms": _ms_since(began_s)}
 
@@ -276,7 +276,7 @@ class StatusCollector:
         except (ValueError, RecursionError):
             document = None
         if not isinstance(document, dict):
-            raise NoAnswerError("its answer cannot be read")
+            raise NoAnswerError("its response cannot be parsed")
         return document
 
 
@@ -293,9 +293,9 @@ def _texts(entry: Document) -> tuple[str, str]:
 
 def _body_of(page: PageText | Refusal) -> bytes:
     if isinstance(page, Refusal):
-        raise NoAnswerError((page.detail(str) or "its answer cannot be read")[:TEXT_CHARACTERS_MAX])
+        raise NoAnswerError((page.detail(str) or "its response cannot be parsed")[:TEXT_CHARACTERS_MAX])
     if len(page.json) > ANSWER_BYTES_MAX:
-        raise NoAnswerError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
+        raise NoAnswerError(f"its response has more than {ANSWER_BYTES_MAX} bytes")
     return page.json
 
 

@@ -41,7 +41,7 @@ def health_page(
     problems = [*_of_the_ring(own, answered), *_of_members(own, answered), *_of_nodes(own, nodes)]
     if _is_starting(own) and not _restarting(own):  # Gossip and etcd have reported nothing yet.
         others = [node for node in nodes if node is not own]
-        problems = [f"{node_id} is starting, and knows no ring yet", *_of_nodes(own, others)]
+        problems = [f"{node_id} is starting, and has no ring yet", *_of_nodes(own, others)]
     problems += _of_addresses(own, answered)
     problems += _merged({node["id"]: _info(node) for node in answered}, "problems")
     problems += _problems_of_state_files(answered)
@@ -77,7 +77,7 @@ def disputed_members(node: NodeEntry) -> dict[NodeId, str]:
     """Return the members on which gossip and etcd disagree in a node's view, each with the reason."""
     is_cut = node["views"]["etcd"]["state"] == "unreachable" or _is_starting(node)
     return {
-        row["id"]: row["reason"] or "no reason is known"
+        row["id"]: row["reason"] or "reason unknown"
         for row in node["views"]["members"]
         if row["verdict"] != VERDICT_AGREED and not (is_cut and row["verdict"] == NO_ETCD)
     }
@@ -130,7 +130,7 @@ def _notices_of_state_files(answered: Iterable[NodeEntry]) -> Iterable[str]:
     """Yield the data lost at startup. These are only notices, because nothing can be done about them."""
     for node in answered:
         file = _info(node).get("state_file", {})
-        yield from (f"{node['id']} lost data of its state file: {loss}" for loss in file.get("losses", ()))
+        yield from (f"{node['id']} lost data from its state file: {loss}" for loss in file.get("losses", ()))
         yield from (f"{node['id']}: {notice}" for notice in file.get("notices", ()))
 
 
@@ -165,7 +165,7 @@ def _of_keyrings(answered: Iterable[NodeEntry]) -> Iterable[str]:
         by_keys.setdefault(" ".join(keyring["fingerprints"]), []).append(node["id"])
         by_reason.setdefault(keyring["plaintext"], []).append(node["id"])
         if keyring["problem"]:
-            yield f"{node['id']} keeps its earlier keys: {keyring['problem']}"
+            yield f"{node['id']} keeps its previous keyring: {keyring['problem']}"
     if len(by_keys) > 1:
         yield "the keyrings differ: " + "; ".join(f"[{keys}] on {', '.join(ids)}" for keys, ids in by_keys.items())
     for reason, ids in by_reason.items():
@@ -198,7 +198,7 @@ def _info(node: NodeEntry) -> dict[str, Any]:
 def _of_the_ring(own: NodeEntry, answered: Iterable[NodeEntry]) -> Iterable[str]:
     mine = _ring(own)
     if mine[0] == "0":
-        yield f"{own['id']} knows no ring yet"
+        yield f"{own['id']} has no ring yet"
     for other in answered:
         theirs = _ring(other)
         if theirs != mine:
@@ -270,18 +270,18 @@ def _of_nodes(own: NodeEntry, nodes: Iterable[NodeEntry]) -> Iterable[str]:
         name, info = node["id"], _info(node)
         if not node["answered"]:
             if name not in gone:  # It is expected that a dead member does not answer.
-                yield f"{name} did not answer: {node['reason']}"
+                yield f"{name} did not respond: {node['reason']}"
             continue
         etcd, pending = node["views"]["etcd"], info.get("slots_pending")
         if etcd["state"] == "unreachable":
-            yield f"{name} cannot reach etcd: {etcd['reason'] or 'no reason is known'}"
+            yield f"{name} cannot reach etcd: {etcd['reason'] or 'reason unknown'}"
         elif etcd["state"] == "connected" and etcd["reason"]:  # etcd refuses writes, or has a newer release's record.
             yield f"{name}: {etcd['reason']}"
         if pending is None:
-            yield f"{name} did not say what it has still to copy"
+            yield f"{name} did not report its rebalancing progress"
         elif pending:
             left_s = info["copied_in_s"]
             left = "" if left_s is None else f", in about {max(1, round(left_s))} s"
-            yield f"{name} has still to copy {pending} slots{left}"
+            yield f"{name} still has {pending} slots to copy{left}"
         elif not info["ready"]:
             yield f"{name} is not ready"

@@ -13,7 +13,7 @@ CONCLUSIONS = (
     ("evicted", 0.1, "evicted keys; more memory would help"),
     ("expired", 0.5, "expired keys; longer TTLs would help"),
     ("deleted", 0.5, "keys that clients have deleted"),
-    ("flushed", 0.5, "keys under a flush"),
+    ("flushed", 0.5, "flushed keys"),
     ("unknown", 0.5, "keys that were never written, lost with their nodes, or gone too long to tell"),
 )
 """(cause, minimum share of the misses, text). The first row that applies is used."""

@@ -208,7 +208,7 @@ class AdminEndpoints:
         except web.HTTPNotFound:
             hint = "; keys are at /kv/KEY, and a flush is DELETE /kv/?prefix=TEXT" if request.path == "/kv" else ""
             response = self._misdirected(
-                request, RefusedError(errors.UNKNOWN_PAGE, f"there is no page at this path{hint}")
+                request, RefusedError(errors.UNKNOWN_PAGE, f"there is no endpoint at this path{hint}")
             )
         except RefusedError as refused:
             response = _written(self.answers.refusal(refused))
@@ -216,7 +216,7 @@ class AdminEndpoints:
             raise  # The client has disconnected.
         except Exception:
             log.exception("request-failed", method=request.method)
-            response = _written(self.answers.problem(errors.INTERNAL_ERROR, "the node's log says more"))
+            response = _written(self.answers.problem(errors.INTERNAL_ERROR, "see the node's log for details"))
         self.metrics.requests.observe(OTHER if resource is None else PAGE, response.status, monotonic_s() - began_s)
         return response
 
@@ -374,7 +374,7 @@ class AdminEndpoints:
             )
         present = node.ring.members
         if not present:
-            raise RefusedError(errors.NOT_READY, "this node knows no ring yet")
+            raise RefusedError(errors.NOT_READY, "this node has no ring yet")
         unknown = [item for item in removed if all(member.id != item for member in present)]
         if unknown:
             raise RefusedError(errors.UNKNOWN_MEMBER, f"{', '.join(unknown)}: not in the ring")
@@ -404,7 +404,7 @@ class AdminEndpoints:
         node_id = _named(request)
         held = self.served_node().death_certificate(node_id)
         if held is None:
-            raise RefusedError(errors.NO_CERTIFICATE, f"this node has no report of a death of {node_id}")
+            raise RefusedError(errors.NO_CERTIFICATE, f"this node has no death certificate for {node_id}")
         return self._json(debug.certificate_page(held, self.settings.scheme))
 
     async def _explain(self, request: web.Request) -> web.Response:
@@ -482,7 +482,7 @@ class AdminEndpoints:
     async def _stop(self, request: web.Request) -> web.Response:
         """Respond only once the ring record has the full stop, because soon afterwards no node is left to ask."""
         if unknown := sorted(set(request.query) - {"hold", "force"}):
-            raise RefusedError(errors.BAD_PARAMETER, f"{unknown[0][:64]!a} is no parameter; there are hold and force")
+            raise RefusedError(errors.BAD_PARAMETER, f"{unknown[0][:64]!a} is no parameter; use hold or force")
         hold, force = (
             read_parameter(parse_boolean, name, request.query.get(name, "false"), "true or false")
             for name in ("hold", "force")
@@ -513,9 +513,9 @@ class AdminEndpoints:
         if objection or (obstacles and not force):
             if reservations is not None:
                 await reservations.release_at(members)
-            raise RefusedError(errors.CANNOT_STOP, objection or f"{'; '.join(obstacles)}; --force stops all the same")
+            raise RefusedError(errors.CANNOT_STOP, objection or f"{'; '.join(obstacles)}; use --force to stop anyway")
         return obstacles + [
-            f"{name} may lack room: {result.doubt}" for name, result in outcomes.items() if result.doubt
+            f"{name} may lack disk space: {result.doubt}" for name, result in outcomes.items() if result.doubt
         ]
 
     async def _upgrade(self, _request: web.Request) -> web.Response:

@@ -105,17 +105,17 @@ class DiskReservations:
                 return DiskReservationResult(**await asyncio.wait_for(self.serve(verb, own_id), timeout_s))
             page = await self._links.read(member, f"/stop/{verb}/{own_id}", timeout_s)
         except TimeoutError:
-            return DiskReservationResult(f"it did not answer within {timeout_s:g} s")
+            return DiskReservationResult(f"it did not reply within {timeout_s:g} s")
         if isinstance(page, Refusal):
             if page.detail(str) == NO_SUCH_PAGE:
-                return DiskReservationResult("", "its release cannot reserve room")
+                return DiskReservationResult("", "its release cannot reserve disk space")
             return DiskReservationResult(
-                f"it did not answer: {page.detail(str) or 'no reason is known'}"[:TEXT_CHARACTERS_MAX]
+                f"it did not reply: {page.detail(str) or 'reason unknown'}"[:TEXT_CHARACTERS_MAX]
             )
         with contextlib.suppress(ValueError, RecursionError):
             result = msgspec.json.decode(page.json, type=DiskReservationResult)
             return DiskReservationResult(result.obstacle[:TEXT_CHARACTERS_MAX], result.doubt[:TEXT_CHARACTERS_MAX])
-        return DiskReservationResult("its answer cannot be read")
+        return DiskReservationResult("its reply cannot be parsed")
 
     # --- this node ------------------------------------------------------------------------------------
 

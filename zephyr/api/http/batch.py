@@ -242,7 +242,7 @@ def _items(body: bytes) -> list[Any]:
         # As a constant, `int` refuses NaN and Infinity, which Python accepts, but which are not JSON.
         items = json.loads(text, object_pairs_hook=_object, parse_int=_Number, parse_float=_Number, parse_constant=int)
     except (ValueError, RecursionError) as error:
-        reason = str(error) if isinstance(error, json.JSONDecodeError) else "it is no JSON in UTF-8"
+        reason = str(error) if isinstance(error, json.JSONDecodeError) else "it is not valid JSON in UTF-8"
         raise RefusedError(errors.MALFORMED, f"a batch is a JSON list of operations: {reason}") from None
     if not isinstance(items, list):
         raise RefusedError(errors.MALFORMED, "a batch is a JSON list of operations")
@@ -288,7 +288,7 @@ def _encoded(name: str, text: Any) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise RefusedError(BAD_OPERATION, f"{name} holds half a character") from None
+        raise RefusedError(BAD_OPERATION, f"{name} contains a lone surrogate") from None
 
 
 def _value(item: dict[str, Any]) -> bytes:

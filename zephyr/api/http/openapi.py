@@ -113,7 +113,7 @@ _DESCRIPTION = """\
 Keys are any bytes, 1 to 1,024 of them: the path after `/kv/`, percent-decoded once, without any normalisation. In JSON
 a key is a percent-encoded string. Values are opaque. Errors are problem+json (RFC 9457); 503 means that nothing was
 applied anywhere, 504 that the outcome is unknown. A parameter that is unknown, given twice or empty is refused under
-`/kv/`, `/batch` and `/scan`; pages ignore what they do not know. Any other method is answered 405, any other path 404.
+`/kv/`, `/batch` and `/scan`; admin endpoints ignore unknown parameters. Any other method gets 405, any other path 404.
 A request that a browser marks as sent by a page of another origin (`Sec-Fetch-Site`, `Origin`) changes nothing: 403.
 In a query, `+` is a space. The schemas give the canonical spelling of each value. Other common spellings of the same
 value are accepted too, such as `ALL`, `True`, `5 min`, base64url, or null for a field that is not used.
@@ -150,7 +150,7 @@ def _values(settings: Settings) -> Json:
             written | {"200": _answer("With `incr`: the new number.", *_CHANGED, content=number)},
             *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE, FAILURES[Failure.NOT_A_NUMBER], errors.WRONG_TYPE,
             parameters=known["POST"], requestBody=value,
-            description="With `incr`, the request has no body, and the answer is the new number. An absent key starts "
+            description="With `incr`, the request has no body, and returns the new number. An absent key starts "
             "at 0, and only then `ttl` counts.",
         ),
         "delete": _operation(
@@ -159,8 +159,8 @@ def _values(settings: Settings) -> Json:
             parameters=known["DELETE"],
         ),
         "patch": _operation(
-            "values", "setDeadline", "Set or remove the deadline of a value",
-            {"204": _answer("It has the deadline, and a new version.", *_CHANGED)},
+            "values", "setDeadline", "Set or remove the expiry of a value",
+            {"204": _answer("The value has the new expiry, and a new version.", *_CHANGED)},
             *problems, *_WITH_BODY, errors.NOT_FOUND, parameters=("ttlOrNone", *known["PATCH"][1:]),
         ),
     }  # fmt: skip
@@ -218,7 +218,7 @@ def _pages() -> dict[str, Json]:
     itself = {"200": _json("This document.", {"type": "object", "required": ["openapi", "paths"]})}
     redirect = {"302": _answer("Go to `/debug`.", "Location", "Cache-Control", content={"text/plain": str})}
     return {
-        "/": _read("pages", "root", "The way to the page for people", redirect),
+        "/": _read("pages", "root", "Redirect to the debug page", redirect),
         "/healthz": _read("probes", "healthz", "Whether the event loop works", alive),
         "/livez": _read("probes", "livez", "Whether the event loop works", alive),
         "/readyz": _read(
@@ -231,14 +231,14 @@ def _pages() -> dict[str, Json]:
         ),
         "/openapi.json": _read("pages", "openapi", "This document", itself),
         "/info": page("info", "What this process is and holds", "Info"),
-        "/debug": _read("pages", "page", "The page for people", markup),
-        "/debug/cluster": page("cluster", "The answers of all nodes, gathered by this one", "Cluster"),
+        "/debug": _read("pages", "page", "The debug page", markup),
+        "/debug/cluster": page("cluster", "The status of all nodes, collected by this one", "Cluster"),
         "/debug/cluster/certificate/{id}": page(
             "clusterCertificate", "Why a member was last declared dead, as its accuser reports it", "Certificate",
             errors.UNKNOWN_MEMBER, errors.NO_CERTIFICATE, parameters=("id",),
         ),
         "/debug/history": page("history", "The load of all nodes in the last minutes", "History"),
-        "/debug/views": page("views", "The state of each member by each witness, and the verdict", "Views"),
+        "/debug/views": page("views", "The state of each member by gossip and etcd, and the verdict", "Views"),
         "/debug/ring": page(
             "ring", "Each owner's share of the slots, or with `key` the owners of that key", "RingOrKey",
             errors.BAD_PARAMETER, errors.UNKNOWN_PAGE, parameters=("ringKey",),
@@ -261,7 +261,7 @@ def _pages() -> dict[str, Json]:
         ),
         "/debug/events": _read(
             "pages", "events", "What happens, as it happens (Server-Sent Events)",
-            text("Events without an end.", "text/event-stream"), errors.NOT_READY, errors.TOO_MANY_STREAMS,
+            text("An event stream.", "text/event-stream"), errors.NOT_READY, errors.TOO_MANY_STREAMS,
             parameters=("Last-Event-ID",),
         ),
         "/debug/certificate/{id}": page(
@@ -285,7 +285,7 @@ def _admin_commands() -> dict[str, Json]:
     """Describe the admin commands by path, then by method."""
 
     def command(name: str, summary: str, done: Json, problem: Problem) -> Json:
-        answers = {"202": _json("The order was taken.", done)}
+        answers = {"202": _json("The admin command was accepted.", done)}
         problems = (errors.CROSS_ORIGIN, errors.NOT_READY, errors.UNKNOWN_MEMBER, problem)
         return _operation("orders", name, summary, answers, *problems, parameters=("id",))
 
@@ -423,7 +423,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
             "query", prefix, "Prefix of the keys, percent-encoded. Empty for all keys.", name="prefix",
             allowEmptyValue=True, required=True,
         ),
-        "limit": _parameter("query", limit, "Most keys of a page."),
+        "limit": _parameter("query", limit, "Limit of the keys in a page."),
         "cursor": _parameter("query", cursor, "Cursor of the previous page, from any node.", allowEmptyValue=True),
         "database": _parameter("query", Annotated[int, Meta(ge=0, le=DATABASES - 1)], "Redis database. Default: 0."),
         "add": _parameter("query", Annotated[int, Meta(ge=1, le=MEMBERS_MAX)], "How many new members of weight 1."),
@@ -437,7 +437,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         "since": _parameter("query", Annotated[str, Meta(pattern="^[0-9]{0,15}$")], "A moment in unix ms."),
         "previewKey": _parameter("query", key, "A key.", name="key", required=True),
         "browseLimit": _parameter(
-            "query", Annotated[int, Meta(ge=1, le=INSPECTED_KEYS_MAX)], "Most keys of a page.", name="limit"
+            "query", Annotated[int, Meta(ge=1, le=INSPECTED_KEYS_MAX)], "Limit of the keys in a page.", name="limit"
         ),
         "ringKey": _parameter("query", key, "A key.", name="key"),
         "If-Match": _parameter("header", tags, "The current value must have one of these tags (RFC 9110, 13.1.1)."),
@@ -470,7 +470,7 @@ def _headers() -> dict[str, Json]:
         "X-Zephyr-Miss": header("Why a GET or HEAD has found no value.", f"^({'|'.join(CAUSES)})$"),
         "X-Zephyr-Miss-Unix-Ms": header("When that happened, unless the cause is `unknown`.", "^[0-9]+$"),
         "Content-Encoding": header("As the writer named it.", r"^[A-Za-z0-9_, \t-]+$"),
-        "Location": header("The page for people.", "^/debug$"),
+        "Location": header("The debug page.", "^/debug$"),
         "Retry-After": header("Seconds after which the client may try again.", "^[0-9]+$"),
         "X-Zephyr-Coordinator": header("The node that answered.", "^[A-Za-z0-9._-]{1,64}$"),
         "X-Zephyr-Replicas": header("Replicas that had answered, of those that were asked.", "^[0-9]+/[0-9]+$"),

@@ -53,7 +53,7 @@ def parse_cursor(text: str) -> ScanCursor:
     is_ours = is_in_range and (not after_key or key_slot(after_key) == slot)
     # The second check refuses other layout versions, and other spellings of the same bytes.
     if not is_ours or cursor_text(cursor) != text:
-        raise RefusedError(errors.BAD_PARAMETER, "cursor: it is none that a node has given")
+        raise RefusedError(errors.BAD_PARAMETER, "cursor: not a cursor that a node has returned")
     return cursor
 
 

@@ -17,7 +17,7 @@ from zephyr.protocol.versions import UPGRADE_ADVICE
 from zephyr.redis.replies import INTERNAL_ERROR, CommandError, Error, error_of, one_line
 
 UNKNOWN_STATUS: Final = 504
-FAULT: Final = Error("ERR outcome unknown: the node failed, and its log says more", INTERNAL_ERROR)
+FAULT: Final = Error("ERR outcome unknown: the node failed; see its log", INTERNAL_ERROR)
 NOT_AUTHENTICATED: Final = "NOAUTH Authentication required."
 _NOT_NOW_STATUSES: Final = (429, 503)
 _NOT_NOW_CODES: Final = ("CLUSTERDOWN ", "IDONTKNOW ")

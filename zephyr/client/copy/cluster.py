@@ -218,7 +218,7 @@ class ZephyrCluster:
         response = self._client.request("GET", "/openapi.json")
         found = re.search(rb"The value: any bytes, at most (\d{1,19})", response.body)
         if found is None:
-            raise ClientError(f"{response.url}: /openapi.json does not tell the node's --value-max")
+            raise ClientError(f"{response.url}: /openapi.json does not state the node's --value-max")
         return int(found[1])
 
     @property
@@ -287,7 +287,7 @@ class ZephyrCluster:
         servers.demands_password = self._has_tokens
         cluster_id = servers.first.info.get("zephyr_cluster_id", "" if is_guess else self._id)
         if not servers.first.is_zephyr or cluster_id != self._id:
-            raise ClientError(f"{servers.first.url} is no port of the cluster in {self._option}")
+            raise ClientError(f"{servers.first.url} is not a port of the cluster in {self._option}")
         servers.primaries()
         return servers
 

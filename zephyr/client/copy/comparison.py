@@ -142,7 +142,7 @@ def _ttl_text(ttl_s: float) -> str:
 
 def _sizes(old: int, new: int, unit: str) -> str:
     old_text, new_text = (f"{count:,} {unit}{'' if count == 1 else 's'}" for count in (old, new))
-    return f"other content; each side has {old_text}" if old == new else _both(old_text, new_text)
+    return f"different content; each side has {old_text}" if old == new else _both(old_text, new_text)
 
 
 def _both(old: str, new: str) -> str:

@@ -139,5 +139,5 @@ class Limits:
         [reply] = self._servers.run_at(None, 0, lambda link: link.attempt([b"CONFIG", b"GET", name.encode()]))
         if isinstance(reply, list) and len(reply) == 2 and reply[1].isdigit():
             return int(reply[1])
-        self._servers.warn(f"the target does not tell its {name.removeprefix('zephyr-')}; assuming {default:,} bytes")
+        self._servers.warn(f"the target does not report its {name.removeprefix('zephyr-')}; assuming {default:,} bytes")
         return default

@@ -295,5 +295,5 @@ class _KeyReader:
                     if "unknown command" not in str(error).lower():
                         raise
                     link.unknown_commands.add(command)
-        self._warn(f"{link.url} does not tell the TTLs of single fields; if its hashes have any, they are lost")
+        self._warn(f"{link.url} does not report the TTLs of single fields; if its hashes have any, they are lost")
         return []

@@ -74,7 +74,7 @@ class Servers:
         if "sentinel" in (link.info.get("redis_mode"), link.info.get("server_mode")):
             raise ClientError(f"{link.url} is a Sentinel; name its master or a replica")
         if len(self._urls) > 1 and not link.is_zephyr and link.info.get("cluster_enabled") != "1":
-            raise ClientError(f"{link.url} is no node of a cluster, so it must be the only URL")
+            raise ClientError(f"{link.url} is not a cluster node, so it must be the only URL")
         return link
 
     def identity(self) -> ServerIdentity:
@@ -143,7 +143,7 @@ class Servers:
                 give_up_s = give_up_s or monotonic_s() + self._wait_max_s
                 if monotonic_s() >= give_up_s or self._closed.wait(pause_s):
                     if isinstance(error, HalfMovedError):
-                        raise RefusedKeyError(f"{self._url_of(address)}: its slot is half-moved") from None
+                        raise RefusedKeyError(f"{self._url_of(address)}: the key's slot is being migrated") from None
                     raise UnavailableError(self._failure(address, error)) from None
             pause_s = min(2 * pause_s, PAUSE_MAX_S)
             self._urls = [*self._urls[1:], self._urls[0]] if address is None else self._urls
@@ -167,7 +167,7 @@ class Servers:
         """
         [reply] = link.attempt([b"CLUSTER", b"NODES"])
         if not isinstance(reply, bytes):
-            self.warn("a Redis Cluster refused CLUSTER NODES, so keys of a half-moved slot may have been missed")
+            self.warn("a Redis Cluster refused CLUSTER NODES, so keys of a migrating slot may have been missed")
             return []
         text = reply.decode(errors="replace")
         nodes = re.findall(r"^(\w+) ([^@ ]*):(\d{1,5})\b", text, re.MULTILINE)
@@ -223,7 +223,7 @@ class Servers:
             try:
                 link.log_in(url.login(self._token), is_offered=bool(url.user or url.password) or is_demanded)
             except NotRespError:
-                raise ClientError(f"{link.url} is no Redis port; check the URL") from None
+                raise ClientError(f"{link.url} is not a Redis port; check the URL") from None
             except RefusedKeyError as error:
                 raise ClientError(str(error)) from None
             on_failure.pop_all()

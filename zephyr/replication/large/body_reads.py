@@ -245,4 +245,4 @@ class BodyRead(QuorumJob[ReadRequest]):
 
 
 def _overloaded(node_id: NodeId) -> Outcome:
-    return refused(f"{node_id} has too much long work to run this read in time", Failure.OVERLOADED)
+    return refused(f"{node_id} is too busy with long commands to run this read in time", Failure.OVERLOADED)

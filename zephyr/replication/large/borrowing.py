@@ -100,7 +100,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
             if now.monotonic_s < self.deadline_s:
                 self.advance(now)
             else:
-                self.end(refused("other copies have left no room for this one in time", Failure.OVERLOADED), now)
+                self.end(refused("timed out waiting for memory that other copies hold", Failure.OVERLOADED), now)
         elif now.monotonic_s >= self.deadline_s:
             self.end(refused("the source key could not be copied in time"), now)
         else:

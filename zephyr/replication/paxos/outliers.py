@@ -218,7 +218,7 @@ class OutlierDetector:
         if took_s > max(distant_s, self._loaded_s(node_id)) and not is_busy:
             self._late[node_id] = min(late + 1, LATE_MAX)
             if late + 1 >= LATE_MAX or node_id in self.unfit:
-                self._failed(node_id, f"it answers late again and again, now after {took_s * 1000:.0f} ms", now)
+                self._failed(node_id, f"it repeatedly replies late, most recently after {took_s * 1000:.0f} ms", now)
             return
         if late > 1:
             self._late[node_id] = late - 1

@@ -173,7 +173,7 @@ class Accept(QuorumWrite):
     def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
         """Report a conflict, and set the timer for the owners that are fetching."""
         if step is WriteStep.CONFLICT:
-            self.end(self.failed(Failure.CONFLICT, "another write came in between"), now)
+            self.end(self.failed(Failure.CONFLICT, "conflict with a concurrent write"), now)
         elif step is WriteStep.WAIT and self.has_problems and OwnerState.FETCHING in self.states.values():
             self.state = "asking" if self.waiting else "idle"
             self.wake_at(min(self.due_s, now.monotonic_s + self._pause_s))

@@ -39,7 +39,7 @@ RETRIES_MAX: Final = 32
 CONFLICT_PAUSE_S: Final = 0.01
 """Longest pause after a round's first conflict. It depends on the node, so that two nodes do not keep colliding."""
 BODY_POLL_S: Final = 0.005
-_CAME_BETWEEN: Final = "another write came in between, which may include this one"
+_CAME_BETWEEN: Final = "a concurrent write changed the key, and this write may or may not have been applied"
 
 
 class Ready(RoundState):
@@ -86,7 +86,7 @@ class Ready(RoundState):
             if update.request.trace is not None:
                 trace = {}
         if deadline_s <= now.monotonic_s:
-            round_.fail(refused("the deadline passed while other writes came in between"), now)
+            round_.fail(refused("the deadline passed during conflicts with concurrent writes"), now)
             return
         ballot, proposal = new_version(context, placement, now, is_update=True), round_.in_doubt
         if proposal is None:
@@ -439,7 +439,7 @@ def _retry(round_: PaxosRound, now: Instant, pause_s: float = 0.0) -> None:
     round_.retries += 1
     round_.proposer.retry_count += 1
     if round_.retries > RETRIES_MAX:
-        round_.fail(refused("other writes of this key came in between, again and again", Failure.CONFLICT), now)
+        round_.fail(refused("too many conflicts with concurrent writes of this key", Failure.CONFLICT), now)
     elif pause_s:
         round_.enter(Paused("backing off", round_, now.monotonic_s + pause_s), now)
     else:

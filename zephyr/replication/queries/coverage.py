@@ -70,7 +70,7 @@ class CoverageQueries:
     def begin(self, query: CoverageQuery, now: Instant) -> int:
         """Start a coverage query, and return the id in the `CompleteQuery` that follows."""
         if len(self._open) >= QUERIES_MAX:
-            detail = f"{QUERIES_MAX} listings and explanations are under way"
+            detail = f"{QUERIES_MAX} scans and other key queries are already running"
             return self.refuse(replace(query.conclude({}), failure=Failure.OVERLOADED, detail=detail))
         query.request_id = self._context.calls.next_id()
         self._open[query.request_id] = query

@@ -4,8 +4,8 @@ import { shortage } from "./copies.js";
 import { lossAnswer } from "./losses.js";
 import { gravest, isDeadWithLease, isRestarting, listed, observers } from "./words.js";
 
-const CLUSTER_WORDS = { calm: "Well", watch: "Degraded", alarm: "Not well", lost: "Not known" };
-const NOT_KNOWN = { level: "lost", text: "Not known" };
+const CLUSTER_WORDS = { calm: "Healthy", watch: "Degraded", alarm: "Unhealthy", lost: "Unknown" };
+const NOT_KNOWN = { level: "lost", text: "Unknown" };
 
 /** Whether copies are missing or health names a problem, although the members may all agree. */
 export function dataLevel(link) {
@@ -26,9 +26,9 @@ export function answers(link, verdictLevel, suffered) {
   const level = gravest([verdictLevel, dataLevel(link)]);
   const isLost = level === "lost";
   return [
-    { question: "Cluster", level, text: level === "calm" && lossAnswer(link.views) ? "Well again" : CLUSTER_WORDS[level] },
+    { question: "Cluster", level, text: level === "calm" && lossAnswer(link.views) ? "Healthy again" : CLUSTER_WORDS[level] },
     { question: "Applications", ...(isLost ? NOT_KNOWN : ofApplications(link, level, suffered)) },
-    { question: "Gossip and etcd", ...(isLost ? NOT_KNOWN : ofWitnesses(link)) },
+    { question: "Gossip and etcd", ...(isLost ? NOT_KNOWN : ofSources(link)) },
   ];
 }
 
@@ -38,10 +38,10 @@ function ofApplications(link, clusterLevel, suffered) {
   if (loss && gravest([loss.level, level]) === loss.level) return loss;
   if (suffered.length) return { level, text: "Affected" };
   // A node that is cut off sees little of the others' clients.
-  return link.gathered === null || clusterLevel === "alarm" ? NOT_KNOWN : { level: "calm", text: "No trouble seen" };
+  return link.gathered === null || clusterLevel === "alarm" ? NOT_KNOWN : { level: "calm", text: "No problems seen" };
 }
 
-function ofWitnesses({ views, gathered }) {
+function ofSources({ views, gathered }) {
   if (views.etcd.state === "off") return { level: "past", text: "No etcd is used" };
   if (views.etcd.state !== "connected") return { level: "watch", text: "etcd is unreachable" };
   const others = observers(views, gathered).filter((node) => node.answered && node.id !== views.node);
@@ -51,7 +51,7 @@ function ofWitnesses({ views, gathered }) {
   return disputed.size ? { level: "watch", text: `Disagree on ${whom}` } : { level: "calm", text: "Agree" };
 }
 
-/** Whether only one of the two witnesses says that a member runs. */
+/** Whether only one of the two membership sources says that a member runs. */
 function isDisputed(row) {
   if (row.verdict === "agree") return isDeadWithLease(row);
   if (isRestarting(row) || !["registered", "absent"].includes(row.etcd.state)) return false;

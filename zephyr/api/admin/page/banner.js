@@ -23,7 +23,7 @@ export function banner(answered, said, told, known) {
       <span class="sign" aria-hidden="true">${SIGNS[level]}</span>
       <p>${subject ? html`<b>${subject}</b>` : nothing}${text} ${accused ? why(accused, known, "Evidence") : nothing}</p>
     </li>`;
-  return html`<section class="banner ${applications.level === "alarm" ? "alarm" : cluster.level}" aria-label="Verdict">
+  return html`<section class="banner ${applications.level === "alarm" ? "alarm" : cluster.level}" aria-label="Status">
     <dl class="answers">${answered.map(answer)}</dl>
     ${lines("losses", losses)} ${lines("story", told ? [told] : [])} ${lines("lines", [...lacks, ...said.lines])}
     ${said.more ? html`<p class="quiet">and ${said.more} more</p>` : nothing}

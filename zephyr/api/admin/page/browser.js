@@ -44,7 +44,7 @@ export class KeyBrowser {
     render(
       html`<form @submit=${(event) => this.#submit(event)} autocomplete="off" spellcheck="false">
           <label for="prefix" class="spoken-only">Prefix</label>
-          <input id="prefix" name="prefix" type="text" autocapitalize="off" placeholder="a prefix, or nothing" />
+          <input id="prefix" name="prefix" type="text" autocapitalize="off" placeholder="prefix (optional)" />
           ${databaseSelector("Database to browse", keyCounts)}
           <button type="submit">Browse</button>
         </form>
@@ -189,7 +189,7 @@ export class KeyBrowser {
       html`<button type="button" aria-disabled=${!isPossible} @click=${() => isPossible && this.#turnTo(next())}>
         ${text}
       </button>`;
-    const onward = page?.cursor && page.keys.length < PAGE_KEYS ? "Search on" : "Next";
+    const onward = page?.cursor && page.keys.length < PAGE_KEYS ? "Keep searching" : "Next";
     return html`<p class="turning">
       ${button("Previous", cursors.length > 1, () => cursors.slice(0, -1))}
       ${button(onward, Boolean(page?.cursor), () => [...cursors, page.cursor])}
@@ -198,8 +198,8 @@ export class KeyBrowser {
 
   #preview() {
     const { answer: value, error } = this.#value;
-    let content = html`<p class="quiet">Asking …</p>`;
-    if (error?.status === 404 || (value && hasExpired(value))) content = html`<p>It has no value any more.</p>`;
+    let content = html`<p class="quiet">Loading …</p>`;
+    if (error?.status === 404 || (value && hasExpired(value))) content = html`<p>The key no longer exists.</p>`;
     else if (error) content = html`<p class="reason">The value could not be read: ${error.message}.</p>`;
     else if (value) content = preview(value, value.ttl_ms === null ? "no TTL" : html`expires in ${ttl(value)}`);
     return html`<div class="preview">

@@ -4,7 +4,7 @@ import { html, nothing, render } from "./vendor/lit-html.js";
 import { fact } from "./parts.js";
 import { clock, duration, explained, listed } from "./words.js";
 
-const NOT_ASKED = html`<p class="quiet">No probe was needed: the end of the process was seen first.</p>`;
+const NOT_ASKED = html`<p class="quiet">No probe was needed: the process was seen to exit first.</p>`;
 
 export class Certificates {
   #link;
@@ -41,7 +41,7 @@ export class Certificates {
 
   #body() {
     if (this.#trouble) return html`<p class="reason">${this.#trouble}</p>`;
-    return this.#document === null ? html`<p class="quiet">Asking …</p>` : told(this.#document);
+    return this.#document === null ? html`<p class="quiet">Loading …</p>` : told(this.#document);
   }
 
   draw() {
@@ -69,7 +69,7 @@ function told(document) {
 function details(document) {
   const { suspicion } = document;
   const expected = suspicion.confirmations_expected;
-  return html`<h3>Time to refute</h3>
+  return html`<h3>Suspicion timeout</h3>
     <ol class="steps">
       ${suspicion.timeouts.map(accusation)}
       <li><time>${clock(document.declared_at_unix_ms)}</time> over, after ${duration(suspicion.timeout_s)}</li>
@@ -78,7 +78,7 @@ function details(document) {
       At least ${duration(suspicion.min_s)}, at most ${duration(suspicion.max_s)}; ${expected}
       ${expected === 1 ? "confirmation" : "confirmations"} expected.
     </p>
-    <h3>Probes without an answer</h3>
+    <h3>Unanswered probes</h3>
     ${document.probes.length ? html`<ul class="steps">${document.probes.map(probe)}</ul>` : NOT_ASKED}
     <h3>State of the accuser</h3>
     <dl class="facts">
@@ -86,7 +86,7 @@ function details(document) {
       ${fact("round trip", document.rtt_ms === null ? "not measured" : `${document.rtt_ms} ms`)}
       ${fact("local health (0 is best)", `${document.local_health} of 8`)}
       ${fact("loop lag", duration(document.event_loop_lag_s))}
-      ${fact("members live", document.members_live)}
+      ${fact("live members", document.members_live)}
     </dl>
     <p class="quiet">Life: epoch ${document.epoch}, incarnation ${document.incarnation}.</p>`;
 }
@@ -96,7 +96,7 @@ function at(step) {
 }
 
 function accusation(step) {
-  return html`<li>${at(step)} <b>${step.accuser}</b> accuses: ${duration(step.timeout_s)} to refute</li>`;
+  return html`<li>${at(step)} <b>${step.accuser}</b> suspects it: ${duration(step.timeout_s)} to refute</li>`;
 }
 
 function probe(asked) {

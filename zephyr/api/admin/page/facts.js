@@ -1,4 +1,4 @@
-/** What the verdict rests on: the ring, its witnesses, the state of etcd, and the nodes that answered. */
+/** What the verdict rests on: the ring, its membership sources, the state of etcd, and the nodes that answered. */
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { fact, quiet } from "./parts.js";
@@ -11,7 +11,7 @@ import {
   observers,
   ringName,
   ringReason,
-  witnessWord,
+  sourcesText,
 } from "./words.js";
 
 const ETCD_STATES = {
@@ -24,15 +24,15 @@ export function facts({ link }) {
   const { views } = link;
   const nodes = observers(views, link.gathered);
   return html`<dl class="facts">
-    ${fact("Ring", theRing(link, nodes), "ring-record")} ${fact("Confirmed by", witnesses(views), "witnesses")}
+    ${fact("Ring", theRing(link, nodes), "ring-record")} ${fact("Confirmed by", sources(views), "witnesses")}
     ${fact("etcd", theEtcd(views))} ${views.upgrade ? fact("Cluster version", theVersion(views)) : nothing}
     ${fact("Answered", link.gathered === null ? quiet("asking …") : whoAnswered(nodes, link.gathered.not_asked))}
   </dl>`;
 }
 
-function witnesses(views) {
+function sources(views) {
   const meaning = `for ${duration(views.authority_since_s)}: ${authorityWords(views)}`;
-  return html`<b>${witnessWord(views.authority)}</b> ${quiet(meaning)}`;
+  return html`<b>${sourcesText(views.authority)}</b> ${quiet(meaning)}`;
 }
 
 /** The ring is a record in etcd: its number, its owners, and which member changed it last and why. */

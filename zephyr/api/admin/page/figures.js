@@ -52,7 +52,7 @@ export function figures(known) {
         <thead>
           <tr>
             ${head("node")}${MEASURES.map(({ name }) => head(name, "measure"))}${head("items", "number wide")}
-            ${head("loop lag", "number wide")}${head("up for", "number wide")}
+            ${head("loop lag", "number wide")}${head("uptime", "number wide")}
           </tr>
         </thead>
         <tbody>
@@ -106,7 +106,7 @@ function nodeRow(row, peaks, known) {
   const { node, info } = row;
   const name = html`<th scope="row">${named(node.id, known)}</th>`;
   if (!info) {
-    const reason = node.answered ? "no figures" : `did not answer: ${node.reason}`;
+    const reason = node.answered ? "no figures" : `did not respond: ${node.reason}`;
     return html`<tr class="silent">
       ${name}
       <td colspan=${MEASURES.length + 3}><span class="reason">${reason}</span></td>
@@ -150,5 +150,5 @@ function hotKeys(answering) {
   const hottest = [...found.values()].sort((one, other) => other.part - one.part).slice(0, HOT_KEYS_MAX);
   if (!hottest.length) return "";
   const told = ({ key, part, node }, index) => html`${index ? ", " : ""}${keyName(key)} (${share(part)} at ${node})`;
-  return html`<p class="hot-keys">Used most: ${hottest.map(told)}.</p>`;
+  return html`<p class="hot-keys">Hot keys: ${hottest.map(told)}.</p>`;
 }

@@ -10,7 +10,7 @@ export function health({ link: { gathered } }) {
   const items = Object.entries(kinds).flatMap(([kind, texts = []]) =>
     texts.map((text) => html`<li class="remark"><b>${kind}</b> ${text}</li>`),
   );
-  return items.length ? html`<ul>${items}</ul>` : quiet(gathered ? "No problem and no notice." : "Asking the nodes …");
+  return items.length ? html`<ul>${items}</ul>` : quiet(gathered ? "No problems or notices." : "Asking the nodes …");
 }
 
 /** One line for the first screen, which leads to the others. */

@@ -9,10 +9,10 @@ import { clock, size } from "./words.js";
 
 const STATES = {
   value: "has a value",
-  tombstone: "has a deletion",
+  tombstone: "has a tombstone",
   absent: "has nothing",
   ghost: "remembers only a version",
-  unreachable: "cannot be asked",
+  unreachable: "is unreachable",
 };
 
 /** Why a read misses. */
@@ -33,7 +33,7 @@ export function keyAnswer({ key, database, slot, owners, explanation, refusal },
   const others = [...replicas.keys()].filter((id) => !owners.includes(id));
   const newest = [...replicas.values()].reduce((found, { version }) => (version > found ? version : found), "");
   const holder = (id) => html`<li>${named(id, known)}${held(replicas.get(id), newest)}</li>`;
-  const besides = html`<p class="quiet">and besides</p>
+  const besides = html`<p class="quiet">Other nodes</p>
     <ul class="owners">
       ${others.map(holder)}
     </ul>`;
@@ -87,9 +87,9 @@ function held(replica, newest) {
   if (!replica) return nothing;
   const older = replica.version && replica.version < newest ? ", older" : "";
   const isBehind = replica.in_sync === false && replica.state !== "unreachable";
-  const missing = isBehind ? "; it still fetches what it missed" : "";
+  const missing = isBehind ? "; it is still catching up" : "";
   const expires = replica.expires_unix_ms ? `, until ${clock(replica.expires_unix_ms)}` : "";
-  const hinted = replica.hinted?.length ? `; keeps it for ${replica.hinted.join(", ")}` : "";
+  const hinted = replica.hinted?.length ? `; holds a hint for ${replica.hinted.join(", ")}` : "";
   const version = replica.version ? html` <code class="version">${replica.version}</code>` : nothing;
   return html` ${quiet(`${STATES[replica.state] ?? replica.state}${older}${expires}${hinted}${missing}`)}${version}`;
 }

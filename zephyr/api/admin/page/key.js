@@ -132,7 +132,7 @@ export class KeyBox {
     const { answer: found, error } = this.#question;
     if (this.#asked === null) return html`<p class="quiet">See what a read would find, or why it would miss.</p>`;
     if (error) return html`<p class="reason">${error.message}</p>`;
-    if (found === null) return html`<p class="quiet">Asking …</p>`;
+    if (found === null) return html`<p class="quiet">Loading …</p>`;
     const elsewhere = DATABASES.filter((other) => valueOf(this.#searches.get(other)?.answer));
     return keyAnswer(found, found.explanation?.miss ? elsewhere : [], known);
   }

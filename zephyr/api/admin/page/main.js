@@ -69,7 +69,7 @@ function draw() {
   requestAnimationFrame(() => {
     isDrawAsked = false;
     if (link.views === null) {
-      const text = link.trouble ? `The node does not answer yet: ${link.trouble}.` : "Asking the node …";
+      const text = link.trouble ? `The node is not responding yet: ${link.trouble}.` : "Asking the node …";
       render(html`<p class="starting">${text}</p>`, root);
       return;
     }
@@ -151,14 +151,14 @@ function header() {
     <nav aria-label="Sections">${SHORTCUTS.map((name) => sectionLink(name.toLowerCase(), name))}</nav>
     <p class="state ${level}"><span class="dot" aria-hidden="true"></span>${chosen.isPaused ? "paused" : state}</p>
     <button type="button" aria-pressed=${String(chosen.isPaused)} @click=${togglePause}>
-      ${chosen.isPaused ? "Go on" : "Pause"}
+      ${chosen.isPaused ? "Resume" : "Pause"}
     </button>
   </header>`;
 }
 
 function linkState() {
-  if (link.lostSinceS !== null) return ["lost", "no answer"];
-  return link.isFollowing ? ["calm", "live"] : ["watch", "asking each second"];
+  if (link.lostSinceS !== null) return ["lost", "no response"];
+  return link.isFollowing ? ["calm", "live"] : ["watch", "polling every second"];
 }
 
 function togglePause() {

@@ -1,4 +1,4 @@
-/** The state of each member by each witness: a row for each node's gossip, one for etcd, one for the ring. */
+/** The state of each member by each membership source: a row for each node's gossip, one for etcd, one for the ring. */
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { head, named, sign, spoken } from "./parts.js";
@@ -31,7 +31,7 @@ export function matrix(known) {
         <thead>
           <tr>
             <td></td>
-            ${subjects.map((id) => head(named(id, known)))}${head("witness", "aside")}${head("ring", "aside")}
+            ${subjects.map((id) => head(named(id, known)))}${head("source", "aside")}${head("ring", "aside")}
           </tr>
         </thead>
         <tbody>
@@ -61,7 +61,7 @@ function goneButton(number, { chosen, draw }) {
     chosen.areGoneShown = !chosen.areGoneShown;
     draw();
   };
-  const whom = `${number} that ${number > 1 ? "have" : "has"} been gone for long`;
+  const whom = `${number} that ${number > 1 ? "have" : "has"} been gone for a long time`;
   const text = `${chosen.areGoneShown ? "Hide" : "Show"} ${whom}`;
   return html`<p><button type="button" class="plain" @click=${toggle}>${text}</button></p>`;
 }
@@ -77,7 +77,7 @@ function observerRow(node, subjects, views, withAges) {
   if (!node.answered) {
     return html`<tr class="silent">
       ${name}
-      <td colspan=${subjects.length + 2}><span class="reason">did not answer: ${node.reason}</span></td>
+      <td colspan=${subjects.length + 2}><span class="reason">did not respond: ${node.reason}</span></td>
     </tr>`;
   }
   const said = new Map(node.views.members.map((row) => [row.id, row]));
@@ -127,7 +127,7 @@ function legend() {
     ["nothing", NOTHING.letter, NOTHING.word],
     ["etcd-registered", ETCD.registered.letter, "lease in etcd"],
     ["etcd-absent", ETCD.absent.letter, "none"],
-    ["etcd-unreachable", ETCD.unreachable.letter, "etcd silent"],
+    ["etcd-unreachable", ETCD.unreachable.letter, "etcd unreachable"],
     ["ring-in", "●", "owns data"],
     ["ring-out", "○", "owns none"],
   ];

@@ -66,6 +66,6 @@ function origin({ sampled, slots }) {
   const covered = slots < SLOTS ? ` It covers only ${share(slots / SLOTS)} of the slots.` : "";
   return html`<p class="quiet">
     These are estimates from a sample of ${count(sampled)} key${sampled === 1 ? "" : "s"} of the database.${covered} A
-    rare prefix may be missing or overrated.
+    rare prefix may be missing or overestimated.
   </p>`;
 }

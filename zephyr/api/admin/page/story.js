@@ -1,7 +1,7 @@
 /**
  * The latest incident in one line: what happened, who noticed it when, what it cost, and whether it is over.
  *
- * The times are those of one witness (incident.py), by its own clock. What the nodes cannot know is left out.
+ * The times are those of one observer (incident.py), by its own clock. What the nodes cannot know is left out.
  */
 
 import { shortage } from "./copies.js";
@@ -13,7 +13,7 @@ import { duration, isDown, listed } from "./words.js";
 const TOLD_S = 3600;
 /** Events so close together are told as one moment. */
 const SAME_MOMENT_S = 2;
-/** A request can fail, and another node can report a loss, this long before the witness sees the first sign. */
+/** A request can fail, and another node can report a loss, this long before the observer sees the first sign. */
 const UNNOTICED_S = 3;
 /** Two nodes see the first signs of one incident within this time. */
 const SAME_INCIDENT_MS = 30000;
@@ -21,11 +21,11 @@ const VERBS = { exit: "died", silence: "went silent", restart: "crashed" };
 
 /** @returns {{level: string, subject: string, text: string, accused?: string, tellsShortage: boolean} | null} */
 export function story(link) {
-  const witnesses = link.lostSinceS === null ? agreeingWitnesses(link) : [];
-  if (!witnesses.length) return null;
-  const witness = witnesses.find(({ id }) => id === link.views.node) ?? witnesses[0];
-  const { incident } = witness.info;
-  const ageS = (witness.views.now_unix_ms - incident.began_unix_ms) / 1000;
+  const observers = link.lostSinceS === null ? agreeingObservers(link) : [];
+  if (!observers.length) return null;
+  const observer = observers.find(({ id }) => id === link.views.node) ?? observers[0];
+  const { incident } = observer.info;
+  const ageS = (observer.views.now_unix_ms - incident.began_unix_ms) / 1000;
   // The lines around the story are from a newer view.
   const agoS = ageS + Math.max(0, link.views.now_unix_ms - link.gathered.now_unix_ms) / 1000;
   if (!isAwaited(incident, link) && ageS - (incident.healed_s ?? incident.back_s ?? 0) > TOLD_S) return null;
@@ -33,12 +33,12 @@ export function story(link) {
   const level = isOver ? "past" : "watch";
   const requests = ofRequests(incident, ageS, link);
   if (incident.kind === "etcd") {
-    const who = witnesses.length === link.gathered.nodes.length ? "The cluster" : listed(witnesses.map(({ id }) => id));
+    const who = observers.length === link.gathered.nodes.length ? "The cluster" : listed(observers.map(({ id }) => id));
     const text = sentences(isOver && `It was back after ${duration(incident.back_s)}`, requests);
     return { level, subject: `${who} lost contact with etcd ${duration(agoS)} ago.`, text, tellsShortage: false };
   }
-  const isOwn = witness.id === link.views.node;
-  const seen = isOwn ? "" : `, as ${witness.id} saw it`;
+  const isOwn = observer.id === link.views.node;
+  const seen = isOwn ? "" : `, as ${observer.id} saw it`;
   const cost = hasKeptAllData(incident, link)
     ? `No slot lost its data${requests && `, and ${requests.replace(/^(The|Some) /, (word) => word.toLowerCase())}`}`
     : requests;
@@ -55,7 +55,7 @@ export function story(link) {
 }
 
 /** The largest group of nodes that tell the same, or else the latest. A node that was cut off blames all others. */
-function agreeingWitnesses({ gathered }) {
+function agreeingObservers({ gathered }) {
   const telling = (gathered?.nodes ?? []).filter(({ info }) => info?.incident?.kind);
   const began = ({ info }) => info.incident.began_unix_ms;
   const agree = (one, other) =>
@@ -92,7 +92,7 @@ function ofDetection({ kind, members, gossip_s: gossipS, etcd_s: etcdS, back_s: 
   if (gossipS === null) return "";
   const hasLease = views.members.some((row) => members.includes(row.id) && row.etcd.state === "registered");
   const etcd = etcdS !== null ? `, etcd after ${duration(etcdS)}` : hasLease && backS === null ? ", etcd not yet" : "";
-  const noticed = kind === "exit" ? "Gossip noticed" : "From the first suspicion, gossip gave up";
+  const noticed = kind === "exit" ? "Gossip noticed" : "Counting from the first suspicion, gossip declared the death";
   return `${noticed} after ${duration(gossipS)}${etcd}`;
 }
 

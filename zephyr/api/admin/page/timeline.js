@@ -7,7 +7,7 @@
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 import { head, why } from "./parts.js";
-import { clock, duration, eventWords, ringChange, withRingChanges, witnessWord } from "./words.js";
+import { clock, duration, eventWords, ringChange, withRingChanges, sourcesText } from "./words.js";
 
 const STRETCHES_S = [30, 120, 600, 3600];
 /** Entries of the list; the whole is at /debug/timeline. */
@@ -79,7 +79,7 @@ export class Timeline {
       this.#changed();
     };
     return html`<div class="beside-title">
-        <div class="choice" role="group" aria-label="Stretch of time">
+        <div class="choice" role="group" aria-label="Time range">
           ${STRETCHES_S.map(choice)}
         </div>
       </div>
@@ -156,7 +156,7 @@ function legend(entries) {
     ${[...new Set(kinds)].map(eventWords).map(item)}
     <li><span class="mark" aria-hidden="true">×2</span> several at once</li>
     <li><span class="mark ring-line" aria-hidden="true">|</span> change of the ring, or flush</li>
-    <li><span class="mark shade" aria-hidden="true">&nbsp;</span> a witness is missing</li>
+    <li><span class="mark shade" aria-hidden="true">&nbsp;</span> gossip or etcd is unavailable</li>
   </ul>`;
 }
 
@@ -273,7 +273,7 @@ function nameOf(group) {
     .join(", ");
 }
 
-/** When one witness, or none, confirmed the ring. */
+/** When one membership source, or none, confirmed the ring. */
 function spans(entries, beginMs, nowMs) {
   const found = [];
   for (const entry of entries) {
@@ -289,7 +289,7 @@ function spans(entries, beginMs, nowMs) {
 
 function shaded({ from, to, authority }, x) {
   const lengthPx = Math.max(2, x(to) - x(from));
-  const name = witnessWord(authority);
+  const name = sourcesText(authority);
   const namePx = Math.max(x(from) + 4, LANE_NAME_PX);
   return svg`
     <rect class="span" x=${x(from)} y=${HEAD_PX} width=${lengthPx} height=${2 * LANE_PX}>

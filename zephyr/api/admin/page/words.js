@@ -29,7 +29,7 @@ export const GOSSIP = {
   suspect: { letter: "S", word: "suspected" },
   dead: { letter: "D", word: "dead" },
   left: { letter: "L", word: "left" },
-  unknown: { letter: "U", word: "never met" },
+  unknown: { letter: "U", word: "never seen" },
 };
 export const ETCD = {
   registered: { letter: "R", word: "registered" },
@@ -39,28 +39,28 @@ export const ETCD = {
 };
 export const NOTHING = { letter: "·", word: "nothing known" };
 
-/** Which witnesses a node relies on, and what each authority means, in a few words. */
-const WITNESSES = { both: "etcd and gossip", etcd: "etcd alone", gossip: "gossip alone", none: "no witness" };
+/** Which membership sources a node relies on, and what each authority means, in a few words. */
+const SOURCES = { both: "etcd and gossip", etcd: "etcd alone", gossip: "gossip alone", none: "neither etcd nor gossip" };
 const AUTHORITIES = {
-  both: "etcd keeps the ring's record, and gossip hears most members",
-  etcd: "etcd keeps the ring's record; gossip hears too few members, or by TCP only",
-  gossip: "etcd cannot be reached; the ring stands, and gossip hears most members",
+  both: "etcd stores the ring record, and gossip hears most members",
+  etcd: "etcd stores the ring record; gossip hears too few members, or by TCP only",
+  gossip: "etcd cannot be reached; the ring is frozen, and gossip hears most members",
   none: "no ring is known yet, or too few of its members are heard",
 };
 
 const EVENTS = {
-  "member-alive": ["A", "heard for the first time"],
+  "member-alive": ["A", "seen for the first time"],
   "member-suspected": ["S", "suspected"],
-  "owner-unfit": ["U", "passed over for updates"],
+  "owner-unfit": ["U", "skipped for updates"],
   "owner-fit": ["u", "runs updates again"],
   "member-dead": ["D", "declared dead"],
   "member-refuted": ["R", "refuted a suspicion"],
   "member-left": ["L", "left"],
-  refuted: ["R", "refuted what was said of it"],
+  refuted: ["R", "refuted a claim about itself"],
   "foreign-cluster": ["!", "another cluster was refused"],
   "udp-blocked": ["B", "answers by TCP, not by UDP"],
-  "name-conflict": ["N", "two processes have one name"],
-  "seed-unresolved": ["?", "a seed's name leads nowhere"],
+  "name-conflict": ["N", "two processes have the same id"],
+  "seed-unresolved": ["?", "a seed's name does not resolve"],
   registration: ["R", "registered"],
   registered: ["R", "registered itself"],
   "registration-gone": ["G", "registration gone"],
@@ -78,8 +78,8 @@ const EVENTS = {
   flush: ["F", "keys flushed"],
   "ring-changed": ["◯", "ring changed"],
   "data-lost": ["!", "data loss"],
-  authority: ["a", "other witnesses"],
-  "saving-unrecorded": ["H", "saves, although the ring does not show its stop"],
+  authority: ["a", "membership sources changed"],
+  "saving-unrecorded": ["H", "saving, although the ring record lacks its stop"],
   "handing-off": ["H", "cannot keep its place"],
   "state-saved": ["↓", "state saved"],
   "in-sync": ["=", "slots fetched"],
@@ -221,7 +221,7 @@ export function clock(unixMs) {
   return `${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}.${ms}`;
 }
 
-/** Whether a member is of the past: no witness and no ring has it. */
+/** Whether a member is of the past: no membership source and no ring has it. */
 export function isGone(row) {
   return ["dead", "left"].includes(row.gossip.state) && !row.in_ring && row.etcd.state !== "registered";
 }
@@ -268,7 +268,7 @@ export function verdict(views, gathered, link, isSuffering) {
   const then = nodes.find((node) => node.id === views.node).views;
   const lines = [
     ...lostLines(views, link),
-    ...witnessLines(views),
+    ...sourceLines(views),
     ...memberLines(views, then, nodes),
     ...silenceLines(views, nodes),
     ...differenceLines(then, nodes),
@@ -288,23 +288,23 @@ function lostLines(views, link) {
   if (link.lostSinceS === null) return [];
   const text = link.isLockedOut
     ? " does not accept this browser's token. Reload the page to sign in."
-    : ` has not answered for ${duration(link.lostSinceS)}. This page shows its last answer.`;
+    : ` has not responded for ${duration(link.lostSinceS)}. This page shows its last response.`;
   return [{ level: "lost", subject: views.node, text }];
 }
 
-/** The witnesses that a node lacks to confirm its ring. */
-function witnessLines(views) {
+/** The membership sources that a node lacks to confirm its ring. */
+function sourceLines(views) {
   if (views.authority === "both" || (views.authority === "gossip" && views.etcd.state === "off")) return [];
   const because = views.etcd.reason && views.etcd.state !== "connected" ? ` (${views.etcd.reason})` : "";
   const since = duration(views.authority_since_s);
   const texts = {
-    etcd: `Gossip hears too few members for ${since}, or by TCP only: etcd alone confirms ${ringName(views.ring)}`,
-    gossip: `Etcd cannot be reached for ${since}: ${ringName(views.ring)} stands, and nobody joins or leaves it`,
+    etcd: `Gossip has reached too few members for ${since}, or by TCP only: etcd alone confirms ${ringName(views.ring)}`,
+    gossip: `Etcd has been unreachable for ${since}: ${ringName(views.ring)} is frozen, so no member joins or leaves it`,
     none: hasRing(views.ring)
-      ? `${views.node} hears too few members for ${since}: it cannot tell whether ${ringName(views.ring)} is the newest`
-      : `${views.node} knows no ring for ${since}: neither etcd nor another member has told it one`,
+      ? `${views.node} has reached too few members for ${since}: it cannot tell whether ${ringName(views.ring)} is the newest`
+      : `${views.node} has had no ring for ${since}: neither etcd nor another member has provided one`,
   };
-  const text = texts[views.authority] ?? `${views.node} relies on ${witnessWord(views.authority)} for ${since}`;
+  const text = texts[views.authority] ?? `${views.node} relies on ${sourcesText(views.authority)} for ${since}`;
   return [{ level: views.authority === "none" ? "alarm" : "watch", subject: "", text: `${text}${because}.` }];
 }
 
@@ -314,9 +314,9 @@ export function authorityWords(views) {
   return isAlone ? "no etcd is configured" : (AUTHORITIES[views.authority] ?? "");
 }
 
-/** The witnesses that an authority stands for: "etcd and gossip". */
-export function witnessWord(authority) {
-  return WITNESSES[authority] ?? authority;
+/** The membership sources that an authority stands for: "etcd and gossip". */
+export function sourcesText(authority) {
+  return SOURCES[authority] ?? authority;
 }
 
 function hasRing(ring) {
@@ -383,15 +383,15 @@ function opinion(ids, state) {
 }
 
 function knownBy(ids = []) {
-  return ids.length > 1 ? ` All ${ids.length} nodes that answer report this.` : "";
+  return ids.length > 1 ? ` All ${ids.length} responding nodes report this.` : "";
 }
 
 function silenceLines(views, nodes) {
   const down = views.members.filter(isDown);
   // That such a member is silent is no news.
   const silent = nodes.filter((node) => !node.answered && !down.some((row) => row.id === node.id));
-  return [...grouped(silent, (node) => node.reason || "no reason is known")].map(([reason, ids]) => {
-    return { level: "watch", subject: listed(ids), text: ` did not answer ${views.node}: ${reason}.` };
+  return [...grouped(silent, (node) => node.reason || "reason unknown")].map(([reason, ids]) => {
+    return { level: "watch", subject: listed(ids), text: ` did not respond to ${views.node}: ${reason}.` };
   });
 }
 
@@ -405,8 +405,8 @@ function differenceLines(then, nodes) {
     lines.push({ level: "watch", subject: listed(ids), text: otherRing(ring, ids, then) });
   }
   for (const [authority, ids] of grouped(others, (node) => node.views.authority ?? "nobody")) {
-    const relies = ` ${ids.length > 1 ? "rely" : "relies"} on ${witnessWord(authority)}`;
-    const text = `${relies}, ${then.node} on ${witnessWord(then.authority)}.`;
+    const relies = ` ${ids.length > 1 ? "rely" : "relies"} on ${sourcesText(authority)}`;
+    const text = `${relies}, ${then.node} on ${sourcesText(then.authority)}.`;
     if (authority !== then.authority) lines.push({ level: "watch", subject: listed(ids), text });
   }
   return lines;
@@ -441,14 +441,14 @@ function calmLine(views, nodes, isSuffering) {
   const said = nodes.filter((node) => node.answered).length;
   const leased = views.members.filter(isDeadWithLease).map((row) => row.id);
   const etcd = leased.length ? `Etcd still lists ${listed(leased)}.` : "Etcd and gossip agree on every member.";
-  const witness = views.etcd.state === "off" ? "Gossip hears everybody." : etcd;
+  const agreement = views.etcd.state === "off" ? "Gossip reaches all members." : etcd;
   const drained = views.ring.drained ?? [];
   const empty = drained.length ? ` ${listed(drained)} ${drained.length === 1 ? "is" : "are"} drained.` : "";
-  const well = isSuffering ? "" : "All is well: ";
+  const well = isSuffering ? "" : "Healthy: ";
   return {
     level: "calm",
     subject: "",
-    text: `${well}${who}.${empty} ${witness}${said > 1 ? ` All ${said} nodes report this.` : ""}`,
+    text: `${well}${who}.${empty} ${agreement}${said > 1 ? ` All ${said} nodes report this.` : ""}`,
   };
 }
 
@@ -467,7 +467,7 @@ export function ringChange(before, after) {
   const signs = [...sortedIds(went).map((id) => `−${id}`), ...sortedIds(came).map((id) => `+${id}`)];
   if (signs.length > CHANGED_MAX)
     return [went.length ? `−${went.length}` : "", came.length ? `+${came.length}` : ""].filter(Boolean).join(" ");
-  return signs.join(" ") || "of new lives";
+  return signs.join(" ") || "with restarted members";
 }
 
 /**
@@ -502,21 +502,21 @@ export function explained(document) {
     const heard = clock(document.declared_at_unix_ms);
     return [
       `${accuser} declared ${member} dead; this node heard of it at ${heard}.`,
-      `The certificate is kept by ${accuser}, which cannot be asked just now.`,
+      `The death certificate is held by ${accuser}, which is unreachable at the moment.`,
     ];
   }
   const [first, ...others] = accusers;
   const lastedS = (document.declared_at_unix_ms - document.suspected_at_unix_ms) / 1000;
   const confirmed = others.length ? `${listed(others)} confirmed that` : "nobody else had to confirm that";
   const lines = [
-    document.cause === "exit" ? "Its process ended." : "It did not answer.",
+    document.cause === "exit" ? "Its process exited." : "It did not respond.",
     `${first ?? "Somebody"} suspected it ${duration(lastedS)} before, and ${confirmed}.`,
   ];
   const signs = [exit.refused && "a connection refused", exit.udp_silent && "no answer by UDP"].filter(Boolean);
   const itself = signs.length ? `; ${accuser} itself had ${signs.join(" and ")}` : "";
-  if (exit.observers.length) lines.push(`Its end was seen by ${listed(exit.observers)}${itself}.`);
-  if (exit.timeout_s !== null) lines.push(`That cut its time to refute to ${duration(exit.timeout_s)}.`);
+  if (exit.observers.length) lines.push(`Its exit was seen by ${listed(exit.observers)}${itself}.`);
+  if (exit.timeout_s !== null) lines.push(`That cut its suspicion timeout to ${duration(exit.timeout_s)}.`);
   const pauseS = suspicion.own_pause_s;
-  if (pauseS) lines.push(`${accuser} itself did not run for ${duration(pauseS)} of that time.`);
+  if (pauseS) lines.push(`${accuser} itself was paused for ${duration(pauseS)} of that time.`);
   return lines;
 }

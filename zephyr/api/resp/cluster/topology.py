@@ -36,7 +36,7 @@ from zephyr.protocol.member import is_address
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ReportSlotMap, call_of
 
-CUT_OFF: Final = "CLUSTERDOWN this node reaches too few of the others"
+CUT_OFF: Final = "CLUSTERDOWN this node reaches too few other nodes"
 HOLD_S: Final = 0.5
 REPEAT_S: Final = 1.0
 """Reports get no reply, and are lost while a link is down. So they are repeated."""

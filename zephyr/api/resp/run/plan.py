@@ -58,7 +58,7 @@ def plan_deletion(spec: CommandSpec, keys: PackedKeys) -> MassDeletion:
 
 def refuse(_session: RedisSession | None = None, *_arguments: bytes) -> NoReturn:
     """Refuse RENAMENX, and MSETNX of several keys."""
-    raise AcrossKeysError(f"ERR this command lets one key decide about another, and {NOT_ACROSS_KEYS}")
+    raise AcrossKeysError(f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}")
 
 
 def _on_several(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> PerKeyCommand:
