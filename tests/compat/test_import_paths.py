@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from enum import Enum
 from importlib import import_module
 from types import SimpleNamespace
 
@@ -52,12 +53,15 @@ def test_no_old_name_has_a_new_meaning_in_its_module():
             assert getattr(module, old) is vars(module)[new], (path, old)
 
 
-def test_each_renamed_attribute_has_a_property_with_its_old_name():
+def test_each_renamed_attribute_keeps_its_old_name():
     for path, names in RENAMED_ATTRIBUTES.items():
         module, _, name = path.rpartition(".")
         owner = vars(import_module(f"zephyr.{module}"))[name]
         for old, new in names.items():
-            assert vars(owner)[old].fget(SimpleNamespace(**{new: path})) == path
+            if issubclass(owner, Enum):
+                assert getattr(owner, old) is owner[new]
+            else:
+                assert vars(owner)[old].fget(SimpleNamespace(**{new: path})) == path
 
 
 def test_an_attribute_is_read_and_written_by_its_old_name():
@@ -78,6 +82,8 @@ def test_the_tables_point_to_modules_of_today():
     "program",
     [
         "from zephyr.compat.commands import release",
+        "from zephyr.protocol._ledger import MODEST_HOLDERS; from zephyr.api.connection import Page",
+        "from zephyr.cli import CommandError; from zephyr.api.resp.transactions import Watch",
         "import zephyr.api.resp.run.many_keys as old, zephyr.api.resp.run.execution; old.refuse",
         "from zephyr.replication.updates import rounds; rounds.Rounds",
         "import zephyr.replication.updates.rounds; zephyr.replication.updates.rounds.Rounds",

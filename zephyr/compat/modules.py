@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from enum import Enum
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec, PathFinder
 from importlib.util import find_spec
@@ -38,9 +39,11 @@ class _MissingNames:
         is_submodule = "__path__" in vars(module) and PathFinder.find_spec(name, module.__path__)
         if not name.startswith("_") and not is_submodule:
             for path in tuple(self.searched):
-                names, new_name = vars(import_module(PREFIX + path)), RENAMED.get(path, {}).get(name, name)
-                if new_name in names:
-                    return names[new_name]
+                names = vars(import_module(PREFIX + path))
+                # The module's own rename comes first, and then those of the names that it may have imported.
+                for renamed in (RENAMED.get(path, {}), *RENAMED.values()):
+                    if (new_name := renamed.get(name, name)) in names:
+                        return names[new_name]
         raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
 
 
@@ -59,7 +62,7 @@ def _alias_renamed_attributes() -> None:
         module = sys.modules.get(PREFIX + module_name)
         if module is not None and (owner := vars(module).get(class_name)) is not None:
             for old in names.keys() - vars(owner).keys():
-                setattr(owner, old, _alias(names[old]))
+                setattr(owner, old, getattr(owner, names[old]) if issubclass(owner, Enum) else _alias(names[old]))
 
 
 def _is_compiled(module: ModuleType) -> bool:
