@@ -226,7 +226,7 @@ async def test_the_document_says_why_a_member_did_not_answer():
     found = await what_is_said_of(Peer(answered({}, status="503 Service Unavailable")))
     assert (found["answered"], found["reason"], found["views"], found["info"]) == (False, "answers 503", None, None)
     found = await what_is_said_of(Peer(answered({**VIEWS, "node": "n7"})))
-    assert (found["answered"], found["reason"]) == (False, "answers as n7")
+    assert (found["answered"], found["reason"]) == (False, "identifies itself as n7")
     for garbage in (b"", b"\xff", b"{", b"[" * 100_000, b"9" * 10_000, b"[]", b"null", b'"text"'):
         found = await what_is_said_of(Peer(answered(garbage)))
         assert (found["answered"], found["reason"]) == (False, "its response cannot be parsed"), garbage[:10]

@@ -92,7 +92,7 @@ VERDICTS = {
         cluster(answer(views("n1", *THREE)), answer(views("n2", *KILLED)), silence("n3", "no response within 1 s")),
         "watch",
         ["n3: the members do not agree. n1 says alive; n2 says dead.",
-         "n3 did not answer n1: no response within 1 s."],
+         "n3 did not respond to n1: no response within 1 s."],
     ),
     "another ring": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE)),
@@ -134,7 +134,7 @@ VERDICTS = {
     "another node starts": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE, authority="none"))),
         "watch",
-        ["n2 relies on no witness, n1 on etcd and gossip."],
+        ["n2 relies on neither etcd nor gossip, n1 on etcd and gossip."],
     ),
     "a lease is left": (
         three(*THREE, dead("n4", in_ring=False, verdict="agree")),
@@ -151,7 +151,7 @@ VERDICTS = {
                 silence("n3", "host unreachable")),
         "alarm",
         ["n1 hears too few members for 7.0 s: it cannot tell whether ring 7 is the newest.",
-         "n2 and n3 did not answer n1: host unreachable."],
+         "n2 and n3 did not respond to n1: host unreachable."],
     ),
     "an authority of a later version": (
         three(*THREE, authority="oracle", authority_since_s=7.0), "watch", ["n1 relies on oracle for 7.0 s."],

@@ -55,7 +55,7 @@ def test_only_members_that_own_data_and_run_are_asked():
         (PageText(b'{"obstacle": "", "doubt": "", "later": 1}'), DiskReservationResult("")),
         (PageText(b'{"obstacle": "full"}'), DiskReservationResult("full")),
         (bad_request("it has no such page"), DiskReservationResult("", "its release cannot reserve disk space")),
-        (Refusal(UNSENT, ("not connected",)), DiskReservationResult("it did not respond: not connected")),
+        (Refusal(UNSENT, ("not connected",)), DiskReservationResult("it did not reply: not connected")),
         (None, DiskReservationResult("it did not reply within 8 s")),
         *(
             (PageText(text), DiskReservationResult("its reply cannot be parsed"))

@@ -224,7 +224,7 @@ def test_a_certificate_is_printed_in_a_few_lines(node, capfdbinary):
         "generation: epoch 9, incarnation 1",
         "suspected 0.250 s before, at 2023-11-14T22:13:20.000Z, by n2, confirmed by n1",
         *CURVE_AND_EXIT,
-        "pinged at 2023-11-14T22:13:20.000Z: no answer within 0.5 s; asked n2, n4 (n4 got no ack either); tried TCP",
+        "pinged at 2023-11-14T22:13:20.000Z: no ack within 0.5 s; asked n2, n4 (n4 got no ack either); tried TCP",
         "when declared dead: phi 1.5, round trip 0.3 ms, n1's local health 0 and event-loop lag 0 s, 5 members live",
     ]
     assert json.loads(run(capfdbinary, "certificate", "n3", "-o", "json")[1]) == CERTIFICATE
@@ -241,7 +241,7 @@ def test_a_certificate_of_silence_without_confirmation_is_printed_too(node, capf
     node.will_answer(200, certificate)
     text = run(capfdbinary, "certificate", "n3")[1].decode()
     for part in (
-        "it did not reply",
+        "it did not respond",
         "not confirmed",
         "was paused for 1.5 s",
         "no other member to ask",

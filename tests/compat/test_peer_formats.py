@@ -162,7 +162,7 @@ VERSION_3 = {
 RANKED = empty_body(is_ranked=True).changed({b"member": bytes(8)})
 CUT = delta_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000, Span(b"a", b"bc"))], RANKED)
 VERSION_4 = {
-    "write guess": (op.WriteGuess(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
+    "write guess": (op.FastAcceptRecord(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
     "read with an ending": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION + eviction_removal(NOW_MS))),
     "explain with an ending": (
         op.Explain(KEY),

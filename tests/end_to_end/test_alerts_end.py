@@ -331,14 +331,14 @@ async def test_the_alerts_about_files_and_limits_end(watched, tmp_path):
 
         held = []
         async with repeated(crowd):
-            await alerts.fires("BoundNear", "bound of connections")
+            await alerts.fires("BoundNear", "limit for connections")
         limits = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
         count = len(os.listdir(f"/proc/{node.process.pid}/fd"))  # noqa: PTH208
         resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (count + 6, limits[1]))
         await alerts.fires("DescriptorsNear", "file descriptors")
         resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, limits)
         await alerts.ends("DescriptorsNear", "file descriptors")
-    await alerts.ends("BoundNear", "bound of connections")
+    await alerts.ends("BoundNear", "limit for connections")
 
     await alerts.fires("StateFolderUnusable", "--state-dir is unusable")
     folder.unlink()

@@ -226,7 +226,7 @@ async def test_a_node_that_does_not_answer_is_named_and_does_not_delay_the_page(
     stopped = cluster.nodes[2]
     os.kill(stopped.process.pid, signal.SIGSTOP)
     try:
-        await expect(verdict(page)).to_contain_text("n3 did not answer n1: no response within 1 s.")
+        await expect(verdict(page)).to_contain_text("n3 did not respond to n1: no response within 1 s.")
         await expect(verdict(page)).to_contain_text("n3: gossip suspects it for")
         await expect(cell(page, "n2", 1)).to_have_text(re.compile("alive"))
     finally:

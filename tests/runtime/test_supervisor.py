@@ -38,9 +38,9 @@ def test_members_of_one_machine_have_ports_of_their_own_and_share_zone_and_memor
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"http": "127.0.0.1:0"}, "--http needs a port"),
-        ({"gossip": "127.0.0.1:0"}, "--gossip needs a port"),
-        ({"peer": "127.0.0.1:0"}, "--peer needs a port"),
+        ({"http": "127.0.0.1:0"}, "--http needs a fixed port"),
+        ({"gossip": "127.0.0.1:0"}, "--gossip needs a fixed port"),
+        ({"peer": "127.0.0.1:0"}, "--peer needs a fixed port"),
         ({"peer": "127.0.0.1:8083"}, "3 ports in a row"),
         ({"http": "127.0.0.1:65534"}, "3 ports in a row"),
         ({"advertise": "http=h:80"}, "--advertise maps ports"),

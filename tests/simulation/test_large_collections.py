@@ -365,7 +365,7 @@ def test_anti_entropy_repairs_a_replica_that_has_no_hint(scene):
     scene.simulation.tcp_stalled[scene.third] = True
     scene.change(3)
     scene.wait(2.5)
-    scene.node(scene.first).hints.spare([scene.third])
+    scene.node(scene.first).hints.set_restarting([scene.third])
     scene.simulation.tcp_stalled.clear()
     scene.node(scene.third).anti_entropy.hurry([scene.first], scene.simulation.instant())
     scene.wait(5)

@@ -74,17 +74,17 @@ def higher_number_wins(record):
     return VERSION(record)[:6] + record.number.to_bytes(4, "big") + VERSION(record)[-6:]
 
 
-def takes_any_record(witnesses, record, _now):
-    if record is not None and record is not witnesses.record:
-        witnesses.record, witnesses._due_s = record, -inf
+def takes_any_record(reconciling, record, _now):
+    if record is not None and record is not reconciling.record:
+        reconciling.record, reconciling._due_s = record, -inf
     return []
 
 
-def makes_its_own_ring(witnesses, connected, now, *, is_asking):
-    if witnesses.record is None:
-        place = Place(witnesses.settings.id, 1.0, "", 0)
-        witnesses.learn(first_record(now.unix_ms, [place], ReplicationConfig(3, 64), place.id, "alone"), now)
-    return RECONCILE(witnesses, connected, now, is_asking=is_asking)
+def makes_its_own_ring(reconciling, connected, now, *, is_asking):
+    if reconciling.record is None:
+        place = Place(reconciling.settings.id, 1.0, "", 0)
+        reconciling.learn(first_record(now.unix_ms, [place], ReplicationConfig(3, 64), place.id, "alone"), now)
+    return RECONCILE(reconciling, connected, now, is_asking=is_asking)
 
 
 # --- proposals ------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ DAY_S = 86400
         ("zephyr_event_loop_lag_seconds", 0.25, 0.26, "event loop"),
         ("process_resident_memory_bytes", 95, 96, "95% of the memory"),
         ("process_open_fds", 90, 91, "its 100 file descriptors"),
-        ("zephyr_saturation_ratio", {"peers": 0.9, "hints": 1}, {"peers": 0.91}, "bound of peers"),
+        ("zephyr_saturation_ratio", {"peers": 0.9, "hints": 1}, {"peers": 0.91}, "limit for peers"),
         ("zephyr_certificate_expires_timestamp_seconds", {"a": 14 * DAY_S}, {"a": 13 * DAY_S}, "until 1970-01-14"),
     ],
 )

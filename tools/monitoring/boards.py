@@ -59,7 +59,7 @@ CLUSTER = Board(
 )  # fmt: skip
 
 MEMBERSHIP = Board(
-    "membership", "Membership", "Who is in the cluster, which witness confirms it, and do all nodes agree?",
+    "membership", "Membership", "Who is in the cluster, which source confirms it, and do all nodes agree?",
     (
         Panel("Members, as gossip sees them", "Median of all nodes' counts, by state.", "none",
               {"{{state}}": "quantile by (state) (0.5, zephyr_member_state)"}),
@@ -69,7 +69,7 @@ MEMBERSHIP = Board(
         Panel("Members that are away", "Members that have stopped for a restart. Their keys lack a replica meanwhile.",
               "none", {"members": "max(zephyr_ring_absent_members)"}),
         Panel("Source of the ring",
-              "Nodes by the witnesses that confirm their ring. `both` is healthy. With `none`, a node is no owner.",
+              "Nodes by the sources that confirm their ring. `both` is healthy. With `none`, a node is no owner.",
               "none", {"{{mode}}": "sum by (mode) (zephyr_authority)"}, "areas"),
         Panel("Number of the ring's record", "All nodes have the same number, except for moments.", "none",
               {"{{instance}}": "zephyr_ring_number"}),

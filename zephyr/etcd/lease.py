@@ -58,8 +58,9 @@ SILENCE_MIN_S = 4.0
 def confirmed_for_s(settings: Settings) -> float:
     """Return for how long a comparison with etcd confirms the ring, and so extends the ownership lease.
 
-    No member is removed within this time after a comparison. Gossip first needs `SILENCE_MIN_S` to declare a member
-    dead, and `evict_after` must pass after that.
+    A silent member is not removed within this time after a comparison: either its etcd lease must expire, or gossip
+    must declare it dead, which takes `SILENCE_MIN_S`, and `evict_after` must pass. The reconciler skips that wait only
+    for a member that serves no reads: one whose process was seen to exit, or one that is still copying its first data.
     """
     return min(settings.lease_ttl * 2 / 3, SILENCE_MIN_S + settings.evict_after)
 
@@ -224,7 +225,7 @@ class EtcdMembership:
 
     def verify(self, now: Instant) -> None:
         """Renew the lease and check the mirror as soon as possible, because this process was paused."""
-        self.session.renew(now)
+        self.session.renew_now(now)
         self.request_check(now)
 
     def request_check(self, now: Instant) -> None:
@@ -248,7 +249,7 @@ class EtcdMembership:
         self.listed = True
         self.change_count += 1
         if self.mirror.went_back(event.revision):
-            self.session.renew(now)
+            self.session.renew_now(now)
             effects.append(note(now, "etcd-wiped", "", f"revision went back to {event.revision}"))
         return [*self._reached(now), *effects, *self._plan(now)]
 

@@ -113,7 +113,7 @@ class EtcdSession:
             calls.append(RevokeLease(self.lease_id))
         return calls
 
-    def renew(self, now: Instant) -> None:
+    def renew_now(self, now: Instant) -> None:
         """Renew the lease at once, which also shows whether it is still valid."""
         if self.lease_id:
             self.keep_alive.want(now.monotonic_s)
@@ -153,7 +153,7 @@ class EtcdSession:
         if self.keep_alive.failures:
             self.lease_id, self.lease_deadline_s = 0, None
         else:
-            self.renew(now)
+            self.renew_now(now)
 
     @property
     def _key(self) -> bytes:

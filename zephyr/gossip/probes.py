@@ -1,8 +1,8 @@
 """SWIM's failure detector: probes one member in each interval, first directly and then indirectly.
 
 In an indirect probe (SWIM's ping-req), other members, the helpers, ping the target. A helper that gets no ack sends a
-nack, as in Lifeguard. The prober also pings the target by TCP, as in memberlist. Unlike in SWIM, the time-out of the
-direct ping adapts to the round trip of each member.
+nack, as in Lifeguard. The prober also pings the target by TCP, as in memberlist. The time-out of the direct ping
+adapts to the round trip of each member.
 """
 
 from __future__ import annotations

@@ -97,7 +97,7 @@ class StreamClient:
         try:
             host, port = parse_address(address)
         except ValueError:
-            raise OSError(None, "not in the form HOST:PORT") from None
+            raise OSError(None, "expected HOST:PORT") from None
         targets = [socket_target(literal, port) for literal in await self._endpoint.resolver.addresses(host)]
         targets.sort(key=lambda target: target[0] not in self._endpoint.families)
         failure = OSError(None, f"{host} has no address")

@@ -51,41 +51,41 @@ class SuspicionHandler:
             if not self._own.repeat_refutation(message, packet, source):
                 self._own.refute(message.epoch, message.incarnation, f"suspected by {message.accuser}", now, packet)
             return
-        record = self._table.members.get(message.id)
-        if record is None or message.epoch != record.member.epoch:
+        entry = self._table.members.get(message.id)
+        if entry is None or message.epoch != entry.member.epoch:
             return
-        if message.incarnation < record.incarnation or record.state == "left":
-            self._correct_sender(record, packet, source)
-        elif record.state == "suspect" and message.incarnation == record.incarnation:
-            self._confirm(record, message, now)
-        elif record.live_index >= 0:
-            self._suspect(record, message, now)
+        if message.incarnation < entry.incarnation or entry.state == "left":
+            self._correct_sender(entry, packet, source)
+        elif entry.state == "suspect" and message.incarnation == entry.incarnation:
+            self._confirm(entry, message, now)
+        elif entry.live_index >= 0:
+            self._suspect(entry, message, now)
 
-    def accuse(self, record: MemberEntry, now: Instant) -> None:
+    def accuse(self, entry: MemberEntry, now: Instant) -> None:
         """Suspect a member in the name of this node."""
-        self.on_suspect(Suspect(record.member.id, record.member.epoch, record.incarnation, self._own.member.id), now)
+        self.on_suspect(Suspect(entry.member.id, entry.member.epoch, entry.incarnation, self._own.member.id), now)
 
-    def _suspect(self, record: MemberEntry, message: Suspect, now: Instant) -> None:
+    def _suspect(self, entry: MemberEntry, message: Suspect, now: Instant) -> None:
         """Start a suspicion, or restart it for a higher incarnation.
 
         A higher incarnation shows that the member refuted the earlier suspicion.
         """
-        if record.state == "alive":
+        if entry.state == "alive":
             self._outbox.note(now, "member-suspected", message.id, f"by {message.accuser}")
-        record.incarnation = message.incarnation
+        entry.incarnation = message.incarnation
         pace = self._pace
         min_s = suspicion_min_s(pace.suspicion_multiplier, self._table.size, pace.probe_interval_s)
         expected = self._confirmations_expected()
-        record.suspicion = suspicion = Suspicion(message.accuser, now.monotonic_s, min_s, expected)
-        self.set_state(record, "suspect", now)
+        entry.suspicion = suspicion = Suspicion(message.accuser, now.monotonic_s, min_s, expected)
+        self.set_state(entry, "suspect", now)
         timeout_s = suspicion.deadline_s - suspicion.started_s
         self.certificates.suspected(
             message.id, message.accuser, min_s=min_s, timeout_s=timeout_s, expected=expected,
             pause_s=self._health.paused_s, now=now,
         )  # fmt: skip
         for share in SHOW_SUSPICION_SHARES:
-            self._timers.at(now.monotonic_s + share * min_s, self._show_suspicion, (record, suspicion))
-        self._timers.at(record.suspicion.deadline_s, self.suspicion_due, record)
+            self._timers.at(now.monotonic_s + share * min_s, self._show_suspicion, (entry, suspicion))
+        self._timers.at(entry.suspicion.deadline_s, self.suspicion_due, entry)
         self._outbox.spread(message.id, encode_message(message), now, at_once=message.accuser == self._own.member.id)
 
     def _confirmations_expected(self) -> int:
@@ -96,40 +96,40 @@ class SuspicionHandler:
 
         A member that knows of a refutation answers with it.
         """
-        record, suspicion = argument
-        if record.suspicion is not suspicion or self._own.is_leaving:
+        entry, suspicion = argument
+        if entry.suspicion is not suspicion or self._own.is_leaving:
             return
-        self._pings.ping(record)
-        suspect_message = record.accusation(self._own.member.id)
-        for other in self._table.some(HELPERS, record.member.id):
+        self._pings.ping(entry)
+        suspect_message = entry.accusation(self._own.member.id)
+        for other in self._table.some(HELPERS, entry.member.id):
             self._outbox.send(other.member.gossip, [suspect_message])
 
-    def _confirm(self, record: MemberEntry, message: Suspect, now: Instant) -> None:
-        suspicion = record.suspicion
+    def _confirm(self, entry: MemberEntry, message: Suspect, now: Instant) -> None:
+        suspicion = entry.suspicion
         assert suspicion is not None
         if suspicion.confirm(message.accuser):
-            self._timers.at(suspicion.deadline_s, self.suspicion_due, record)
+            self._timers.at(suspicion.deadline_s, self.suspicion_due, entry)
             self.certificates.shortened(message.id, message.accuser, suspicion.deadline_s - suspicion.started_s, now)
             self._outbox.spread(message.id, encode_message(message), now)
 
-    def suspicion_due(self, record: MemberEntry, now: Instant) -> None:
+    def suspicion_due(self, entry: MemberEntry, now: Instant) -> None:
         """Declare a suspect dead, unless it refuted or got more time."""
-        suspicion = record.suspicion
+        suspicion = entry.suspicion
         if suspicion is None or self._own.is_leaving:
             return
         if suspicion.deadline_s > now.monotonic_s:
-            self._timers.at(suspicion.deadline_s, self.suspicion_due, record)
+            self._timers.at(suspicion.deadline_s, self.suspicion_due, entry)
             return
-        self.on_dead(Dead(record.member.id, record.member.epoch, record.incarnation, self._own.member.id), now)
+        self.on_dead(Dead(entry.member.id, entry.member.epoch, entry.incarnation, self._own.member.id), now)
 
-    def _correct_sender(self, record: MemberEntry, packet: Packet | None, source: Address) -> None:
+    def _correct_sender(self, entry: MemberEntry, packet: Packet | None, source: Address) -> None:
         """Tell the sender of a suspect or dead message that the member has refuted it, or has left gracefully."""
         if packet is None or not source:
             return
-        if record.state == "alive":
-            self._outbox.answer(packet, source, [record.alive()])
-        elif record.state == "left":
-            self._outbox.answer(packet, source, [record.accusation(self._own.member.id)])
+        if entry.state == "alive":
+            self._outbox.answer(packet, source, [entry.alive()])
+        elif entry.state == "left":
+            self._outbox.answer(packet, source, [entry.accusation(self._own.member.id)])
 
     def on_dead(self, message: Dead, now: Instant, packet: Packet | None = None, source: Address = "") -> None:
         """Accept a death, unless the member has refuted it. Refute it if it concerns this node."""
@@ -137,44 +137,44 @@ class SuspicionHandler:
             if not self._own.repeat_refutation(message, packet, source):
                 self._own.refute(message.epoch, message.incarnation, f"called dead by {message.accuser}", now, packet)
             return
-        record = self._table.members.get(message.id)
-        if record is None or record.live_index < 0 or message.epoch != record.member.epoch:
+        entry = self._table.members.get(message.id)
+        if entry is None or entry.live_index < 0 or message.epoch != entry.member.epoch:
             return
-        if message.incarnation < record.incarnation:
-            self._correct_sender(record, packet, source)
+        if message.incarnation < entry.incarnation:
+            self._correct_sender(entry, packet, source)
             return
-        record.incarnation = message.incarnation
-        self._certify(record, message.accuser, now)
-        accusers = ", ".join(record.suspicion.accusers) if record.suspicion else ""
-        self.set_state(record, "dead", now)
+        entry.incarnation = message.incarnation
+        self._certify(entry, message.accuser, now)
+        accusers = ", ".join(entry.suspicion.accusers) if entry.suspicion else ""
+        self.set_state(entry, "dead", now)
         self._outbox.spread(message.id, encode_message(message), now, at_once=message.accuser == self._own.member.id)
-        self.schedule_forget(record, now)
-        if record.heard_s > -inf:
+        self.schedule_forget(entry, now)
+        if entry.heard_s > -inf:
             self.detections += 1
-            self.detections_s += now.monotonic_s - record.heard_s
-        how = "exit seen" if record.exit_observers else "silent"
+            self.detections_s += now.monotonic_s - entry.heard_s
+        how = "exit seen" if entry.exit_observers else "silent"
         suspected = f", suspected by {accusers}" if accusers else ""
         self._outbox.note(now, "member-dead", message.id, f"declared by {message.accuser}; {how}{suspected}")
 
-    def _certify(self, record: MemberEntry, accuser: NodeId, now: Instant) -> None:
+    def _certify(self, entry: MemberEntry, accuser: NodeId, now: Instant) -> None:
         """Keep the evidence if this node declared the death, or else the name of the node that did."""
-        suspicion = record.suspicion
+        suspicion = entry.suspicion
         if accuser != self._own.member.id or suspicion is None or suspicion.deadline_s > now.monotonic_s:
             other = self._table.members.get(accuser)
-            self.certificates.heard(record.member, accuser, other.member.http if other else "", now)
+            self.certificates.heard(entry.member, accuser, other.member.http if other else "", now)
             return
         exit_s = None if suspicion.exit_deadline_s is None else suspicion.exit_deadline_s - suspicion.started_s
         self.certificates.certify(
-            record.member,
-            record.incarnation,
+            entry.member,
+            entry.incarnation,
             self._own.member,
             timeout_s=suspicion.deadline_s - suspicion.started_s,
             pause_s=self._health.paused_s,
             accusers=tuple(suspicion.accusers),
-            evidence=ExitEvidence(record.is_refused, record.is_silent, record.exit_observers, exit_s),
+            evidence=ExitEvidence(entry.is_refused, entry.is_silent, entry.exit_observers, exit_s),
             verdict=DetectorSnapshot(
-                record.phi(now.monotonic_s - self._health.paused_s),
-                record.rtt_s * 1000 or None,
+                entry.phi(now.monotonic_s - self._health.paused_s),
+                entry.rtt_s * 1000 or None,
                 self._health.score,
                 self._health.lag_s,
                 self._table.size,
@@ -182,35 +182,35 @@ class SuspicionHandler:
             now=now,
         )
 
-    def set_state(self, record: MemberEntry, state: GossipState, now: Instant) -> None:
+    def set_state(self, entry: MemberEntry, state: GossipState, now: Instant) -> None:
         """Move a member to a state, and end its suspicion unless that state is suspect."""
         self._table.change_count += 1
         if state != "suspect":
-            record.suspicion = None
-            self.certificates.closed(record.member.id)
-        if record.state == state:
+            entry.suspicion = None
+            self.certificates.closed(entry.member.id)
+        if entry.state == state:
             return
-        record.state = state
-        record.since_s = now.monotonic_s
-        self._table.move(record)
+        entry.state = state
+        entry.since_s = now.monotonic_s
+        self._table.move(entry)
 
-    def schedule_forget(self, record: MemberEntry, now: Instant) -> None:
+    def schedule_forget(self, entry: MemberEntry, now: Instant) -> None:
         """Set the timer that forgets a dead or departed member after `dead_memory` (a day by default).
 
         Each member has only one such timer, even if it comes back and dies again in that time.
         """
-        if not record.forget_armed:
-            record.forget_armed = True
-            self._timers.at(now.monotonic_s + self._settings.dead_memory, self._forget, record)
+        if not entry.forget_armed:
+            entry.forget_armed = True
+            self._timers.at(now.monotonic_s + self._settings.dead_memory, self._forget, entry)
 
-    def _forget(self, record: MemberEntry, now: Instant) -> None:
-        record.forget_armed = False
-        if record.live_index >= 0:
+    def _forget(self, entry: MemberEntry, now: Instant) -> None:
+        entry.forget_armed = False
+        if entry.live_index >= 0:
             return
-        forget_s = record.since_s + self._settings.dead_memory
+        forget_s = entry.since_s + self._settings.dead_memory
         if now.monotonic_s < forget_s:
-            record.forget_armed = True
-            self._timers.at(forget_s, self._forget, record)
+            entry.forget_armed = True
+            self._timers.at(forget_s, self._forget, entry)
             return
-        del self._table.members[record.member.id]
+        del self._table.members[entry.member.id]
         self._table.change_count += 1

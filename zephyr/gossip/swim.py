@@ -1,6 +1,6 @@
 """The gossip state machine: SWIM with the Lifeguard extensions.
 
-It adds three things to the papers: generations, fast detection of exited processes, and phi accrual to order probes.
+Its main additions to memberlist are generations, fast detection of exits, and phi accrual to order probes.
 
 `Swim` decides which members exist, which of them answer, and which are dead. It is a state machine without socket,
 clock or task: events and the time go in, effects come out. It does not decide which members own data

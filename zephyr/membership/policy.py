@@ -141,7 +141,7 @@ POLICY = (
 )  # fmt: skip
 
 
-@cache  # There are about seventy combinations, and a view of 200 members must not take long.
+@cache  # There are few combinations, and a view of 200 members must not take long.
 def rule_for(facts: MemberFacts) -> Rule:
     """Return the first rule that fits. Each combination has one."""
     return next(rule for rule in POLICY if rule.fits(facts))

@@ -65,7 +65,7 @@ STOPS_AT_ANY_STEP: Final = 4
 """A full stop may begin during a change of the ring, or during an earlier full stop."""
 SCRIPT_PATTERNS: Final = 4
 """Scripts have string patterns and `pcall`."""
-SHORT_ROUNDS: Final = 4
+FAST_PATH: Final = 4
 """An owner handles Paxos's prepare and accept in one call, so that most updates take one round trip."""
 REMOVAL_CAUSES: Final = 4
 """Version floors and the tombstones of updates carry the cause of the key's removal."""

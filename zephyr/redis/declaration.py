@@ -106,7 +106,8 @@ class CommandGroup:
     ) -> Callable[[_Run], _Run]:
         """Return a decorator that declares a `Command`. Only one that takes several keys has a `key_step`.
 
-        A new command gets the `version` of the next release, because older owners cannot run it.
+        `version` is a cluster version (`zephyr.protocol.versions`). A new command gets that of the next release,
+        because older owners cannot run it.
         """
 
         def declare(run: _Run) -> _Run:

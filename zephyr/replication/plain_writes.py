@@ -17,7 +17,7 @@ from __future__ import annotations
 from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, WriteRequest
 from zephyr.protocol.operations import RepairRecord, call_of
-from zephyr.replication.jobs import VERSION_FELL, QuorumJob, refused
+from zephyr.replication.jobs import CLUSTER_VERSION_FELL, QuorumJob, refused
 from zephyr.replication.paxos.dispatch import Update, UpdateDispatcher
 from zephyr.replication.paxos.late_writes import SIGNED_FROM_S
 from zephyr.replication.paxos.outliers import SLOW_S
@@ -140,7 +140,7 @@ class PlainWrite(QuorumWrite):
         """Override the promises that rejected the write. The rounds that hold them find the write at another owner."""
         replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
         if replica.store.bars(self.record):
-            self.fail(refused(VERSION_FELL), now)
+            self.fail(refused(CLUSTER_VERSION_FELL), now)
             return
         for owner in owners_in(OwnerState.NEWER_ROUND, self.states):
             self.states[owner] = OwnerState.ASKED

@@ -179,7 +179,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Gossip and etcd disagree for long
-          description: "{{ $labels.instance }} has {{ $value }} members on which its witnesses disagree."
+          description: "{{ $labels.instance }} has {{ $value }} members on which gossip and etcd disagree."
           runbook_url: docs/runbook.md#zephyrviewsdisagree
       - alert: ZephyrRingsDiffer
         expr: max by (cluster) (zephyr_ring_number) != min by (cluster) (zephyr_ring_number)

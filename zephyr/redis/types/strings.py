@@ -43,7 +43,10 @@ def get(key: Draft) -> Reply:
 @STRINGS.command("mset", -3, GROW, version=2, is_brief=True, key_step=2, combine=all_ok)
 @STRINGS.command("set", -3, GROW, version=2, is_brief=True)  # But see `has_brief_replies`.
 def set_(key: Draft, value: bytes, *argv: bytes) -> Reply:
-    """SET key value [NX | XX] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL]."""
+    """SET key value [NX | XX] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL].
+
+    On its own, an unconditional SET is a plain write, and does not come here (`zephyr.redis.requests.command_request`).
+    """
     chosen, time = _options(argv, _SET_OPTIONS)
     expiry = chosen.get("expiry", b"")
     expires_unix_ms = key.expires_unix_ms if expiry == b"keepttl" else 0

@@ -222,7 +222,7 @@ class FastAccept(Accept):
         self._mark = read.mark
 
     def call(self) -> Call:
-        """Return `WriteGuess`."""
+        """Return `FastAcceptRecord`."""
         return _WRITE_GUESS, (self.request.key, self.record, self._base, self._mark)
 
     def facts(self, now: Instant) -> WriteFacts:

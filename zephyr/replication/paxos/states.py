@@ -114,7 +114,7 @@ class Ready(RoundState):
         for peer in placement.peers:
             if context.routes.is_suspected(peer) or peer in context.routes.latencies.overdue:
                 return False
-        return context.calls.has(features.SHORT_ROUNDS)
+        return context.calls.has(features.FAST_PATH)
 
 
 class Paused(RoundState):

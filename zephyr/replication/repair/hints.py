@@ -167,7 +167,7 @@ class HintedHandoff:
         self._count(target, grown)
         return True
 
-    def spare(self, restarting: Collection[NodeId]) -> None:
+    def set_restarting(self, restarting: Collection[NodeId]) -> None:
         """Keep no hints for these members, until the next call."""
         self._restarting = restarting
         for node_id in restarting:

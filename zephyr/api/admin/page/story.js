@@ -92,7 +92,7 @@ function ofDetection({ kind, members, gossip_s: gossipS, etcd_s: etcdS, back_s: 
   if (gossipS === null) return "";
   const hasLease = views.members.some((row) => members.includes(row.id) && row.etcd.state === "registered");
   const etcd = etcdS !== null ? `, etcd after ${duration(etcdS)}` : hasLease && backS === null ? ", etcd not yet" : "";
-  const noticed = kind === "exit" ? "Gossip noticed" : "Counting from the first suspicion, gossip declared the death";
+  const noticed = kind === "exit" ? "Gossip noticed" : "Counting from the first suspicion, gossip noticed";
   return `${noticed} after ${duration(gossipS)}${etcd}`;
 }
 
