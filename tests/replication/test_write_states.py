@@ -13,7 +13,6 @@ import pytest
 from zephyr.config import Settings
 from zephyr.replication.paxos.proposal import Proposal, Recovery
 from zephyr.replication.placement import ReplicaPlacement
-from zephyr.replication.replica import confirms_guess
 from zephyr.replication.write_states import (
     RESTAMPS_AGAINST_ROUND_MAX,
     RESTAMPS_MAX,
@@ -213,7 +212,7 @@ def test_an_owner_confirms_a_guess_exactly_if_a_read_of_both_would_find_the_same
     versions = [b"1", b"2", b"3"]
     replicas = [(b"", b"0"), *[(version, b"0") for version in versions], *[(b"", version) for version in versions]]
     for own, other in product(replicas, repeat=2):
-        assert confirms_guess(*other, *own) == (read(own, other) == read(own)), (own, other)
+        assert confirms_base(*other, *own) == (read(own, other) == read(own)), (own, other)
 
 
 def test_an_unconfirmed_proposal_is_written_again_only_over_what_it_has_built_on():

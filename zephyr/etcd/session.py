@@ -161,5 +161,5 @@ class EtcdSession:
 
     @property
     def _period_s(self) -> float:
-        """Interval of the keep-alives. A lease survives two lost ones."""
+        """Interval of the keep-alives. It leaves two thirds of the TTL for retries."""
         return self._settings.lease_ttl_s / 3

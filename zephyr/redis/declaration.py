@@ -106,8 +106,8 @@ class CommandGroup:
     ) -> Callable[[_Run], _Run]:
         """Return a decorator that declares a `Command`. Only one that takes several keys has a `key_step`.
 
-        `version` is a cluster version (`zephyr.protocol.versions`). A new command gets that of the next release,
-        because older owners cannot run it.
+        `version` is the first cluster version with the command, because older owners cannot run it. For a new command,
+        that is the value of `zephyr.protocol.model.CLUSTER_VERSION_MAX`, which must first rise if a release has it.
         """
 
         def declare(run: _Run) -> _Run:
