@@ -29,7 +29,7 @@ CHANGES = {
     **{name: [mutant[:3]] for name, mutant in test_directed_mutants.MUTANTS.items()},
     **{name: [mutant[:3]] for name, mutant in test_update_rounds.MUTANTS.items()},
     **test_mixed.MUTANTS,
-    "a guess is not compared": [(replica, "confirms_guess", lambda *_: True)],
+    "a guess is not compared": [(replica, "confirms_base", lambda *_: True)],
     "a guess that a peer may have is decided anew": [(FastAccept, "may_be_applied", False)],
     "a restarted owner has promised nothing": [(Promises, "inherit", lambda *_: None)],
     "an outdated body passes for that of the head": [(Bodies, "find", find_any_revision)],
