@@ -44,7 +44,7 @@ KILLED = (member("n1"), member("n2"), dead("n3"))
 RESTARTING = (member("n1"), member("n2"), dead("n3", verdict="restarting", reason="it is restarting"))
 AWAY = {"state": "unreachable", "revision": 7, "lease_ttl_s": 2.0, "reason": "etcd:2379: connection refused"}
 OFF = {"state": "off", "revision": 0, "lease_ttl_s": None, "reason": ""}
-UNCONFIRMED = "gossip says alive, etcd cannot be reached from here; the ring stays unchanged"
+UNCONFIRMED = "gossip says alive, etcd cannot be reached from here; the ring is frozen"
 WITHOUT_ETCD = tuple(
     member(name, verdict="unconfirmed", reason=UNCONFIRMED, etcd={"state": "unreachable", "revision": 7, "since_s": 5})
     for name in ("n1", "n2", "n3")
@@ -150,7 +150,7 @@ VERDICTS = {
         cluster(answer(views("n1", *THREE, authority="none", authority_since_s=7.0)), silence("n2", "host unreachable"),
                 silence("n3", "host unreachable")),
         "alarm",
-        ["n1 hears too few members for 7.0 s: it cannot tell whether ring 7 is the newest.",
+        ["n1 has reached too few members for 7.0 s: it cannot tell whether ring 7 is the newest.",
          "n2 and n3 did not respond to n1: host unreachable."],
     ),
     "an authority of a later version": (
@@ -295,7 +295,7 @@ async def test_a_key_is_explained_where_the_node_can(show):
     )
     shown = await page.locator(".key ol.owners li").all_inner_texts()
     assert [re.sub(r"\s+", " ", text).strip() for text in shown] == [
-        "n2 has a value; hints for n3 00ff", "n3 is unreachable",
+        "n2 has a value; holds a hint for n3 00ff", "n3 is unreachable",
         "n1 has a tombstone, older; it is still catching up 00fe",
     ]  # fmt: skip
     await expect(page.locator(".key ul.owners li")).to_contain_text("n9 remembers only a version")

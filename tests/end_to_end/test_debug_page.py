@@ -178,7 +178,7 @@ async def test_the_ring_stands_while_etcd_is_unavailable_and_when_it_comes_back_
     await expect(verdict(page)).to_contain_text("Etcd has been unreachable for")
     await expect(verdict(page)).to_contain_text("connection refused")
     await expect(page.locator(".facts .witnesses dd")).to_have_text(
-        re.compile("^gossip alone for .* the ring stays unchanged")
+        re.compile("^gossip alone for .* the ring is frozen")
     )
     await expect(cell(page, "etcd", 1)).to_have_text(re.compile("etcd cannot be reached"))
     await expect(cell(page, "ring", 5)).to_have_text(re.compile("in the ring"))

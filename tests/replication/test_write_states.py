@@ -13,6 +13,7 @@ import pytest
 from zephyr.config import Settings
 from zephyr.replication.paxos.proposal import Proposal, Recovery
 from zephyr.replication.placement import ReplicaPlacement
+from zephyr.replication.replica import confirms_base
 from zephyr.replication.write_states import (
     RESTAMPS_AGAINST_ROUND_MAX,
     RESTAMPS_MAX,

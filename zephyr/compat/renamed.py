@@ -169,6 +169,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "replication.repair.retention.surplus_scan": {"Census": "SurplusScan"},
     "replication.repair.saved_pages": {"Page": "SavedPage"},
     "replication.repair.sources": {"Source": "TransferSource", "Sources": "TransferSources"},
+    "replication.replica": {"confirms_guess": "confirms_base"},
     "replication.requests": {"Requests": "RequestTable"},
     "replication.skew": {"Skew": "ClockSkew"},
     "replication.write_states": {"Facts": "WriteFacts", "Step": "WriteStep"},
