@@ -88,7 +88,7 @@ function details(document) {
       ${fact("loop lag", duration(document.event_loop_lag_s))}
       ${fact("live members", document.members_live)}
     </dl>
-    <p class="quiet">Life: epoch ${document.epoch}, incarnation ${document.incarnation}.</p>`;
+    <p class="quiet">Generation: epoch ${document.epoch}, incarnation ${document.incarnation}.</p>`;
 }
 
 function at(step) {
