@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from debug_browser import PICTURES_FOLDER, expect, show
 from resp.resp_wire import connected
+from waiting import until
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
 
@@ -57,5 +58,9 @@ async def test_the_first_screen_has_the_answers_and_the_key_box_before_and_durin
         await see_first_screen(page, "kill", ["Degraded", "No problems seen", "Disagree on n4"], ["No refused"])
     await expect(wide.locator(".matrix table")).to_be_in_viewport(ratio=0.99)
     await expect(wide.locator(".key .owners li", has_text="n4")).to_have_text("n4 is unreachable")
-    assert (await cluster.json(n1, "/debug/cluster"))["problems"][0].startswith("n4: gossip says dead")
+
+    async def is_named_first():  # A report that is being reused may have begun before the death.
+        return (await cluster.json(n1, "/debug/cluster"))["problems"][0].startswith("n4: gossip says dead")
+
+    await until(is_named_first)
     assert [seen.complaints for _, seen in shown] == [[], []]

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from settled_ring import settled_ring
 from waiting import WAIT_MAX_S, until
 
 from zephyr.chaos.values import incompressible
@@ -68,9 +69,6 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
     # With shared keys, a batch that is late on a busy machine would be refused for the others' writes.
     bodies = [puts(f"storm-{writer}-", 1000, 10) for writer in range(400)]
 
-    async def ring() -> dict:
-        return json.loads((await cluster.request(node, "GET", "/cluster/health"))[1])["ring"]
-
     async def write(body: bytes) -> None:
         while True:
             seen.update(await post(node, body))
@@ -80,7 +78,7 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
         assert (await cluster.request(node, "PUT", "/kv/light?timeout=30s", b"v"))[0] in {201, 204}
         return seen["refused"] > 400 and seen[201] + seen[204] > 5000
 
-    before = await ring()
+    before = await settled_ring(cluster)
     async with asyncio.TaskGroup() as group:
         writers = [group.create_task(write(body)) for body in bodies]
         await until(has_shed_and_served)
@@ -88,4 +86,4 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
             writer.cancel()
     assert seen[201] + seen[204] > 10 * (seen[503] + seen[504]), "work that was admitted is completed"
     assert await post(node, puts("after", 10, 10), "timeout=60s") == [201] * 10
-    assert await ring() == before
+    assert await settled_ring(cluster) == before

@@ -6,6 +6,7 @@ import contextlib
 
 import pytest
 from full_nodes import FullNodes
+from settled_ring import settled_ring
 from upgrading import NEW, RedisData, Upgrade, old_program
 from upgrading_collections import Collections, HeavyCommands, Subscribers
 from waiting import WAIT_MAX_S, until
@@ -26,7 +27,7 @@ async def identities(cluster):
 
 async def start_fenced(cluster, node, version):
     """Start an earlier release, which must exit and leave the ring as it was."""
-    before = (await cluster.json(cluster.nodes[0], "/cluster/health"))["ring"]
+    before = await settled_ring(cluster)
     node.program = old_program(version)
     cluster.start(node)
     try:
@@ -35,7 +36,7 @@ async def start_fenced(cluster, node, version):
     finally:
         node.kill()
     assert FENCED[version] in node.log.read_text()
-    assert (await cluster.json(cluster.nodes[0], "/cluster/health"))["ring"] == before
+    assert await settled_ring(cluster) == before
 
 
 @pytest.mark.timeout(600)
