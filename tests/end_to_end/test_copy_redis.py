@@ -295,7 +295,7 @@ def test_a_redis_cluster_is_a_source_and_a_target(ours, copy, tmp_path, between_
         for number, (port, node) in enumerate(nodes):
             node.execute_command("CLUSTER", "ADDSLOTSRANGE", number * 5462, min(16383, number * 5462 + 5461))
             seed.execute_command("CLUSTER", "MEET", "127.0.0.1", port, buses[number])
-        block_until(lambda: all(node.reconciler("info")["cluster_state"] == "ok" for _, node in nodes))
+        block_until(lambda: all(node.cluster("info")["cluster_state"] == "ok" for _, node in nodes))
         cluster = stack.enter_context(redis.RedisCluster("127.0.0.1", first))
         fill(cluster)
         add(cluster, "zset", "a}b", range(600), size=70)

@@ -243,7 +243,7 @@ def half_moved(request, tmp_path):
             importer.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 7999)
         owner.execute_command("CLUSTER", "MEET", "127.0.0.1", importer_port, buses[1])
         ids = [node.execute_command("CLUSTER", "MYID") for _, node in nodes]
-        block_until(lambda: all(node.reconciler("info")["cluster_state"] == "ok" for _, node in nodes))
+        block_until(lambda: all(node.cluster("info")["cluster_state"] == "ok" for _, node in nodes))
         block_until(lambda: all(name in node.execute_command("CLUSTER", "NODES") for _, node in nodes for name in ids))
         cluster = stack.enter_context(redis.RedisCluster("127.0.0.1", owner_port))
 

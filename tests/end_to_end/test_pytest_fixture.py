@@ -50,7 +50,8 @@ import sys
 
 def test_unused():
     ours = {name for name in sys.modules if name.startswith("zephyr.")}
-    assert ours == {"zephyr._pytest_plugin", "zephyr.compat", "zephyr.compat.modules"}  # The package imports those.
+    hook = {f"zephyr.compat.{name}" for name in ("modules", "moved", "renamed", "renamed_attributes")}
+    assert ours == {"zephyr._pytest_plugin", "zephyr.compat", *hook}  # The package itself installs the import hook.
 """
 
 
