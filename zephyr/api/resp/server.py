@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from zephyr.api.listener import Listener
 from zephyr.api.resp.cluster.masters import Masters
-from zephyr.api.resp.cluster.sentinel_balancer import SentinelBalancer
+from zephyr.api.resp.cluster.sentinel_balancer import LOOK_S, SentinelBalancer
 from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
 from zephyr.api.resp.commands import sentinel, subscriptions
 from zephyr.api.resp.connection import RedisConnection
@@ -101,6 +101,8 @@ class RedisApi(RedisServerState):
             self.push_events()
             assert self.spread is not None
             wait_s = self.spread.due_s - monotonic_s()
+            if self.masters is not None and self.masters.unannounced:
+                wait_s = min(wait_s, LOOK_S)
             if self.topology is not None:
                 self.topology.poll(monotonic_s())
                 wait_s = min(wait_s, self.topology.due_s - monotonic_s(), REPEAT_S)

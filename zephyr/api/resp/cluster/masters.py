@@ -38,7 +38,9 @@ class Masters:
         self._asked_names: dict[bytes, None] = {}
         """The most recent one comes last."""
         self._known: dict[NodeId, MasterCandidate] = {}
-        """The peers that have not been announced as gone."""
+        """The peers that served at the last `events`."""
+        self.unannounced: dict[NodeId, MasterCandidate] = {}
+        """The peers that have gone since this node was last ready, and so could take their clients."""
         self._lost: MasterCandidate | None = None
         """The peer that has gone last."""
         self.is_cut_off = False
@@ -82,15 +84,18 @@ class Masters:
         self._known = {peer.id: peer for peer in self.peers()}
         self.is_cut_off = node.member.state == "serving" and is_cut_off(node)
         self._successor = next(iter(self._known.values()), self._successor)
-        gone = next((peer for peer in before.values() if peer.id not in self._known), None)
-        self._lost = gone or self._lost
+        self._lost = next((peer for peer in before.values() if peer.id not in self._known), self._lost)
+        self.unannounced = {name: peer for name, peer in (self.unannounced | before).items() if name not in self._known}
         if self.unanswered_hosts and self.master() is not None:
             self.unanswered_hosts.clear()
         if self.is_cut_off and not was_cut_off:
             # While it lost its peers one by one, this node may have been the last to announce itself to Jedis.
             downs = [(b"+sdown", b"master %b %b" % (name, self._own.place)) for name in self._names()]
             return downs if self._lost is None else downs + self._switch(self._own, self._lost)
-        return [] if gone is None or node.readiness() else self._switch(gone, self._own)
+        if not self.unannounced or node.readiness():
+            return []
+        gone, self.unannounced = next(iter(self.unannounced.values())), {}
+        return self._switch(gone, self._own)
 
     def farewell(self) -> list[tuple[bytes, bytes]]:
         """Return the last events of a node that stops."""
