@@ -71,6 +71,7 @@ async def test_java_and_php_clients_follow_the_cluster(tmp_path, figure):
         clients = {f"{library}/{way}": site.addresses(port) for library in LIBRARIES for way, port in WAYS.items()}
         clients |= {f"predis/{way}/worker": site.addresses(port) for way, port in WAYS.items()}
         clients |= {f"{library}/sentinel/redis-port": site.addresses(REDIS_PORT) for library in LIBRARIES[:3]}
+        clients["predis/cluster/scanning-worker"] = site.addresses(CLUSTER_PORT)
         clients["jedis/sentinel/one-address"] = [await site.proxy(SENTINEL_PORT)]
         clients["jedis/sentinel/one-address-redis-port"] = [await site.proxy(REDIS_PORT)]
         for client, addresses in clients.items():

@@ -16,7 +16,8 @@ const ways = {
   "ioredis/cluster": (nodes) => [quiet(new Redis.Cluster(nodes)), (cluster) => cluster.nodes("master")],
   "node-redis/proxy": async (nodes) => [await quiet(createClient({ url: url(nodes) })).connect(), itself],
   "node-redis/sentinel": async (nodes) => [
-    await quiet(createSentinel({ sentinelRootNodes: nodes, name: "any" })).connect(),
+    // By default, it would repeat the commands in flight whenever it moves to another master.
+    await quiet(createSentinel({ sentinelRootNodes: nodes, name: "any", maxCommandRediscovers: 0 })).connect(),
     itself,
   ],
   "node-redis/cluster": async (nodes) => [

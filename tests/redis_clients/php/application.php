@@ -1,9 +1,11 @@
 <?php
 // Predis's part of following.py, which describes the program. PHP has no threads, so a process has one client.
-// Each step is a web request: it makes a new client, and begins with a read. Only a `worker` keeps its client.
+// Each step is a web request: it makes a new client, and begins with a read. Only workers keep their clients.
+// As docs/redis.md advises, a `worker` scans with another client, and a `scanning-worker` replaces one without nodes.
 require 'Predis/autoload.php';
 
 use Predis\Client;
+use Predis\ClientException;
 use Predis\Collection\Iterator\Keyspace;
 
 $plan = json_decode(getenv('PLAN'));
@@ -11,13 +13,17 @@ $plan = json_decode(getenv('PLAN'));
 $nodes = array_map(fn ($address) => "tcp://$address", explode(' ', $addresses));
 $isCluster = explode('/', $name)[1] === 'cluster';
 $options = $isCluster ? ['cluster' => 'redis'] : ['replication' => 'sentinel', 'service' => 'any'];
-$kept = str_ends_with($name, '/worker') ? new Client($nodes, $options) : null;
+$kept = str_ends_with($name, 'worker') ? new Client($nodes, $options) : null;
 
-$report = function ($task, $call) use ($name, $nodes, $options, $kept) {
+$report = function ($task, $call) use ($name, $nodes, $options, &$kept) {
+    $isScanning = str_ends_with($name, '/scanning-worker');
     try {
-        $result = $call($kept ?? new Client($nodes, $options));
+        $result = $call($kept && ($task !== 'scan' || $isScanning) ? $kept : new Client($nodes, $options));
     } catch (Throwable $error) {
         $result = 'failed ' . json_encode($error::class . ': ' . $error->getMessage());
+        if ($isScanning && $error instanceof ClientException) {
+            $kept = new Client($nodes, $options);
+        }
     }
     echo "$name $task $result\n";
 };
