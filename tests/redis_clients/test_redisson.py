@@ -39,6 +39,7 @@ def test_locks_stay_held_and_exclusive_through_a_kill(tmp_path, figure):
                 java.kill()
     figure("Redisson", results, "")
     assert (results["lock holders"], results["semaphore holders"]) == ("1", "2")
+    assert 0 <= int(results["missing permits"]) <= int(results.get("semaphore errors", 0))
     assert min(int(results[f"{kind} {time}"]) for kind in ("lock", "semaphore") for time in ("early", "late")) > 20
     assert {name for name in results if name.startswith("lost ")} == {"lost {two}a", "lost {two}b"}
     assert {value for name, value in results.items() if name.startswith("released ")} == {"true"}

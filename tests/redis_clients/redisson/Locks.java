@@ -8,6 +8,7 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.ReentrantReadWriteLock;
 import org.redisson.Redisson;
 import org.redisson.api.RLock;
 import org.redisson.api.RSemaphore;
@@ -21,6 +22,7 @@ public class Locks {
     static final int PERMITS = 2;
     static final Map<String, Object> results = new ConcurrentSkipListMap<>();
     static final Map<String, AtomicInteger> inside = new ConcurrentSkipListMap<>();
+    static final ReentrantReadWriteLock pause = new ReentrantReadWriteLock(true);
     static long startMs, endMs;
 
     static RedissonClient bySentinel(String[] args, int batchSize) {
@@ -77,11 +79,28 @@ public class Locks {
             return null;
         }));
         threads.add(repeating(() -> {
-            if (!semaphore.tryAcquire(Duration.ofSeconds(1))) return null;
-            section("semaphore");
-            semaphore.release();
+            pause.readLock().lock();
+            try {
+                if (!semaphore.tryAcquire(Duration.ofSeconds(1))) return null;
+                section("semaphore");
+                semaphore.release();
+            } catch (RedisException error) {
+                count("semaphore errors");
+                throw error;
+            } finally {
+                pause.readLock().unlock();
+            }
             return null;
         }));
+    }
+
+    // A permit has no lease, so a call that was in flight at the killed node can lose one.
+    static void replacePermits(RSemaphore semaphore) {
+        pause.writeLock().lock();
+        int missing = PERMITS - semaphore.availablePermits();
+        results.put("missing permits", missing);
+        if (missing > 0) semaphore.release(missing);
+        pause.writeLock().unlock();
     }
 
     static void firstCall(String name, Callable<?> action) throws Exception {
@@ -131,6 +150,8 @@ public class Locks {
             Thread.sleep(500);
             return null;
         }));
+        Thread.sleep((endMs - startMs) / 2);
+        replacePermits(rival.getSemaphore("permits"));
         for (Thread thread : threads) thread.join();
 
         held.get("lone").unlock();
