@@ -1,5 +1,7 @@
 // Lettuce's part of test_near_caches_java.py, which describes the program.
 
+import static java.util.concurrent.TimeUnit.SECONDS;
+
 import io.lettuce.core.RedisChannelHandler;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisConnectionStateListener;
@@ -9,6 +11,7 @@ import io.lettuce.core.support.caching.ClientSideCaching;
 import java.net.SocketAddress;
 import java.util.Arrays;
 import java.util.Scanner;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 
 public class NearReader {
@@ -23,7 +26,12 @@ public class NearReader {
                 }
 
                 public void onRedisConnected(RedisChannelHandler<?, ?> handler, SocketAddress address) {
-                    connection.async().clientTracking(TrackingArgs.Builder.enabled()).thenRun(copies::clear);
+                    connection.async().clientTracking(TrackingArgs.Builder.enabled()).whenComplete((ok, error) -> {
+                        copies.clear();
+                        if (error != null && connection.isOpen()) {  // A node that is starting refuses.
+                            CompletableFuture.delayedExecutor(1, SECONDS).execute(() -> onRedisConnected(handler, address));
+                        }
+                    });
                 }
             });
         }
