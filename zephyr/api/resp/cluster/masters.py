@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.api.resp.cluster.slot_map import is_cut_off, serving_members
-from zephyr.config import parse_address
+from zephyr.config import MEMBERS_MAX, parse_address
 from zephyr.node import Node
 from zephyr.protocol.model import Address, NodeId
 
@@ -40,7 +40,8 @@ class Masters:
         self._known: dict[NodeId, MasterCandidate] = {}
         """The peers that served at the last `events`."""
         self.unannounced: dict[NodeId, MasterCandidate] = {}
-        """The peers that have gone since this node was last ready, and so could take their clients."""
+        """The peers that have gone since this node was last ready, and so could take their clients. One event
+        moves the clients of all, so the first `MEMBERS_MAX` are enough."""
         self._lost: MasterCandidate | None = None
         """The peer that has gone last."""
         self.is_cut_off = False
@@ -85,7 +86,8 @@ class Masters:
         self.is_cut_off = node.member.state == "serving" and is_cut_off(node)
         self._successor = next(iter(self._known.values()), self._successor)
         self._lost = next((peer for peer in before.values() if peer.id not in self._known), self._lost)
-        self.unannounced = {name: peer for name, peer in (self.unannounced | before).items() if name not in self._known}
+        absent = [peer for peer in (self.unannounced | before).values() if peer.id not in self._known]
+        self.unannounced = {peer.id: peer for peer in absent[:MEMBERS_MAX]}
         if self.unanswered_hosts and self.master() is not None:
             self.unanswered_hosts.clear()
         if self.is_cut_off and not was_cut_off:
