@@ -2,7 +2,8 @@
 
 Work is the number of function calls that a node's events take, so the scenario needs the source, not the compiled
 build. A node has a small share of a core, and its next events wait until that work is done. Simulated nodes share their
-ring tables, so the work of building one is not included.
+ring tables, so the work of building one is not included. The number of calls depends on the order of sets, so a seed
+repeats exactly only with a fixed PYTHONHASHSEED.
 
 A run fails if a living node is declared dead or loses its lease, if the ring does not settle, or if a quorum write
 fails while etcd is unavailable.
