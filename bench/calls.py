@@ -43,6 +43,7 @@ def _files_of(client: socket.socket, command: str) -> list[str]:
 
 
 def _count(port: int) -> None:
+    """Print to the original streams: the node queues what goes to the current ones, and `os._exit` would lose it."""
     try:
         with socket.socket() as client:
             for _ in range(START_TRIES):
@@ -51,9 +52,10 @@ def _count(port: int) -> None:
                 time.sleep(0.1)
             for command in COMMANDS:
                 files = min(filter(None, [_files_of(client, command) for _ in range(REQUESTS)]), key=len)
-                print(f"{command.split()[0]}: {len(files)} calls in {len(set(files))} files", flush=True)
+                line = f"{command.split()[0]}: {len(files)} calls in {len(set(files))} files"
+                print(line, file=sys.__stdout__, flush=True)
     except (OSError, ValueError) as error:
-        print(f"the node did not serve: {error!r}", flush=True)
+        print(f"the node did not serve: {error!r}", file=sys.__stderr__, flush=True)
         os._exit(1)
     os._exit(0)
 

@@ -3,6 +3,7 @@
 import http.server
 import re
 import shutil
+import subprocess
 import sys
 import threading
 from collections import Counter
@@ -104,3 +105,9 @@ def test_standard_traffic_has_unique_request_ids_varied_sizes_and_skewed_keys():
     assert list(bodies) == [STANDARD.value(key) for key in keys]
     assert 100 <= min(map(len, bodies)) < 3000 < max(map(len, bodies)) <= 4096
     assert Counter(keys)[0] > 100 * len(keys) / STANDARD.keys
+
+
+@pytest.mark.thorough
+def test_the_count_of_calls_has_a_line_for_each_command():
+    output = subprocess.check_output([sys.executable, "-m", "bench.calls"], cwd=DOCUMENT.parents[1], text=True)
+    assert re.findall(r"^(\w+): \d+ calls in \d+ files$", output, re.MULTILINE) == ["SET", "GET", "INCR"]
