@@ -25,8 +25,7 @@ def test_no_released_state_file_is_changed():
 
 
 def test_no_released_value_in_etcd_is_changed_or_removed():
-    # Where 0.5.0 has them. Later releases have etcd_values.py.
-    source = releases.read(releases.PREVIOUS, "tests/compat/test_etcd_formats.py").decode()
+    source = releases.read(releases.PREVIOUS, "tests/compat/etcd_values.py").decode()
     released = {}
-    exec(source[source.index("RECORD_1 =") : source.index("FIRST =")], {}, released)  # noqa: S102
+    exec(source[source.index("RECORD_1 =") :], {}, released)  # noqa: S102
     assert {name: getattr(etcd_values, name, None) for name in released} == released

@@ -17,7 +17,8 @@ from tools import releases
 from zephyr.chaos.values import incompressible
 from zephyr.client import AsyncClient, ClientError
 
-RELEASES = [None, releases.PREVIOUS, pytest.param(releases.BY_CLUSTER_VERSION[4], marks=pytest.mark.chaos)]
+OLDER = [pytest.param(releases.BY_CLUSTER_VERSION[version], marks=pytest.mark.chaos) for version in (5, 4)]
+RELEASES = [None, releases.PREVIOUS, *OLDER]
 pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("release", RELEASES)]
 CHANGES_EACH_PHASE = 300
 BALLAST = incompressible(20_000)

@@ -1,4 +1,4 @@
-"""The upgrades from releases 0.1 to 0.5, on real processes under load."""
+"""The upgrades from releases 0.1 to 0.6, on real processes under load."""
 
 import asyncio
 import base64
@@ -11,6 +11,7 @@ from upgrading import NEW, RedisData, Upgrade, old_program
 from upgrading_collections import Collections, HeavyCommands, Subscribers
 from waiting import WAIT_MAX_S, until
 
+from tools import releases
 from zephyr import __version__
 from zephyr.config import Settings
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
@@ -114,9 +115,10 @@ def check_logs(cluster, loads_min):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)], ids=["etcd", "no-etcd"])
-@pytest.mark.parametrize("version", [5, pytest.param(4, marks=pytest.mark.chaos)], ids="0.{}".format)
+@pytest.mark.parametrize("version", [6, 5, pytest.param(4, marks=pytest.mark.chaos)], ids="0.{}".format)
 async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, version, etcd):
     old, old_release = old_program(version), f"0.{version}.0"
+    has_new_version = version < CLUSTER_VERSION_MAX
     flags = ["--state-dir", str(tmp_path / "state"), "--request-timeout", "30s", "--evict-after", "1h"]
     cluster = await start_cluster(3, *flags, etcd=etcd, program=old, redis=True)
     first, second, third = cluster.nodes
@@ -135,7 +137,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
             await upgrade.wait_healthy()
         await upgrade.roll(NEW, second, third)
         assert await running() == [__version__] * 3
-        assert (await upgrade.status())["state"] == "ready"
+        assert (await upgrade.status())["state"] == ("ready" if has_new_version else "finished")
 
         await upgrade.roll(old, first)
         assert await running() == [old_release, __version__, __version__]
@@ -146,13 +148,14 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
 
         await upgrade.finish()
         assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
-        await upgrade.stop(third)
-        third.program = old
-        cluster.start(third)
-        await until(lambda: third.ended, "the old release exits")
-        assert (third.process.returncode != 0, FENCED[version] in third.log.read_text()) == (True, True)
-        third.kill()
-        await upgrade.start(third, NEW)
+        if has_new_version:
+            await upgrade.stop(third)
+            third.program = old
+            cluster.start(third)
+            await until(lambda: third.ended, "the old release exits")
+            assert (third.process.returncode != 0, FENCED[version] in third.log.read_text()) == (True, True)
+            third.kill()
+            await upgrade.start(third, NEW)
     assert heavy.refusals == []
     assert len(upgrade.traffic.failed) < upgrade.traffic.done / 20, upgrade.traffic.failed[:10]
     check_logs(cluster, 3)
@@ -161,7 +164,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
 @pytest.mark.chaos
 @pytest.mark.timeout(600)
 async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_changes_its_ring(start_cluster):
-    old = old_program(CLUSTER_VERSION_MAX - 1)
+    old = releases.program(releases.PREVIOUS)
     cluster = await start_cluster(5, program=old)
     first, second, third, *_ = cluster.nodes
     async with Upgrade(cluster, keys=500) as upgrade:
