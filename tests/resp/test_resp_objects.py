@@ -1,6 +1,7 @@
 """MEMORY USAGE and OBJECT."""
 
 import pytest
+from resp_wire import serving
 from waiting import until
 
 from zephyr.chaos.values import incompressible
@@ -43,6 +44,27 @@ async def test_bad_options_are_refused(redis):
 
 async def test_a_cluster_client_can_find_the_key_of_a_subcommand(redis):
     assert await redis("COMMAND GETKEYS MEMORY USAGE k SAMPLES 0") == [b"k"]
+
+
+async def test_in_a_pipeline_they_see_the_key_as_it_is_at_their_place(served, redis):
+    steps = ["HLEN k", "HGET k 1", "DEL k", "SET k short", "STRLEN k", ["APPEND", "k", incompressible(500)], "DEL k"]
+    commands = [command for step in steps for command in (step, "OBJECT ENCODING k", "MEMORY USAGE k")]
+    await redis(["HSET", "k", *MANY])
+    alone = [await redis(command) for command in commands]
+    await redis(["HSET", "k", *MANY])
+    served.holding = {b"k"}
+    redis.send(*commands, "GET last")
+    await until(lambda: b"last" in served.asked)
+    served.release()
+    assert await redis.read(len(commands)) == alone
+
+
+async def test_the_slow_log_shows_their_key():
+    async with serving(slowlog_threshold=0) as served:
+        redis = await served.connect()
+        for command in ("MEMORY USAGE k", "OBJECT ENCODING k"):
+            await redis(command)
+            assert (await redis("SLOWLOG GET 1"))[0][3] == command.encode().split()
 
 
 async def test_in_a_transaction_they_see_the_key_as_it_is_at_their_place(served, redis):

@@ -72,6 +72,9 @@ async def test_calls_of_one_script_run_together(served, redis):
         (["GET a", script(COUNT, "b"), "GET b", "GET c"], "ac"),
         ([script(COUNT, "a"), script(COUNT, "b"), script(UNLOCK, "c"), script(COUNT, "d")], "ab"),
         ([script(COUNT, "a"), "SET b 1", script(COUNT, "c")], "ab"),
+        (["MEMORY USAGE a", "memory usage b SAMPLES 0", "OBJECT ENCODING c", "OBJECT REFCOUNT d", "GET e"], "abcde"),
+        (["SET a 1", "MEMORY USAGE a", "MEMORY USAGE b", "DEL b", "MEMORY USAGE c SAMPLES x", "GET d"], "abd"),
+        (["GET a", "MEMORY HELP", "GET b"], "a"),
         (["GET a", "PING", "GET b"], "a"),
         (["GET a", "SELECT 0", "GET b"], "a"),
         (["GET a", "MSET b 1 c 1", "GET d"], "a"),
@@ -183,6 +186,7 @@ def any_command(rng):
         f"GET {key}", f"GET {key}", f"INCR {key}", f"INCR {key}", f"SET {key} {rng.randrange(99)}", f"GETDEL {key}",
         f"MGET {key} {other} a", f"EXISTS {key} {other}", f"DEL {key} {other}", f"HSET {key} f 1", f"STRLEN {key}",
         ["SET", key, bytes(rng.choice([9000, 150_000]))], script(COUNT, key), script(UNLOCK, key), "NONSENSE",
+        f"MEMORY USAGE {key}", f"OBJECT ENCODING {key}",
     ])  # fmt: skip
 
 

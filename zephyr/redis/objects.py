@@ -43,3 +43,8 @@ OBJECTS: Final[dict[bytes, Callable[[Draft, Argv], Reply]]] = {USAGE: _usage, EN
 def describe(key: Draft, argv: Argv) -> Reply:
     """Run one of `OBJECTS`. Raises `CommandError`."""
     return OBJECTS[argv[0]](key, argv) if key.exists else None
+
+
+def client_form(argv: list[bytes]) -> list[bytes]:
+    """Return a command of a block as a client would send it."""
+    return [*argv[0].split(b"|"), argv[1]] if argv[0] in OBJECTS else argv

@@ -17,6 +17,7 @@ from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.keys import Key
 from zephyr.redis.missing import why_missing
+from zephyr.redis.objects import client_form
 from zephyr.redis.replies import Error
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.slow_log import WORD_BYTES_MAX, SlowRequest, shortened
@@ -63,7 +64,7 @@ class CommandStats:
             self._log_call(first, status, reply_bytes, encoding_s or now_s, now_s)
 
     def _log_call(self, call: CommandBlock, status: int, reply_bytes: int, encoding_s: float, now_s: float) -> None:
-        entry = self._entry(call.spec, call.argv, call.request.key, now_s)
+        entry = self._entry(call.spec, client_form(call.argv), call.request.key, now_s)
         started_s = (call.started or call.began).monotonic_s
         ended_s = encoding_s if call.ended is None else call.ended.monotonic_s
         entry.wait_s = call.queued_s + started_s - call.began.monotonic_s

@@ -249,6 +249,7 @@ class Pipeline:
     def _take_pipelined(self, spec: CommandSpec, argv: list[bytes], refusal: RefusedError | None) -> None:
         session, window = self._session, self.window
         try:
+            spec = find(argv) if spec.subcommands else spec
             self._checked(argv)
             if refusal is not None:
                 raise refusal
@@ -256,6 +257,11 @@ class Pipeline:
                 script = spec.call(session, argv)
                 call = self._call_for(spec, script[3], script, is_checked=True)
                 call.script = script[1]
+                window.add(call, self._began)
+            elif spec.handler is not None:
+                describing = spec.call(session, argv)
+                call = self._call_for(spec, describing[1], describing, is_checked=True)
+                call.is_alone = True  # A shared read of a large collection runs at an owner, which lacks these reads.
                 window.add(call, self._began)
             else:
                 planned = plan(session, spec, argv)

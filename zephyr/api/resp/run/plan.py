@@ -94,10 +94,14 @@ def is_plain(spec: CommandSpec, argv: list[bytes]) -> bool:
 
 
 def can_pipeline(session: RedisSession, spec: CommandSpec, argv: list[bytes], keys_max: int) -> bool:
-    """Return whether a script or a multi-key command may enter the sliding window.
+    """Return whether a command that is not plain may enter the sliding window.
 
-    True for an atomic script on a key that cannot PUBLISH, and for a read of 2 to `keys_max` keys.
+    True for an atomic script on a key that cannot PUBLISH, for a read of 2 to `keys_max` keys, and for a subcommand
+    on a key, such as MEMORY USAGE.
     """
+    if spec.subcommands and len(argv) > 1:
+        subcommand = spec.subcommands.get(argv[1].lower())
+        return subcommand is not None and subcommand.kind is CommandKind.KEYS and subcommand.accepts(len(argv))
     if spec.kind is CommandKind.SCRIPT:
         has_key = len(argv) > 3 and argv[2] != b"0"
         return (
