@@ -46,8 +46,7 @@ class HeldGhosts:
             version = held.get(hash_key(key), b"")
             if found[:VERSION_BYTES] < version:
                 outdated.add(key)
-                if (store.stored(part.slot, key) or b"") < version:
-                    store.discard(part.slot, key, version)
+                store.remember_version(part.slot, key, version)
         return part.only(part.entries.keys() - outdated) if outdated else part
 
     def release(self, slot: int) -> None:

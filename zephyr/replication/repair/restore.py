@@ -252,9 +252,8 @@ class Restore:
             elif evidence == NOTHING:
                 self.unconfirmed += 1
                 dropped.add(key)
-                is_newest = (store.stored(saved.slot, key) or b"") < version
-                if is_newest and self._transfers.clock.observe(version, now.unix_ms):
-                    store.discard(saved.slot, key, version)
+                if self._transfers.clock.observe(version, now.unix_ms):
+                    store.remember_version(saved.slot, key, version)
         self.kept += len(part.keys) - len(dropped)
         if waiting:
             undecided.append(SlotPart(saved.slot, saved.entries, saved.used_ms).only(waiting))
