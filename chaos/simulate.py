@@ -13,7 +13,8 @@ save their state and start again (`restart_scenarios`). The scenario `messages` 
 (`message_scenarios`). The scenario `tracking` keeps near caches (`tracking_scenarios`). The scenario `losses`
 compares the reports of lost data with the keys that are gone (`loss_scenarios`). In the scenario `late`, clients give
 up on writes that their nodes hold up (`late_scenarios`). The scenario `growth` counts what membership costs slow nodes
-(`growth_scenarios`).
+(`growth_scenarios`). In the scenario `transfers`, records vanish between a listing and its fetch
+(`transfer_scenarios`).
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ from zephyr.chaos.sim import message_scenarios as messages
 from zephyr.chaos.sim import mixed_scenarios as mixed
 from zephyr.chaos.sim import restart_scenarios as restarts
 from zephyr.chaos.sim import tracking_scenarios as tracking
+from zephyr.chaos.sim import transfer_scenarios as transfers
 from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.config import GOSSIP_PACES
@@ -69,6 +71,7 @@ PLANS = {
     "tracking": Plan(300, ()),
     "losses": Plan(100, (3, 4, 6)),
     "late": Plan(100, (3, 5)),
+    "transfers": Plan(100, (3, 5)),
     "growth": Plan(1, (10, 50)),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
@@ -80,7 +83,12 @@ PLANS = {
     "idle": Plan(1, (10, 100, 1000)),
     "plan": Plan(1000, (10,)),
 }
-SELF_CHECKING = {"losses": losses.run_case, "late": late.run_case, "growth": growth.run_case}
+SELF_CHECKING = {
+    "losses": losses.run_case,
+    "late": late.run_case,
+    "transfers": transfers.run_case,
+    "growth": growth.run_case,
+}
 RECORDED: dict[str, Callable[[int, int], claims.RecordedRun]] = {
     "claims": claims.ClaimsRun,
     "mixed": mixed.MixedRun,

@@ -170,6 +170,16 @@ class LossCluster:
         among, table = set(node_ids), self.nodes()[0].ring.owners_of_range(range(SLOTS))
         return slot_set(slot for slot, owners in enumerate(table) if len(among.intersection(owners)) >= at_least)
 
+    def result(self, case: Case, play: Callable[[], dict[str, float]], *, keeps_log: bool) -> Result:
+        """Play a run on this cluster, and return its figures or its failure."""
+        failure, figures = "", {}
+        try:
+            figures = play()
+        except Exception as error:  # noqa: BLE001  # any failure of a run is its result
+            failure = f"{type(error).__name__}: {error}"
+        log = self.simulation.log
+        return Result(case, figures, failure, log_digest(log), log if keeps_log else None)
+
 
 class LossRun(LossCluster):
     """The episodes of one seed, which also selects the settings."""
@@ -321,9 +331,5 @@ def _told(reports: Iterable[LossReport]) -> list[str]:
 
 def run_case(case: Case, *, keeps_log: bool = False) -> Result:
     """Play one run."""
-    run, failure, figures = LossRun(case.seed, case.nodes), "", {}
-    try:
-        figures = run.run()
-    except Exception as error:  # noqa: BLE001  # any failure of a run is its result
-        failure = f"{type(error).__name__}: {error}"
-    return Result(case, figures, failure, log_digest(run.simulation.log), run.simulation.log if keeps_log else None)
+    run = LossRun(case.seed, case.nodes)
+    return run.result(case, run.run, keeps_log=keeps_log)
