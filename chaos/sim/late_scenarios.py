@@ -1,12 +1,12 @@
 """Runs in which nodes hold up writes beyond their deadlines. One seed is one run.
 
 An impatient client gives up on its write, and sends a later operation to another node. A patient one waits for a whole
-pipeline on a key of its own. Meanwhile nodes stop, drain, pause or die, and their clocks differ.
+pipeline, which is held up or served steadily. Meanwhile nodes stop, drain, pause or die, and their clocks differ.
 
 - If the later operation was acknowledged, its effect stands. Below cluster version 6, one that has changed nothing may
   lose to a late write that runs at the same time (docs/guarantees.md).
 - A patient client's acknowledged increments all count, and its refused ones do not.
-- In a calm cluster of the newest version, it gets no error.
+- In a calm cluster of the newest version, it gets no error. Others write its key only while it is served steadily.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import replace
 from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
+from zephyr.api.silence import SilenceTimer
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
@@ -106,13 +107,23 @@ class LateCluster(LossCluster):
             yield POLL_S
         return self._outcome(ticket) or Outcome(Failure.UNKNOWN)
 
-    def call(self, node_id: NodeId, key: bytes, text: str, sent_s: float = 0.0, signature: bytes = b"") -> Client:
+    def call(
+        self,
+        node_id: NodeId,
+        key: bytes,
+        text: str,
+        sent_s: float = 0.0,
+        signature: bytes = b"",
+        *,
+        extension_s: float = 0.0,
+    ) -> Client:
         """Run commands as a node's Redis port does, by default from a new connection. Return replies or a failure."""
         simulation, settings = self.simulation, self.simulation.settings
         block = [[key if word == "k" else word.encode() for word in part.split()] for part in text.split(";")]
         request = request_for(key, block, settings.value_max)
         if not isinstance(request, ReadRequest):
-            request.late_s = self.deadline_s(sent_s or simulation.now_s)
+            request.first_late_s = self.deadline_s(sent_s or simulation.now_s)
+            request.late_s = request.first_late_s + extension_s
             request.signature = signature or self.rng.randbytes(SIGNATURE_BYTES)
         outcome = yield from self._ask(node_id, request)
         result = outcome.failure or replies_for(
@@ -168,9 +179,28 @@ class LateCluster(LossCluster):
             if text == first and result is Failure.UNKNOWN:
                 return
             yield self.rng.choice((0.0, 0.3))
+        self._expect_count(key, "hget k n" if is_hash else "get k", results)
+
+    def served(self, node_id: NodeId, key: bytes, *, is_shared: bool) -> Client:
+        """Count in a long pipeline that is served steadily. Either others count too, or it has a gap near its end."""
+        simulation, timeout_s = self.simulation, self.simulation.settings.request_timeout
+        sent_s, signature, results = simulation.now_s, self.rng.randbytes(SIGNATURE_BYTES), []
+        silence = SilenceTimer(timeout_s)
+        silence.start(sent_s)
+        for share in (0.4, 0.4, 0.4, 0.4, 0.4 if is_shared else 1.1, 0.0):
+            yield share * timeout_s
+            if is_shared:
+                results.append((yield from self.call(self.any_node(), key, "incr k")))
+            extension_s = silence.extension_s(sent_s, simulation.now_s)
+            results.append((yield from self.call(node_id, key, "incr k", sent_s, signature, extension_s=extension_s)))
+            self.counts["errors of the patient"] += isinstance(results[-1], Failure)
+            silence.note_served(simulation.now_s)
+        self._expect_count(key, "get k", results)
+
+    def _expect_count(self, key: bytes, probe: str, results: list[Any]) -> None:
         least = sum(isinstance(result, list) for result in results)
         counts = range(least, least + results.count(Failure.UNKNOWN) + 1)
-        self._probes.append((key, "hget k n" if is_hash else "get k", lambda replies: int(replies[0] or 0) in counts))
+        self._probes.append((key, probe, lambda replies: int(replies[0] or 0) in counts))
 
     def finish(self) -> None:
         """Wait for all clients."""
@@ -218,6 +248,8 @@ class LateRun(LateCluster):
             key, held_s = b"%b:%d:" % (fault.encode(), number), rng.uniform(0, 4)
             self.spawn(self._impatient(key + b"i"), rng.uniform(0, 2))
             self.spawn(self.patient(self.any_node(), key + b"p", held_s, is_hash=number % 2 == 0))
+            if number % 3 == 0:
+                self.spawn(self.served(self.any_node(), key + b"s", is_shared=number % 2 == 0))
         self.wait(rng.uniform(0, 5))
         if fault == "stop":
             self.stop([victim])

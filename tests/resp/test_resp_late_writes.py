@@ -1,7 +1,7 @@
 """Each place where a write can wait, by each command, each way of giving up, and each later operation.
 
 The cases of one place run side by side, each with its own key and connection. Long commands and clusters are in
-tests/simulation/test_late_writes.py.
+tests/simulation/test_late_writes.py, and clients that are served meanwhile in test_resp_silence.py.
 """
 
 import asyncio
@@ -191,11 +191,13 @@ def flush(served):
     ids=["by key", "flush"],
 )
 @pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize("protocol", WRITES)
-async def test_a_later_operation_stands(protocol, place, is_flush):
+@pytest.mark.parametrize(("protocol", "rule"), [("redis", "silence"), ("redis", "age"), ("http", "silence")])
+async def test_a_later_operation_stands(protocol, rule, place, is_flush):
     laters = [name for name in LATER if (name == "flush") == is_flush]
     cases = {f"case{n}.": case for n, case in enumerate(itertools.product(WRITES[protocol], WAYS, laters))}
-    async with serving(request_timeout=TIMEOUT_S, memory=1 << 30, node_settings={"memory": 1 << 27}) as served:
+    async with serving(
+        request_timeout=TIMEOUT_S, redis_deadline=rule, memory=1 << 30, node_settings={"memory": 1 << 27}
+    ) as served:
         with contextlib.ExitStack() as stack:
             redis, scene = await served.connect(), Scene(served, stack, protocol, place)
             await redis(["SET", "large", bytes(150_000)], *(f"HSET {key} other 1" for key in cases))
@@ -257,7 +259,7 @@ async def test_a_client_can_repeat_a_refused_write_at_once_on_the_same_connectio
 
 @pytest.mark.slow
 async def test_a_client_that_always_has_much_in_flight_is_not_taken_for_late():
-    async with serving() as served:
+    async with serving(redis_deadline="age") as served:
         redis, served.holding, command = await served.connect(), {b"a"}, ["SET", "a", bytes(8000)]
         account, sent_s = served.admission.ledger.accounts["pipelines"], [monotonic_s()] * 40
         redis.send(*[command] * 40)

@@ -110,15 +110,18 @@ async def stall_at_each(served, keys):
         served.holding = set(keys[at + 1 :])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("commands", [[MSET], [f"SET {key} old" for key in KEYS]], ids=["MSET", "pipeline"])
-@pytest.mark.parametrize(("catch_up_s", "is_served"), [(0.001, True), (NEVER_S, False)])
-async def test_short_stalls_add_up_only_if_they_follow_each_other(served, monkeypatch, commands, catch_up_s, is_served):
-    monkeypatch.setattr("zephyr.system.pauses.CATCH_UP_MAX_S", catch_up_s)
+@pytest.mark.parametrize("is_served", [True, False])
+async def test_short_stalls_add_up_only_since_the_last_service(served, monkeypatch, commands, is_served):
+    monkeypatch.setattr("zephyr.system.pauses.CATCH_UP_MAX_S", NEVER_S)
     redis, keys = await served.connect(), [key.encode() for key in KEYS[:1000:200]]
     served.holding = set(keys)
     redis.send(*commands)
-    await stall_at_each(served, keys if is_served else keys[:3])
+    if not is_served:
+        await until(served.held)
+        pause(served, 0.4)
+        pause(served, 0.4)
+    await stall_at_each(served, keys if is_served else keys[:1])
     replies = await redis.read(len(commands))
     assert (set(replies) == {"+OK"}) is is_served
 
@@ -129,6 +132,18 @@ async def over_http(served, method, path, body=None):
         session.request(method, f"http://{served.http.bound_address}{path}", data=body) as response,
     ):
         return response.status, await response.json(content_type=None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("catch_up_s", "is_served"), [(0.001, True), (NEVER_S, False)])
+async def test_in_http_short_stalls_add_up_if_they_follow_each_other(served, monkeypatch, catch_up_s, is_served):
+    monkeypatch.setattr("zephyr.system.pauses.CATCH_UP_MAX_S", catch_up_s)
+    keys = [key.encode() for key in KEYS[:1000:200]]
+    served.holding = set(keys)
+    body = json.dumps([{"op": "put", "key": key, "text": "old"} for key in KEYS[:1000]])
+    response = asyncio.create_task(over_http(served, "POST", "/batch", body))
+    await stall_at_each(served, keys if is_served else keys[:3])
+    assert ({row["status"] for row in (await response)[1]} == {201}) is is_served
 
 
 async def test_the_rest_of_an_http_batch_does_not_begin(served):

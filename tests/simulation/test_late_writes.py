@@ -104,6 +104,16 @@ def test_a_patient_pipeline_succeeds_however_long_it_was_held_up(node_count, ver
     assert cluster.counts["errors of the patient"] == 0
 
 
+@pytest.mark.parametrize(("version", "is_shared"), [(6, True), (5, True), (6, False)])
+def test_a_served_pipeline_shares_its_key_and_after_a_gap_knows_its_own_versions(version, is_shared):
+    cluster = Calm(4, version)
+    for rank in range(4):
+        key = b"%d" % rank
+        cluster.spawn(cluster.served(cluster.node_in_role(key, rank), key, is_shared=is_shared))
+    cluster.check()
+    assert (cluster.counts["errors of the patient"], cluster.counts["checked"]) == (0, 4)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("signature", [OWN, b"else"])
 def test_forgotten_versions_refuse_a_late_write_unless_they_are_its_own(signature):

@@ -264,6 +264,9 @@ class ClientSocket:
         self.write(self.closing_error(refused))
         self.linger()
 
+    def note_delivery(self, unsent_bytes: int) -> None:
+        """Note that a slow client has received more, and now lacks only so many of the written bytes."""
+
     def runs_unread(self) -> bool:
         """Return whether clients of this protocol may send requests and close without reading the responses."""
         return False
@@ -330,6 +333,7 @@ class ClientSocket:
             before_bytes, self._unsent_bytes = self._unsent_bytes, _unsent_bytes(self.transport)
             if self._unsent_bytes < before_bytes:
                 self.moved(before_bytes - self._unsent_bytes)
+                self.note_delivery(self._unsent_bytes)
         if self._due_s() <= now_s or (now_s - self._paced_s >= self.all.limits.hoard_s and self._is_in_the_way()):
             self._give_up()
         else:

@@ -19,7 +19,7 @@ from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, Writ
 from zephyr.protocol.operations import RepairRecord, call_of
 from zephyr.replication.jobs import CLUSTER_VERSION_FELL, QuorumJob, refused
 from zephyr.replication.paxos.dispatch import Update, UpdateDispatcher
-from zephyr.replication.paxos.late_writes import SIGNED_FROM_S
+from zephyr.replication.paxos.late_writes import signed_from_s
 from zephyr.replication.paxos.outliers import SLOW_S
 from zephyr.replication.placement import NOWHERE, ReplicaPlacement
 from zephyr.replication.write_states import (
@@ -98,7 +98,7 @@ class PlainWrite(QuorumWrite):
     def _stamp(self, now: Instant) -> None:
         request, self._stamped_by = self.request, self.placement
         version = new_version(self.context, self.placement, now)
-        if now.monotonic_s >= request.late_s - SIGNED_FROM_S:
+        if now.monotonic_s >= signed_from_s(request):
             version = signed(version, request.signature)
         if request.value is None:
             self.record = pack_record(version, b"", tombstone=True)
@@ -161,7 +161,8 @@ class PlainWrite(QuorumWrite):
         request = UpdateRequest(write.key, "delete" if write.value is None else "put", (), write.value or b"")
         request.content_type, request.ttl_ms = write.content_type, write.ttl_ms
         request.quorum, request.trace = write.quorum, write.trace
-        request.late_s, request.signature = write.late_s, write.signature
+        request.late_s, request.first_late_s = write.late_s, write.first_late_s
+        request.signature = write.signature
         request.sent_version = self.version if may_be_seen else b""
         self._abandon_version()
         self.state = "idle"

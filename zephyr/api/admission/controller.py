@@ -29,6 +29,7 @@ from zephyr.api.admission.queues import AdmissionGate, InFlightLimit, QueuedWork
 from zephyr.api.admission.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
+from zephyr.api.silence import SilenceTimer
 from zephyr.config import Settings
 from zephyr.resources.ledger import ClientAccount, MemoryLedger
 from zephyr.resources.request_policy import BATCH_CLAIMS_MAX, fits_small
@@ -165,6 +166,7 @@ class Caller:
     __slots__ = (
         "_admission",
         "_client",
+        "_seen_open_s",
         "address",
         "arrival_reading_s",
         "arrival_s",
@@ -173,6 +175,7 @@ class Caller:
         "is_closed",
         "room",
         "signature",
+        "silence",
         "timeout_s",
         "token",
         "wrote_s",
@@ -190,7 +193,10 @@ class Caller:
         self.arrival_reading_s = 0.0
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
         self.arrival_s = inf
-        """The monotonic time from which the deadline of the current write counts (`zephyr.api.arrivals`)."""
+        """The monotonic time at which the current write has arrived (`zephyr.api.arrivals`)."""
+        self.silence: SilenceTimer | None = None
+        """None in HTTP, where service extends no deadline."""
+        self._seen_open_s = -inf
         self.signature = os.urandom(SIGNATURE_BYTES)
         self.wrote_s = -inf
         """When the client's last write began."""
@@ -213,13 +219,32 @@ class Caller:
         """Return whether the client has half-closed the connection, and so may have moved on to newer writes."""
         return self._client is None or self._client.has_closed()
 
+    def note_served(self) -> None:
+        """Note that replies have moved, or that a key of the running command has completed."""
+        if self.silence is not None:
+            now_s = monotonic_s()
+            self.silence.note_served(now_s)
+            self._pass_pauses_until(self._admission.pauses.total_s(now_s))
+
+    def extension_s(self, arrival_s: float, now_s: float) -> float:
+        """Return how far service has moved the deadline of a write, unless the client has closed the connection."""
+        extension_s = 0.0 if self.silence is None else self.silence.extension_s(arrival_s, now_s)
+        if extension_s and now_s != self._seen_open_s:  # Writes that start together share the system call.
+            if self.has_closed():
+                return 0.0
+            self._seen_open_s = now_s
+        return extension_s
+
     def pass_pauses(self) -> None:
         """Stop counting old pauses that a long transfer has outlasted."""
-        pauses = self._admission.pauses
-        if pauses.caught_up_s > self.arrival_reading_s:
-            now_s = monotonic_s()
-            if pauses.total_s(now_s) - self.arrival_reading_s <= (self.timeout_s or self._admission.timeout_s):
-                self.arrival_reading_s = pauses.caught_up_s
+        self._pass_pauses_until(self._admission.pauses.caught_up_s)
+
+    def _pass_pauses_until(self, reading_s: float) -> None:
+        """Pauses that have exceeded the deadline keep counting."""
+        if reading_s > self.arrival_reading_s:
+            paused_s = self._admission.pauses.total_s(monotonic_s()) - self.arrival_reading_s
+            if paused_s <= (self.timeout_s or self._admission.timeout_s):
+                self.arrival_reading_s = reading_s
 
     def fail(self, error: Exception) -> None:
         """End this client's connection, and nothing else, after an unexpected exception in a callback of its work."""

@@ -105,6 +105,7 @@ class UpdateDispatcher:
             request = decode_update(message)
             if message.late_unix_ms:
                 request.late_s = now.monotonic_s + (message.late_unix_ms - now.unix_ms) / 1000
+                request.first_late_s = request.late_s - message.extended_ms / 1000
             request.signature = message.signature
             size_bytes += decoded_bytes(request.commands, len(message.value))
             updates.append(Update(context, request, slot, deadline_s, call.take, updates=self, offered_by_ring=version))

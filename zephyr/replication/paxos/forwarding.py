@@ -59,6 +59,7 @@ class Forwarder:
             message.signature = request.signature
             if request.late_s < inf:
                 message.late_unix_ms = now.unix_ms + int((request.late_s - now.monotonic_s) * 1000)
+                message.extended_ms = int(max(0.0, request.late_s - request.first_late_s) * 1000)
         if is_long:
             message.extra_ms = max(1, message.left_ms - int(self._context.settings.request_timeout * 1000))
             message.left_ms = max(1, message.left_ms - message.extra_ms)

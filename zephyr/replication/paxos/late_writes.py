@@ -18,7 +18,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from zephyr.protocol.model import Failure, Instant, Outcome, Version
+from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, Version, WriteRequest
 from zephyr.replication.jobs import refused
 from zephyr.replication.paxos.lineage import LineageQuery
 from zephyr.replication.paxos.phases import Prepare
@@ -30,9 +30,14 @@ SIGNED_FROM_S: Final = 2 * CLOCK_DRIFT_MAX_MS / 1000
 """Writes are signed from this long before their deadlines. No clock can date an earlier write after its deadline."""
 
 
+def signed_from_s(request: WriteRequest | UpdateRequest) -> float:
+    """Return from when a write is signed. A gap can put its connection's later writes back to their first deadline."""
+    return min(request.late_s, request.first_late_s) - SIGNED_FROM_S
+
+
 def batch_signature(batch: list[QueuedUpdate], now: Instant) -> bytes:
     """Return the signature of a round, if all its updates are from one connection, and may be near their deadline."""
-    if now.monotonic_s + SIGNED_FROM_S < batch[0].request.late_s < inf:
+    if now.monotonic_s < signed_from_s(batch[0].request) < inf:
         return b""
     signature = batch[0].request.signature
     return signature if all(update.request.signature == signature for update in batch) else b""

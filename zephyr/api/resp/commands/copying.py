@@ -14,7 +14,6 @@ from zephyr.protocol.model import Failure, Outcome, ReadRequest
 from zephyr.redis.arguments import SYNTAX_ERROR
 from zephyr.redis.moves import KeyMove, MoveError, Steps, advance
 from zephyr.redis.replies import CommandError, Reply
-from zephyr.system.clock import monotonic_s
 
 
 async def rename(session: RedisSession, old_name: bytes, new_name: bytes) -> Reply:
@@ -49,7 +48,7 @@ def _move(session: RedisSession, old_name: bytes, new: Key) -> KeyMove:
 
 async def _run(session: RedisSession, name: str, move: KeyMove, steps: Steps) -> Reply:
     caller, arrival_s = session.caller, session.caller.arrival_s
-    is_punctual = monotonic_s() - arrival_s <= session.commands.settings.request_timeout
+    is_punctual = not session.commands.is_late(caller)
     try:
         request = advance(steps, None)
         while request is not None:

@@ -281,7 +281,7 @@ class Pipeline:
             self._unfinished = None
             return
         if self._pushes.waiting:  # No message may follow the reply that ends its subscription.
-            replies.ready += self._pushes.take_all()
+            replies.add_pushes(self._pushes.take_all())
         if isinstance(command, Error):  # The parser has skipped it.
             transactions.rejected(session, b"", CommandError(command.text))
             replies.add_rejection(spec, PartialReply(command, 400))

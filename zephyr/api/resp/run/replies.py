@@ -30,6 +30,8 @@ class ReplyWriter:
     def __init__(self, session: RedisSession, window: SlidingWindow, is_lone: Callable[[], bool]) -> None:
         """`is_lone` tells whether a client may repeat what has failed."""
         self.ready: list[bytes] = []
+        self.push_count = 0
+        """How many of those pieces are pushes. The connection resets it."""
         self.freed_bytes = 0
         """The memory of the replies that have left the window while it was busy. The connection resets it."""
         self.task: asyncio.Task[None] | None = None
@@ -115,6 +117,11 @@ class ReplyWriter:
         status, size_bytes = yield from self._encode(spec, reply)
         self._session.caller.room.note(size_bytes)
         self.accounts.count_barrier(spec, status, size_bytes, count)
+
+    def add_pushes(self, messages: list[bytes]) -> None:
+        """Add the messages that must precede the next reply."""
+        self.ready += messages
+        self.push_count += len(messages)
 
     def add_rejection(self, spec: CommandSpec, failure: PartialReply) -> None:
         """Add the reply to a command that was refused before it could run, or wait for EXEC."""

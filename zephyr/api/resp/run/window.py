@@ -219,7 +219,7 @@ class SlidingWindow:
         if block.outcome is None:
             self.order.hold(key)
         elif block.group is not None:
-            block.group.take(block)
+            self._complete_key(block.group, block)
 
     def advance(self) -> None:
         """Start the blocks whose turn has come. The client must have read the replies that were written."""
@@ -357,9 +357,15 @@ class SlidingWindow:
                     other.group.take(other)
         self.order.release(block.request.key)
         if block.group is not None:
-            block.group.take(block)
+            self._complete_key(block.group, block)
         if self.calls:
             self.notify()
+
+    def _complete_key(self, group: BlockGroup, block: CommandBlock) -> None:
+        """Pass a block to its group. It counts as service only if the client waits for that group's reply."""
+        if self._is_due_next(block):
+            self._caller.note_served()
+        group.take(block)
 
     def _share(self, first: CommandBlock, others: list[CommandBlock], outcome: Outcome | Exception) -> None:
         replies: object = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
