@@ -6,7 +6,7 @@ import json
 import aiohttp
 import pytest
 from api.http_served import until
-from resp_wire import serving
+from resp_wire import packed, serving
 from waiting import NEVER_S
 
 from zephyr.api.resp.statistics import CODES_MAX
@@ -242,6 +242,18 @@ async def test_scripts_cannot_invent_error_codes_without_end(redis):
     await redis("HSET h f 1", "GET h")
     errors = await section(redis, "errorstats")
     assert (len(errors), errors["errorstat_WRONGTYPE"]) == (CODES_MAX + 2, "count=1")
+
+
+async def test_info_counts_the_bytes_of_commands_replies_and_pushes_since_the_reset(served, redis):
+    listener, commands = await served.connect(), [["SET", "a", bytes(100_000)], "GET a", "PUBLISH news hello"]
+    await listener("SUBSCRIBE news")
+    await redis("CONFIG RESETSTAT")
+    await redis(*commands)
+    await listener.read()
+    stats = await section(redis, "stats")
+    replies = b"+OK\r\n+OK\r\n$100000\r\n%b\r\n:1\r\n" % bytes(100_000)
+    assert int(stats["total_net_input_bytes"]) == sum(map(len, map(packed, [*commands, "INFO stats"])))
+    assert int(stats["total_net_output_bytes"]) == len(replies + packed("message news hello"))
 
 
 async def test_resetstat_resets_info_and_no_metric(served, redis):

@@ -51,6 +51,8 @@ class Statistics:
         """Fields of INFO that are counted elsewhere -> their value at the last reset."""
         self.wrong_arities: Counter[str] = Counter()
         """By command, since the start."""
+        self.input_bytes = self.output_bytes = 0
+        """Since the start, without the overhead of TLS."""
         self._error_stats = error_stats
 
     def of(self, name: str) -> CommandCounts:

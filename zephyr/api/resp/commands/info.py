@@ -145,6 +145,8 @@ def _counters(session: RedisSession, store: StoreStatus) -> dict[str, int]:
     return {
         "total_connections_received": session.api.session_count,
         "total_commands_processed": sum(session.api.statistics.totals().values()),
+        "total_net_input_bytes": session.api.statistics.input_bytes,
+        "total_net_output_bytes": session.api.statistics.output_bytes,
         "expired_keys": store.expired,
         "evicted_keys": store.evictions,
         "keyspace_hits": session.commands.counts.hits,
