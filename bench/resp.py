@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from bench.compare import Side, compare
 from bench.load import Resp
-from bench.resp_setups import ClusterResp, DistantNodes
+from bench.resp_setups import BulkResp, ClusterResp, DistantNodes
 from bench.servers import Nodes, Redis
 
 ARGUMENTS = ("--redis", "127.0.0.1:{redis}")
@@ -36,6 +36,11 @@ for command in ("GET", "SET", "INCR"):
     compare("resp", f"resp-eight-{name}", routed, Side("three nodes", few, routed.traffic), by_cpu=True, goal=1.3)
     distant = Side(f"{three.label} 2 ms apart", DistantNodes(3, arguments=ARGUMENTS), three.traffic)
     compare("resp", f"resp-distant-{name}", distant, replace(three, label="no distance"))
+
+loaded = SIDES["quorum-set"].system
+whole = Side("100,000 SETs in one pipeline, three nodes", loaded, BulkResp("SET", depth=100_000, requests=100_000))
+pieces = Side("a hundred pipelines", loaded, BulkResp("SET", depth=1000, requests=100_000))
+compare("resp", "resp-long-pipeline", whole, pieces, by_cpu=True, goal=1.1)
 
 # Redis's own replication promises no more than these quorums.
 for command in ("GET", "SET"):

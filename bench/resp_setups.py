@@ -1,4 +1,4 @@
-"""The Redis port with cluster clients, and with a distance between the nodes."""
+"""The Redis port with cluster clients, with a bulk loader, and with a distance between the nodes."""
 
 from __future__ import annotations
 
@@ -92,6 +92,25 @@ def in_lockstep(connections: Sequence[tuple[tuple[str, int], Iterator[bytes]]]) 
         for key in selector.get_map().values():
             completed += not _gets_error(key.data[0])
     return Sent(completed, failed, seconds)
+
+
+class BulkResp(Resp):
+    """One loader, which sends each pipeline whole before it reads the replies, as redis-py does. It needs SET."""
+
+    def prepare(self, servers: Sequence[Server]) -> None:
+        """Write all keys once."""
+        self.send(servers)
+
+    def send(self, servers: Sequence[Server]) -> Sent:
+        """Send one round."""
+        commands, failed = [benchmark_command(self, number) for number in range(self.requests)], 0
+        address, began_s = ("127.0.0.1", servers[0].redis_port), time.monotonic()
+        with socket.create_connection(address, RESPONSE_MAX_S) as client, client.makefile("rb") as replies:
+            for first in range(0, self.requests, self.depth):
+                pipeline = commands[first : first + self.depth]
+                client.sendall(b"".join(pipeline))
+                failed += sum(replies.readline() != b"+OK\r\n" for _ in pipeline)
+        return Sent(self.requests - failed, failed, time.monotonic() - began_s)
 
 
 class ClusterResp(Resp):
