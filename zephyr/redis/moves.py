@@ -39,7 +39,7 @@ from zephyr.protocol.versions import needs_version
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
-from zephyr.redis.requests import update_for, watch_condition
+from zephyr.redis.requests import update_for
 from zephyr.resources.slices import at_once
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
@@ -50,6 +50,7 @@ ATTEMPTS_MAX: Final = 8
 """How often a command reads the old key, while that changes too fast to be copied or deleted."""
 NO_SUCH_KEY: Final = "ERR no such key"
 _IF_PRESENT: Final = (Condition(is_match=True, versions=()),)
+_IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
 
 Steps: TypeAlias = Generator[Request, Outcome, None]
 """A generator of requests that sets `KeyMove.reply`, or raises `CommandError` or `MoveError`."""
@@ -111,16 +112,19 @@ class KeyMove:
 
     def rename(self) -> Steps:
         """Move the old key's value and expiry to the new key."""
+        yield from self._move((), self._remove_old)
+
+    def _move(self, conditions: tuple[Condition, ...], remove_old: Callable[[], Steps]) -> Steps:
         if self._is_in_place:
             yield from self._read()
         else:
-            yield from self._copy(may_replace=True)
+            yield from self._copy(conditions)
         if self._content is None:
             raise CommandError(NO_SUCH_KEY)
-        if self._is_in_place:
+        if not self.has_written:
             return
         try:
-            yield from self._remove_old()
+            yield from remove_old()
         except (CommandError, MoveError) as error:
             detail = f"the new key was written, but the command could not be completed: {error}"
             raise MoveError(Outcome(Failure.UNKNOWN, detail)) from None
@@ -131,12 +135,12 @@ class KeyMove:
         """Give the old key's value and expiry to the new key, unless that keeps a value of its own."""
         if self._is_in_place:
             raise CommandError("ERR source and destination objects are the same")
-        yield from self._copy(may_replace=may_replace)
+        yield from self._copy(() if may_replace else _IF_ABSENT)
         self.reply = int(self.has_written)
 
     # --- copying --------------------------------------------------------------------------------------
 
-    def _copy(self, *, may_replace: bool) -> Steps:
+    def _copy(self, conditions: tuple[Condition, ...]) -> Steps:
         """Read the old key and write the new one. Retry if the owners no longer have the revision that was read."""
         for attempts_left in range(ATTEMPTS_MAX - 1, -1, -1):
             yield from self._read()
@@ -145,7 +149,7 @@ class KeyMove:
             if self._content is None:
                 return
             try:
-                yield from self._write(self._content, may_replace=may_replace)
+                yield from self._write(self._content, conditions)
             except MoveError as error:
                 if not attempts_left or error.outcome.signal is not Signal.STATE_PASSED:
                     raise
@@ -176,10 +180,9 @@ class KeyMove:
             return Content(b"", 0, string=old.string())
         return Content(at_once(dump(old)) or b"", old.expires_unix_ms)
 
-    def _write(self, content: Content, *, may_replace: bool) -> Steps:
+    def _write(self, content: Content, conditions: tuple[Condition, ...]) -> Steps:
         """Write the new key. Unlike a plain write, an update tells for certain whether the key had a value."""
         self.is_split = True
-        conditions: tuple[Condition, ...] = () if may_replace else (watch_condition(None),)
         if content.string is not None:
             request = UpdateRequest(self._new, "put", conditions, content.string)
         else:
@@ -209,7 +212,7 @@ class KeyMove:
             if may_take:
                 yield from self._take(copied)
             else:
-                yield from self._copy(may_replace=True)
+                yield from self._copy(())
             if self._content is None:
                 if (yield from self._settles_absence(copied)):
                     return
@@ -223,7 +226,7 @@ class KeyMove:
         raise CommandError(needs_version(features.LENDING, "renaming a key of this size while it keeps changing"))
 
     def _deletes_unchanged(self) -> Generator[Request, Outcome, bool]:
-        self._taken = yield UpdateRequest(self._old, "delete", (watch_condition(self._record),))
+        self._taken = yield UpdateRequest(self._old, "delete", _if_version(self._version))
         if self._taken.failure is Failure.PRECONDITION:
             return self._was_evicted_unchanged()
         _succeeded(self._taken)
@@ -248,7 +251,7 @@ class KeyMove:
         else:
             self._take_dumped(self._taken)
         if self._content is not None and not self._content.is_same_revision(copied):
-            yield from self._write(self._content, may_replace=True)
+            yield from self._write(self._content, ())
 
     def _take_dumped(self, outcome: Outcome) -> None:
         payload, expires_unix_ms, _ = _replies(outcome)
@@ -266,7 +269,7 @@ class KeyMove:
         if removal_cause(outcome.removal) not in (DELETED, FLUSHED, EXPIRED):
             raise CommandError("the old key disappeared meanwhile, and may have been evicted with later updates")
         if self._written.version and not self._written.existed:
-            outcome = yield UpdateRequest(self._new, "delete", (Condition(True, (self._written.version,)),))
+            outcome = yield UpdateRequest(self._new, "delete", _if_version(self._written.version))
             if outcome.failure is None:
                 self.has_written = False
                 return True
@@ -282,6 +285,10 @@ def advance(steps: Steps, outcome: Outcome | None) -> Request | None:
         return next(steps) if outcome is None else steps.send(outcome)
     except StopIteration:
         return None
+
+
+def _if_version(version: bytes) -> tuple[Condition, ...]:
+    return (Condition(is_match=True, versions=(version,)),)
 
 
 def _succeeded(outcome: Outcome) -> Outcome:
