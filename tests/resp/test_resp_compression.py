@@ -10,6 +10,7 @@ import pytest
 from resp_wire import serving
 from waiting import until
 
+from zephyr.api.http.responses import ResponseBuilder
 from zephyr.chaos.values import json_like
 from zephyr.redis.previews import preview_of
 from zephyr.resources.limits import MIB
@@ -123,4 +124,36 @@ async def test_memory_is_reserved_before_a_value_expands_and_other_work_runs_in_
     assert reading.result() == [bytes(MIB)] * count if count == 12 else "exceed" in reading.result()
     assert all(reserved[number] >= (number + 1) * MIB for number in range(12))
     assert max(after - before for before, after in itertools.pairwise(progress)) <= 6
+    await until(lambda: not served.admission.ledger.in_use())
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize(
+    ("method", "header", "is_current", "status"),
+    [
+        ("HEAD", "X-None", True, 200), ("HEAD", "If-Match", True, 200), ("HEAD", "If-None-Match", True, 304),
+        ("GET", "If-None-Match", True, 304), ("GET", "If-Match", False, 412),
+        ("GET", "If-None-Match", False, 200), ("GET", "If-Match", True, 200),
+    ],
+)  # fmt: skip
+async def test_only_a_response_with_the_value_expands_it_and_reserves_its_memory(
+    served, http, monkeypatch, *, is_remote, method, header, is_current, status
+):
+    tag = (await http.put("/kv/k?ttl=1h", data=bytes(MIB))).headers["ETag"]
+    expand, encoded, expanded, reserved = records.expand, ResponseBuilder.encoded, [], []
+    monkeypatch.setattr(records, "expand", lambda *given: expanded.append(1) or expand(*given))
+    monkeypatch.setattr(
+        ResponseBuilder,
+        "encoded",
+        lambda *given: reserved.append(served.admission.responses.used_bytes) or encoded(*given),
+    )
+    served.holding = {b"k"} if is_remote else set()
+    asking = asyncio.ensure_future(http.request(method, "/kv/k", headers={header: tag if is_current else '"other"'}))
+    await until(lambda: len(served.asked) == 2)
+    served.release()
+    response, has_value = await asking, (method, status) == ("GET", 200)
+    assert (response.status, await response.read() == bytes(MIB)) == (status, has_value)
+    assert (len(expanded), reserved[0] // MIB) == (has_value, has_value)
+    assert status != 200 or (response.content_length, response.headers["ETag"]) == (MIB, tag)
+    assert status == 412 or "X-Zephyr-Ttl" in response.headers
     await until(lambda: not served.admission.ledger.in_use())
