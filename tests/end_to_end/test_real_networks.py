@@ -135,6 +135,24 @@ async def test_a_cluster_of_names_heals_while_dns_is_silent(start_cluster, new_n
         await cluster.wait_rings(["n1", "n2"], WAIT_MAX_S)
 
 
+@pytest.mark.networks
+async def test_nodes_whose_names_share_an_alias_in_the_hosts_file_find_each_other(start_cluster, new_node, tmp_path):
+    (hosts := tmp_path / "hosts").write_text("".join(f"127.9.0.{number} n{number} cache\n" for number in (1, 2, 3)))
+    inside = ("unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts))
+    cluster = await start_cluster(0, wait=False)
+    cluster.nodes = [new_node(number) for number in range(3)]
+    peer_port, gossip_port = free_port(), free_port()
+    for number, node in enumerate(cluster.nodes, 1):
+        node.program = (*inside, sys.executable, "-m", "zephyr")
+        node.http = node.http.replace("127.0.0.1", f"127.9.0.{number}")
+        own = ("--peer", f"127.9.0.{number}:{peer_port}", "--gossip", f"127.9.0.{number}:{gossip_port}")
+        node.start(*cluster.arguments, *own, "--advertise", node.id)
+    await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
+    await cluster.request(cluster.nodes[2], "PUT", "/kv/k?w=all", b"everywhere")
+    for node in cluster.nodes:
+        await until_told(cluster, node, "/kv/k?r=all", "everywhere")
+
+
 async def test_health_and_doctor_name_advertise_if_nobody_reaches_a_node(start_cluster, new_node):
     cluster = await start_cluster(1)
     first, second = cluster.nodes[0], new_node(1)

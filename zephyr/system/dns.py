@@ -11,7 +11,7 @@ Each call makes a new lookup. The last answer is only a fallback (serve-stale), 
     fails, or outlasts `PATIENCE_S`     the last answer      stays; a late result still replaces it
 
 Without a last answer, the caller waits for the lookup. No lookup takes longer than `LOOKUP_TIMEOUT_S` or blocks the
-event loop. No lookup runs after `close` has returned.
+event loop. After `close`, only a thread of `zephyr.system.hosts_file` may still run.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ import pycares
 from zephyr.config import format_address, parse_address
 from zephyr.protocol.events import SeedsResolved
 from zephyr.protocol.model import Address
+from zephyr.system.hosts_file import listed_addresses
 
 LOOKUP_TIMEOUT_S = 5.0
 """Limit for all queries of one seed or name, so that an outage of DNS does not hold up the other seeds for longer."""
@@ -66,8 +67,8 @@ class _ClosedError(OSError):
 
 
 def make_resolver() -> aiodns.DNSResolver:
-    """Make a resolver for the running event loop, with the name servers of the system."""
-    return aiodns.DNSResolver(loop=asyncio.get_running_loop(), timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES)
+    """Make a resolver for the running event loop, with the name servers of the system. It reads no hosts file."""
+    return aiodns.DNSResolver(loop=asyncio.get_running_loop(), timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES, lookups="b")
 
 
 class Resolver:
@@ -152,7 +153,7 @@ class Resolver:
             found = await self._ask_in_time(ask, name)
         except TimeoutError:
             return OSError(None, f"no answer about {name} within {LOOKUP_TIMEOUT_S:g} s")
-        except pycares.AresError as error:  # c-ares cannot start, as when no more files can be opened.
+        except (pycares.AresError, OSError) as error:  # It cannot start, as when no more files can be opened.
             return OSError(None, f"no lookup of {name}, {str(error.args[-1]).lower()}")
         except (aiodns.error.DNSError, UnicodeError) as error:
             if error.args[0] not in _NO_ANSWER:
@@ -182,6 +183,8 @@ class Resolver:
 
 
 async def _ask_for_host(resolver: aiodns.DNSResolver, host: str) -> list[str]:
+    if listed := await listed_addresses(host):
+        return _distinct(listed)
     answer = await resolver.getaddrinfo(host, type=socket.SOCK_STREAM)
     return _distinct(node.addr[0].decode() for node in answer.nodes)
 
