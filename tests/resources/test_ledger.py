@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from zephyr.config import Settings
 from zephyr.protocol.limits import GHOST_BYTES, key_list_bytes_max, memory_shares
+from zephyr.resources.bulk import BulkLimits
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import BUFFERS, MIB, SMALL_HOLDER_BYTES_MAX, excess_bytes
 from zephyr.resources.request_policy import request_bytes_max, take
@@ -20,6 +21,11 @@ def test_the_store_and_all_buffers_fit_the_formula_and_the_largest_requests_fit_
     assert planned_bytes <= 100 * MIB + memory * 4 // 3 + excess_bytes(settings)
     assert not excess_bytes(settings) or value_max > max(3 * MIB, memory // 40)
     assert request_bytes_max(ledger) >= max(32 * MIB, 16 * MIB + value_max, key_list_bytes_max(settings))
+    bulk = BulkLimits(settings)
+    assert bulk.step.fixed_bytes >= 8 * MIB + value_max
+    assert bulk.transaction.fixed_bytes >= 32 * MIB
+    assert bulk.values_bytes_max >= 16 * MIB + value_max
+    assert request_bytes_max(ledger) >= max(bulk.transaction.bytes_max, bulk.step.bytes_max + bulk.values_bytes_max)
     assert [*ledger.accounts] == [*BUFFERS]
 
 

@@ -102,7 +102,7 @@ async def test_what_is_too_large_gets_an_error_changes_nothing_and_keeps_the_con
         (["SET", "", "v"], "at least one byte"),
         (["GET", "k" * 1025], "the limit is 1024"),
         *((["SET", "a", bytes(size)], f"than {MIB} bytes (--value-max)") for size in (MIB + 1, 2 * MIB, 12 * MIB)),
-        (["MSET", *["a", bytes(MIB)] * 12], "the command is larger"),
+        (["MSET", *["a", bytes(MIB)] * 32], "the command is larger"),
         (["MSET", "a", "1", "b", bytes(MIB + 1)], "value too large"),
         (["MSET", "a", "1", "k" * 1025, "2"], "key too long"),
     ]:
@@ -118,7 +118,8 @@ async def test_commands_on_thousands_of_keys_are_complete(redis):
     assert await redis(["DEL", *names, *names]) == len(names)
 
 
-async def test_the_limit_of_a_reply_does_not_apply_to_values_that_it_leaves_out(redis, monkeypatch):
+async def test_the_limit_of_a_reply_does_not_apply_to_values_that_it_leaves_out(served, redis, monkeypatch):
+    served.api.bulk.values_bytes_max = 3 * MIB
     for module in ("batch", "resp.run._gathering"):
         monkeypatch.setattr(f"zephyr.api.{module}.VALUES_BYTES_MAX", 2 * MIB)
     await redis(*(["SET", name, bytes(MIB)] for name in "abcde"))

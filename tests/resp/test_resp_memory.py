@@ -198,7 +198,7 @@ async def test_a_script_holds_memory_for_the_keys_that_it_has_listed(served):
 
 async def test_a_refused_transaction_is_freed_without_the_garbage_collector(served):
     redis = await served.connect()
-    served.api.command_bytes_max = 2 * len(VALUE)
+    served.api.bulk.step.bytes_max = 2 * len(VALUE)
     gc.collect()
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:

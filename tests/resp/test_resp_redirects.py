@@ -204,3 +204,11 @@ def test_a_long_deletion_is_redirected_only_if_all_its_keys_share_a_slot(world, 
     keys.add([b"{a}", other, b"{a}long"])
     with pytest.raises(CommandError, match="MOVED") if is_moved else contextlib.nullcontext():
         connection.redirects.check(connection, find([b"del", b"a"]), keys)
+
+
+def test_a_very_long_command_is_served_here_unless_it_would_pass_a_redirected_one(world, monkeypatch):
+    monkeypatch.setattr("zephyr.api.resp.run.redirects.MOVED_WORDS_MAX", 5)
+    connection = world.connect("b")
+    assert connection("MGET k k k k k") is None
+    assert connection("MGET k k k k") == "a"
+    assert connection("MGET 1 2 3 4 k") == "a"

@@ -20,7 +20,7 @@ MIB = 1 << 20
 @pytest.fixture
 async def served(monkeypatch):
     monkeypatch.setattr(parts, "PART_COMMANDS_USUAL", 2)
-    async with serving() as served:
+    async with serving(memory=64 * MIB) as served:
         yield served
 
 
@@ -38,6 +38,7 @@ async def test_a_transaction_and_its_reply_may_be_larger_than_one_command(served
     redis, value = await served.connect(), bytes(MIB)
     assert (await redis("MULTI", *(["SET", name, value] for name in range(20)), "EXEC"))[-1] == ["+OK"] * 20
     monkeypatch.setattr(fan_out, "VALUES_BYTES_MAX", 2 * MIB)
+    served.api.bulk.values_bytes_max = 3 * MIB
     assert (await redis("MULTI", *(["GET", name] for name in range(16, 20)), "EXEC"))[-1] == [value] * 4
     await until(lambda: served.admission.bodies.used_bytes + served.admission.responses.used_bytes == 0)
     for line in ('zephyr_redis_commands_total{command="exec"} 2', 'split_commands_total{command="exec"} 2'):

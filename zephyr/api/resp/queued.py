@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition
+from zephyr.resources.slices import Work
 
+WORDS_PER_STEP: Final = 2048
+"""A pass over the arguments of a command pauses after this many. The number is even, for pairs."""
 _DISCARDED: Final = "EXECABORT Transaction discarded because of"
 
 
@@ -29,33 +33,98 @@ class QueuedCommand(NamedTuple):
 
     def names(self) -> list[bytes]:
         """Return the keys that the command may use, in whichever database."""
-        first, last, step = (3, 3, 1) if self.spec.kind is CommandKind.SCRIPT else self.spec.keys
-        return self.argv[first : last + 1 or None : step] if first else []
+        return self.argv[_key_positions(self.spec)]
+
+
+def _key_positions(spec: CommandSpec) -> slice:
+    first, last, step = (3, 3, 1) if spec.kind is CommandKind.SCRIPT else spec.keys
+    return slice(first, last + 1 or None, step) if first else slice(0)
+
+
+class CommandQueue:
+    """Stores the commands of a transaction, and finds out which of them share keys.
+
+    It has a list for each field, and no object for a command, because the garbage collector ignores tuples of bytes.
+    """
+
+    def __init__(self) -> None:
+        self.argvs: list[tuple[bytes, ...]] = []
+        self.sizes_bytes: list[int] = []
+        self.reaches: list[int] = []
+        """Each command must run together with all up to this place, if that is a later one. See `linking`."""
+        self._specs: list[CommandSpec] = []
+        self._places: dict[bytes, int] = {}
+        """For each key, one command that uses it."""
+        self._unlinked: list[int] = []
+        """The commands that were too long to be linked as they arrived."""
+
+    def __len__(self) -> int:
+        return len(self.argvs)
+
+    def add(self, spec: CommandSpec, argv: list[bytes], size_bytes: int) -> None:
+        """Append a command."""
+        place = len(self.argvs)
+        self.argvs.append(tuple(argv))
+        self.sizes_bytes.append(size_bytes)
+        self.reaches.append(0)
+        self._specs.append(spec)
+        if len(argv) > WORDS_PER_STEP:
+            self._unlinked.append(place)
+        else:
+            self._link(argv[_key_positions(spec)], place)
+
+    def _link(self, names: Sequence[bytes], place: int) -> None:
+        for name in names:
+            other = self._places.setdefault(name, place)
+            if other != place:
+                first = min(other, place)
+                self.reaches[first] = max(self.reaches[first], max(other, place))  # noqa: PLW3301  # compiles inline
+
+    def linking(self) -> Work[None]:
+        """Complete `reaches`, after the last command."""
+        for place in self._unlinked:
+            names = self.argvs[place][_key_positions(self._specs[place])]
+            for start in range(0, len(names), WORDS_PER_STEP):
+                self._link(names[start : start + WORDS_PER_STEP], place)
+                yield
+        self._places.clear()
+
+    def taking(self, start: int, end: int) -> Work[list[QueuedCommand]]:
+        """Return the commands between two places, and let go of them."""
+        commands: list[QueuedCommand] = []
+        for place in range(start, end):
+            commands.append(QueuedCommand(self._specs[place], list(self.argvs[place]), self.sizes_bytes[place]))
+            self.argvs[place] = ()
+            if not len(commands) % WORDS_PER_STEP:
+                yield
+        return commands
 
 
 class Transaction:
     """The commands between MULTI and EXEC."""
 
     def __init__(self) -> None:
-        self.commands: list[QueuedCommand] = []
-        self.size_bytes = 0
-        self.may_write = self.may_publish = False
+        self.commands = CommandQueue()
+        self.size_bytes = self.word_count = 0
+        self.may_write = self.may_publish = self.has_script = False
         self.is_cached = False
         """Whether the transaction has a CLIENT CACHING YES. That covers all its reads, which need not run in their
         order."""
         self.error = ""
         """The reply to EXEC, once the transaction is doomed."""
 
-    def add(self, command: QueuedCommand) -> None:
+    def add(self, spec: CommandSpec, argv: list[bytes], size_bytes: int) -> None:
         """Keep a command, unless the transaction is doomed."""
         if not self.error:
-            self.commands.append(command)
-            self.size_bytes += command.size_bytes
+            self.commands.add(spec, argv, size_bytes)
+            self.size_bytes += size_bytes
+            self.word_count += len(argv)
 
     def abort(self, cause: str = "") -> None:
         """Free the commands, and let EXEC fail."""
         self.error = self.error or aborted(cause)
-        self.commands, self.size_bytes = [], 0
+        self.commands = CommandQueue()
+        self.size_bytes = self.word_count = 0
 
 
 def aborted(cause: str) -> str:

@@ -23,6 +23,7 @@ from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.statistics import Statistics
 from zephyr.api.resp.tracking import Tracking
 from zephyr.api.resp.wire.packed_keys import PackedKeys
+from zephyr.api.resp.wire.parser import RespParser
 from zephyr.api.resp.wire.pushes import PushBuffers
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
@@ -30,6 +31,7 @@ from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address, Failure
 from zephyr.protocol.pubsub import CHANNEL
 from zephyr.redis.replies import Error
+from zephyr.resources.bulk import BulkLimits
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.error_stats import Sender
 from zephyr.telemetry.metrics import Value
@@ -46,7 +48,8 @@ class RedisServerState:
         self.cluster_address: Address = settings.redis_cluster_port
         self.sentinel_address: Address = settings.redis_sentinel_port
         self.command_bytes_max = CLIENT_BATCH_BYTES_MAX + settings.value_max
-        """Limit of the memory of one command, and of one part of a transaction."""
+        """Limit of the memory of one command, unless `bulk` allows more."""
+        self.bulk = BulkLimits(settings)
         self.key_list_bytes_max = key_list_bytes_max(settings)
         self.started = self.commands.now()
         self.scripts = ScriptCache(accounts["scripts"])
@@ -75,6 +78,11 @@ class RedisServerState:
         """Return the seed for the random choices of one request."""
         self._seed += 1
         return self._seed
+
+    def new_parser(self) -> RespParser:
+        """Return the parser of a new connection."""
+        value_max = self.commands.settings.value_max
+        return RespParser(self.command_bytes_max, self.key_list_bytes_max, value_max, self.bulk.step)
 
     def new_session(self, caller: Caller) -> RedisSession:
         """Return the state of a new connection."""

@@ -7,7 +7,7 @@ all its blocks to the sliding window at once. A barrier starts its blocks in wav
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container, Coroutine, Generator
+from collections.abc import Coroutine, Generator
 from typing import Any, Final
 
 from zephyr.api import errors
@@ -18,15 +18,16 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.api.resp.failures import refusal_of
 from zephyr.api.resp.run.deferred_publish import DeferredPublish
-from zephyr.api.resp.run.results import KeyShare, PendingReply, too_large
+from zephyr.api.resp.run.results import KeyShare, PendingReply, ReplyBudget
 from zephyr.api.resp.run.window import BlockGroup, CommandBlock, SlidingWindow
 from zephyr.api.resp.run.work import CommandTask, MassDeletion, PerKeyCommand, settled
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind
+from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.listings import compacted
-from zephyr.redis.replies import CommandError, Error, Reply, growth_bytes, reply_bytes
+from zephyr.redis.replies import CommandError, Error, Reply, TooLargeError, growth_bytes, reply_bytes
 from zephyr.redis.requests import command_reply, command_request, replying, request_for, watch_condition
 from zephyr.resources.request_policy import wave_keys_max
 from zephyr.resources.slices import Work, at_once
@@ -36,6 +37,8 @@ LIGHT_KEYS_MAX: Final = 32
 """A fan-out to more keys passes the heavy admission gate."""
 KEYS_AT_ONCE_MAX: Final = 1024
 """A command has shares for this many keys at a time, beside those that its transaction uses again."""
+WAVE_COMMANDS_USUAL: Final = 4096
+"""A wave ends once its shares have this many commands."""
 SHARE_BYTES: Final = 600
 KEY_REPLY_BYTES: Final = 96
 """The memory of a share, and of what remains of it until its command replies."""
@@ -46,6 +49,7 @@ SHORT_BLOCK_MAX: Final = 8
 SETS_BYTES_MAX: Final = 32 << 20
 """Limit of the sets that one command combines outside a transaction."""
 _SETS: Final = ("sunion", "sinter", "sdiff")
+_VALUE_READS: Final = (b"get", b"mget")
 
 
 class FanOut(BlockGroup):
@@ -60,16 +64,18 @@ class FanOut(BlockGroup):
         """The shares that have not run."""
         self.steps = 0
         """The number of atomic steps so far."""
-        self.reused: Container[bytes] | None = None if alone is None else ()
-        """The names that several commands use, if that is known. The share of any other is complete at once."""
+        self.reused: dict[bytes, int] | None = None if alone is None else {}
+        """The uses that are left of each name that has several, if that is known. Any other name has one."""
+        self._complete: list[Key] | None = []
+        """The keys in `shares` that have all their commands. None if these are to wait for `run`."""
         self._session = session
         self._window: SlidingWindow = session.window
         self._stage = stage
         self._alone = alone
         self._value_max = session.commands.settings.value_max
-        self.bytes_max = VALUES_BYTES_MAX + self._value_max
-        self._kept_bytes_max = max(self.bytes_max, SETS_BYTES_MAX if alone and alone.spec.name in _SETS else 0)
-        self._kept_bytes = 0
+        self._bytes_max = VALUES_BYTES_MAX + self._value_max
+        others_bytes_max = max(self._bytes_max, SETS_BYTES_MAX if alone and alone.spec.name in _SETS else 0)
+        self.budget = ReplyBudget(others_bytes_max, session.api.bulk.values_bytes_max)
         self._largest: KeyShare | None = None
         self._largest_bytes = 0
         self._wave: list[KeyShare] = []
@@ -80,10 +86,9 @@ class FanOut(BlockGroup):
         self._pending: PendingReply | None = None
         self._ended: asyncio.Future[None] | None = None
 
-    def keeps(self, size_bytes: int) -> bool:
-        """Count a reply, and return whether it is within the limit of one command or transaction."""
-        self._kept_bytes += size_bytes
-        return self._kept_bytes <= self._kept_bytes_max
+    def _new_reply(self, command: PerKeyCommand) -> PendingReply:
+        is_bulk = command.spec.word in _VALUE_READS
+        return PendingReply(command, self._session.api.bulk.values_bytes_max if is_bulk else self._bytes_max)
 
     # --- a pipelined read ---------------------------------------------------------------------------
 
@@ -91,10 +96,9 @@ class FanOut(BlockGroup):
         """Put a read into the window. A key that it repeats is read again, so that each reply has its own memory."""
         session, window = self._session, self._window
         call = self._call = CommandBlock(window, command.spec, command.argv, ReadRequest(b""))
-        pending = self._pending = PendingReply(command, self.bytes_max)
+        pending = self._pending = self._new_reply(command)
         for name, argv in command.shares():
-            pending.shares.append(KeyShare(session.key(name), command.spec, [argv]))
-            pending.places.append(0)
+            _join_share({}, session.key(name), argv, pending)
         call.group = self
         window.add(call, now)
         self._start([*pending.shares], [self._request(share) for share in pending.shares], now)
@@ -115,9 +119,10 @@ class FanOut(BlockGroup):
     async def add(self, command: PerKeyCommand) -> PendingReply:
         """Add a command to the share of each of its keys.
 
-        If the command has more than `KEYS_AT_ONCE_MAX` keys, the shares that no other command uses run at once.
+        If the command has more than `KEYS_AT_ONCE_MAX` keys, the shares that no other command uses run at once. Others
+        run as soon as that many have all their commands.
         """
-        session, pending = self._session, PendingReply(command, self.bytes_max)
+        session, pending = self._session, self._new_reply(command)
         reused = self.reused if command.count > KEYS_AT_ONCE_MAX else None
         complete: dict[Key, KeyShare] = {}
         has_given_up = False
@@ -128,7 +133,10 @@ class FanOut(BlockGroup):
                 served = pending.served
                 await self._run([*complete.values()])
                 complete = {}
-                pending.collect()
+                await session.pace.run(pending.collecting())
+                if self.budget.is_exceeded and not command.spec.may_write:
+                    pending.failure = TooLargeError(self.budget.refusal().text)
+                    break
                 has_given_up = pending.served == served  # Each further part would wait for its deadlines too.
                 if has_given_up and not reused:
                     break
@@ -137,17 +145,31 @@ class FanOut(BlockGroup):
                 await session.pace.turn()
             if has_given_up and shares is complete:
                 continue
-            share = shares.get(key)
-            if share is None:
-                share = shares[key] = KeyShare(key, command.spec, [])
-            pending.shares.append(share)
-            pending.places.append(len(share.commands))
-            share.commands.append(argv)
-            share.has_script |= command.spec.kind is CommandKind.SCRIPT
+            _join_share(shares, key, argv, pending)
+            if shares is not complete and self._count_use(name, key):
+                await self._run_complete()
         if complete:
             await self._run([*complete.values()])
-            pending.collect()
+            await session.pace.run(pending.collecting())
         return pending
+
+    def _count_use(self, name: bytes, key: Key) -> bool:
+        """Note that a share has got a command. Return whether enough shares are complete to run them."""
+        reused, complete = self.reused, self._complete
+        if not reused or complete is None or self.shares[key].has_script:
+            return False
+        left = reused.get(name, 1) - 1
+        if left:
+            reused[name] = left
+        else:
+            complete.append(key)
+        return len(complete) >= KEYS_AT_ONCE_MAX
+
+    async def _run_complete(self) -> None:
+        """Run the complete shares. If all fail, later ones wait for `run`, where they share one deadline."""
+        shares = [self.shares.pop(key) for key in self._complete or [] if key in self.shares]
+        await self._run(shares)
+        self._complete = [] if any(type(share.result) is list for share in shares) else None
 
     def run(self) -> Coroutine[Any, Any, None]:
         """Run all shares. Shares with a script go last, as an unlock does in a pipeline."""
@@ -195,13 +217,17 @@ class FanOut(BlockGroup):
         commands, room_bytes = self._session.commands, self._session.caller.gate.wave_bytes
         wave: list[KeyShare] = []
         requests: list[Request] = []
-        count = 0
-        while count < len(shares) and room_bytes > 0:
+        count = command_count = 0
+        while count < len(shares) and room_bytes > 0 and command_count < WAVE_COMMANDS_USUAL:
             share, count = shares[count], count + 1
+            command_count += len(share.commands)
             try:
                 request = self._request(share)
             except CommandError as error:
                 share.result = error.with_traceback(None)
+                continue
+            if self.budget.is_exceeded and type(request) is ReadRequest and share.watched is None:
+                share.result = [self.budget.refusal()] * len(share.commands)
                 continue
             wave.append(share)
             requests.append(request)
@@ -218,6 +244,8 @@ class FanOut(BlockGroup):
         seed = self._session.api.next_seed()
         if len(share.commands) == 1 and share.watched is None:
             return command_request(share.key, share.commands[0], self._value_max, seed)
+        if share.size_bytes > (bytes_max := self._session.api.command_bytes_max):
+            raise TooLargeError(f"ERR the commands for one key exceed {bytes_max} bytes; send fewer at a time")
         request = request_for(share.key, share.commands, self._value_max, None, seed)
         if share.watched is None or type(request) is ReadRequest:
             return request
@@ -286,10 +314,10 @@ class FanOut(BlockGroup):
             self._session.count_refusals(share.spec, outcome.refusals)
         if size_bytes > self._largest_bytes:
             self._largest, self._largest_bytes = share, size_bytes
-        if not self.keeps(size_bytes):
+        if not self.budget.try_add(size_bytes, _values_bytes(share, replies, size_bytes)):
             share.has_lost_replies, size_bytes = True, 0
-            replies = [too_large(self._kept_bytes_max)] * len(replies)
-        elif self._kept_bytes > UNPACKED_BYTES_MAX:
+            replies = [self.budget.refusal()] * len(replies)
+        elif self.budget.size_bytes > UNPACKED_BYTES_MAX:
             replies = [compacted(reply) for reply in replies] if len(replies) <= SHORT_BLOCK_MAX else replies
             size_bytes += growth_bytes(replies)
         if held_bytes - size_bytes > TINY_BYTES:
@@ -299,6 +327,27 @@ class FanOut(BlockGroup):
             share.more_bytes = size_bytes - held_bytes
         share.result = replies
         self.room_bytes += held_bytes
+
+
+def _join_share(shares: dict[Key, KeyShare], key: Key, argv: list[bytes], pending: PendingReply) -> None:
+    """Append a command to the share of one of its keys."""
+    command, share = pending.command, shares.get(key)
+    if share is None:
+        share = shares[key] = KeyShare(key, command.spec, [])
+    share.size_bytes += argv_bytes(argv) if command.count == 1 else len(argv[-1]) + WORD_OVERHEAD_BYTES
+    pending.shares.append(share)
+    pending.places.append(len(share.commands))
+    share.commands.append(argv)
+    share.has_script |= command.spec.kind is CommandKind.SCRIPT
+    share.value_reads += int(command.spec.word in _VALUE_READS)
+
+
+def _values_bytes(share: KeyShare, replies: list[Reply], size_bytes: int) -> int:
+    """Return the part of a share's replies that comes from GET and MGET."""
+    if share.value_reads in (0, len(replies)):
+        return size_bytes if share.value_reads else 0
+    commands = share.commands
+    return sum([reply_bytes(reply) for at, reply in enumerate(replies) if commands[at][0].lower() in _VALUE_READS])
 
 
 async def run_on_keys(session: RedisSession, command: PerKeyCommand) -> tuple[PendingReply, int]:

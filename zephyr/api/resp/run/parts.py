@@ -7,59 +7,71 @@ same part, so they are still one atomic command block.
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from typing import Final
 
-from zephyr.api.resp.pace import ConnectionSlice
-from zephyr.api.resp.queued import QueuedCommand
+from zephyr.api.resp.queued import WORDS_PER_STEP, QueuedCommand, Transaction
 from zephyr.api.resp.spec import CommandKind
+from zephyr.resources.slices import Work
 
 PART_COMMANDS_USUAL: Final = 512
 PART_BYTES_USUAL: Final = 1 << 20
 """A part that has reached either size ends as soon as none of its keys is used again."""
 
 
-async def split(commands: list[QueuedCommand], pace: ConnectionSlice) -> list[list[QueuedCommand]]:
+class TransactionPart:
+    """The places of consecutive commands in their transaction, and their size."""
+
+    def __init__(self, start: int, end: int, size_bytes: int = 0, word_count: int = 0) -> None:
+        self.start = start
+        self.end = end
+        self.size_bytes = size_bytes
+        self.word_count = word_count
+
+
+def split(transaction: Transaction, *, is_whole: bool) -> Work[list[TransactionPart]]:
     """Return the parts of a transaction in their order. There is at least one."""
-    if len(commands) <= PART_COMMANDS_USUAL and part_bytes(commands) <= PART_BYTES_USUAL:
-        return [commands]
-    last_uses: dict[bytes, int] = {}
-    for place, command in enumerate(commands):
-        last_uses.update(dict.fromkeys(command.names(), place))
-        if pace.is_over():
-            await pace.turn()
-    parts: list[list[QueuedCommand]] = [[]]
-    reach = size_bytes = 0
-    for place, command in enumerate(commands):
-        if place > reach and (len(parts[-1]) >= PART_COMMANDS_USUAL or size_bytes >= PART_BYTES_USUAL):
-            parts.append([])
-            size_bytes = 0
-        parts[-1].append(command)
-        size_bytes += command.size_bytes
-        reach = max([reach, *map(last_uses.__getitem__, command.names())])
-        if pace.is_over():
-            await pace.turn()
+    commands = transaction.commands
+    if is_whole or (len(commands) <= PART_COMMANDS_USUAL and transaction.size_bytes <= PART_BYTES_USUAL):
+        return [TransactionPart(0, len(commands), transaction.size_bytes, transaction.word_count)]
+    yield from commands.linking()
+    part = TransactionPart(0, 0)
+    parts = [part]
+    reach = 0
+    for place in range(len(commands)):
+        if place > reach and (place - part.start >= PART_COMMANDS_USUAL or part.size_bytes >= PART_BYTES_USUAL):
+            part = TransactionPart(place, place)
+            parts.append(part)
+        part.end += 1
+        part.size_bytes += commands.sizes_bytes[place]
+        part.word_count += len(commands.argvs[place])
+        reach = max(reach, commands.reaches[place])
+        if not place % WORDS_PER_STEP:
+            yield
     return parts
 
 
-def reused_names(part: list[QueuedCommand], narrow_max: int) -> Generator[None, None, tuple[set[bytes], int]]:
-    """Return the keys that a part names twice, and how many shares it needs for those and for its narrow commands.
+def reused_names(part: list[QueuedCommand], narrow_max: int) -> Work[tuple[dict[bytes, int], int]]:
+    """Count the uses of the keys that a part names twice. Also return the shares for those and for narrow commands.
 
-    A narrow command has at most `narrow_max` keys.
+    A narrow command has at most `narrow_max` keys. A script may compute the name of its key, so it counts as one more
+    use of every key.
     """
-    seen: set[bytes] = set()
-    reused: set[bytes] = set()
-    of_narrow: set[bytes] = set()
-    has_script = any(command.spec.kind is CommandKind.SCRIPT for command in part)  # It may compute the name of its key.
+    seen: dict[bytes, bool] = {}  # Name -> whether its share is counted.
+    reused: dict[bytes, int] = {}
+    share_count = 0
+    has_script = any(command.spec.kind is CommandKind.SCRIPT for command in part)
     for command in part:
         names = command.names()
         for start in range(0, len(names), narrow_max):
             for name in names[start : start + narrow_max]:
-                (reused if has_script or name in seen else seen).add(name)
+                is_reused = has_script or name in seen
+                if is_reused:
+                    reused[name] = reused.get(name, 1) + 1
+                if not seen.get(name):
+                    seen[name] = is_reused or len(names) <= narrow_max
+                    share_count += int(seen[name])
             yield
-        if len(names) <= narrow_max:
-            of_narrow.update(names)
-    return reused, len(reused) + len(of_narrow - reused)
+    return reused, share_count
 
 
 def part_bytes(part: list[QueuedCommand]) -> int:

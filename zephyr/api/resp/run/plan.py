@@ -3,6 +3,7 @@
     command                                 plan
     on keys, or an atomic script on a key   `PerKeyCommand`
     of several steps, or a split script     `CommandTask`
+    on thousands of keys                    `CommandTask`, which checks them and returns the `PerKeyCommand`
     PUBLISH                                 `Publishing`, with `RECEIVERS` as its reply
     any other                               its reply. That of a script without a key may be `Publishing`
 
@@ -17,7 +18,9 @@ from typing import Final, NoReturn
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
+from zephyr.api.resp.queued import WORDS_PER_STEP
 from zephyr.api.resp.run.split_scripts import SplitScript, atomic_plan
+from zephyr.api.resp.run.window import SHARING_MAX
 from zephyr.api.resp.run.work import RECEIVERS, CommandTask, MassDeletion, PerKeyCommand
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind, CommandSpec
@@ -27,9 +30,12 @@ from zephyr.redis.declaration import EVAL, EVAL_RO
 from zephyr.redis.lua.kinds import Atomic
 from zephyr.redis.publishing import publication_of
 from zephyr.redis.replies import AcrossKeysError, ArityError, CommandError, Publishing
+from zephyr.resources.slices import Work
 
 NOT_ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
 _HMGET: Final = "hmget"
+
+assert SHARING_MAX < WORDS_PER_STEP, "a read that can be pipelined is planned at once"
 
 
 def plan(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
@@ -61,18 +67,39 @@ def refuse(_session: RedisSession | None = None, *_arguments: bytes) -> NoReturn
     raise AcrossKeysError(f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}")
 
 
-def _on_several(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> PerKeyCommand:
+def _on_several(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> PerKeyCommand | CommandTask:
     """Plan a multi-key command. If one key or value is invalid, the command runs on none."""
-    step = spec.keys[2]
-    if (len(argv) - 1) % step:
+    if (len(argv) - 1) % spec.keys[2]:
         raise ArityError(wrong_arity(spec.name))
-    checked_key(min(argv[1::step], key=len))
-    checked_key(max(argv[1::step], key=len))
-    if step > 1:
-        check_value_length(session.commands.settings.value_max, max(map(len, argv[2::step])))
-        last_values = dict(zip(argv[1::2], argv[2::2], strict=True))
-        argv = [argv[0], *[word for pair in last_values.items() for word in pair]]
-    return PerKeyCommand(spec, argv, None)
+    if len(argv) > WORDS_PER_STEP:
+        return CommandTask(partial(session.pace.run, _on_many(session, spec, argv)))
+    checked = [argv[0]]
+    _add_checked(session, spec, argv[1:], checked, {})
+    return PerKeyCommand(spec, checked, None)
+
+
+def _on_many(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> Work[PerKeyCommand]:
+    checked = [argv[0]]
+    places: dict[bytes, int] = {}
+    for start in range(1, len(argv), WORDS_PER_STEP):
+        _add_checked(session, spec, argv[start : start + WORDS_PER_STEP], checked, places)
+        yield
+    return PerKeyCommand(spec, checked, None)
+
+
+def _add_checked(
+    session: RedisSession, spec: CommandSpec, words: list[bytes], argv: list[bytes], places: dict[bytes, int]
+) -> None:
+    """Append keys, or keys with values, to a command. A repeated key keeps its place, and gets its last value."""
+    if spec.keys[2] == 1:
+        argv.extend([checked_key(name) for name in words])
+        return
+    value_max = session.commands.settings.value_max
+    for at in range(0, len(words), 2):
+        name, value = checked_key(words[at]), words[at + 1]
+        check_value_length(value_max, len(value))
+        place = places.setdefault(name, len(argv))
+        argv[place : place + 2] = name, value
 
 
 def _script(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:

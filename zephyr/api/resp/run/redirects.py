@@ -24,6 +24,9 @@ from zephyr.system.clock import monotonic_s
 STICKY_S: Final = 0.25
 """Longer than a MOVED takes to reach its client, and the commands that cross it to arrive here."""
 
+MOVED_WORDS_MAX: Final = 200_000
+"""A longer command is served like one on several slots, because finding its slots would hold up the event loop."""
+
 assert STICKY_S < HOLD_S, "a peer sends no client back while its slot is still redirected here"
 
 
@@ -45,13 +48,18 @@ class Redirects:
 
     def check(self, session: RedisSession, spec: CommandSpec, command: list[bytes] | PackedKeys) -> None:
         """Raise `CommandError` if the client must send a command to another node."""
-        topology = session.api.topology
-        slots = [key_slot(name) for name in spec.key_names(command)] if isinstance(command, list) else command.slots()
-        if topology is None or not slots or session.caller.token.role < spec.role:
-            return
-        moved, slot = self._moved, slots[0]
+        topology, moved = session.api.topology, self._moved
         if moved is not None and moved.burst != session.burst and monotonic_s() > moved.until_s:
             moved = self._moved = None
+        is_long = False
+        if isinstance(command, list):
+            is_long = len(command) > MOVED_WORDS_MAX and spec.keys[1] < 0
+            slots = [key_slot(name) for name in spec.key_names(command[:4] if is_long and moved is None else command)]
+        else:
+            slots = command.slots()
+        if topology is None or not slots or session.caller.token.role < spec.role:
+            return
+        slot = slots[0]
         if topology.is_cut_off and ("readonly" not in spec.flags or session.commands.settings.read_quorum != "1"):
             session.has_quit = True
             other = topology.way_out(slot, monotonic_s())
@@ -59,6 +67,7 @@ class Redirects:
         shard = topology.map.by_slot[slot]
         if (
             shard is not topology.map.own
+            and not is_long
             and _may_move(session, spec, slots)
             and topology.is_agreed(shard, monotonic_s())
         ):

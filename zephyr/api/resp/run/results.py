@@ -16,6 +16,7 @@ from zephyr.redis.replies import TOO_LARGE, CommandError, Error, Reply, reply_by
 
 Fate: TypeAlias = Literal["ran", "failed", "unknown"]
 """What has become of a write."""
+SHARES_PER_STEP: Final = 2048
 _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 
 
@@ -27,8 +28,12 @@ class KeyShare:
         self.spec = spec
         """The spec of the first command."""
         self.commands = commands
+        self.size_bytes = 0
+        """The memory of their arguments."""
         self.watched: Condition | None = None
         self.has_script = False
+        self.value_reads = 0
+        """How many of the commands are GET or MGET."""
         self.result: list[Reply] | Exception | None = None
         self.more_bytes = 0
         """A read has reserved memory for its record. Replies that repeat the value take this much more, once they are
@@ -37,6 +42,34 @@ class KeyShare:
         """Whether the block has exceeded a limit, and so has changed nothing."""
         self.has_lost_replies = False
         """Whether the block has run, but its replies exceeded the size limit."""
+
+
+class ReplyBudget:
+    """Limits the replies of one command, or of one part of a transaction.
+
+    The values of GET and MGET may take more than other replies, whose objects can be several times their counted size.
+    """
+
+    def __init__(self, others_bytes_max: int, bytes_max: int) -> None:
+        self.size_bytes = 0
+        self.is_exceeded = False
+        self._others_bytes = 0
+        self._others_bytes_max = others_bytes_max
+        self._bytes_max = max(bytes_max, others_bytes_max)
+
+    def try_add(self, size_bytes: int, values_bytes: int = 0) -> bool:
+        """Count replies, of which `values_bytes` are such values. Return whether they may be kept."""
+        if not self.is_exceeded:
+            self.size_bytes += size_bytes
+            self._others_bytes += size_bytes - values_bytes
+            self.is_exceeded = self.size_bytes > self._bytes_max or self._others_bytes > self._others_bytes_max
+        return not self.is_exceeded
+
+    def refusal(self) -> Error:
+        """Return what replaces each reply once the budget is exceeded."""
+        if self._others_bytes > self._others_bytes_max:
+            return too_large(self._others_bytes_max)
+        return Error(f"{too_large(self._bytes_max).text} (see --memory); read fewer keys at a time", TOO_LARGE)
 
 
 class PendingReply:
@@ -61,13 +94,23 @@ class PendingReply:
 
     def collect(self) -> None:
         """Take the results of the shares that have run, and let go of them."""
-        for index, share in enumerate(self.shares):
+        self._collect(len(self.shares))
+
+    def collecting(self) -> Generator[None, None, None]:
+        """Like `collect`, for any number of shares."""
+        while self.shares:
+            self._collect(min(len(self.shares), SHARES_PER_STEP))
+            yield
+
+    def _collect(self, count: int) -> None:
+        for index in range(count):
+            share = self.shares[index]
             if share.result is None:
                 late = self._late = self._late or []
                 late.append((len(self.replies), share, self.places[index]))
             self.replies.append(0 if share.result is None else self._reply_of(share, self.places[index]))
-        self.shares.clear()
-        self.places.clear()
+        del self.shares[:count]
+        del self.places[:count]
         if type(self.command) is MassDeletion:
             self.replies = [sum(self.replies)]
 
@@ -92,6 +135,8 @@ class PendingReply:
 
     def replying(self) -> Generator[None, None, object]:
         """Return the reply to the command, or its failure. All its shares must have run."""
+        if len(self.shares) > SHARES_PER_STEP:
+            yield from self.collecting()
         self.collect()
         while self._late:
             at, share, place = self._late.pop()

@@ -18,17 +18,17 @@ from zephyr.api.admission.queues import RequestStage
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.tracking import caching
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
-from zephyr.api.resp.queued import QueuedCommand, Transaction, WatchedKey, aborted
+from zephyr.api.resp.queued import CommandQueue, QueuedCommand, Transaction, WatchedKey, aborted
 from zephyr.api.resp.run.deferred_publish import DeferredPublish
 from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX, SHARE_BYTES, FanOut
-from zephyr.api.resp.run.parts import PART_BYTES_USUAL, part_bytes, reused_names, split
+from zephyr.api.resp.run.parts import PART_BYTES_USUAL, TransactionPart, part_bytes, reused_names, split
 from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan, refuse
-from zephyr.api.resp.run.results import KeyShare, PendingReply, fate_of, too_large
+from zephyr.api.resp.run.results import KeyShare, PendingReply, fate_of
 from zephyr.api.resp.run.work import RECEIVERS, CommandTask, PartialReply, PerKeyCommand, UnfinishedReply, settled
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec
 from zephyr.api.resp.tracking import encode_invalidations
-from zephyr.api.resp.wire.encoding import NULL_ARRAY, ChunkedReply, encode_into
+from zephyr.api.resp.wire.encoding import COPIED_BYTES_MAX, NULL_ARRAY, PIECE_ITEMS_MAX, ChunkedReply, encode_into
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol import features
 from zephyr.protocol.keys import key_name
@@ -36,9 +36,8 @@ from zephyr.protocol.model import ReadRequest
 from zephyr.redis.objects import OBJECTS
 from zephyr.redis.replies import OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
 from zephyr.redis.requests import watch_condition
+from zephyr.resources.slices import Work
 
-TRANSACTION_BYTES_MAX: Final = 32 << 20
-"""Limit of the queued commands, unless that of one command is higher."""
 COMMAND_BYTES: Final = 400
 """The memory of a running command beside its arguments and shares."""
 SHORT_BYTES_MAX: Final = KEYS_AT_ONCE_MAX * WORD_OVERHEAD_BYTES
@@ -51,14 +50,15 @@ def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, 
     """Queue a command for EXEC. Raises `CommandError`."""
     if spec.handler is refuse:
         refuse(session)
-    transaction.add(QueuedCommand(spec, argv, argv_bytes(argv)))
+    transaction.add(spec, argv, argv_bytes(argv))
     transaction.may_write |= spec.may_write
     transaction.may_publish |= spec.kind is CommandKind.PUBLISH
     transaction.is_cached |= spec.handler is caching and argv[2].lower() == b"yes"
     if spec.kind is CommandKind.SCRIPT:  # An unknown script may be loaded before it runs.
         transaction.may_publish |= session.api.scripts.may_publish(argv, if_unknown=True)
-    if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
-        error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
+        transaction.has_script = True
+    if limit := session.api.bulk.transaction.exceeded_by(transaction.size_bytes, transaction.word_count):
+        error = f"ERR the transaction is larger than {limit}; {_ADVICE}"
         transaction.abort(error)
         raise TooLargeError(error)
     return "QUEUED"
@@ -125,15 +125,14 @@ async def exec_(session: RedisSession) -> object:
     if transaction.is_cached and session.window.ticket is not None:
         session.window.ticket.is_cached = True
     announces = transaction.may_write and transaction.may_publish
-    is_whole = watched is not None or announces
-    parts = [transaction.commands] if is_whole else await split(transaction.commands, session.pace)
-    if max(map(part_bytes, parts)) > (bytes_max := session.api.command_bytes_max):
-        raise TooLargeError(aborted(f"commands that must run together exceed {bytes_max} bytes; {_ADVICE}"))
+    commands = transaction.commands
+    parts: list[TransactionPart] = await session.pace.run(split(transaction, is_whole=watched is not None or announces))
+    _check_sizes(session, parts, is_bulk=watched is None and not (transaction.may_publish or transaction.has_script))
     if len(parts) > 1:
         session.api.splits["exec"] += 1
-        head = _before_parts(session) + b"*%d\r\n" % len(transaction.commands)
-        return await _run_part(session, deque(parts), head, 200)
-    run = _ExecRun(session, transaction.commands, RequestStage.NEW)
+        head = _before_parts(session) + b"*%d\r\n" % len(commands)
+        return await _run_part(session, commands, deque(parts), head, 200)
+    run = _ExecRun(session, await session.pace.run(commands.taking(0, len(commands))), RequestStage.NEW)
     if transaction.size_bytes > SHORT_BYTES_MAX:
         await run.reserve(is_watched=watched is not None)
     if announces:
@@ -144,7 +143,34 @@ async def exec_(session: RedisSession) -> object:
         return NULL_ARRAY
     replies = await run.replies()
     session.api.splits["exec"] += run.fan_out.steps > 1
-    return PartialReply(replies, run.status)
+    if len(replies) <= PIECE_ITEMS_MAX:
+        return PartialReply(replies, run.status)
+    encoded = await session.pace.run(_encoding(b"*%d\r\n" % len(replies), replies, session.protocol))
+    return PartialReply(encoded, run.status)
+
+
+def _check_sizes(session: RedisSession, parts: list[TransactionPart], *, is_bulk: bool) -> None:
+    """Refuse a transaction if any part is too large. Only in bulk work can the keys of a part finish one by one."""
+    bytes_max = session.api.command_bytes_max
+    for part in parts:
+        limit = session.api.bulk.step.exceeded_by(part.size_bytes, part.word_count)
+        if not is_bulk and part.size_bytes > bytes_max:
+            limit = f"{bytes_max} bytes, the limit with WATCH, scripts or messages"
+        if limit:
+            raise TooLargeError(aborted(f"commands that must run together exceed {limit}; {_ADVICE}"))
+
+
+def _encoding(head: bytes, replies: list[object], protocol: int) -> Work[ChunkedReply]:
+    """Encode replies and free each, so that no value exists twice. Short ones share a piece."""
+    pieces = [head]
+    replies.reverse()
+    while replies:
+        yield from encode_into(pieces, replies.pop(), protocol)
+        if len(pieces) > 1 and len(pieces[-2]) + len(pieces[-1]) <= COPIED_BYTES_MAX:
+            last = pieces.pop()
+            pieces[-1] += last
+        yield
+    return ChunkedReply(pieces)
 
 
 def _before_parts(session: RedisSession) -> bytes:
@@ -153,10 +179,11 @@ def _before_parts(session: RedisSession) -> bytes:
 
 
 async def _run_part(
-    session: RedisSession, parts: deque[list[QueuedCommand]], head: bytes, status: int
+    session: RedisSession, commands: CommandQueue, parts: deque[TransactionPart], head: bytes, status: int
 ) -> UnfinishedReply | PartialReply:
     """Run the next part. Only the first has a `head`, which announces the replies of all."""
-    part = parts.popleft()
+    places = parts.popleft()
+    part: list[QueuedCommand] = await session.pace.run(commands.taking(places.start, places.end))
     run = _ExecRun(session, part, RequestStage.NEW if head else RequestStage.RUNNING)
     try:
         await run.reserve(is_watched=False)
@@ -165,13 +192,11 @@ async def _run_part(
     except Exception as error:  # noqa: BLE001  # every announced reply must follow
         replies = await run.counted([run.failed(error)] * len(part))
     session.commands.admission.bodies.give_back(session.caller.room, part_bytes(part) if parts else 0)
-    pieces = [head]
-    for reply in replies:
-        await session.pace.run(encode_into(pieces, reply, session.protocol))
+    encoded = await session.pace.run(_encoding(head, replies, session.protocol))
     status = max(status, run.status)
     if parts:
-        return UnfinishedReply(ChunkedReply(pieces), CommandTask(partial(_run_part, session, parts, b"", status)))
-    return PartialReply(ChunkedReply(pieces), status)
+        return UnfinishedReply(encoded, CommandTask(partial(_run_part, session, commands, parts, b"", status)))
+    return PartialReply(encoded, status)
 
 
 def _shapes_blocks(spec: CommandSpec) -> bool:
@@ -259,15 +284,15 @@ class _ExecRun:
         """Return what to keep of a reply, within the limit of all replies. An error stays one, to be counted."""
         fan_out = self.fan_out
         if type(reply) is Publishing:
-            if reply.reply is RECEIVERS or fan_out.keeps(reply_bytes(reply)):
+            if reply.reply is RECEIVERS or fan_out.budget.try_add(reply_bytes(reply)):
                 return reply
             self._deferred_publish.fates.add("unknown")
             self._deferred_publish.may_have_more = True
-            return too_large(fan_out.bytes_max)
+            return fan_out.budget.refusal()
         pieces: list[bytes] = []
         await self._session.pace.run(encode_into(pieces, reply, self._session.protocol))
-        if not fan_out.keeps(sum([len(piece) for piece in pieces])):
-            return too_large(fan_out.bytes_max)
+        if not fan_out.budget.try_add(sum([len(piece) for piece in pieces])):
+            return fan_out.budget.refusal()
         return reply if type(reply) is Error else ChunkedReply(pieces)
 
     async def passes(self, watched: WatchedKey) -> bool:

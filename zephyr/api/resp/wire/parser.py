@@ -3,7 +3,7 @@
 No length that a client announces reserves memory. A command above the size limit is skipped and becomes an error, so
 that the connection survives. Malformed data ends the parser, because the start of the next command is unknown.
 
-A long DEL or UNLINK becomes `PackedKeys`, which have a limit of their own.
+A long DEL or UNLINK becomes `PackedKeys`, which have a limit of their own. So do MSET and MGET.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from zephyr.api.errors import MALFORMED
 from zephyr.api.resp.wire.packed_keys import PART_KEYS_MAX, PackedKeys
+from zephyr.config import KEY_BYTES_MAX
 from zephyr.redis.draft import value_too_large
 from zephyr.redis.replies import TOO_LARGE, Error, TooLargeError, one_line
+from zephyr.resources.bulk import BulkLimit
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -43,6 +45,7 @@ Parsed: TypeAlias = list[bytes] | PackedKeys | Error
 """A command, or the reason why it was skipped."""
 
 _DELETIONS: Final = (b"del", b"unlink")
+_BULK_COMMANDS: Final = (b"mset", b"mget")
 _ARRAY: Final = ord("*")
 _BULK: Final = ord("$")
 _ZERO: Final = ord("0")
@@ -67,11 +70,17 @@ class RespParser:
     """Turns the bytes of one connection into `commands`."""
 
     __slots__ = (
-        "_bytes_max", "_line", "_packed", "_packed_bytes_max", "_pieces", "_refusal", "_value_max",
+        "_bulk", "_bytes_max", "_line", "_packed", "_packed_bytes_max", "_pieces", "_refusal", "_value_max",
         "_word_bytes_max", "_words", "_words_left", "commands", "failure", "missing_bytes", "size_bytes",
     )  # fmt: skip
 
-    def __init__(self, command_bytes_max: int, packed_bytes_max: int, value_max: int = BULK_BYTES_MAX) -> None:
+    def __init__(
+        self,
+        command_bytes_max: int,
+        packed_bytes_max: int,
+        value_max: int = BULK_BYTES_MAX,
+        bulk: BulkLimit | None = None,
+    ) -> None:
         self.commands: deque[Parsed] = deque()
         self.failure: Error | None = None
         """The protocol error that follows the last command."""
@@ -82,6 +91,7 @@ class RespParser:
         self._bytes_max = command_bytes_max
         self._packed_bytes_max = packed_bytes_max
         self._value_max = value_max
+        self._bulk = bulk or BulkLimit(command_bytes_max)
         self._packed: PackedKeys | None = None
         """The keys before `_words`, in a long deletion."""
         self._line = b""
@@ -207,8 +217,12 @@ class RespParser:
         return at
 
     def _check_size(self, word_bytes: int) -> None:
-        packed = self._packed
-        if packed is None and word_bytes > self._value_max:
+        packed, argv = self._packed, self._words
+        is_bulk = packed is None and len(argv) > 0 and argv[0][:NAME_BYTES_MAX].lower() in _BULK_COMMANDS
+        if is_bulk and word_bytes <= max(self._value_max, KEY_BYTES_MAX):
+            if limit := self._bulk.exceeded_by(self.size_bytes, len(argv) + self._words_left):
+                self.skip(Error(f"ERR the command is larger than {limit}; send fewer keys at a time", TOO_LARGE))
+        elif packed is None and word_bytes > self._value_max:
             self.skip(Error(value_too_large(self._value_max), TOO_LARGE))
         elif packed is None or self.size_bytes - packed.size_bytes > self._bytes_max:
             self.skip(Error(f"ERR the command is larger than {self._bytes_max} bytes", TOO_LARGE))
@@ -279,7 +293,10 @@ def _protocol_error(detail: str) -> Error:
 
 def argv_bytes(argv: list[bytes]) -> int:
     """Return the memory of a parsed command."""
-    return sum(map(len, argv)) + WORD_OVERHEAD_BYTES * (len(argv) + 1)
+    size_bytes = WORD_OVERHEAD_BYTES * (len(argv) + 1)
+    for word in argv:  # Compiled, `sum` over `map` would box each length.
+        size_bytes += len(word)
+    return size_bytes
 
 
 def unpacked(keys: PackedKeys, bytes_max: int) -> list[bytes]:
