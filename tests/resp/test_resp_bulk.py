@@ -8,7 +8,7 @@ import pytest
 from resp_wire import serving
 from waiting import WAIT_MAX_S, until
 
-from zephyr.protocol.model import Failure
+from zephyr.protocol.model import Failure, WriteRequest
 from zephyr.resources.limits import MIB
 
 VALUE = bytes(MIB)
@@ -165,3 +165,16 @@ async def test_any_transaction_replies_like_its_commands_alone_with_one_request_
     assert len(served.asked) == len({*served.asked})
     alone = [["SELECT", 2 + words[1]] if words[0] == "SELECT" else words for words in commands]
     assert (await redis("SELECT 2", *alone))[1:] == replies
+
+
+@pytest.mark.parametrize("time", ["300", "0", "-1", "soon", "300 XX", str(1 << 62)])
+async def test_mset_and_expire_are_one_plain_write_if_the_ttl_is_plain(served, redis, time):
+    commands = ["MSET a new", f"EXPIRE a {time}"]
+    expected = (await redis("SADD a old", *commands, "GET a", "PERSIST a", "DEL a", "SADD a old"))[1:5]
+    served.holding = {b"a"}
+    redis.send("MULTI", *commands, "EXEC", "GET a", "PERSIST a")
+    await until(served.held)
+    assert isinstance(served._held[0][0], WriteRequest) == (time == "300")
+    served.release()
+    *_, replies, value, had_ttl = await redis.read(6)
+    assert [*replies, value, had_ttl] == expected

@@ -27,7 +27,7 @@ from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.listings import compacted
-from zephyr.redis.replies import CommandError, Error, Reply, TooLargeError, growth_bytes, reply_bytes
+from zephyr.redis.replies import OK, CommandError, Error, Reply, TooLargeError, growth_bytes, reply_bytes
 from zephyr.redis.requests import command_reply, command_request, replying, request_for, watch_condition
 from zephyr.resources.request_policy import wave_keys_max
 from zephyr.resources.slices import Work, at_once
@@ -244,6 +244,10 @@ class FanOut(BlockGroup):
         seed = self._session.api.next_seed()
         if len(share.commands) == 1 and share.watched is None:
             return command_request(share.key, share.commands[0], self._value_max, seed)
+        if (joined := _as_one_set(share)) is not None:
+            write = command_request(share.key, joined, self._value_max)
+            if type(write) is WriteRequest:
+                return write
         if share.size_bytes > (bytes_max := self._session.api.command_bytes_max):
             raise TooLargeError(f"ERR the commands for one key exceed {bytes_max} bytes; send fewer at a time")
         request = request_for(share.key, share.commands, self._value_max, None, seed)
@@ -282,6 +286,8 @@ class FanOut(BlockGroup):
         elif len(share.commands) == 1 and share.watched is None:
             now_unix_ms = (block.ended or block.began).unix_ms
             self._keep(share, block, [command_reply(request, block.argv, outcome, now_unix_ms, self._value_max)])
+        elif type(request) is WriteRequest:  # See `_as_one_set`.
+            self._keep(share, block, [OK, 1])
         elif type(request) is ReadRequest and len(share.commands) > SHORT_BLOCK_MAX:
             self._long.append(self._converting(share, block, outcome))
         else:
@@ -340,6 +346,17 @@ def _join_share(shares: dict[Key, KeyShare], key: Key, argv: list[bytes], pendin
     share.commands.append(argv)
     share.has_script |= command.spec.kind is CommandKind.SCRIPT
     share.value_reads += int(command.spec.word in _VALUE_READS)
+
+
+def _as_one_set(share: KeyShare) -> list[bytes] | None:
+    """Return the SET that equals an MSET followed by EXPIRE, which is how Django writes many keys.
+
+    With a positive TTL, it is a plain write, and costs far less than an update.
+    """
+    if len(share.commands) != 2 or share.spec.name != "mset" or share.watched is not None:
+        return None
+    mset, expire = share.commands
+    return [b"set", mset[1], mset[2], b"ex", expire[2]] if len(expire) == 3 and expire[0].lower() == b"expire" else None
 
 
 def _values_bytes(share: KeyShare, replies: list[Reply], size_bytes: int) -> int:
