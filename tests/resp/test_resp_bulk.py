@@ -2,12 +2,15 @@
 
 import asyncio
 import socket
+from math import inf
 from random import Random
 
 import pytest
-from resp_wire import serving
+from resp_wire import packed, serving
+from short_memory import empty, fill
 from waiting import WAIT_MAX_S, until
 
+from zephyr.api.admission.queues import InFlightLimit
 from zephyr.protocol.model import Failure, WriteRequest
 from zephyr.resources.limits import MIB
 
@@ -178,3 +181,37 @@ async def test_mset_and_expire_are_one_plain_write_if_the_ttl_is_plain(served, r
     served.release()
     *_, replies, value, had_ttl = await redis.read(6)
     assert [*replies, value, had_ttl] == expected
+
+
+async def read_ahead(served, *commands):
+    """Send commands behind one that is held, and let the node read them all. Return the client and its connection."""
+    redis, served.holding = await served.connect(), {b"held"}
+    redis.send("GET held")
+    await until(served.held)
+    [connection], data = served.api.listener.open, b"".join(map(packed, commands))
+    for start in range(0, len(data), 16_000):
+        connection.data_received(data[start : start + 16_000])
+    return redis, connection
+
+
+async def test_a_transaction_waits_for_its_memory_even_if_its_input_never_runs_dry(served):
+    bodies = served.admission.bodies
+    redis, connection = await read_ahead(served, "MULTI", *[["SET", "a", bytes(5000)]] * 40, "EXEC")
+    fill(bodies)
+    served.release()
+    await until(lambda: bodies.waiting or b"a" in served.asked)
+    assert (bodies.waiting, connection.kept_bytes() < 50_000) == (1, True)
+    empty(bodies)
+    assert (await redis.read(43))[-1] == ["+OK"] * 40
+    await until(lambda: not bodies.used_bytes)
+
+
+async def test_a_long_command_that_was_read_ahead_is_parsed_within_the_slices_of_a_gate(served):
+    redis, connection = await read_ahead(served, mset(range(100), bytes(5000)))
+    gate = served.admission.light
+    usual, gate.window = gate.window, InFlightLimit(0, 0, inf)
+    served.release()
+    await until(lambda: gate.waiting)
+    assert connection.ahead_bytes > 400_000
+    gate.window = usual
+    assert await redis.read(2) == ["$-1", "+OK"]
