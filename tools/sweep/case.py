@@ -40,6 +40,8 @@ class Limit(enum.StrEnum):
     RANGE = "A range removed"
     COMMAND = "One command"
     REPLY = "Its reply"
+    BULK = "`MSET`, `MGET`"
+    VALUES = "Their replies"
     KEY_LIST = "Outside `MULTI`"
     BLOCK = "A script's arguments"
     TRANSACTION = "Transaction"

@@ -24,6 +24,7 @@ import click
 
 from tools.sweep.case import Case, Expected, Form
 from tools.sweep.data import KEY, MIB
+from tools.sweep.limits import bulk_cases
 from tools.sweep.nodes import COUNT, Node, Nodes
 from tools.sweep.selection import large_cases
 from tools.sweep.shapes import FLAGS
@@ -66,6 +67,7 @@ HEAVIEST = {
     "zrange: ranks most bytes, on uneven zset": Form.PIPELINE,
 }
 """The twenty cases that make a node of release 0.4 grow most, each in its heaviest form."""
+_HEAVIEST_BULK = re.compile(r"1 MiB|set_many|INCRs")
 _STATED_LIMIT = re.compile(r"replies (for one key )?exceed|the script exceeded|the keys exceed|not enough memory")
 _FILLER = incompressible(50_000)
 _CALL = b"return redis.call(unpack(ARGV))"
@@ -111,7 +113,10 @@ class Crowd:
 
     def run(self, pattern: str) -> None:
         """Run the heaviest cases that match."""
-        cases = [case for case in large_cases() if str(case) in HEAVIEST and re.search(pattern, str(case))]
+        cases = [case for case in large_cases() if str(case) in HEAVIEST]
+        bulk = [case for case in bulk_cases(self._nodes.memory_bytes) if case.expected is Expected.SUCCESS]
+        cases += [case for case in bulk if _HEAVIEST_BULK.search(case.detail)]
+        cases = [case for case in cases if re.search(pattern, str(case))]
         self.problems += [] if cases else [f"no case matches {pattern}"]
         first_owner, other = self._nodes.all[0], self._nodes.all[-1]
         with _beside(self._exchange_messages):
@@ -126,7 +131,7 @@ class Crowd:
         self.problems += self._nodes.leaks()
 
     def _run_case(self, case: Case, node: Node, counts: Sequence[int], *, is_healing: bool) -> None:
-        form, commands, nodes = HEAVIEST[str(case)], case.build(), self._nodes
+        form, commands, nodes = HEAVIEST.get(str(case), Form.MULTI), case.build(), self._nodes
         is_read = "readonly" in FLAGS[case.command]
         self._prepare(case)
         for count in counts:
@@ -147,7 +152,7 @@ class Crowd:
             for text in [*errors[:1], *found]:
                 self._tell(f"    {text}")
             self.problems += [f"{name}, {count} at once: {text}" for text in found]
-        if case.command in ("keys", "exec", "mget"):
+        if case.command in ("keys", "exec", "mget", "mset"):
             self._insist([[b"FLUSHDB"]])
 
     def _is_planned(self, fault: str) -> bool:

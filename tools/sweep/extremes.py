@@ -231,7 +231,8 @@ def _repetition_cases(name: str, repeated: Part) -> Iterator[Case]:
         yield case("the most short arguments", 8, whole, "packed", expected, Limit.COMMAND)
         yield case("the most long arguments", NAME_BYTES_MAX, whole, "packed", expected, Limit.COMMAND)
     forms = (Form.MULTI,) if name in ("del", "unlink") else ()
-    yield case("one argument too many", NAME_BYTES_MAX, beyond, "packed", REFUSAL, Limit.COMMAND, *forms)
+    if name not in ("mset", "mget"):  # See `tools.sweep.limits.bulk_cases`.
+        yield case("one argument too many", NAME_BYTES_MAX, beyond, "packed", REFUSAL, Limit.COMMAND, *forms)
 
 
 def extreme_cases() -> Iterator[Case]:

@@ -10,11 +10,11 @@ from msgspec.msgpack import encode
 
 from tools.sweep.case import Case, Form, Limit
 from tools.sweep.data import KEY, KIB, MEMBER_BYTES_MAX, MIB, OTHER, VALUE_BYTES_MAX, Data, member
-from tools.sweep.extremes import BLOCK_BYTES_MAX, EITHER, HARD_PATTERN, REFUSAL, SUCCESS
+from tools.sweep.extremes import BLOCK_BYTES_MAX, COMMAND_BYTES_MAX, EITHER, HARD_PATTERN, REFUSAL, SUCCESS, WORD_BYTES
 from tools.sweep.nodes import MEMORY_BYTES
 from tools.sweep.small import payload
 from tools.sweep.wire import Words, words_of
-from zephyr.chaos.values import incompressible
+from zephyr.chaos.values import incompressible, json_like
 
 _PLAIN = (Form.ALONE, Form.PIPELINE)
 _VALUE = incompressible(VALUE_BYTES_MAX)
@@ -70,9 +70,9 @@ def _values() -> Iterator[Case]:
 
 
 def _sizes() -> Iterator[Case]:
-    yield from _around(
-        "mget", "{} values of 1 MiB", Limit.REPLY, lambda count: [[b"MGET", *_names(count)]], 16, 18,
-        prelude=lambda: [[b"SET", key, _VALUE] for key in _names(18)],
+    yield Case(
+        "mget", "16 values of 1 MiB", _one("MGET", *_names(16)), Data(), SUCCESS, Limit.VALUES,
+        prelude=lambda: [[b"SET", key, _VALUE] for key in _names(16)],
     )  # fmt: skip
     yield from _around(
         "hmget", "one value of 1 MB {} times", Limit.REPLY, lambda count: [[b"HMGET", OTHER, *[b"f"] * count]], 17, 18,
@@ -201,7 +201,73 @@ def _messages() -> Iterator[Case]:
         )  # fmt: skip
 
 
+def _mset(count: int, value: bytes) -> list[Words]:
+    return [[b"MSET", *[word for key in [KEY, *_names(count - 1)] for word in (key, value)]]]
+
+
+def _set_many(count: int, value: bytes) -> list[Words]:
+    """Return the transaction of Django's `set_many`."""
+    [mset] = _mset(count, value)
+    return [mset, *[[b"EXPIRE", key, b"3000"] for key in mset[1::2]]]
+
+
+def _mget(count: int) -> list[Words]:
+    return [[b"MGET", KEY, *_names(count - 1)]]
+
+
+def bulk_cases(memory_bytes: int) -> Iterator[Case]:
+    """Yield the cases for the limits that follow `--memory`. Only these hold at nodes of any size from 192 MiB."""
+    share_bytes, words = memory_bytes // 8, min(memory_bytes // (2 * KIB), 1 << 19)
+    step = max(share_bytes, COMMAND_BYTES_MAX), words, COMMAND_BYTES_MAX
+    whole = max(share_bytes, 32 * MIB), 2 * words, 32 * MIB
+    row, both, multi = incompressible(KIB), (Form.ALONE, Form.MULTI), (Form.MULTI,)
+
+    def counters(count: int) -> list[Words]:
+        return [[b"INCR", member(number % 1000)] for number in range(count)]
+
+    kinds: list[tuple[str, str, Limit, Callable[[int], list[Words]]]] = [
+        ("mset", "values of 1 MiB", Limit.BULK, partial(_mset, value=_VALUE)),
+        ("mset", "compressible rows", Limit.BULK, partial(_mset, value=json_like(KIB))),
+        ("mset", "short values", Limit.BULK, partial(_mset, value=b"v")),
+        ("mget", "absent keys", Limit.BULK, _mget),
+        ("exec", "rows of set_many", Limit.BULK, partial(_set_many, value=row)),
+        ("exec", "INCRs of 1,000 keys", Limit.BULK, counters),
+        ("exec", "SETs of rows", Limit.TRANSACTION, partial(_sets, value=row)),
+        ("exec", "short SETs", Limit.TRANSACTION, partial(_sets, value=b"v")),
+    ]
+    for name, what, limit, build in kinds:
+        most = _most(build, *(step if limit is Limit.BULK else whole))
+        yield from _around(
+            name, f"in bulk, {{}} {what}", limit, build, most, most + 1,
+            forms=multi if name == "exec" else both, is_slow=most > 1000,
+        )  # fmt: skip
+    for what, value in (("values of 1 MiB", _VALUE), ("rows", row)):
+        above = share_bytes // len(value) + 1
+        yield from _around(
+            "mget", f"in bulk, {{}} {what}", Limit.VALUES, _mget, share_bytes // (len(value) + 24), above,
+            forms=both, prelude=partial(_filling, above, value), is_slow=above > 1000,
+        )  # fmt: skip
+
+
+def _filling(count: int, value: bytes) -> list[Words]:
+    [mset], step = _mset(count, value), 2 * MIB // len(value)
+    return [[b"MSET", *mset[at : at + step]] for at in range(1, len(mset), step)]
+
+
+def _most(build: Callable[[int], list[Words]], bytes_max: int, words_max: int, fixed_bytes: int) -> int:
+    """Return the highest count whose commands are within a bulk limit."""
+
+    def fitting(room: int, weight: Callable[[Words], int]) -> int:
+        one, two = (sum(map(weight, build(count))) for count in (1, 2))
+        return 1 + (room - one) // (two - one)
+
+    def size_bytes(words: Words) -> int:
+        return sum(map(len, words)) + WORD_BYTES * (len(words) + 1)
+
+    return max(fitting(fixed_bytes, size_bytes), min(fitting(bytes_max, size_bytes), fitting(words_max, len)))
+
+
 def limit_cases() -> Iterator[Case]:
-    """Yield all cases of this module."""
+    """Yield all cases of this module but the `bulk_cases`."""
     for group in (_values, _sizes, _runs, _scripts, _messages):
         yield from group()

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 
 from tools.sweep.case import Case
 from tools.sweep.extremes import extreme_cases
-from tools.sweep.limits import limit_cases
+from tools.sweep.limits import bulk_cases, limit_cases
+from tools.sweep.nodes import MEMORY_BYTES
 
 ROUNDS = 5
 """Cases with small values for each command, in a whole sweep."""
@@ -15,7 +16,7 @@ ROUNDS = 5
 
 def large_cases() -> list[Case]:
     """Return all cases at the limits."""
-    return [*extreme_cases(), *limit_cases()]
+    return [*extreme_cases(), *limit_cases(), *bulk_cases(MEMORY_BYTES)]
 
 
 def selected(cases: Iterable[Case], pattern: str = "") -> list[Case]:

@@ -96,6 +96,8 @@ def _may_refuse(case: Case, commands: Sequence[Words], first: Result, other: Res
         return False
     if other.form is Form.MULTI and first.error is not None and str(other.error).startswith("EXECABORT"):
         return True
+    if other.form is Form.MULTI and case.limit in (Limit.BULK, Limit.VALUES):
+        return False
     (words, sent_bytes), (items, reply_bytes) = _weight([*commands]), _weight(first.replies)
     if max(sent_bytes, reply_bytes) > BLOCK_BYTES_MAX or items > _FEW_THOUSAND:
         return True
