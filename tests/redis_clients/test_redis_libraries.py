@@ -147,6 +147,14 @@ def test_django_cache(urls, backend):
     assert (second.get_many(VALUES), other_database.get("n")) == ({}, "kept")
 
 
+def test_django_writes_and_reads_20_mb_in_one_call(urls):
+    sessions.configure_django()
+    first, second, _ = (RedisCache(url, {"OPTIONS": {"socket_timeout": WAIT_MAX_S}}) for url in urls)
+    rows = {f"row:{number}": b"%18000d" % number for number in range(1100)}
+    first.set_many(rows, 600)
+    assert (second.get_many(rows) == rows) is True
+
+
 def test_django_redis_patterns_and_locks(urls):
     sessions.configure_django()
     first, second, _ = (django_redis.cache.RedisCache(f"{url}/1", {}) for url in urls)

@@ -37,7 +37,7 @@ LIGHT_KEYS_MAX: Final = 32
 """A fan-out to more keys passes the heavy admission gate."""
 KEYS_AT_ONCE_MAX: Final = 1024
 """A command has shares for this many keys at a time, beside those that its transaction uses again."""
-WAVE_COMMANDS_USUAL: Final = 4096
+WAVE_COMMANDS_USUAL: Final = 1024
 """A wave ends once its shares have this many commands."""
 SHARE_BYTES: Final = 600
 KEY_REPLY_BYTES: Final = 96

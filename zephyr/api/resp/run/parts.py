@@ -59,7 +59,10 @@ def reused_names(part: list[QueuedCommand], narrow_max: int) -> Work[tuple[dict[
     seen: dict[bytes, bool] = {}  # Name -> whether its share is counted.
     reused: dict[bytes, int] = {}
     share_count = 0
-    has_script = any(command.spec.kind is CommandKind.SCRIPT for command in part)
+    has_script = False
+    for at in range(0, len(part), WORDS_PER_STEP):
+        has_script |= any(command.spec.kind is CommandKind.SCRIPT for command in part[at : at + WORDS_PER_STEP])
+        yield
     for command in part:
         names = command.names()
         for start in range(0, len(names), narrow_max):
@@ -70,6 +73,8 @@ def reused_names(part: list[QueuedCommand], narrow_max: int) -> Work[tuple[dict[
                 if not seen.get(name):
                     seen[name] = is_reused or len(names) <= narrow_max
                     share_count += int(seen[name])
+            yield
+        if not names:
             yield
     return reused, share_count
 

@@ -147,10 +147,11 @@ class PendingReply:
             if self.served and "write" in spec.flags and isinstance(failure, CommandError | RefusedError):
                 return RefusedError(_UNKNOWN, f"{count - self.served} of {count} keys failed: {failure}")
             return failure
+        if spec.combine is None or len(replies) == 1:
+            return replies[0]
         for reply in replies:
-            if type(reply) is Error or spec.combine is None or len(replies) == 1:
+            if type(reply) is Error:
                 return reply
-        assert spec.combine is not None
         combined = yield from spec.combine(replies)
         yield
         return combined if reply_bytes(combined) <= self._bytes_max else too_large(self._bytes_max)

@@ -331,8 +331,8 @@ class _ExecRun:
             reply = replies[place] = self.failed(result) if isinstance(result, Exception) else result
             if type(reply) is Error:
                 session.api.statistics.count_error(session.sender(), self._commands[place].spec, reply)
-                if session.pace.is_over():
-                    await session.pace.turn()
+            if session.pace.is_over():
+                await session.pace.turn()
         return replies
 
     def failed(self, error: Exception) -> Error:
