@@ -1,8 +1,10 @@
 """The deadline of a Redis write measures its connection's silence: each kind of long work, with each interruption."""
 
 import asyncio
+import ctypes
 import socket
 import struct
+import sys
 import time
 from dataclasses import replace
 
@@ -190,8 +192,9 @@ async def test_an_idle_time_is_no_gap(served, clock):
 
 
 @pytest.mark.parametrize("idle_s", [0, QUIET_S, GAP_S])
-async def test_commands_that_follow_a_long_pipeline_are_not_as_old_as_it_is(served, clock, idle_s):
-    commands = [*READS, *[["ECHO", bytes(5000)]] * 20]
+async def test_commands_that_follow_a_long_pipeline_are_not_as_old_as_it_is(served, clock, monkeypatch, idle_s):
+    monkeypatch.setattr("zephyr.api.connection.PREFETCH_BYTES_MAX", 0)  # As if the pipeline were longer than that.
+    commands = [*READS, *[["SET", "bulk", bytes(5000)]] * 40]
     redis, other = await reach_last_step(served, clock, commands), await served.connect()
     await other("SET shared new")
     served.release()
@@ -219,6 +222,18 @@ async def test_nothing_else_counts_as_service(served, clock, activity):
             served.release_one(step)
         await other("PING")
     assert not await overwrites(served, redis.reader.readuntil(b"end\r\n"))
+
+
+async def test_commands_that_join_the_window_do_not_end_a_silence(served, clock):
+    redis, served.holding = await served.connect(), {b"shared", *STEPS}
+    redis.send("GET shared", "SET shared old")
+    await until(served.held)
+    for step in STEPS:
+        clock.skip(SHORT_S)
+        redis.send(["GET", step])
+        await until(lambda step=step: step in served.held())
+    served.holding = set()
+    assert not await overwrites(served, redis.read(2 + len(STEPS)))
 
 
 async def test_the_deadline_of_a_submitted_write_does_not_move(served, clock):
@@ -251,6 +266,13 @@ async def test_an_update_that_waits_for_the_memory_of_its_reply_is_dated_again(s
     assert await other("GET shared") == (value + b"new" if has_closed else b"old")
 
 
+async def receive(redis, connection, size_bytes):
+    """Read some more, and wait until the node has noticed."""
+    unsent_bytes = connection._unsent_bytes
+    await redis.reader.readexactly(size_bytes)
+    await until(lambda: connection._unsent_bytes < unsent_bytes)
+
+
 @pytest.mark.parametrize(
     ("download", "pause_s", "is_served"), [("reply", SHORT_S, True), ("reply", GAP_S, False), ("push", SHORT_S, False)]
 )
@@ -269,10 +291,58 @@ async def test_a_reply_that_moves_over_a_slow_link_is_service(served, clock, dow
     await until(connection.has_input)
     for _ in range(3):
         clock.skip(pause_s)
-        unsent_bytes = connection._unsent_bytes
-        await redis.reader.readexactly(200_000)
-        await until(lambda before=unsent_bytes: connection._unsent_bytes < before)
+        await receive(redis, connection, 200_000)
     assert await overwrites(served, redis.ended()) is is_served
+
+
+async def test_a_push_does_not_hide_the_replies_that_move_ahead_of_it(served, clock):
+    redis = await served.connect(4 << 10, limit=1 << 10)
+    await redis("HELLO 3", "SUBSCRIBE news")
+    [connection], other = served.api.listener.open, await served.connect()
+    connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
+    await other(["SET", "first", bytes(120_000)], ["SET", "second", bytes(500_000)])
+    redis.send("GET first")
+    await redis.reader.readline()
+    await other("PUBLISH news hello")
+    redis.send("GET second", "PING", "SET shared old", "QUIT")
+    await until(lambda: connection.unread_bytes)
+    for _ in range(3):
+        clock.skip(SHORT_S)
+        await receive(redis, connection, 25_000)
+    assert await overwrites(served, redis.ended())
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not tell whether a client acknowledges")
+async def test_replies_that_the_network_loses_are_no_service():
+    attach_filter, detach_filter = 26, 27
+    drop_all = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))  # BPF: return 0.
+    async with serving(request_timeout=0.8) as served:
+        redis, other, served.holding = await served.connect(), await served.connect(), set(STEPS)
+        redis.send(*READS, "SET shared old", "PING", "GET last")
+        await until(served.held)
+        link = redis.writer.get_extra_info("socket")
+        link.setsockopt(socket.SOL_SOCKET, attach_filter, struct.pack("HP", 1, ctypes.addressof(drop_all)))
+        for step in STEPS[:-1]:
+            served.release_one(step)
+            await until(served.held)
+            await asyncio.sleep(0.5)
+        await other("SET shared new")
+        served.release()
+        await until(lambda: b"last" in served.asked)
+        link.setsockopt(socket.SOL_SOCKET, detach_filter, 0)
+        assert await other("GET shared") == b"new"
+
+
+async def test_a_client_that_does_not_read_yet_is_served_while_the_kernel_takes_its_replies(served, clock):
+    redis, served.holding = await served.connect(4 << 10, limit=1 << 10), set(STEPS)
+    redis.send(["ECHO", bytes(30_000)], *READS[:4], "SET shared old", "QUIT")
+    await until(served.held)
+    clock.skip(SHORT_S)
+    served.release_one(STEPS[0])
+    await until(served.held)
+    clock.skip(SHORT_S)
+    assert await overwrites(served, redis.ended())
 
 
 async def test_the_pages_of_a_listing_are_service(served, clock, monkeypatch):

@@ -35,7 +35,13 @@ from zephyr.api import errors
 from zephyr.api.admission.reservation import SMALL_BYTES
 from zephyr.api.arrivals import ArrivalTimes
 from zephyr.api.commands import CommandLayer
-from zephyr.api.draining_transport import DrainingTransport, age_s, has_client_closed, has_input_or_closed
+from zephyr.api.draining_transport import (
+    DrainingTransport,
+    age_s,
+    has_client_closed,
+    has_input_or_closed,
+    unreachable_s,
+)
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
 from zephyr.config import format_address
@@ -264,8 +270,8 @@ class ClientSocket:
         self.write(self.closing_error(refused))
         self.linger()
 
-    def note_delivery(self, unsent_bytes: int) -> None:
-        """Note that a slow client has received more, and now lacks only so many of the written bytes."""
+    def note_delivery(self, before_bytes: int, unsent_bytes: int) -> None:
+        """Note that the written bytes which a slow client lacks have shrunk from the first size to the second."""
 
     def runs_unread(self) -> bool:
         """Return whether clients of this protocol may send requests and close without reading the responses."""
@@ -333,7 +339,7 @@ class ClientSocket:
             before_bytes, self._unsent_bytes = self._unsent_bytes, _unsent_bytes(self.transport)
             if self._unsent_bytes < before_bytes:
                 self.moved(before_bytes - self._unsent_bytes)
-                self.note_delivery(self._unsent_bytes)
+                self.note_delivery(before_bytes, self._unsent_bytes)
         if self._due_s() <= now_s or (now_s - self._paced_s >= self.all.limits.hoard_s and self._is_in_the_way()):
             self._give_up()
         else:
@@ -520,6 +526,10 @@ class ClientSocket:
     def has_closed(self) -> bool:
         """Return whether the client has closed or half-closed the connection."""
         return self.is_half_closed or has_client_closed(self.transport)
+
+    def is_unreachable(self) -> bool:
+        """Return whether the network has lost the responses for longer than the request timeout."""
+        return unreachable_s(self.transport) > self.all.commands.settings.request_timeout
 
     def outlives(self, error: BaseException | None) -> bool:
         """Return whether the requests that have arrived still run after the connection has broken with this error."""

@@ -19,8 +19,12 @@ from typing import Any, Final
 from zephyr.system.pauses import descriptor_of
 
 _ENDED: Final[int] = select.POLLERR | select.POLLHUP | getattr(select, "POLLRDHUP", 0)
+_RETRANSMITS_AT: Final = 2
+_PROBES_AT: Final = 3
 _LAST_SENT_AT: Final = 44
-"""The offset of `tcpi_last_data_sent` in Linux's `tcp_info`."""
+_LAST_ACKNOWLEDGED_AT: Final = 56
+"""Offsets in Linux's `tcp_info`: `tcpi_retransmits`, `tcpi_probes`, `tcpi_last_data_sent` and `tcpi_last_ack_recv`."""
+_TCP_INFO_BYTES: Final = 60
 
 
 def has_client_closed(transport: Any) -> bool:
@@ -35,12 +39,27 @@ def has_input_or_closed(transport: Any) -> bool:
 
 def age_s(transport: Any) -> float:
     """Return the age of a connection on which the node has sent nothing, or 0 where the system does not tell."""
+    return _seconds_at(_tcp_info(transport), _LAST_SENT_AT)
+
+
+def unreachable_s(transport: Any) -> float:
+    """Return how long the client has acknowledged nothing, if the kernel is repeating data or window probes, else 0."""
+    facts = _tcp_info(transport)
+    return _seconds_at(facts, _LAST_ACKNOWLEDGED_AT) if facts[_RETRANSMITS_AT] or facts[_PROBES_AT] > 1 else 0.0
+
+
+def _seconds_at(facts: bytes, offset: int) -> float:
+    return int.from_bytes(facts[offset : offset + 4], sys.byteorder) / 1000
+
+
+def _tcp_info(transport: Any) -> bytes:
+    """Return the start of `tcp_info`, or zeros where the system has none."""
     try:
         option = getattr(socket, "TCP_INFO")  # noqa: B009  # macOS lacks it, and mypyc would stop at the name
-        facts = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _LAST_SENT_AT + 4)
+        facts: bytes = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO_BYTES)
     except (OSError, AttributeError):
-        return 0.0
-    return int.from_bytes(facts[_LAST_SENT_AT:], sys.byteorder) / 1000
+        return bytes(_TCP_INFO_BYTES)
+    return facts
 
 
 def _polls(transport: Any, events: int) -> bool:

@@ -155,6 +155,10 @@ class CallerConnection(Protocol):
         """Return whether the client has half-closed the connection."""
         ...
 
+    def is_unreachable(self) -> bool:
+        """Return whether the network has lost the responses for longer than the request timeout."""
+        ...
+
     def end_after_fault(self, error: Exception) -> None:
         """End the connection after an unexpected exception."""
         ...
@@ -227,10 +231,14 @@ class Caller:
             self._pass_pauses_until(self._admission.pauses.total_s(now_s))
 
     def extension_s(self, arrival_s: float, now_s: float) -> float:
-        """Return how far service has moved the deadline of a write, unless the client has closed the connection."""
-        extension_s = 0.0 if self.silence is None else self.silence.extension_s(arrival_s, now_s)
-        if extension_s and now_s != self._seen_open_s:  # Writes that start together share the system call.
-            if self.has_closed():
+        """Return how far service has moved the deadline of a write, unless the client has closed or is cut off."""
+        if self.silence is None or self._client is None:
+            return 0.0
+        extension_s = self.silence.extension_s(arrival_s, now_s)
+        if extension_s and now_s != self._seen_open_s:  # Writes that start together share the system calls.
+            is_old = now_s - arrival_s > self._admission.timeout_s
+            if self._client.has_closed() or (is_old and self._client.is_unreachable()):
+                self.silence.note_gap(now_s)
                 return 0.0
             self._seen_open_s = now_s
         return extension_s
