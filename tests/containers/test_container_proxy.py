@@ -12,6 +12,7 @@ import ssl
 from dataclasses import dataclass
 
 import pytest
+from abandoned_bulk import revived_after_timeout
 from checkouts import COMPOSE, Checkout
 from waiting import promised, until
 
@@ -174,6 +175,16 @@ async def test_a_write_to_a_silent_node_ends_and_is_not_repeated(proxy, fault):
         await run("docker", *undo.split(), victim)
     await proxy.one_for_each_node()
     assert await (await proxy.redis()).command(f"EXISTS counter {lost}") == b":0\r\n"
+
+
+@pytest.mark.repetition
+@pytest.mark.networks
+@pytest.mark.parametrize("proxy", ["open"], indirect=True)
+async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_nothing(proxy):
+    await proxy.redis()
+    process = await run("docker", "inspect", "--format", "{{.State.Pid}}", await proxy.node_of_redis_clients())
+    for command in ("MSET", "EXEC"):
+        assert await revived_after_timeout(command, f"{HOST}:{REDIS_PORT}", int(process)) == []
 
 
 @pytest.mark.repetition

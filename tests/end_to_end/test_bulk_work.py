@@ -1,0 +1,148 @@
+"""Patient bulk work ends as it does at a real Redis, and work that its client has given up revives nothing."""
+
+import asyncio
+import contextlib
+import itertools
+import re
+import shutil
+import subprocess
+import time
+
+import pytest
+from abandoned_bulk import revived_after_timeout
+from bulk_loads import KINDS, Job, client_of, insist, is_counter, run_job
+from resp.resp_wire import listens
+from upgrading import old_program
+from waiting import WAIT_MAX_S, block_until
+
+from bench.throttle import throttled
+from tools.releases import ROOT
+from zephyr.chaos.values import incompressible
+from zephyr.config import Settings
+from zephyr.local.etcd import free_port
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
+
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(1800)]
+
+TIMEOUT_S = Settings().request_timeout
+NODES = 4
+"""One of them is no owner of a key."""
+SLOW_LINK = Job("slow link", is_shared=True, loaders=1, count=300)
+
+
+def all_jobs(count):
+    return [*(Job(*case, count) for case in itertools.product(KINDS, (True, False), (1, 8))), SLOW_LINK]
+
+
+@contextlib.contextmanager
+def listening(port, *command):
+    if not shutil.which(command[0]):
+        pytest.skip(f"{command[0]} is not installed")
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            block_until(lambda: listens(port))
+            yield f"127.0.0.1:{port}"
+        finally:
+            process.kill()
+
+
+@pytest.fixture
+def real_redis(tmp_path):
+    port = free_port()
+    flags = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", str(tmp_path)]
+    with listening(port, "redis-server", *flags) as address:
+        yield address
+
+
+@pytest.fixture
+def start_nodes(start_cluster, new_node):
+    async def start(version, *, is_full):
+        flags = ["--memory", "16MiB" if is_full else "256MiB", "--shutdown-delay", "0s"]
+        if version == CLUSTER_VERSION_MAX:
+            cluster = await start_cluster(NODES, *flags, redis=True)
+        else:  # An earlier release founds the cluster, and leaves it.
+            cluster = await start_cluster(1, *flags, program=old_program(version))
+            for node in map(new_node, range(1, NODES + 1)):
+                node.redis = f"127.0.0.1:{free_port()}"
+                cluster.nodes.append(node)
+                cluster.start(node)
+            await cluster.wait_ready()
+            founder = cluster.nodes.pop(0)
+            founder.process.terminate()
+            await asyncio.to_thread(founder.process.wait, WAIT_MAX_S)
+            await cluster.wait_rings([node.id for node in cluster.nodes], WAIT_MAX_S)
+        assert (await cluster.json(cluster.nodes[0], "/cluster/upgrade"))["cluster_version"] == version
+        async with client_of(cluster.nodes[0].redis) as client:
+            for number in range(500 * is_full):
+                await insist(client, "SET", f"ballast:{number}", incompressible(50_000))
+            assert ((await client.info())["evicted_keys"] > 0) is is_full
+        return cluster.nodes
+
+    return start
+
+
+@pytest.fixture
+def compare(real_redis, figure):
+    async def compare(job, nodes, *, is_full):
+        """Only a loader that has measured a gap may get errors. Without any, replies and values are those of Redis."""
+        models, expected = await run_job(job, [real_redis], is_paced=False)
+        began_s = time.monotonic()
+        loaders, values = await run_job(job, [node.redis for node in nodes])
+        errors = [error for loader in loaders for error in loader.errors()]
+        took_s, gap_s = time.monotonic() - began_s, max(loader.gap_s() for loader in loaders)
+        figure(str(job), len(errors), f"errors in {took_s:.1f} s, longest silence {gap_s:.1f} s {errors[:1] or ''}")
+        for loader, model in zip(loaders, models, strict=True):
+            assert model.errors() == []
+            if loader.errors():
+                assert loader.gap_s() > TIMEOUT_S, (job, len(loader.errors()), loader.errors()[0])
+            elif is_full or (job.is_shared and job.loaders > 1):  # Evictions or the order decide the numbers.
+                assert [line[:1] for line in loader.lines] == [line[:1] for line in model.lines], job
+            else:
+                assert loader.lines == model.lines, job
+        for key, value in values.items() if not errors else ():
+            if value != expected[key]:
+                assert is_full, (job, key)
+                assert value is None or (is_counter(key) and 0 < int(value) < int(expected[key])), (job, key)
+
+    return compare
+
+
+async def test_some_patient_jobs_end_as_at_redis(start_nodes, compare):
+    nodes = await start_nodes(CLUSTER_VERSION_MAX, is_full=False)
+    for job in (
+        Job("pipeline", is_shared=True, loaders=8, count=20_000),
+        Job("DEL", is_shared=True, loaders=1, count=50_000),
+        SLOW_LINK,
+    ):
+        await compare(job, nodes, is_full=False)
+
+
+@pytest.mark.chaos
+@pytest.mark.parametrize("is_full", [False, True], ids=["empty", "overflowing"])
+@pytest.mark.parametrize("version", [5, 6])
+async def test_all_patient_jobs_end_as_at_redis(start_nodes, compare, version, is_full):
+    nodes = await start_nodes(version, is_full=is_full)
+    for job in all_jobs(40_000):
+        await compare(job, nodes, is_full=is_full)
+
+
+@pytest.mark.chaos
+async def test_they_do_with_a_tenth_of_a_core_for_each_node(start_nodes, compare):
+    nodes = await start_nodes(CLUSTER_VERSION_MAX, is_full=False)
+    with throttled([node.process.pid for node in nodes], 0.1):
+        for job in all_jobs(12_000):
+            await compare(job, nodes, is_full=False)
+
+
+@pytest.mark.parametrize("way", [pytest.param("direct", marks=pytest.mark.repetition), "HAProxy"])
+async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_nothing(start_cluster, tmp_path, way):
+    nodes = (await start_cluster(3, redis=True)).nodes
+    with contextlib.ExitStack() as stack:
+        address = nodes[0].redis
+        if way == "HAProxy":
+            port, text = free_port(), (ROOT / "deploy/proxies/haproxy.cfg").read_text()
+            text = re.sub(r"(?s)frontend clients.*(?=listen redis)", "", text).partition("    server n1")[0]
+            (tmp_path / "proxy.cfg").write_text(f"{text.replace('6300', str(port))}    server n1 {address} no-check\n")
+            address = stack.enter_context(listening(port, "haproxy", "-db", "-f", str(tmp_path / "proxy.cfg")))
+        for command in ("MSET", "EXEC"):
+            assert await revived_after_timeout(command, address, nodes[0].process.pid) == []
