@@ -3,7 +3,8 @@
 For each page (`zephyr.replication.repair.saved_pages`), the node asks the other owners about its values, and stores the
 values that other replicas confirm (`zephyr.replication.repair.restore_evidence`). Tombstones and ghosts need no
 confirmation, because they can only cause a miss. An unconfirmed value becomes a ghost: it may be a write that no other
-owner has, and their older values must not outlive it.
+owner has, and their older values must not outlive it. So does an outdated value, unless all other owners know a newer
+version: those that do may die before this node has fetched it.
 
 The check goes through the pages in passes. A pass does not wait for absent owners: it asks about a slot if most of its
 owners are there, and leaves what they cannot decide for the next pass. The next pass begins when such an owner returns,
@@ -47,6 +48,10 @@ class _SavedSlotPart:
         self.keys: list[Key] = list(values)
         self.versions = b"".join([record[:VERSION_BYTES] for record in values.values()])
         self.answers: list[bytes] = []
+
+    def is_outdated_everywhere(self, number: int) -> bool:
+        """Return whether each other owner knows a newer version than that of the value at this position."""
+        return not self.lacks_owner and all(answer[number] == NEWER for answer in self.answers)
 
 
 class _PageCheck:
@@ -236,7 +241,7 @@ class Restore:
         self, part: _SavedSlotPart, saved: SlotPart, undecided: list[SlotPart], now: Instant
     ) -> SlotPart:
         """Return what may be stored of a part, and add its waiting values to `undecided`."""
-        store, versions = self._store, self.pages.keys.versions
+        versions = self.pages.keys.versions
         dropped: set[Key] = set()
         waiting: set[Key] = set()
         for number, key in enumerate(part.keys):
@@ -246,14 +251,15 @@ class Restore:
             if is_outdated or (versions is not None and versions.statement(key, version) == NEWER):
                 self.outdated += 1
                 dropped.add(key)
+                if evidence == NEWER and not part.is_outdated_everywhere(number):
+                    self._transfers.remember(saved.slot, key, version, now)
             elif evidence == NOTHING and part.lacks_owner:
                 waiting.add(key)
                 dropped.add(key)
             elif evidence == NOTHING:
                 self.unconfirmed += 1
                 dropped.add(key)
-                if self._transfers.clock.observe(version, now.unix_ms):
-                    store.remember_version(saved.slot, key, version)
+                self._transfers.remember(saved.slot, key, version, now)
         self.kept += len(part.keys) - len(dropped)
         if waiting:
             undecided.append(SlotPart(saved.slot, saved.entries, saved.used_ms).only(waiting))
