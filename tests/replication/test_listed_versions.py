@@ -2,15 +2,21 @@
 
 import pytest
 from msgspec import ValidationError
-from sides import UNIX_MS, Side, at, record_at
+from sides import RING_ONE, UNIX_MS, Side, at, build, completed, found, record_at, ring, sends, version_found
 
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNANSWERED
-from zephyr.protocol.operations import Fetch, FetchPage, call_of
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNANSWERED, ReadRequest
+from zephyr.protocol.operations import Fetch, FetchPage, RepairRecord, Vouch, call_of
+from zephyr.protocol.pages import SlotPart, pack_page
 from zephyr.protocol.peer import Status
+from zephyr.redis.requests import update_for
+from zephyr.replication.large.fetcher import DENIALS_MAX
+from zephyr.replication.repair.restore import Restore
+from zephyr.replication.repair.restore_evidence import give_evidence
 from zephyr.replication.repair.transfer import Transfer
 from zephyr.ring.slots import key_slot
+from zephyr.store.large.head import without_change
 from zephyr.store.record import pack_record, record_version
 
 KEY, NEIGHBOUR = b"{slot}key", b"{slot}neighbour"
@@ -158,3 +164,105 @@ def test_a_write_that_a_promise_keeps_out_does_not_remove_the_base_of_that_round
     listing.receiver.transfers.history.promises.add(KEY, listing.receiver.clock.stamp_update(at(9).unix_ms))
     assert listing.step()
     assert listing.store.stored(SLOT, KEY) == OLD
+
+
+# --- reads, which ask one owner only for its version --------------------------------------------------
+
+
+def read_that_fetches():
+    """Return a coordinator with the old value, and its call for the record of a peer that has named the new one."""
+    coordinator = build("n1", "n2", "n3", cluster_version=CLUSTER_VERSION_MAX)
+    coordinator.store.apply(SLOT, KEY, OLD, UNIX_MS)
+    [question] = sends(coordinator.begin(ReadRequest(KEY), at(9)).effects)
+    [fetch] = sends(coordinator.replied(question.call_id, Status.OK, version_found(NEW), at(9)))
+    return coordinator, fetch
+
+
+@each_fate
+def test_a_read_returns_nothing_older_than_a_version_that_it_has_seen(fate):
+    (listed, change), peer = FATES[fate], Side("n2")
+    peer.take(KEY, listed)
+    coordinator, fetch = read_that_fetches()
+    change(peer.store)
+    record, mark = peer.store.current(SLOT, KEY, at(9).unix_ms)
+    outcome = completed(coordinator.replied(fetch.call_id, Status.OK, found(record, mark=mark), at(9)))
+    assert (outcome.failure, outcome.record) == (None, None)
+    assert coordinator.store.is_outdated(SLOT, KEY, BETWEEN)
+
+
+@pytest.mark.parametrize("answer", [(UNANSWERED, ("lost",)), (Status.OK, found(None, is_in_sync=False))])
+def test_a_read_keeps_the_value_of_a_quorum_if_the_owner_of_a_newer_one_dies(answer):
+    coordinator, fetch = read_that_fetches()
+    [question] = sends(coordinator.replied(fetch.call_id, *answer, at(9)))
+    assert completed(coordinator.replied(question.call_id, Status.OK, found(OLD), at(9))).record == OLD
+
+
+@pytest.mark.parametrize("written_s", [2, 8.9], ids=["an old write", "a recent write"])
+def test_an_owner_that_is_too_small_for_its_read_repair_keeps_the_version(written_s):
+    large = record_at(written_s, bytes(40_000))
+    coordinator = build("n1", "n2", cluster_version=CLUSTER_VERSION_MAX, memory=64 << 10)
+    coordinator.store.apply(SLOT, KEY, OLD, UNIX_MS)
+    [question] = sends(coordinator.begin(ReadRequest(KEY), at(9)).effects)
+    [fetch] = sends(coordinator.replied(question.call_id, Status.OK, version_found(large), at(9)))
+    assert completed(coordinator.replied(fetch.call_id, Status.OK, found(large), at(9))).record == large
+    assert coordinator.store.is_outdated(SLOT, KEY, BETWEEN)
+
+
+# --- state files, whose check learns of newer versions before they are fetched ------------------------
+
+
+def restored(*records_of_others):
+    """Return the store of a node that has checked its saved value against owners with these records. None is absent."""
+    node = Side("n1", cluster_version=CLUSTER_VERSION_MAX)
+    others = {node_id: record for node_id, record in zip(("n2", "n3"), records_of_others, strict=True) if record}
+    node.rebalancing.ring_changed(ring("n1", "n2", "n3"), RING_ONE, at(9))
+    restore = Restore(node.rebalancing)
+    restore.pages.keep(pack_page([SlotPart(SLOT, {KEY: BETWEEN}, [])]), 1)
+    restore.begin("", 0)
+    for call in restore.poll(others, at(9)):
+        other = Side(call.node_id)
+        other.take(KEY, others[call.node_id])
+        reply = give_evidence(Vouch.decode(call.arguments), other.store, lambda _slot: True, None, at(9).unix_ms)
+        node.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, reply.encode()), at(9))
+    assert restore.outdated == 1
+    return node.store
+
+
+@pytest.mark.parametrize("newer", [NEW, EXPIRING, TOMBSTONE], ids=["overwritten", "expired", "deleted"])
+@pytest.mark.parametrize("third", [OLD, None], ids=["stale", "absent"])
+def test_an_outdated_saved_value_still_keeps_out_the_one_that_it_has_overwritten(newer, third):
+    store = restored(newer, third)
+    assert store.is_outdated(SLOT, KEY, OLD)
+    assert not store.is_outdated(SLOT, KEY, BETWEEN)
+
+
+def test_a_saved_value_leaves_no_ghost_if_all_other_owners_know_a_newer_one():
+    assert restored(NEW, NEW).ghosts == 0
+
+
+# --- hints and large collections, whose versions come with their records ------------------------------
+
+
+@pytest.mark.parametrize(
+    "hint", [EXPIRING, TOMBSTONE, record_at(2, bytes(40_000))], ids=["expired", "deleted", "too large"]
+)
+def test_a_delivered_hint_leaves_its_version_without_a_value(hint):
+    target = build("n1", "n2", cluster_version=CLUSTER_VERSION_MAX, memory=64 << 10)
+    target.store.apply(SLOT, KEY, OLD, UNIX_MS)
+    target.replica.serve_repair(RepairRecord(KEY, hint, is_hint=True), RING_ONE, at(9))
+    pass_a_day(target.store)
+    assert target.store.is_outdated(SLOT, KEY, BETWEEN)
+
+
+def test_a_head_whose_body_is_gone_before_its_fetch_leaves_its_version():
+    source, owner = (build(*ids, cluster_version=CLUSTER_VERSION_MAX) for ids in (["n1"], ["n1", "n2"]))
+    members = [b"%0100d" % number for number in range(1000)]
+    source.begin(update_for(KEY, [[b"sadd", KEY, *members]], 1 << 20), at(2))
+    owner.store.apply(SLOT, KEY, OLD, UNIX_MS)
+    owner.replica.repair(KEY, without_change(source.store.stored(SLOT, KEY)), at(9))
+    for now in map(at, range(9, 9 + 3 * DENIALS_MAX)):
+        owner.body_fetcher.poll(now)
+        for call in sends(owner.end_turn(now)):
+            owner.replied(call.call_id, Status.NO_BODY, (), now)
+    assert owner.body_fetcher.lost == 1
+    assert owner.store.is_outdated(SLOT, KEY, BETWEEN)
