@@ -98,6 +98,13 @@ class Bodies:
             link = self._revisions.kept.get(revision) or self._revisions.latest.get(revision)
         return self.offered.get(revision) if link is None else link.body
 
+    def arrival_bytes(self, record: bytes) -> int:
+        """Return the further memory that the head of an absent key takes for a while: to log and to apply its delta."""
+        if not is_head(record):
+            return 0
+        delta = record_value(record)
+        return self._log.size_of(delta) + (len(delta) if base_of(delta) == NO_REVISION else 0)
+
     def pin(self, revision: bytes) -> None:
         """Keep a revision that `find` has returned, because its next page will be asked for."""
         self._revisions.pin(revision)

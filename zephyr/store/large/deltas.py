@@ -23,10 +23,15 @@ class DeltaLog:
         self._queue: deque[tuple[HeldCollection, bytes, int, int]] = deque()
         """(holding, revision, size, unix ms) for each delta."""
 
+    def size_of(self, delta: bytes) -> int:
+        """Return the memory that a delta takes in the log; 0 if the log does not take it."""
+        size_bytes = len(delta) + KEPT_BYTES
+        return size_bytes if revision_of(delta) != base_of(delta) and size_bytes <= self._bytes_max else 0
+
     def add(self, holding: HeldCollection, delta: bytes) -> None:
         """Log a delta, unless it changes nothing, is already logged, or is too large."""
-        revision, size_bytes = revision_of(delta), len(delta) + KEPT_BYTES
-        if revision != base_of(delta) and revision not in holding.log and size_bytes <= self._bytes_max:
+        revision, size_bytes = revision_of(delta), self.size_of(delta)
+        if size_bytes and revision not in holding.log:
             holding.log[revision] = delta
             self._queue.append((holding, revision, size_bytes, self._now_ms))
             self.bytes_used += size_bytes
