@@ -6,6 +6,7 @@ a batch of updates, and plain writes change the same keys without Paxos. Start w
 
     dispatch       chooses the owner that runs an update: the first one that is reachable and not unfit
     forwarding     sends updates to that owner
+    delegation     sends them on to a later owner, if the chosen one has no room for their large collection
     outliers       detects the owners that are alive but unfit to run updates
     proposer       gives each key one round at a time: a quorum read and a quorum write for all waiting updates
     queue          holds the updates of a key

@@ -4,7 +4,8 @@ There is no election. The coordinator offers the update to the reachable owners 
 that are unfit. If an owner declines, nothing was applied, and the next one is asked. If none is left, the coordinator
 runs the update itself. An update without a reply is never offered again, because it may have been applied.
 
-An owner runs what it is offered, and never forwards it back to an owner that the coordinator has passed over.
+An owner runs what it is offered, and never forwards it back to an owner that the coordinator has passed over. It
+may only delegate to a later one (`zephyr.replication.paxos.delegation`).
 """
 
 from __future__ import annotations
@@ -211,6 +212,8 @@ class Update(QueuedUpdate):
     def begin(self, now: Instant) -> None:
         """Forward the update, or put it into the queue of its key."""
         owner = self.context.id if self._must_stay(now) else self.choose_owner()
+        if self.updates.rounds.delegations.by_key and owner == self.context.id:
+            owner = self.updates.rounds.delegations.join(self, now) or owner
         if self.limit_s:  # Only the node that runs it can tell whether it makes progress.
             own_s = min(self.limit_s, now.monotonic_s + self.context.settings.request_timeout)
             self.deadline_s = own_s if owner == self.context.id else self.limit_s
@@ -238,6 +241,15 @@ class Update(QueuedUpdate):
             return False
         return left_s < (self.context.settings.request_timeout / 2 if self.request.commands else 0.0)
 
+    def may_run_at(self, owner: NodeId, now: Instant) -> bool:
+        """Refuse an owner that may fail. Refuse an earlier one too, so that no update travels in a circle."""
+        if self._loan is not None or self._must_stay(now) or owner in self.passed_over:
+            return False
+        placement = self.context.placements.of(self.slot)
+        if owner not in placement.peers or owner in self.updates.outliers.unfit:
+            return False
+        return self.context.id in placement.writers[: placement.writers.index(owner)]
+
     def _on_borrowed(self, borrowing: BodyCopy, outcome: Outcome, now: Instant) -> None:
         borrowing.done = None  # The callback would form a cycle.
         self._loan = borrowing.loan
@@ -250,7 +262,9 @@ class Update(QueuedUpdate):
             self.updates.rounds.add(self, now)
 
     def retire(self, now: Instant) -> None:
-        """Return the memory of a borrowed body, unless this node's replica has taken it over."""
+        """Leave a delegation. Return the memory of a borrowed body, unless this node's replica has taken it over."""
+        if self.updates.rounds.delegations.by_key:
+            self.updates.rounds.delegations.leave(self)
         if self._loan is not None:
             self._close_loan()
         QueuedUpdate.retire(self, now)

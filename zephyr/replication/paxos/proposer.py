@@ -84,6 +84,7 @@ class PaxosProposer(ProposerContext):
 
     def check_invariants(self) -> None:
         """Assert what must hold between any two calls."""
+        self.delegations.check_invariants()
         for round_ in self.current.values():
             queue, state = round_.queue, round_.state.name
             assert queue.batch or queue.waiting, "an empty queue was left behind"

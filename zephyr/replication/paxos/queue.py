@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import ARRAY_ITEMS_MAX
-from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, Version
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, UpdateRequest, Version
 from zephyr.replication.jobs import JobContext, QuorumJob
 from zephyr.replication.placement import ReplicaPlacement
 from zephyr.updates.codec import is_lending
@@ -44,6 +44,10 @@ class QueuedUpdate(QuorumJob[UpdateRequest]):
 
     def pass_on(self, _now: Instant) -> None:
         """Let another node run the update, because this node lacks the key's body, or loses to a rival."""
+        raise NotImplementedError
+
+    def may_run_at(self, _owner: NodeId, _now: Instant) -> bool:
+        """Return whether this node may delegate the update to an owner."""
         raise NotImplementedError
 
     def prolong(self, _until_s: float, _took_s: float, _now: Instant) -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from zephyr.protocol.model import Failure, Instant, Outcome
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
 from zephyr.replication.jobs import JobContext, QuorumJob
+from zephyr.replication.paxos.delegation import Delegations
 from zephyr.replication.paxos.evaluation import DeadlineExtension, EvaluationTask
 from zephyr.replication.paxos.proposal import Proposal
 from zephyr.replication.paxos.queue import UpdateQueue, in_time
@@ -23,6 +24,7 @@ class ProposerContext:
         self.updater = updater
         self.values = values
         self.waits = RoundWaits(context)
+        self.delegations = Delegations()
         self.round_count = 0
         self.update_count = 0
         self.retry_count = 0
@@ -104,6 +106,17 @@ class PaxosRound:
         self.end(now)
         for update in in_time(updates, now):
             update.pass_on(now)
+
+    def try_delegate(self, holders: list[NodeId], now: Instant) -> bool:
+        """End if one of these owners may run all updates of the key, and send them there. Return whether one may."""
+        proposer, queue = self.proposer, self.queue
+        for owner in holders:
+            if all(update.may_run_at(owner, now) for update in queue.batch + queue.waiting):
+                updates = queue.take_all()
+                self.end(now)
+                proposer.delegations.begin(in_time(updates, now), owner, proposer.context.replica.version, now)
+                return True
+        return False
 
     def end(self, now: Instant) -> None:
         """Make way for the next round. The updates of the batch have ended, or are queued again."""

@@ -213,14 +213,23 @@ class Evaluating(Promised):
 
     def act(self, now: Instant) -> None:
         """Get the base value, settle contested and late writes, and evaluate the batch."""
-        round_, values = self.round, self.round.proposer.values
-        base = values.base(round_.queue, self.read)
-        if base is None and values.fetch(self.read, now):
-            _retry(round_, now)
-        elif base is None:
-            round_.pass_on(now)
+        base = self.round.proposer.values.base(self.round.queue, self.read)
+        if base is None:
+            self._find_body(now)
         elif self._sorts_out_contested(base, now) and self._sorts_out_late(base, now):
             self._evaluate(base, now)
+
+    def _find_body(self, now: Instant) -> None:
+        """Fetch the body, or let another owner run the updates. Evict as for a write only if no holder can run them."""
+        round_, values = self.round, self.round.proposer.values
+        if values.fetch(self.read, now, is_extra=True):
+            _retry(round_, now)
+        elif round_.try_delegate(self.read.holders(), now):
+            return
+        elif values.fetch(self.read, now, is_extra=False):
+            _retry(round_, now)
+        else:
+            round_.pass_on(now)
 
     def _sorts_out_contested(self, base: BaseValue, now: Instant) -> bool:
         """Note the plain writes that have been applied. Return False if the round must wait for a lineage query."""

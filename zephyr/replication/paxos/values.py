@@ -64,11 +64,11 @@ class RoundValues:
                 self._bodies.lend(revision)
         return base
 
-    def fetch(self, read: Prepare, now: Instant) -> bool:
+    def fetch(self, read: Prepare, now: Instant, *, is_extra: bool) -> bool:
         """Begin to fetch what a read has found, even if it was evicted here. Return False if this node cannot."""
         replica, key = self._context.replica, read.request.key
         head = replica.store.after_flushes(key, read.best)
-        return replica.owns(read.slot) and replica.take_back(read.slot, key, head, now)
+        return replica.owns(read.slot) and replica.take_back(read.slot, key, head, now, is_extra=is_extra)
 
     # --- the result -----------------------------------------------------------------------------------
 

@@ -50,18 +50,28 @@ class ReadCopies:
         store = self._store
         if record_is_tombstone(record) or store.stored(slot, key) or store.is_too_large(key, record):
             return True
-        refusals = self._refusals.pop(hash(key), 0)
-        store.uses.set_clock(self._clock.now_unix_ms(now.unix_ms))
-        if self.awaits_scan:  # The store's list is in doubt.
-            has_room = store.memory.clear_for_extra(key, record, b"", None, is_third=False)
-        else:
-            has_room = store.memory.clear_for_read(key, record, is_steady=refusals >= STEADY_REFUSALS)
-        if has_room:
+        if self.make_room(key, record, now):
             return True
         store.refuse(slot, key, record_version(record))
-        if not self.awaits_scan and now.monotonic_s >= self._next_scan_s and self._holders.count_for_reads():
-            self._next_scan_s = now.monotonic_s + max(SCAN_PAUSE_MIN_S, SCAN_PAUSE_PER_ENTRY_S * store.items)
+        refusals = self._refusals.pop(hash(key), 0)
         if len(self._refusals) >= REFUSED_KEYS_MAX:
             self._refusals.clear()
         self._refusals[hash(key)] = refusals if self.awaits_scan else refusals + 1
         return False
+
+    def make_room(self, key: Key, record: bytes, now: Instant) -> bool:
+        """Free the memory for the value of an absent key, and return whether it fits. This counts no refusal."""
+        store = self._store
+        if store.is_too_large(key, record):
+            return False
+        store.uses.set_clock(self._clock.now_unix_ms(now.unix_ms))
+        if self.awaits_scan:  # The store's list is in doubt.
+            has_room = store.memory.clear_for_extra(key, record, b"", None, is_third=False)
+        else:
+            is_steady = self._refusals.get(hash(key), 0) >= STEADY_REFUSALS
+            has_room = store.memory.clear_for_read(key, record, is_steady=is_steady)
+        if has_room:
+            self._refusals.pop(hash(key), 0)
+        elif not self.awaits_scan and now.monotonic_s >= self._next_scan_s and self._holders.count_for_reads():
+            self._next_scan_s = now.monotonic_s + max(SCAN_PAUSE_MIN_S, SCAN_PAUSE_PER_ENTRY_S * store.items)
+        return has_room
