@@ -202,6 +202,7 @@ def test_every_scenario_is_planned_for():
         "claims",
         "growth",
         "late",
+        "transfers",
         "losses",
         "messages",
         "mixed",
