@@ -215,3 +215,19 @@ async def test_a_long_command_that_was_read_ahead_is_parsed_within_the_slices_of
     assert connection.ahead_bytes > 400_000
     gate.window = usual
     assert await redis.read(2) == ["$-1", "+OK"]
+
+
+@pytest.mark.usefixtures("short_steps")
+@pytest.mark.parametrize("end", ["DISCARD", "RESET", "QUIT", "NONSENSE", "EXEC now", "EXEC"])
+async def test_a_long_transaction_that_does_not_run_is_freed_over_several_turns(served, redis, end):
+    served.api.bulk.step.bytes_max = 1
+    await redis("MULTI", *(f"INCR {name}" for name in range(400)))
+    [session] = served.api.sessions.values()
+    commands, lengths = session.transaction.commands, set()
+    redis.send(end)
+    redis.writer.write_eof()
+    async with asyncio.timeout(WAIT_MAX_S):
+        while len(commands) > 4:
+            lengths.add(len(commands))
+            await asyncio.sleep(0)
+    assert len(lengths) > 50

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -99,6 +100,14 @@ class CommandQueue:
                 yield
         return commands
 
+    def free(self) -> None:
+        """Drop commands that will not run, some in each turn of the event loop. The last ones go with the queue."""
+        if len(self.argvs) > WORDS_PER_STEP:
+            del self.argvs[-WORDS_PER_STEP:]
+            for _ in range(min(len(self._places), WORDS_PER_STEP)):
+                self._places.popitem()
+            asyncio.get_running_loop().call_soon(self.free)
+
 
 class Transaction:
     """The commands between MULTI and EXEC."""
@@ -123,6 +132,7 @@ class Transaction:
     def abort(self, cause: str = "") -> None:
         """Free the commands, and let EXEC fail."""
         self.error = self.error or aborted(cause)
+        self.commands.free()
         self.commands = CommandQueue()
         self.size_bytes = self.word_count = 0
 

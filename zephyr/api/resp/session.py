@@ -153,14 +153,21 @@ class RedisSession:
         self.largest_key: Key | None = None
         """Of the keys of the current barrier, the one with the largest replies. The slow log names it."""
         self.largest_bytes = 0
+        self.transaction: Transaction | None = None
+        self.watch: WatchedKey | None = None
         self.reset()
+
+    def discard_transaction(self) -> None:
+        """End MULTI and WATCH without running anything."""
+        if self.transaction is not None:
+            self.transaction.commands.free()
+        self.transaction = self.watch = None
 
     def reset(self) -> None:
         """Return to the state of a new connection."""
         self.protocol = 2
         self.database = 0
-        self.transaction: Transaction | None = None
-        self.watch: WatchedKey | None = None
+        self.discard_transaction()
         self.stop_listening()
         self.labels["name"] = ""
         self.caller.token = self.commands.access.anonymous

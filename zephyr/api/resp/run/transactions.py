@@ -42,6 +42,7 @@ COMMAND_BYTES: Final = 400
 """The memory of a running command beside its arguments and shares."""
 SHORT_BYTES_MAX: Final = KEYS_AT_ONCE_MAX * WORD_OVERHEAD_BYTES
 """A shorter transaction has no command with more than `KEYS_AT_ONCE_MAX` keys, and reserves nothing."""
+_FREED: Final = QueuedCommand(UNKNOWN, [], 0)
 _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
 _NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}")
 
@@ -69,7 +70,7 @@ def rejected(session: RedisSession, name: bytes, error: Exception) -> Error | No
     if session.tracking is not None and session.transaction is None:
         session.tracking.is_chosen = False
     if name == b"exec":
-        session.transaction = session.watch = None
+        session.discard_transaction()
         return Error(aborted(error_reply(error).text))
     if session.transaction is not None:
         session.transaction.abort()
@@ -90,7 +91,7 @@ def discard(session: RedisSession) -> object:
     """DISCARD."""
     if session.transaction is None:
         raise CommandError("ERR DISCARD without MULTI")
-    session.transaction = session.watch = None
+    session.discard_transaction()
     return OK
 
 
@@ -127,7 +128,7 @@ async def exec_(session: RedisSession) -> object:
     announces = transaction.may_write and transaction.may_publish
     commands = transaction.commands
     parts: list[TransactionPart] = await session.pace.run(split(transaction, is_whole=watched is not None or announces))
-    _check_sizes(session, parts, is_bulk=watched is None and not (transaction.may_publish or transaction.has_script))
+    _check_sizes(session, transaction, parts, is_watched=watched is not None)
     if len(parts) > 1:
         session.api.splits["exec"] += 1
         head = _before_parts(session) + b"*%d\r\n" % len(commands)
@@ -149,15 +150,19 @@ async def exec_(session: RedisSession) -> object:
     return PartialReply(encoded, run.status)
 
 
-def _check_sizes(session: RedisSession, parts: list[TransactionPart], *, is_bulk: bool) -> None:
+def _check_sizes(
+    session: RedisSession, transaction: Transaction, parts: list[TransactionPart], *, is_watched: bool
+) -> None:
     """Refuse a transaction if any part is too large. Only in bulk work can the keys of a part finish one by one."""
+    is_bulk = not (is_watched or transaction.may_publish or transaction.has_script)
     bytes_max = session.api.command_bytes_max
     for part in parts:
         limit = session.api.bulk.step.exceeded_by(part.size_bytes, part.word_count)
         if not is_bulk and part.size_bytes > bytes_max:
             limit = f"{bytes_max} bytes, the limit with WATCH, scripts or messages"
         if limit:
-            raise TooLargeError(aborted(f"commands that must run together exceed {limit}; {_ADVICE}"))
+            transaction.abort(f"commands that must run together exceed {limit}; {_ADVICE}")
+            raise TooLargeError(transaction.error)
 
 
 def _encoding(head: bytes, replies: list[object], protocol: int) -> Work[ChunkedReply]:
@@ -184,6 +189,7 @@ async def _run_part(
     """Run the next part. Only the first has a `head`, which announces the replies of all."""
     places = parts.popleft()
     part: list[QueuedCommand] = await session.pace.run(commands.taking(places.start, places.end))
+    freed_bytes = part_bytes(part) if parts else 0
     run = _ExecRun(session, part, RequestStage.NEW if head else RequestStage.RUNNING)
     try:
         await run.reserve(is_watched=False)
@@ -191,7 +197,7 @@ async def _run_part(
         replies = await run.replies()
     except Exception as error:  # noqa: BLE001  # every announced reply must follow
         replies = await run.counted([run.failed(error)] * len(part))
-    session.commands.admission.bodies.give_back(session.caller.room, part_bytes(part) if parts else 0)
+    session.commands.admission.bodies.give_back(session.caller.room, freed_bytes)
     encoded = await session.pace.run(_encoding(head, replies, session.protocol))
     status = max(status, run.status)
     if parts:
@@ -325,12 +331,13 @@ class _ExecRun:
         return await self.counted(self._replies)
 
     async def counted(self, replies: list[object]) -> list[object]:
-        """Turn the failures among the replies into errors, and count all errors."""
+        """Turn the failures among the replies into errors, count all errors, and free the commands."""
         session = self._session
         for place, result in enumerate(replies):
             reply = replies[place] = self.failed(result) if isinstance(result, Exception) else result
             if type(reply) is Error:
                 session.api.statistics.count_error(session.sender(), self._commands[place].spec, reply)
+            self._commands[place] = _FREED
             if session.pace.is_over():
                 await session.pace.turn()
         return replies
