@@ -21,7 +21,7 @@ READS = frozenset([
     "get", "exists", "ttl", "hget", "hgetall", "hlen", "smembers", "scard", "zrange", "zrank", "zcard", "lrange",
     "watch", "holds", "outlives",
 ])  # fmt: skip
-MOVES = frozenset(["rename", "copy", "copyover"])
+MOVES = frozenset(["rename", "renamenx", "copy", "copyover"])
 """Their argument is a second key. A history has only their claims about each key (`zephyr.chaos.sim.move_client`)."""
 SHOWN_CHARACTERS_MAX = 200
 """Limit of an argument in the text of a call."""

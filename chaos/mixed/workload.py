@@ -41,6 +41,7 @@ FLUSH_SHARE = 0.04
 """Share of bursts in which one client flushes, while the others keep updating."""
 MOVE_SHARE = 0.1
 """Share of bursts in which a key is renamed or copied, while the others use it."""
+RENAMENX_ONE_IN = 3
 RACE_SHARE = 0.3
 """Share of bursts in which a plain write races with one update."""
 OPEN_MAX = 6
@@ -223,7 +224,10 @@ class Workload:
         """Rename or copy a key. Then look at the target, and mostly delete it, as a job does that collects counts."""
         rng, new = self._rng, moved(key)
         copy = rng.choice(["copy", "copyover"]), rng.choice([new, twin(new)])
-        yield from self._collect(key, ("rename", new) if rng.random() < 0.7 else copy)
+        yield from self._collect(key, (self._renaming(), new) if rng.random() < 0.7 else copy)
+
+    def _renaming(self) -> str:
+        return "rename" if self._calls % RENAMENX_ONE_IN else "renamenx"
 
     def _collect(self, key: str, step: Step, node_id: NodeId = "") -> Client:
         yield from self._ask(key, step, node_id=node_id)
@@ -234,9 +238,10 @@ class Workload:
     def _rival_of_move(self, key: str) -> Client:
         """Use one of the two keys of `_move` at the same time."""
         new = moved(key)
+        name = self._renaming()
         clients = [
-            self._collect(key, ("rename", spare_for(key))), self._collect(key, ("rename", new)),
-            self._collect(new, ("rename", key)), self._write(key), self._update(key), self._update(new),
+            self._collect(key, (name, spare_for(key))), self._collect(key, (name, new)),
+            self._collect(new, (name, key)), self._write(key), self._update(key), self._update(new),
             self._lock(key), self._read(new),
         ]  # fmt: skip
         return self._later(self._rng.choice(clients), 6 * SPREAD_S)

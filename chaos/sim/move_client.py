@@ -1,4 +1,4 @@
-"""Runs the product's steps of RENAME and COPY, and turns their reply into *claims* about each of the two keys.
+"""Runs the product's steps of RENAME, RENAMENX and COPY, and turns their reply into *claims* about each key.
 
 A reply does not show what was moved, but the simulator sees that in the writes. A claim is a call like any other, so
 it needs a place among the calls of its key. If the product has done less or more than it replies, there is none.
@@ -10,12 +10,16 @@ it needs a place among the calls of its key. If the product has done less or mor
     outcome unknown        it may be gone, but only after a write          each write and removal may have taken effect
     any other error        none: nothing has changed                       none
 
+Each write of a RENAMENX has found the new key absent, or with that command's previous write. It takes the old key
+only after its last write.
+
 Whatever the reply, a write is taken back only if the old key has been removed or has expired. An eviction is no excuse,
 because both keys would be empty. In a full cache, the old key of some RENAMEs is evicted right after their first write.
 
 If a node dies during the write of a large collection, the new key may be left empty, as docs/guarantees.md says.
 
-An unknown outcome is an error for the check `calm`, unless one of the keys was emptied in between.
+An unknown outcome is an error for the check `calm`, unless one of the keys was emptied in between, or the old
+key of a RENAMENX has changed.
 """
 
 from __future__ import annotations
@@ -56,7 +60,7 @@ class _Sent:
 
 
 class MoveClient:
-    """One RENAME or COPY at the node that has taken it."""
+    """One RENAME, RENAMENX or COPY at the node that has taken it."""
 
     def __init__(
         self, simulation: RecordedSimulation, simulated: SimulatedNode, call: Call, answer: Callable[[Call], None]
@@ -70,7 +74,10 @@ class MoveClient:
             product_key(call.key), product_key(self._new), simulation.settings, simulated.node.calls.cluster_version(),
             lambda: simulation.instant(simulated.host).unix_ms,
         )  # fmt: skip
-        self._steps = move.rename() if name == "rename" else move.copy(may_replace=name == "copyover")
+        renames = {"rename": move.rename, "renamenx": move.rename_if_absent}
+        self._name = name
+        self._is_rename = name in renames
+        self._steps = renames[name]() if self._is_rename else move.copy(may_replace=name == "copyover")
         self._sent: list[_Sent] = []
         self._has_failed = False
         """Whether any request has."""
@@ -120,8 +127,7 @@ class MoveClient:
         self._simulation.submit_then(simulated, request, done)
 
     def _loses_old_key(self) -> bool:
-        call = self._call
-        return self._simulation.history.run.evicts and call.steps[0][0] == "rename" and not call.number % EVICTED_ONE_IN
+        return self._simulation.history.run.evicts and self._is_rename and not self._call.number % EVICTED_ONE_IN
 
     def _look_into(self, request: UpdateRequest) -> _Sent | None:
         now_s, names = self._simulation.now_s, [words[0] for words in request.commands]
@@ -148,13 +154,17 @@ class MoveClient:
             yield ended._replace(steps=(("watch",),))
         if ended.outcome == "fail":
             return
-        for write in writes:
+        for at, write in enumerate(writes):
             yield self._claim(ended.key, "holds", write, (ended.invoked_s, write.from_s), 1)
             put = self._claim(self._new, "put", write, (write.from_s, write.until_s), OK)
-            is_fresh = (
-                ended.steps[0][0] == "copy" or ended.replies == (None,) or (write.outcome == "ok" and not write.existed)
-            )
-            yield put._replace(outcome=write.outcome, condition="if-absent" if is_fresh else "")
+            is_rewrite = self._name == "renamenx" and at > 0
+            if is_rewrite and write.existed:
+                own = self._claim(self._new, "holds", writes[at - 1], (write.from_s, write.until_s), 1)
+                yield put._replace(steps=own.steps + put.steps, replies=own.replies + put.replies)
+            else:
+                must_create = not is_rewrite and (self._name in ("copy", "renamenx") or ended.replies == (None,))
+                is_fresh = must_create or (write.outcome == "ok" and not write.existed)
+                yield put._replace(outcome=write.outcome, condition="if-absent" if is_fresh else "")
             if write.may_lack_body:
                 yield put._replace(outcome="info", steps=(("drop",),))
         withdrawals = [removal.from_s for removal in removals if removal.key == self._new]
@@ -166,11 +176,11 @@ class MoveClient:
             yield ended._replace(key=self._new if is_busy else ended.key, steps=(("exists",),), replies=(int(is_busy),))
             if writes:
                 yield self._taken(self._new, writes[-1], writes[-1].until_s, ended)
-        elif ended.steps[0][0] == "rename":
-            yield self._taken(ended.key, writes[-1], writes[0].until_s, ended)
+        elif self._is_rename:
+            yield self._taken(ended.key, writes[-1], writes[0 if self._name == "rename" else -1].until_s, ended)
 
     def _has_met_a_rival(self, writes: list[_Sent]) -> bool:
-        """Return whether no request has failed, but one has found its key empty."""
+        """Return whether no request has failed, but one has found its key empty, or the last take was unmet."""
         takes = [sent for sent in self._sent if sent.content is None and sent.key != self._new]
         found = [*writes[1:], *takes[-1:]]
         return not self._has_failed and not all(sent.existed for sent in found)

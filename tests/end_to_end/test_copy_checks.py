@@ -207,7 +207,7 @@ def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, co
     found = json.loads(out)
     assert (code, found["supported"], {row["key"] for row in found["keys"]}) == (1, 13, {"visitors", "events"})
     calls = {row["name"]: row["calls"] for row in found["commands"] if row["outcome"] == "unsupported"}
-    assert calls == {"lpop": 2, "client|reply": 1, "renamenx": 1, "pfadd": 1, "xadd": 1}
+    assert calls == {"lpop": 2, "client|reply": 1, "pfadd": 1, "xadd": 1}
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ import random
 import subprocess
 import tempfile
 from hashlib import sha256
+from itertools import pairwise
 from pathlib import Path
 
 from resp_wire import connected, listens
@@ -129,6 +130,9 @@ def steps(seed, count, *, is_large):
             yield rng.choice(ways), words
         name, *rest = _WHOLE.get(kind, "ZRANGE 0 -1 WITHSCORES").split()
         yield from (("plain", words) for words in (["RENAME", kind, "moved"], ["RENAME", "moved", kind]))
+        for old, new in pairwise([kind, kind, "moved", kind, "copy"]):
+            yield "multi" if episode % 3 == 2 else "plain", ["RENAMENX", old, new]
+        yield from (("plain", ["RENAMENX", old, kind]) for old in ("copy", "moved"))
         yield from (("plain", words) for words in ([name, kind, *rest], [name, "copy", *rest], ["EXPIRETIME", kind]))
 
 

@@ -50,7 +50,7 @@ async def section(redis, name):
         ("SET a b c", "SET", "bad-argument"),
         ("SELECT 99", "SELECT", "bad-argument"),
         (["SET", "a", bytes(VALUE_MAX + 1)], "SET", "too-large"),
-        ("RENAMENX a b", "RENAMENX", "across-keys"),
+        ("MSETNX a 1 b 2", "MSETNX", "across-keys"),
         ("GET away", "GET", "unavailable"),
         ("MGET a away", "MGET", "unavailable"),
         ("SET unsure 1", "SET", "outcome-unknown"),

@@ -53,7 +53,7 @@ async def test_a_watch_that_failed_or_saw_a_change_stops_its_transaction(served,
         ["WATCH a b", "MULTI", "SET a 1", "EXEC"],
         ["WATCH a", "MULTI", "SET a 1", "RENAME a b", "EXEC"],
         ["MULTI", "SET a 1", "MSETNX a 1 b 2", "EXEC"],
-        ["RENAMENX a b"],
+        ["WATCH a", "MULTI", "SET a 1", "RENAMENX a b", "EXEC"],
     ],
 )
 async def test_what_decides_across_keys_is_refused_and_changes_nothing(redis, commands):

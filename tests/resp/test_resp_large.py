@@ -77,10 +77,11 @@ async def test_reads_that_share_a_request_each_get_the_error_of_a_reply_that_is_
         assert await redis(*[f"{command} huge small"] * 3, "scard huge") == [alone] * 3 + [24]
 
 
-async def test_a_rename_goes_on_after_its_first_write_although_its_client_has_gone(served, redis):
+@pytest.mark.parametrize("name", ["rename", "renamenx"])
+async def test_a_rename_goes_on_after_its_first_write_although_its_client_has_gone(served, redis, name):
     gone, served.holding = await served.connect(), {b"new"}
     assert await redis("hset old a 1") == 1
-    gone.send("rename old new")
+    gone.send(f"{name} old new")
     await until(served.held)
     assert await redis("hset old b 2", "client kill type normal skipme yes") == [1, 1]
     await until(lambda: len(served.api.listener.tasks) == 1)

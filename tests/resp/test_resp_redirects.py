@@ -103,6 +103,7 @@ def world(monkeypatch):
 @pytest.mark.parametrize(
     ("command", "target"),
     [("GET k", "a"), ("EVALSHA 00 1 k", "a"), ("MSET {k}1 x {k}2 y", "a"), ("RENAME {k}1 {k}2", "a"),
+     ("RENAMENX {k}1 {k}2", "a"), ("RENAMENX j k", None),
      ("MGET j k", None), ("EVAL x 0 k", None), ("WATCH k", None), ("SCAN 0", None), ("PING", None)],
 )  # fmt: skip
 def test_only_a_command_on_one_slot_of_another_node_is_redirected(world, command, target):

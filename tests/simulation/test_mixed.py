@@ -4,9 +4,11 @@ import pytest
 from mixed_runs import assert_green
 
 from zephyr.chaos.checks.calls import Call
+from zephyr.chaos.mixed import workload
 from zephyr.chaos.sim import mixed_scenarios
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
+from zephyr.chaos.sim.move_client import EVICTED_ONE_IN
 from zephyr.protocol.model import UpdateRequest
 from zephyr.redis import moves
 from zephyr.redis.moves import KeyMove
@@ -45,6 +47,28 @@ def test_a_seed_with_faults_in_a_full_cache_is_green_and_plays_the_same_again():
     first, second = MixedRun(13), MixedRun(13)
     assert assert_green(first) == second.run()
     assert log_digest(first.simulation.log) == log_digest(second.simulation.log)
+
+
+def renamenx_run(monkeypatch, seed):
+    """Return a run in which most bursts move a key, and whose only faults are stops and crashes."""
+    monkeypatch.setattr(workload, "RENAMENX_ONE_IN", 1)
+    monkeypatch.setattr(workload, "MOVE_SHARE", 0.9)
+    run = MixedRun(seed)
+    run.kinds, run.kills = ["leave"], True
+    return run
+
+
+@pytest.mark.thorough
+def test_renamenx_does_what_it_replies_while_nodes_stop_and_the_ring_changes(monkeypatch):
+    run, rename, steps = renamenx_run(monkeypatch, 4), KeyMove.rename_if_absent, set()
+
+    def watched(move):
+        yield from rename(move)
+        steps.update(item.node.record.step for item in run.simulation.nodes.values() if item.node.record and move.reply)
+
+    monkeypatch.setattr(KeyMove, "rename_if_absent", watched)
+    assert_green(run)
+    assert {"copy", "settled"} <= steps
 
 
 # --- mutants ------------------------------------------------------------------------------------------
@@ -122,10 +146,33 @@ def test_a_rename_that_leaves_its_content_under_both_names_is_red(monkeypatch, s
 
 
 @pytest.mark.thorough
-def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch):
+@pytest.mark.parametrize("name", ["rename", "renamenx"])
+def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch, name):
+    def client():
+        yield Call(-1, "redis", "n1", "big/set", (("set", "value"),))
+        yield 0.1
+        yield Call(-EVICTED_ONE_IN, "redis", "n1", "big/set", ((name, "big/moved/set"),))
+
+    def played():
+        run = MixedRun(1)
+        run._big_burst, run._burst = id, lambda: run._clients.start(client())
+        return violations(run)
+
+    monkeypatch.setattr(mixed_scenarios, "BURSTS", 1)
+    monkeypatch.setattr(mixed_scenarios, "FILLER", b"")
+    assert played() == []
     monkeypatch.setattr(moves, "removal_cause", lambda _ending: DELETED)
     monkeypatch.setattr(KeyMove, "_was_evicted_unchanged", lambda *_: False)
-    assert any("outlives" in text for seed in (37, 5, 1, 9, 17) for text in violations(MixedRun(seed)))
+    assert any("outlives" in text for text in played())
+
+
+@pytest.mark.thorough
+def test_a_renamenx_that_replaces_its_new_key_is_red(monkeypatch):
+    def rename_anyway(move):
+        return move._move((), move._remove_unchanged_old)
+
+    monkeypatch.setattr(KeyMove, "rename_if_absent", rename_anyway)
+    assert violations(renamenx_run(monkeypatch, 8))
 
 
 def as_if_no_owner_held_the_old_key(monkeypatch):

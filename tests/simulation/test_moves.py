@@ -1,6 +1,7 @@
-"""RENAME and COPY on whole nodes: amid writers, in each order with other commands, and with a failure at each step."""
+"""RENAME, RENAMENX and COPY on whole nodes: amid writers, in each order with others, and failing at each step."""
 
 import itertools
+from functools import partial
 
 import pytest
 from movable_keys import KINDS, Keys
@@ -21,13 +22,14 @@ VERSIONS_AND_FORMS = [(4, "packed"), (4, "large"), (3, "packed"), (3, "large")]
 
 
 class Command:
-    """A RENAME or COPY that runs step by step."""
+    """A RENAME, RENAMENX or COPY that runs step by step."""
 
-    def __init__(self, keys, old, new, *, may_replace=None, node_id="n1"):
+    def __init__(self, keys, old, new, *, may_replace=None, is_nx=False, node_id="n1"):
         self._keys, self._node_id, self.reply = keys, node_id, None
         simulation, version = keys.simulation, keys.node(node_id).calls.cluster_version()
         self._move = move = KeyMove(old, new, simulation.settings, version, lambda: simulation.instant().unix_ms)
-        self._steps = move.rename() if may_replace is None else move.copy(may_replace=may_replace)
+        rename = move.rename_if_absent if is_nx else move.rename
+        self._steps = rename() if may_replace is None else move.copy(may_replace=may_replace)
         self.request = advance(self._steps, None)
 
     def step(self, instead=None, *, is_applied=True):
@@ -255,3 +257,153 @@ def test_two_keys_with_one_body_count_it_once_at_each_owner_until_one_changes(is
     for store in stores:
         store.check_invariants()
         assert store.bytes_used // 1_000_000 == 1 + is_copy
+
+
+# --- RENAMENX -----------------------------------------------------------------------------------------
+
+renamenx = partial(Command, is_nx=True)
+EACH_FORM = pytest.mark.parametrize("form", ["packed", "large"])
+WRITERS = [(action, name) for action in ("sadd", "set", "del") for name in ("old", "new")]
+
+
+def modelled(order):
+    """Return the reply to RENAMENX, which is None in `order`, and both values, as on a single server."""
+    values, reply = {"old": {b"first"}, "new": None}, None
+    for action, name, item in (step or (None, None, None) for step in order):
+        if action is None:
+            reply = NO_SUCH_KEY if values["old"] is None else int(values["new"] is None)
+            values = {"old": None, "new": values["old"]} if reply == 1 else values
+        elif action != "sadd":
+            values[name] = item if action == "set" else None
+        elif not isinstance(values[name], bytes):
+            values[name] = {item, *(values[name] or ())}
+    return reply, values["old"], values["new"]
+
+
+def value_of(keys, key):
+    return set(keys.run(key, "smembers").items) if keys.run(key, "type") == "set" else keys.run(key, "get")
+
+
+@pytest.mark.thorough
+@EACH_FORM
+def test_amid_any_two_writers_renamenx_ends_as_in_redis_or_leaves_the_old_key_and_what_they_wrote(form):
+    keys, replies = Keys(6, form, replicas=1), set()
+
+    def write(key, step, done):
+        keys.run(key, step[0], *[step[2].decode()] * (step[0] != "del"))
+        done.append(step)
+
+    def start(steps):
+        names, done = {"old": keys.fresh(), "new": keys.fresh()}, []
+        keys.run(names["old"], "sadd", "first")
+        others = [Other(partial(write, names[step[1]], step, done)) for step in steps]
+        return [renamenx(keys, *names.values()), *others], names.values(), done
+
+    for first, second in itertools.combinations_with_replacement(WRITERS, 2):
+        steps = [(*first, b"x"), (*second, b"y")]
+        for (reply, *_), names, done in in_each_order(partial(start, steps)):
+            old, new = [value_of(keys, key) for key in names]
+            possible = [modelled(order) for order in itertools.permutations([*steps, None])]
+            if reply is UNKNOWN:
+                assert first[1] != second[1], "only writers of both keys leave the outcome open"
+                assert (old, new) in [(modelled(done)[1], value) for _, _, value in possible], done
+            else:
+                assert (reply, old, new) in possible, done
+            if last := [item for action, name, item in done[-1:] if (action, name) == ("set", "new")]:
+                assert [new] == last
+            replies.add(reply)
+    assert replies == {0, 1, NO_SUCH_KEY, UNKNOWN}
+
+
+@pytest.mark.slow
+@EACH_FORM
+@pytest.mark.parametrize("changes", [ATTEMPTS_MAX - 1, ATTEMPTS_MAX])
+def test_renamenx_follows_a_changing_key_only_so_often_and_then_leaves_both(form, changes):
+    keys = Keys(6, form)
+    for keys.kind in KINDS:
+        old, new = keys.fresh(1), keys.fresh()
+        command = renamenx(keys, old, new)
+        for _ in range(changes):
+            while getattr(command.request, "kind", "") != "delete":
+                command.step()
+            keys.add(old)
+            command.step()
+        expected = (1, 0, changes + 1) if changes < ATTEMPTS_MAX else (UNKNOWN, changes + 1, changes)
+        assert (command.finish(), keys.count(old), keys.count(new)) == expected
+
+
+@pytest.mark.thorough
+@EACH_FORM
+@pytest.mark.parametrize("is_rival_nx", [True, False], ids=["renamenx", "rename"])
+@pytest.mark.parametrize("rival", ["ab", "ac", "bc", "ba", "db"])
+def test_beside_another_rename_in_any_order_renamenx_loses_nothing_and_doubles_nothing_silently(
+    form, is_rival_nx, rival
+):
+    keys = Keys(6, form, replicas=1)
+
+    def start():
+        names = dict(zip("abcd", map(keys.fresh, (2, 0, 0, 1)), strict=True))
+        other = Command(keys, names[rival[0]], names[rival[1]], is_nx=is_rival_nx)
+        return [renamenx(keys, names["a"], names["b"]), other], names.values()
+
+    for replies, names in in_each_order(start):
+        left = [*map(keys.count, names)]
+        if rival != "db":
+            assert left.count(2) == 1 or (left.count(2) > 1 and UNKNOWN in replies and rival != "ac"), replies
+        elif replies[0] == 0:
+            assert left == [2, 1, 0, 0]
+        else:
+            assert (replies, left) == (([1, 0], [0, 2, 0, 1]) if is_rival_nx else ([1, "OK"], [0, 1, 0, 0]))
+
+
+@pytest.mark.slow
+@EACH_FORM
+@pytest.mark.parametrize(
+    ("events", "expected"),
+    [
+        ("evict", {(NO_SUCH_KEY, 0, 0), (1, 0, 2)}),
+        ("add evict", {(NO_SUCH_KEY, 0, 0), (1, 0, 2), (UNKNOWN, 0, 2)}),
+        ("wait", {(NO_SUCH_KEY, 0, 0), (1, 0, 0)}),
+        ("persist wait", {(1, 0, 2), (1, 0, 0)}),
+    ],
+)
+def test_renamenx_tells_an_eviction_of_the_old_key_from_its_expiry_and_follows_a_new_ttl(form, events, expected):
+    keys = Keys(6, form)
+    actions = {
+        "evict": partial(evict, keys),
+        "add": keys.add,
+        "wait": lambda _key: keys.wait(0.3),
+        "persist": lambda key: keys.run(key, "persist"),
+    }
+
+    def start():
+        old, new = keys.fresh(2), keys.fresh()
+        keys.run(old, "pexpire", "300")
+        return [renamenx(keys, old, new), Other(lambda: [actions[name](old) for name in events.split()])], old, new
+
+    found = set()
+    for (reply, results), old, new in in_each_order(start):
+        found.add((reply, keys.count(old), keys.count(new)))
+        assert results[0] != 1 or keys.run(new, "ttl") == -1, "PERSIST has succeeded"
+    assert found == expected
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
+def test_whichever_step_of_renamenx_fails_one_key_has_all_updates(version, form):
+    keys, found = Keys(version, form), set()
+    for at, is_applied in itertools.product(range(9), (False, True)):
+        old, new, total = keys.fresh(2), keys.fresh(), 2
+        command = renamenx(keys, old, new)
+        for _ in range(at):
+            if command.request is not None:
+                if command.request.key == new and total == 2:
+                    keys.add(old)
+                    total += 1
+                command.step()
+        if command.request is not None:
+            command.step(Outcome(UNKNOWN if is_applied else Failure.UNAVAILABLE), is_applied=is_applied)
+        assert (keys.count(old) or keys.count(new)) == total
+        found.add((command.reply, keys.count(old) > 0, keys.count(new) > 0))
+    failed = {(Failure.UNAVAILABLE, True, False), (UNKNOWN, True, False), (UNKNOWN, True, True), (UNKNOWN, False, True)}
+    assert found == {*failed, (1, False, True)}

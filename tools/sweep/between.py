@@ -11,7 +11,7 @@ from tools.sweep.shapes import FLAGS, OF_THE_CONNECTION, SHAPES
 from tools.sweep.small import FIRST, arguments
 from tools.sweep.wire import Wire, Words, words_of
 
-SPLITTING = {"rename", "copy", "scan", "keys", "randomkey", "dbsize", "flushdb", "flushall"}
+SPLITTING = {"rename", "renamenx", "copy", "scan", "keys", "randomkey", "dbsize", "flushdb", "flushall"}
 """The commands that guarantee 8 names."""
 TRIES = 3
 

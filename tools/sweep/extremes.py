@@ -153,7 +153,7 @@ def _argument_cases(name: str) -> Iterator[Case]:
 
 _NEED_NO_VALUE = ("append", "setnx", "msetnx")
 _NO_PROMISE = {
-    ("renamenx", "key"), ("renamenx", "other"), ("msetnx", "other"), ("msetnx", "value"), ("rename", "key"),
+    ("renamenx", "key"), ("msetnx", "other"), ("msetnx", "value"), ("rename", "key"),
     ("lset", "list"), ("linsert", "member"), ("hsetnx", "value"),
 }  # fmt: skip
 """These fail for another reason, such as an absent key, or do not get to the argument."""

@@ -60,6 +60,7 @@ def _values() -> Iterator[Case]:
         yield from _around(adding.lower(), "{} more members", Limit.COLLECTION, add, 1, 3, data=Data("full", kind))
         yield Case("copy", "whole", _one("COPY", KEY, OTHER), Data("fat", kind), SUCCESS, Limit.COLLECTION)
         yield Case("rename", "whole", _one("RENAME", KEY, OTHER), Data("fat", kind), SUCCESS, Limit.COLLECTION)
+        yield Case("renamenx", "whole", _one("RENAMENX", KEY, OTHER), Data("fat", kind), SUCCESS, Limit.COLLECTION)
         yield Case("dump", "too long", _one("DUMP", KEY), Data("wide", kind), REFUSAL, Limit.VALUE)
     yield Case("dump", "of 1 MB", _one("DUMP", KEY), Data("many", "set"), SUCCESS, Limit.VALUE)
 

@@ -1,4 +1,4 @@
-"""RENAME and COPY, which read one key and then write another. Unlike in Redis, neither is atomic.
+"""RENAME, RENAMENX and COPY, which read one key and then write another. Unlike in Redis, none is atomic.
 
 A command is a generator that yields requests and is sent their outcomes. The Redis port and the simulator both run it.
 
@@ -22,6 +22,14 @@ been evicted. The take therefore deletes only a key that exists, so that its tom
 
 Before cluster version 4, an owner keeps no body of a deleted key, and only DUMP can take a value. For a collection that
 is too large for that, RENAME starts again, until it finds the old key unchanged.
+
+RENAMENX never takes, because another client may have the new key by then, and what was taken would have no place. Each
+of its writes has a condition: it creates the new key if that is absent, and deletes the old key if that is unchanged.
+
+    otherwise the old key has   and the new key has       so RENAMENX
+    another value               this command's write      writes it anew, and tries again; in the end it leaves both *
+    another value               anything else             leaves both *
+    no value                                              does what RENAME does when its take finds none
 """
 
 from __future__ import annotations
@@ -82,7 +90,7 @@ class Content:
 
 
 class KeyMove:
-    """Generates the requests of one RENAME or COPY, and holds its progress and its reply."""
+    """Generates the requests of one RENAME, RENAMENX or COPY, and holds its progress and its reply."""
 
     def __init__(
         self, old: Key, new: Key, settings: Settings, cluster_version: int, now_unix_ms: Callable[[], int]
@@ -109,10 +117,17 @@ class KeyMove:
         """What the old key held when it was last read or taken."""
         self._written = Outcome()
         """The outcome of the last write that has succeeded."""
+        self._has_replaced = False
+        """Whether that write may have replaced another client's value."""
 
     def rename(self) -> Steps:
         """Move the old key's value and expiry to the new key."""
         yield from self._move((), self._remove_old)
+
+    def rename_if_absent(self) -> Steps:
+        """Like `rename`, unless the new key has a value. No other client's write of either key is undone."""
+        yield from self._move(_IF_ABSENT, self._remove_unchanged_old)
+        self.reply = int(self.has_written)
 
     def _move(self, conditions: tuple[Condition, ...], remove_old: Callable[[], Steps]) -> Steps:
         if self._is_in_place:
@@ -197,6 +212,7 @@ class KeyMove:
         if content.string is None and isinstance(reply := _replies(outcome)[0], Error):
             raise CommandError(reply.text)
         self._written, self.has_written = outcome, True
+        self._has_replaced = outcome.existed and not conditions
         self.has_copied_large |= content.size_bytes > 0
 
     # --- removing the old key -------------------------------------------------------------------------
@@ -224,6 +240,28 @@ class KeyMove:
         if self._cluster_version >= features.LENDING:
             raise CommandError("other clients keep removing the old key and writing it again")
         raise CommandError(needs_version(features.LENDING, "renaming a key of this size while it keeps changing"))
+
+    def _remove_unchanged_old(self) -> Steps:
+        """Delete the old key once the new key has its latest content. If it was removed, try to take the write back."""
+        copied = self._content
+        assert copied is not None
+        if (yield from self._deletes_unchanged()):
+            return
+        for _ in range(ATTEMPTS_MAX - 1):
+            written = self._written
+            self._taken = Outcome()  # It is about the version that was copied, and not about the next one.
+            is_stored = written.version != b"" and not self._has_expired(copied)
+            yield from self._copy(_if_version(written.version) if is_stored else _IF_ABSENT)
+            if self._content is None:
+                if (yield from self._settles_absence(copied)):
+                    return
+            elif self._written is written:
+                raise CommandError("both keys have changed meanwhile, so the old key stays")
+            elif (yield from self._deletes_unchanged()):
+                return
+            else:
+                copied = self._content
+        raise CommandError("other clients keep changing the old key, so both keys stay")
 
     def _deletes_unchanged(self) -> Generator[Request, Outcome, bool]:
         self._taken = yield UpdateRequest(self._old, "delete", _if_version(self._version))
@@ -268,7 +306,7 @@ class KeyMove:
             return False
         if removal_cause(outcome.removal) not in (DELETED, FLUSHED, EXPIRED):
             raise CommandError("the old key disappeared meanwhile, and may have been evicted with later updates")
-        if self._written.version and not self._written.existed:
+        if self._written.version and not self._has_replaced:
             outcome = yield UpdateRequest(self._new, "delete", _if_version(self._written.version))
             if outcome.failure is None:
                 self.has_written = False

@@ -63,7 +63,7 @@ class RedisServerState:
         self.id_base = 0
         """Client IDs count up from here."""
         self.statistics = Statistics(self.commands.counts.error_stats)
-        self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "copy", "eval"), 0)
+        self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "renamenx", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
         self.backlogs = PushBuffers(accounts["pushes"])

@@ -28,7 +28,7 @@ SCORE_BYTES = 8
 MEMBER_EXTRA_BYTES, MEMBER_EXTRA_SHARE = 15, 0.06
 """About the most that a member of a large collection takes beyond its own bytes. A sorted set holds each twice."""
 LISTED_BUT_REFUSED = ("renamenx",)
-"""Our nodes list these commands only to explain their refusal."""
+"""Up to 0.6.0, our nodes list these commands only to explain their refusal, and without Redis's flag `fast`."""
 SCRIPT_COMMANDS = ("eval", "evalsha", "eval_ro", "evalsha_ro", "script", "script|exists", "script|flush", "script|load")
 """Our nodes list these commands even while scripts are turned off."""
 
@@ -96,13 +96,15 @@ class Limits:
         [reply] = self._servers.run_at(None, 0, lambda link: link.attempt([b"COMMAND", b"INFO", command]))
         if not isinstance(reply, list):
             raise SkippedError("the target refuses COMMAND INFO")
-        if not reply or not reply[0] or (self._servers.first.is_zephyr and self._is_only_listed(name)):
+        if not reply or not reply[0] or (self._servers.first.is_zephyr and self._is_only_listed(name, reply[0][2])):
             return False
         subcommands = [described[0] for described in reply[0][9]] if len(reply[0]) > 9 else []
         return "|" not in name or not subcommands or name.encode() in subcommands
 
-    def _is_only_listed(self, name: str) -> bool:
-        return name in LISTED_BUT_REFUSED or (name in SCRIPT_COMMANDS and self._are_scripts_off)
+    def _is_only_listed(self, name: str, flags: list[str]) -> bool:
+        if name in LISTED_BUT_REFUSED:
+            return "fast" not in flags
+        return name in SCRIPT_COMMANDS and self._are_scripts_off
 
     @cached_property
     def _are_scripts_off(self) -> bool:

@@ -157,7 +157,7 @@ def _publish(scratch: bytes, key: bytes, value: Value, length: int, link: RedisL
     if ttl_ms:  # Apart from the move, which must not run if this fails.
         link.ask([b"PEXPIRE", scratch, b"%d" % ttl_ms])
     lasting = [] if ttl_ms else [[b"PERSIST", scratch]]  # With the move, or a killed copy would leave it for ever.
-    if link.is_zephyr:  # It has no RENAMENX.
+    if link.is_zephyr:  # Up to 0.6.0, it has no RENAMENX.
         move = [b"COPY", scratch, key, *([b"REPLACE"] if overwrite else [])]
     else:
         move = [b"RENAME" if overwrite else b"RENAMENX", scratch, key]

@@ -1,4 +1,4 @@
-"""RENAME and COPY: their arguments, and the running of their steps (`zephyr.redis.moves`)."""
+"""RENAME, RENAMENX and COPY: their arguments, and the running of their steps (`zephyr.redis.moves`)."""
 
 from __future__ import annotations
 
@@ -19,10 +19,13 @@ from zephyr.redis.replies import CommandError, Reply
 async def rename(session: RedisSession, old_name: bytes, new_name: bytes) -> Reply:
     """RENAME key newkey. It outlives its connection, because it may hold updates that are in neither key."""
     move = _move(session, old_name, session.key(new_name))
-    task = asyncio.get_running_loop().create_task(_run(session, "rename", move, move.rename()))
-    session.api.listener.tasks.add(task)
-    task.add_done_callback(session.api.listener.tasks.discard)
-    return await asyncio.shield(task)
+    return await _run_to_end(session, "rename", move, move.rename())
+
+
+async def renamenx(session: RedisSession, old_name: bytes, new_name: bytes) -> Reply:
+    """RENAMENX key newkey. It outlives its connection, because a repetition would find the new key and leave both."""
+    move = _move(session, old_name, session.key(new_name))
+    return await _run_to_end(session, "renamenx", move, move.rename_if_absent())
 
 
 async def copy(session: RedisSession, old_name: bytes, new_name: bytes, *options: bytes) -> Reply:
@@ -44,6 +47,13 @@ def _move(session: RedisSession, old_name: bytes, new: Key) -> KeyMove:
     commands = session.commands
     version = commands.served_node().calls.cluster_version()
     return KeyMove(session.key(old_name), new, commands.settings, version, lambda: commands.now().unix_ms)
+
+
+async def _run_to_end(session: RedisSession, name: str, move: KeyMove, steps: Steps) -> Reply:
+    task = asyncio.get_running_loop().create_task(_run(session, name, move, steps))
+    session.api.listener.tasks.add(task)
+    task.add_done_callback(session.api.listener.tasks.discard)
+    return await asyncio.shield(task)
 
 
 async def _run(session: RedisSession, name: str, move: KeyMove, steps: Steps) -> Reply:

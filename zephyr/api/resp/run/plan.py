@@ -62,8 +62,8 @@ def plan_deletion(spec: CommandSpec, keys: PackedKeys) -> MassDeletion:
     return MassDeletion(spec, keys.parts(), keys.count)
 
 
-def refuse(_session: RedisSession | None = None, *_arguments: bytes) -> NoReturn:
-    """Refuse RENAMENX, and MSETNX of several keys."""
+def refuse() -> NoReturn:
+    """Refuse MSETNX of several keys."""
     raise AcrossKeysError(f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}")
 
 

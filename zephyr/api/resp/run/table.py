@@ -213,7 +213,7 @@ _ROWS: Final = (
     *map(_on_keys, COMMANDS.values()),
     _row("rename", 3, copying.rename, "write", keys=(1, 2, 1), operation=BATCH, splits=True),
     _row("copy", -3, copying.copy, "write denyoom", keys=(1, 2, 1), operation=BATCH, splits=True),
-    _row("renamenx", 3, plan.refuse, "write", keys=(1, 2, 1)),
+    _row("renamenx", 3, copying.renamenx, "write fast", keys=(1, 2, 1), operation=BATCH, splits=True),
     _group("memory", _describing("memory|usage", -3, objects.memory_usage)),
     _group(
         "object",
