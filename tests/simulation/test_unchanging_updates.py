@@ -7,6 +7,7 @@ from large_hash import VALUE_MAX, held, hset
 from zephyr.chaos.values import incompressible
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, UpdateRequest
+from zephyr.redis.moves import KeyMove, advance
 from zephyr.redis.requests import update_for
 from zephyr.resources import scheduler, slices
 from zephyr.ring.slots import key_slot
@@ -139,3 +140,14 @@ def test_a_copy_that_just_fits_costs_no_last_copy_either(changes, monkeypatch):
         kept = cluster.kept()
         assert cluster.together([(cluster.proposer, update(READING))]) == [[b"0"]]
         assert cluster.kept() == kept
+
+
+def test_a_copy_to_a_key_that_exists_costs_no_last_copy():
+    cluster, target = LastCopies(), b"{hash}target"
+    cluster.ask(cluster.outsider, UpdateRequest(target, "put", (), b"taken"))
+    kept, simulation = cluster.kept(), cluster.simulation
+    move = KeyMove(KEY, target, simulation.settings, CLUSTER_VERSION_MAX, lambda: simulation.instant().unix_ms)
+    steps, outcome = move.copy(may_replace=False), None
+    while request := advance(steps, outcome):
+        outcome = cluster.ask(cluster.outsider, request)
+    assert (move.reply, cluster.kept()) == (0, kept)

@@ -198,6 +198,11 @@ class KeyMove:
     def _write(self, content: Content, conditions: tuple[Condition, ...]) -> Steps:
         """Write the new key. Unlike a plain write, an update tells for certain whether the key had a value."""
         self.is_split = True
+        if content.size_bytes and conditions == _IF_ABSENT:
+            # The new key's owner would evict for the body before it looks at the condition.
+            found = yield ReadRequest(self._new)
+            if _succeeded(found).record is not None:
+                return
         if content.string is not None:
             request = UpdateRequest(self._new, "put", conditions, content.string)
         else:
