@@ -231,3 +231,18 @@ async def test_a_long_transaction_that_does_not_run_is_freed_over_several_turns(
             lengths.add(len(commands))
             await asyncio.sleep(0)
     assert len(lengths) > 50
+
+
+@pytest.mark.usefixtures("short_steps")
+async def test_so_are_the_later_parts_of_a_transaction_whose_connection_ends(served, redis):
+    await redis("MULTI", *(f"INCR {name}" for name in range(600)))
+    [session], served.holding = served.api.sessions.values(), {b"0"}
+    commands, lengths = session.transaction.commands, set()
+    redis.send("EXEC")
+    await until(served.held)
+    session.abort("killed")
+    async with asyncio.timeout(WAIT_MAX_S):
+        while len(commands):
+            lengths.add(len(commands))
+            await asyncio.sleep(0)
+    assert len(lengths) > 50

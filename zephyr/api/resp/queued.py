@@ -101,11 +101,13 @@ class CommandQueue:
         return commands
 
     def free(self) -> None:
-        """Drop commands that will not run, some in each turn of the event loop. The last ones go with the queue."""
-        if len(self.argvs) > WORDS_PER_STEP:
-            del self.argvs[-WORDS_PER_STEP:]
-            for _ in range(min(len(self._places), WORDS_PER_STEP)):
-                self._places.popitem()
+        """Drop commands that will not run, some in each turn of the event loop."""
+        word_count = 0
+        while self.argvs and word_count < WORDS_PER_STEP:
+            word_count += 1 + len(self.argvs.pop())
+        for _ in range(min(len(self._places), WORDS_PER_STEP)):
+            self._places.popitem()
+        if self.argvs or self._places:
             asyncio.get_running_loop().call_soon(self.free)
 
 

@@ -17,7 +17,7 @@ from zephyr.api.resp.cluster.masters import SWITCH_MASTER, Masters
 from zephyr.api.resp.cluster.sentinel_balancer import SentinelBalancer
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.pace import ConnectionSlice
-from zephyr.api.resp.queued import Transaction, WatchedKey
+from zephyr.api.resp.queued import CommandQueue, Transaction, WatchedKey
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.statistics import Statistics
@@ -155,6 +155,8 @@ class RedisSession:
         self.largest_bytes = 0
         self.transaction: Transaction | None = None
         self.watch: WatchedKey | None = None
+        self.later_parts: CommandQueue | None = None
+        """The commands of an EXEC whose last part has not begun."""
         self.reset()
 
     def discard_transaction(self) -> None:

@@ -188,6 +188,7 @@ async def _run_part(
 ) -> UnfinishedReply | PartialReply:
     """Run the next part. Only the first has a `head`, which announces the replies of all."""
     places = parts.popleft()
+    session.later_parts = commands if parts else None
     part: list[QueuedCommand] = await session.pace.run(commands.taking(places.start, places.end))
     freed_bytes = part_bytes(part) if parts else 0
     run = _ExecRun(session, part, RequestStage.NEW if head else RequestStage.RUNNING)
