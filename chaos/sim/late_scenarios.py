@@ -18,7 +18,6 @@ from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from zephyr.api.silence import SilenceTimer
-from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.chaos.sim.loss_scenarios import LossCluster
@@ -284,9 +283,5 @@ class LateRun(LateCluster):
 
 def run_case(case: Case, *, keeps_log: bool = False) -> Result:
     """Play one run."""
-    run, failure, figures = LateRun(case.seed, case.nodes), "", {}
-    try:
-        figures = run.run()
-    except Exception as error:  # noqa: BLE001  # any failure of a run is its result
-        failure = f"{type(error).__name__}: {error}"
-    return Result(case, figures, failure, log_digest(run.simulation.log), run.simulation.log if keeps_log else None)
+    run = LateRun(case.seed, case.nodes)
+    return run.result(case, run.run, keeps_log=keeps_log)
