@@ -81,6 +81,8 @@ class MoveClient:
         self._sent: list[_Sent] = []
         self._has_failed = False
         """Whether any request has."""
+        self._has_asked_new = False
+        """Whether any request was for the new key. The reply 0 then says that this key had a value."""
 
     def go_on(self, outcome: Outcome | None = None) -> None:
         """Send the next request, or answer."""
@@ -110,6 +112,7 @@ class MoveClient:
             self._refused(Outcome(Failure.UNAVAILABLE, "the node has ended"))
             return
         sent = self._look_into(request) if isinstance(request, UpdateRequest) else None
+        self._has_asked_new |= request.key == product_key(self._new)
         lives = [item for item in self._simulation.nodes.values() if not item.stopped]
 
         def done(outcome: Outcome) -> None:
@@ -172,7 +175,7 @@ class MoveClient:
         if ended.outcome == "info":
             yield from map(self._removal, removals if writes and writes[0].outcome == "ok" else [])
         elif ended.replies != (1,):
-            is_busy = any(sent.content is not None for sent in self._sent) and ended.replies == (0,)
+            is_busy = self._has_asked_new and ended.replies == (0,)
             yield ended._replace(key=self._new if is_busy else ended.key, steps=(("exists",),), replies=(int(is_busy),))
             if writes:
                 yield self._taken(self._new, writes[-1], writes[-1].until_s, ended)
