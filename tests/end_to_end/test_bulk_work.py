@@ -57,7 +57,7 @@ def real_redis(tmp_path):
 @pytest.fixture
 def start_nodes(start_cluster, new_node):
     async def start(version, *, is_full):
-        flags = ["--memory", "16MiB" if is_full else "256MiB", "--shutdown-delay", "0s"]
+        flags = ["--memory", "16MiB" if is_full else "1GiB", "--shutdown-delay", "0s"]
         if version == CLUSTER_VERSION_MAX:
             cluster = await start_cluster(NODES, *flags, redis=True)
         else:  # An earlier release founds the cluster, and leaves it.
@@ -122,7 +122,7 @@ async def test_some_patient_jobs_end_as_at_redis(start_nodes, compare):
 @pytest.mark.parametrize("version", [5, 6])
 async def test_all_patient_jobs_end_as_at_redis(start_nodes, compare, version, is_full):
     nodes = await start_nodes(version, is_full=is_full)
-    for job in all_jobs(40_000):
+    for job in all_jobs(40_000 if is_full else 100_000):  # The limits follow the memory.
         await compare(job, nodes, is_full=is_full)
 
 
