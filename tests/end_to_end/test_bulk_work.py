@@ -27,6 +27,8 @@ pytestmark = [pytest.mark.thorough, pytest.mark.timeout(1800)]
 TIMEOUT_S = Settings().request_timeout
 NODES = 4
 """One of them is no owner of a key."""
+RIVAL_ROUND = b"a concurrent write changed the key"
+"""An unknown outcome. Guarantee 9 allows it while a stalling owner is bypassed, and two nodes run a key's updates."""
 SLOW_LINK = Job("slow link", is_shared=True, loaders=1, count=300)
 
 
@@ -84,23 +86,26 @@ def start_nodes(start_cluster, new_node):
 @pytest.fixture
 def compare(real_redis, figure):
     async def compare(job, nodes, *, is_full):
-        """Only a loader that has measured a gap may get errors. Without any, replies and values are those of Redis."""
+        """Only a loader that has measured a gap may be refused. Otherwise, replies and values are those of Redis."""
         models, expected = await run_job(job, [real_redis], is_paced=False)
         began_s = time.monotonic()
         loaders, values = await run_job(job, [node.redis for node in nodes])
         errors = [error for loader in loaders for error in loader.errors()]
         took_s, gap_s = time.monotonic() - began_s, max(loader.gap_s() for loader in loaders)
         figure(str(job), len(errors), f"errors in {took_s:.1f} s, longest silence {gap_s:.1f} s {errors[:1] or ''}")
+        has_rivals = job.is_shared and any("owner-unfit" in node.log.read_text() for node in nodes)
+        unknown = [error for error in errors if has_rivals and RIVAL_ROUND in error]
         for loader, model in zip(loaders, models, strict=True):
             assert model.errors() == []
             if loader.errors():
-                assert loader.gap_s() > TIMEOUT_S, (job, len(loader.errors()), loader.errors()[0])
+                refusals = {*loader.errors()}.difference(unknown)
+                assert not refusals or loader.gap_s() > TIMEOUT_S, (job, refusals)
             elif is_full or (job.is_shared and job.loaders > 1):  # Evictions or the order decide the numbers.
                 assert [line[:1] for line in loader.lines] == [line[:1] for line in model.lines], job
             else:
                 assert loader.lines == model.lines, job
-        for key, value in values.items() if not errors else ():
-            if value != expected[key]:
+        for key, value in values.items() if errors == unknown else ():
+            if value != expected[key] and not (unknown and is_counter(key)):
                 assert is_full, (job, key)
                 assert value is None or (is_counter(key) and 0 < int(value) < int(expected[key])), (job, key)
 
