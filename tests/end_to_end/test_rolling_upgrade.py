@@ -115,7 +115,9 @@ def check_logs(cluster, loads_min):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)], ids=["etcd", "no-etcd"])
-@pytest.mark.parametrize("version", [6, 5, pytest.param(4, marks=pytest.mark.chaos)], ids="0.{}".format)
+@pytest.mark.parametrize(
+    "version", [6, *(pytest.param(old, marks=pytest.mark.chaos) for old in (5, 4))], ids="0.{}".format
+)
 async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, version, etcd):
     old, old_release = old_program(version), f"0.{version}.0"
     has_new_version = version < CLUSTER_VERSION_MAX

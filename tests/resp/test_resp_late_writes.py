@@ -191,7 +191,10 @@ def flush(served):
     ids=["by key", "flush"],
 )
 @pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize(("protocol", "rule"), [("redis", "silence"), ("redis", "age"), ("http", "silence")])
+@pytest.mark.parametrize(
+    ("protocol", "rule"),
+    [("redis", "silence"), pytest.param("redis", "age", marks=pytest.mark.repetition), ("http", "silence")],
+)
 async def test_a_later_operation_stands(protocol, rule, place, is_flush):
     laters = [name for name in LATER if (name == "flush") == is_flush]
     cases = {f"case{n}.": case for n, case in enumerate(itertools.product(WRITES[protocol], WAYS, laters))}
