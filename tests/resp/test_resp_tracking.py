@@ -16,6 +16,7 @@ from waiting import until
 from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.commands.tracking import PREFIXES_MAX
 from zephyr.config import KEY_BYTES_MAX, parse_address
+from zephyr.protocol.model import Failure
 from zephyr.resources.policy import recall
 from zephyr.ring.slots import key_slot
 from zephyr.tracking.readers import KEYS_MAX
@@ -324,3 +325,17 @@ async def test_a_read_at_the_cluster_port_is_invalidated_by_a_write_through_any_
             assert "\nzephyr_tracking_clients 1" in "".join(
                 lone_process.get(node.http, "/metrics")[1] for node in nodes.values()
             )
+
+
+@pytest.mark.parametrize("state", ["starting", "without a ring"])
+async def test_a_node_that_cannot_track_yet_closes_the_connection_before_any_read(served, state):
+    """After an error reply, redis-py would keep the connection, and cache what nobody invalidates."""
+    redis = await served.connect()
+    await redis("HELLO 3")
+    if state == "starting":
+        served.api.commands.node = None
+    else:
+        served.failing[None] = Failure.UNAVAILABLE
+    redis.send("CLIENT TRACKING ON", "GET a", "QUIT")
+    assert await redis.ended() == b""
+    assert b"a" not in served.asked

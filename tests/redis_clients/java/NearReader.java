@@ -28,7 +28,7 @@ public class NearReader {
                 public void onRedisConnected(RedisChannelHandler<?, ?> handler, SocketAddress address) {
                     connection.async().clientTracking(TrackingArgs.Builder.enabled()).whenComplete((ok, error) -> {
                         copies.clear();
-                        if (error != null && connection.isOpen()) {  // A node that is starting refuses.
+                        if (error != null && connection.isOpen()) {  // A starting node of 0.6.0 refuses.
                             CompletableFuture.delayedExecutor(1, SECONDS).execute(() -> onRedisConnected(handler, address));
                         }
                     });

@@ -62,9 +62,10 @@ def is_withheld(command: str, error: Error, status: int) -> bool:
     """Return whether the node closes the connection instead of this reply, so that the client asks another node.
 
     Predis takes any error of CLUSTER SLOTS for a map without nodes, and then scans none of them in silence. Lettuce
-    asks only the first sentinel that completes its HELLO.
+    asks only the first sentinel that completes its HELLO. redis-py keeps a connection whose CLIENT TRACKING has
+    failed, and caches what it reads there.
     """
-    if command not in ("cluster|slots", "hello"):
+    if command not in ("cluster|slots", "hello", "client|tracking"):
         return False
     return status in _NOT_NOW_STATUSES or error.text.startswith(_NOT_NOW_CODES)
 
