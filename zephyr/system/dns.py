@@ -67,8 +67,11 @@ class _ClosedError(OSError):
 
 
 def make_resolver() -> aiodns.DNSResolver:
-    """Make a resolver for the running event loop, with the name servers of the system. It reads no hosts file."""
-    return aiodns.DNSResolver(loop=asyncio.get_running_loop(), timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES, lookups="b")
+    """Make a resolver for the running event loop, with the name servers of the system.
+
+    Do not pass `lookups` to keep it from the hosts file: pycares frees that text before c-ares has copied it.
+    """
+    return aiodns.DNSResolver(loop=asyncio.get_running_loop(), timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES)
 
 
 class Resolver:
