@@ -25,7 +25,7 @@ WITHOUT_TESTS = """.ci/bare .ci/engine .ci/packages .ci/pythons .ci/wheel build/
 MAKE = '"$REAL_MAKE" --dry-run --directory "$ROOT" "$@" >"$(mktemp -p "$COMMANDS")"'
 FOR_EACH_CHANGE = (
     "tests/compat/",
-    "test_a_recent_release_upgrades_and_rolls_back_until_finish[0.5-etcd]",
+    "test_a_recent_release_upgrades_and_rolls_back_until_finish[0.6-etcd]",
     "test_the_five_commands_work_on_every_up",
 )
 
