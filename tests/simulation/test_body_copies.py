@@ -106,7 +106,9 @@ def test_a_change_of_the_ring_waits_for_a_body_however_long_it_is_out_of_reach()
 def test_an_owner_does_not_tell_a_full_one_that_it_holds_a_collection_before_it_has_the_body():
     scene = Large()
     node = scene.node(scene.third)
-    census = RangePager(scene.node(scene.second).store).request({key_slot(KEY): None}, has_room=False, lists_all=True)
+    census = RangePager(scene.node(scene.second).store).request(
+        {key_slot(KEY): None}, has_room=False, lists_all=True, wants_grades=False
+    )
 
     def status():
         return node.serve_peer(Operation.PULL_RANGES, census.encode(), node.view.version, scene.simulation.instant())[0]

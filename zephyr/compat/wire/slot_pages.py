@@ -23,8 +23,9 @@ from zephyr.config import SLOTS
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_SLOTS_MAX
 from zephyr.protocol.model import RingVersion
-from zephyr.protocol.operations import Pull, PullPage
+from zephyr.protocol.operations import Fields, Pull, PullPage
 from zephyr.protocol.pages import GHOST, SlotPart
+from zephyr.replication.repair.pager import Pager, TransferPage
 from zephyr.replication.repair.pairs import PairPage, PairSource, parts_of
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.ranges import range_slot
@@ -114,37 +115,43 @@ class SlotSource:
         return _CURSOR.pack(number, index)
 
 
-class SlotPager:
+class SlotPager(Pager):
     """Builds the caller's `Pull` requests, and tracks its position between pages."""
 
     def __init__(self, store: Store) -> None:
-        self.asked: tuple[int, ...] = ()
-        """The slots in the current page."""
+        super().__init__()
         self._store = store
         self._held = b""
         """One byte for each of these slots: whether this node had entries in it at its first page."""
         self._begun = _NOTHING_BEGUN
         """The slot that continues on the next page, its byte of `_held`, and the cursor."""
 
-    def request(self, ranges: dict[int, None], *, has_room: bool) -> Pull:
-        """Return the request for the next page. A part of a slot stands for all of it."""
-        self.asked = tuple(islice(ranges, PULL_PAGE_SLOTS_MAX))
+    def request(self, ranges: dict[int, None], *, has_room: bool, lists_all: bool, wants_grades: bool) -> Pull:  # noqa: ARG002
+        """Return the request for the next page. A part of a slot stands for all of it.
+
+        `Pull` always lists equal slots too, and has no grades.
+        """
+        self.asked = list(islice(ranges, PULL_PAGE_SLOTS_MAX))
         # The slot may have been removed from the transfer since its last page.
-        begun, first, cursor = self._begun if self._begun[0] == self.asked[:1] else _NOTHING_BEGUN
+        begun, first, cursor = self._begun if self._begun[0] == tuple(self.asked[:1]) else _NOTHING_BEGUN
         slots = [range_slot(key_range) for key_range in self.asked]
         self._held = first + bytes([not has_room or self._store.size(slot) > 0 for slot in slots[len(begun) :]])
         return Pull(pack_slots(slots), self._held, cursor)
 
-    def check(self, page: PullPage) -> None:
-        """Raise ValidationError unless a page answers the last request."""
+    def decode(self, payload: Fields) -> TransferPage:
+        """Read a `PullPage`. Raises ValidationError unless it answers the last request."""
+        page = PullPage.decode(payload)
         if page.done > len(self.asked) or len(page.ghosts) % _GHOST.size:
             raise ValidationError("slots or ghosts")
+        return TransferPage(
+            pulled_parts(page), page.done, page.ring_version, page.cursor, knows_uses=bool(page.used_ms)
+        )
 
-    def advance(self, page: PullPage) -> list[int]:
+    def advance(self, page: TransferPage) -> list[int]:
         """Move past a checked page, and return the slots that it completes."""
         done = page.done
-        self._begun = self.asked[done : done + 1], self._held[done : done + 1], page.cursor
-        return list(self.asked[:done])
+        self._begun = tuple(self.asked[done : done + 1]), self._held[done : done + 1], page.cursor
+        return self.asked[:done]
 
     def restart(self) -> None:
         """Ask for the first slot from its start."""

@@ -23,8 +23,9 @@ from msgspec import ValidationError
 from zephyr.config import SLOTS
 from zephyr.protocol.limits import PAGE_KEYS_MAX, PAGE_RANGES_MAX
 from zephyr.protocol.model import RingVersion
-from zephyr.protocol.operations import PullRanges, RangePage
-from zephyr.protocol.pages import pack_page
+from zephyr.protocol.operations import Fields, PullRanges, RangePage
+from zephyr.protocol.pages import pack_page, unpack_page
+from zephyr.replication.repair.pager import Pager, TransferPage
 from zephyr.store.pages import PageWriter
 from zephyr.store.ranges import is_range, range_children, range_slot
 from zephyr.store.store import Store
@@ -82,12 +83,11 @@ def slots_done(request: PullRanges, page: RangePage) -> list[int]:
     return [range_slot(item[0]) for item in _RANGE.iter_unpack(request.ranges[: page.done * _RANGE.size])]
 
 
-class RangePager:
+class RangePager(Pager):
     """The caller's cursor in its ranges: builds each `PullRanges` request, and moves past each page."""
 
     def __init__(self, store: Store) -> None:
-        self.asked: list[int] = []
-        """The caller's ranges in the current page."""
+        super().__init__()
         self._store = store
         self._count = PAGE_RANGES_MAX
         self._inner: list[int] = []
@@ -98,7 +98,7 @@ class RangePager:
         self._begun = self._cursor = b""
         """The first range as it was asked for at its first page, and where the source goes on in it."""
 
-    def request(self, ranges: dict[int, None], *, has_room: bool, lists_all: bool) -> PullRanges:
+    def request(self, ranges: dict[int, None], *, has_room: bool, lists_all: bool, wants_grades: bool) -> PullRanges:
         """Return the request for the next page of these ranges."""
         asked = list(islice(ranges, self._count))
         if not self._inner or self.asked[:1] != asked[:1]:  # The range may have been removed since its last page.
@@ -114,18 +114,23 @@ class RangePager:
         self._packed = self._begun + b"".join(
             [_RANGE.pack(key_range, store.digest(key_range), store.size(key_range)) for key_range in fresh]
         )
-        return PullRanges(self._packed, self._cursor, has_room, lists_all)
+        return PullRanges(self._packed, self._cursor, has_room, lists_all, wants_grades)
 
-    def check(self, page: RangePage) -> None:
-        """Raise ValidationError unless a page answers the last request."""
+    def decode(self, payload: Fields) -> TransferPage:
+        """Read a `RangePage`. Raises ValidationError unless it answers the last request."""
+        page = RangePage.decode(payload)
         if page.done + (page.must_split or bool(page.cursor)) > len(self._sent):
             raise ValidationError("ranges")
         if page.must_split and not is_range(range_children(self._sent[page.done])[0]):
             raise ValidationError("split")
         if len(page.grades) not in (0, page.done):
             raise ValidationError("grades")
+        return TransferPage(
+            unpack_page(page.parts), page.done, page.ring_version, page.cursor,
+            knows_uses=True, must_split=page.must_split, grades=page.grades, loss_report=page.loss_report,
+        )  # fmt: skip
 
-    def advance(self, page: RangePage) -> list[int]:
+    def advance(self, page: TransferPage) -> list[int]:
         """Move past a checked page, and return the caller's ranges that it completes."""
         done, inner = page.done, self._inner
         complete = self.asked[: max(0, done - len(inner) + 1)]
