@@ -177,7 +177,7 @@ redis-suites: $(INSTALLED)-redis
 	$(RUN)/python -m tools.redis_suites
 
 fuzz: $(INSTALLED)-fuzz
-	$(BIN)/python tests/fuzz/run.py --seconds $(or $(SECONDS_EACH),60) $(ONLY)
+	$(BIN)/python -m tests.fuzz.run --seconds $(or $(SECONDS_EACH),60) $(ONLY)
 
 monitoring: $(INSTALLED)
 	$(BIN)/python -m tools.monitoring

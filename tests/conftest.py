@@ -12,19 +12,15 @@ from typing import Any
 
 import hypothesis
 import pytest
-from builds import pytest_addoption, pytest_ignore_collect, pytest_report_header, pytest_sessionstart  # noqa: F401
-from forks import launch_fork
-from real_etcd import guard_embedded_etcd
 
+from tests.support.builds import pytest_addoption, pytest_ignore_collect, pytest_report_header, pytest_sessionstart  # noqa: F401
+from tests.support.processes.forks import launch_fork
+from tests.support.real_etcd import guard_embedded_etcd
 from zephyr.local.process import NodeProcess
 
 # Modules that tests share. With this, their failed assertions show the compared values, like those of tests.
-pytest.register_assert_rewrite(
-    "config_command", "large_hash", "member_rows", "mixed_runs", "movable_keys", "real_prometheus",
-    "restarting_cluster", "sides", "simulated_cluster", "slow_slices", "small_cache", "stand_in", "synced_cluster",
-    "transports", "update_scene", "upgrading",
-)  # fmt: skip
-pytest_plugins = ["skips", "tiers"]
+pytest.register_assert_rewrite("tests.support")
+pytest_plugins = ["tests.support.skips", "tests.support.tiers"]
 NodeProcess.launch = staticmethod(launch_fork)
 guard_embedded_etcd()
 # On a busy machine, a slow example is no fault.

@@ -9,8 +9,8 @@ from pathlib import Path, PurePosixPath
 from urllib.parse import urljoin
 
 import pytest
-from http_served import a_lonely_node, on_both_loops, serving
 
+from tests.support.api.http_server import a_lonely_node, on_both_loops, serving
 from zephyr.api.admin.assets import PAGE_PATH, assets
 
 ROOT = Path(__file__).parents[2]

@@ -4,8 +4,7 @@ import asyncio
 import json
 from urllib.parse import quote, unquote_to_bytes
 
-from http_served import a_lonely_node, now, serving, until
-
+from tests.support.api.http_server import a_lonely_node, now, serving, until
 from zephyr.api.admin.browser import REQUESTS_MAX
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX, PREVIEW_STRING_BYTES_MAX
 from zephyr.protocol.model import Inspection, InspectRequest, ValueFacts

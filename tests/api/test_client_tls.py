@@ -12,10 +12,10 @@ from datetime import UTC, datetime
 
 import pytest
 import trustme
-from client_secrets import ClientSecrets
-from http_served import PATIENT, now, reloading, serving, stored, until
-from steady_loops import SteadyUvloop
 
+from tests.support.api.http_server import PATIENT, now, reloading, serving, stored, until
+from tests.support.clients.client_secrets import ClientSecrets
+from tests.support.steady_loops import SteadyUvloop
 from zephyr.api import tls
 from zephyr.api.admission.queues import InFlightLimit
 from zephyr.api.server import HttpApi

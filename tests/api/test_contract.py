@@ -7,10 +7,10 @@ from email.utils import format_datetime
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import pytest
-from http_served import TappedNode, now
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.api.http_server import TappedNode, now
 from zephyr.api import errors
 from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError

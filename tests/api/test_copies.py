@@ -6,8 +6,8 @@ from collections import Counter
 from types import SimpleNamespace
 
 import pytest
-from member_rows import a_row
 
+from tests.support.api.member_rows import a_row
 from zephyr.api.admin import gather
 from zephyr.api.admin.copies import LACKING, ReplicaCounter, lacking_page
 from zephyr.config import SLOTS

@@ -9,10 +9,20 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import pytest
-from http_served import DEADLINE_S, QUICK, Client, a_lonely_node, a_member, now, on_both_loops, serving, until
 from msgspec.structs import replace as changed
-from waiting import NEVER_S
 
+from tests.support.api.http_server import (
+    DEADLINE_S,
+    QUICK,
+    Client,
+    a_lonely_node,
+    a_member,
+    now,
+    on_both_loops,
+    serving,
+    until,
+)
+from tests.support.waiting import NEVER_S
 from zephyr.api.admin.events import ENTRIES_MAX, EventStreamCursor
 from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.node import Node

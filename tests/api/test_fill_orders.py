@@ -13,10 +13,10 @@ from importlib import import_module
 from types import SimpleNamespace
 
 import pytest
-from http_served import serving
-from lone_client import released_client
-from waiting import NEVER_S
 
+from tests.support.api.http_server import serving
+from tests.support.clients.lone_client import released_client
+from tests.support.waiting import NEVER_S
 from zephyr.client._fills import Fill
 from zephyr.client._outage import Requests
 from zephyr.client._policy import GRACE_S

@@ -10,14 +10,14 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from http_served import DEADLINE_S, a_member, on_both_loops, serving, until
 from hypothesis import given
 from hypothesis import strategies as st
-from ipv6 import needs_ipv6
-from member_rows import Peer, a_node, a_row, answered, listening
 from msgspec.structs import replace
-from waiting import NEVER_S
 
+from tests.support.api.http_server import DEADLINE_S, a_member, on_both_loops, serving, until
+from tests.support.api.member_rows import Peer, a_node, a_row, answered, listening
+from tests.support.ipv6 import needs_ipv6
+from tests.support.waiting import NEVER_S
 from zephyr.api.admin import gather
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
 from zephyr.api.http import openapi

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from http_served import on_both_loops, serving
-from member_rows import Peer, a_node, a_row, answered, listening
 
+from tests.support.api.http_server import on_both_loops, serving
+from tests.support.api.member_rows import Peer, a_node, a_row, answered, listening
 from zephyr.api.admin import gather, health
 from zephyr.api.admin.health import health_page
 from zephyr.api.http.openapi import INFO, VIEWS

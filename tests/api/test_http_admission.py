@@ -7,10 +7,10 @@ import struct
 from dataclasses import replace
 
 import pytest
-from http_served import PATIENT, on_both_loops, serving, stored, until
-from short_memory import limit
-from waiting import NEVER_S
 
+from tests.support.api.http_server import PATIENT, on_both_loops, serving, stored, until
+from tests.support.short_memory import limit
+from tests.support.waiting import NEVER_S
 from zephyr.api.admission import queues
 from zephyr.api.admission.controller import HEAVY_OPERATIONS_MAX
 from zephyr.api.admission.reservation import SMALL_BYTES

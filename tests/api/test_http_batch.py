@@ -9,8 +9,8 @@ from typing import Any
 from urllib.parse import quote_from_bytes
 
 import structlog
-from http_served import on_both_loops, serving, stored, until
 
+from tests.support.api.http_server import on_both_loops, serving, stored, until
 from zephyr.protocol.model import Explanation, Failure, Outcome, ReplicaState, ScanRequest
 from zephyr.ring.slots import key_slot
 

@@ -13,8 +13,8 @@ from dataclasses import replace
 
 import pytest
 import structlog
-from http_served import DEADLINE_S, QUICK, on_both_loops, serving, until
 
+from tests.support.api.http_server import DEADLINE_S, QUICK, on_both_loops, serving, until
 from zephyr.api.server import HttpLimits
 
 

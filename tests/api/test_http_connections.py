@@ -15,10 +15,21 @@ from dataclasses import replace
 
 import pytest
 import structlog
-from http_served import DEADLINE_S, QUICK, Client, Served, TappedNode, now, on_both_loops, serving, stored, until
-from steady_loops import SteadyAsyncio, SteadyUvloop
-from waiting import NEVER_S
 
+from tests.support.api.http_server import (
+    DEADLINE_S,
+    QUICK,
+    Client,
+    Served,
+    TappedNode,
+    now,
+    on_both_loops,
+    serving,
+    stored,
+    until,
+)
+from tests.support.steady_loops import SteadyAsyncio, SteadyUvloop
+from tests.support.waiting import NEVER_S
 from zephyr.api.http.connection import CONTINUE
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings

@@ -10,10 +10,10 @@ from urllib.parse import quote_from_bytes
 
 import pytest
 import uvloop
-from http_served import a_lonely_node, on_both_loops, serving
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.api.http_server import a_lonely_node, on_both_loops, serving
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.protocol.model import Failure, FlushRequest, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.store.record import ValueType, type_extension

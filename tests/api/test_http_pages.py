@@ -6,8 +6,7 @@ import json
 import random
 from typing import Any
 
-from http_served import a_lonely_node, a_member, now, on_both_loops, serving
-
+from tests.support.api.http_server import a_lonely_node, a_member, now, on_both_loops, serving
 from zephyr.api.http import openapi
 from zephyr.config import Settings
 from zephyr.node import Node

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from http_served import serving
 
+from tests.support.api.http_server import serving
 from zephyr.config import Settings
 from zephyr.runtime import tuning
 

@@ -9,8 +9,8 @@ from unittest.mock import create_autospec
 
 import pytest
 import schemathesis
-from http_served import a_lonely_node, serving
 
+from tests.support.api.http_server import a_lonely_node, serving
 from zephyr.api import errors
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.backend import Backend

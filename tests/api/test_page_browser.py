@@ -7,10 +7,20 @@ import re
 from urllib.parse import urlsplit
 
 import pytest
-from http_served import a_lonely_node, now, serving
 from msgspec.msgpack import encode
-from page_documents import SHOWN_MAX_S, Backend, answer, cluster, expect, info, member, open_page, views
 
+from tests.support.api.http_server import a_lonely_node, now, serving
+from tests.support.api.page_documents import (
+    SHOWN_MAX_S,
+    Backend,
+    answer,
+    cluster,
+    expect,
+    info,
+    member,
+    open_page,
+    views,
+)
 from zephyr.api.admin import browser
 from zephyr.protocol.keys import in_database
 from zephyr.store.record import ValueType, type_extension

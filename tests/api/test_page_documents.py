@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from page_documents import (
+
+from tests.support.api.page_documents import (
     ORIGIN,
     SHOWN_MAX_S,
     Backend,
@@ -27,7 +28,6 @@ from page_documents import (
     silence,
     views,
 )
-
 from zephyr.api.admin import gather
 from zephyr.api.http.openapi import INFO, VIEWS
 

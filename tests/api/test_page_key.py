@@ -6,7 +6,8 @@ import re
 from typing import Any
 
 import pytest
-from page_documents import ORIGIN, Backend, answer, cluster, expect, info, member, views
+
+from tests.support.api.page_documents import ORIGIN, Backend, answer, cluster, expect, info, member, views
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
 

@@ -10,7 +10,8 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from page_documents import (
+
+from tests.support.api.page_documents import (
     Backend,
     answer,
     cluster,
@@ -23,7 +24,6 @@ from page_documents import (
     silence,
     views,
 )
-
 from zephyr.api.admin.misses import misses_summary
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from page_documents import Backend, answer, cluster, dead, expect, info, member, open_page, views
 
+from tests.support.api.page_documents import Backend, answer, cluster, dead, expect, info, member, open_page, views
 from zephyr.api import errors
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]

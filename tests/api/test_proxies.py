@@ -12,8 +12,8 @@ from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
 import pytest
-from http_served import DEADLINE_S, Client, Served, a_lonely_node, serving
 
+from tests.support.api.http_server import DEADLINE_S, Client, Served, a_lonely_node, serving
 from zephyr.local.etcd import free_port
 
 EXAMPLES = Path(__file__).parents[2] / "deploy" / "proxies"

@@ -6,8 +6,8 @@ from collections import Counter
 from math import inf
 
 import pytest
-from http_served import until
 
+from tests.support.api.http_server import until
 from zephyr.api.admission import queues
 from zephyr.api.admission.queues import (
     INTERVAL_S,

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from member_rows import a_node, a_row
-from waiting import until
 
+from tests.support.api.member_rows import a_node, a_row
+from tests.support.waiting import until
 from zephyr.api.admin import reservations
 from zephyr.api.admin.reservations import DiskReservationResult, DiskReservations
 from zephyr.protocol.model import UNSENT

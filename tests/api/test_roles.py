@@ -6,10 +6,10 @@ import json
 
 import pytest
 from aiohttp import web
-from client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets, bearer
-from http_served import a_lonely_node, reloading, serving, stored, until
 from structlog.testing import capture_logs
 
+from tests.support.api.http_server import a_lonely_node, reloading, serving, stored, until
+from tests.support.clients.client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets, bearer
 from zephyr.api.admin.pages import AdminEndpoints
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi

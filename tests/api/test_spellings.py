@@ -5,10 +5,10 @@ import json
 from urllib.parse import quote, urlencode
 
 import pytest
-from http_served import a_lonely_node, serving
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.api.http_server import a_lonely_node, serving
 from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.parameters import lenient_parameter

@@ -3,9 +3,9 @@
 import json
 
 import pytest
-from http_served import serving
-from member_rows import a_node, a_row
 
+from tests.support.api.http_server import serving
+from tests.support.api.member_rows import a_node, a_row
 from zephyr.api.admin import pages
 from zephyr.protocol.events import StopRequested
 from zephyr.ring.absence import Absence, MemberGeneration

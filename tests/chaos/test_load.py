@@ -13,8 +13,8 @@ from math import inf
 import aiohttp
 import pytest
 from aiohttp import test_utils, web
-from waiting import WAIT_MAX_S, until
 
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.chaos.checks.history import HINT_COUNTS, Death, Fault, Holding, read_history
 from zephyr.chaos.live import load as driver
 from zephyr.chaos.live.load import Figures, Latency, Load, LoadPlan, figures_of, run_of

@@ -5,7 +5,8 @@ from __future__ import annotations
 import socket
 
 import pytest
-from stand_in import StandIn
+
+from tests.support.cli.scripted_node import StandIn
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-from stand_in import StandIn, refused, run, server_tls
-from waiting import WAIT_MAX_S, until_disconnected
 
+from tests.support.cli.scripted_node import StandIn, refused, run, server_tls
+from tests.support.waiting import WAIT_MAX_S, until_disconnected
 from zephyr.chaos.drivers import ClusterUnavailableError
 from zephyr.chaos.drivers.http import Access, document_of
 

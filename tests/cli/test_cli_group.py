@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from stand_in import refused, run
 
+from tests.support.cli.scripted_node import refused, run
 from zephyr.cli import zephyr
 from zephyr.cli.group import NAMES_ELSEWHERE
 

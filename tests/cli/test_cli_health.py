@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import lone_process
 import pytest
-from client_secrets import ClientSecrets
-from stand_in import refused, run
-from waiting import block_until
 
+from tests.support.cli.scripted_node import refused, run
+from tests.support.clients.client_secrets import ClientSecrets
+from tests.support.processes import lone_process
+from tests.support.waiting import block_until
 from zephyr.cli import main
 
 

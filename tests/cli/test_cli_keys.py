@@ -6,7 +6,8 @@ import io
 import json
 
 import pytest
-from stand_in import refused, run
+
+from tests.support.cli.scripted_node import refused, run
 
 PLAIN_KEYS = ["user%3A1", "a%2Fb%40c%2B%3D%2C", "%7Bzo%C3%AB%7D"]
 AWKWARD_KEYS = ["a%20b", "a%2520b", "-a", "a%2A%3F%5B", "%27%22%5C", "%0A%1B%FF", "%C2%9B%E2%80%AE", "a%2F..%2Fb"]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from stand_in import refused, run
+
+from tests.support.cli.scripted_node import refused, run
 
 VIEWS = {
     "node": "n1",

@@ -10,8 +10,8 @@ import sys
 import threading
 import time
 
-from stand_in import refused, run
-from waiting import WAIT_MAX_S
+from tests.support.cli.scripted_node import refused, run
+from tests.support.waiting import WAIT_MAX_S
 
 WITNESSED = {
     "node": "n1",

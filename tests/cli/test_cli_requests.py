@@ -7,9 +7,9 @@ import subprocess
 import sys
 
 import pytest
-from stand_in import refused, run
-from waiting import WAIT_MAX_S
 
+from tests.support.cli.scripted_node import refused, run
+from tests.support.waiting import WAIT_MAX_S
 from zephyr import __version__
 from zephyr.client.urls import SCHEME_PORTS
 from zephyr.installation import BUILD

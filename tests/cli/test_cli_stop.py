@@ -1,7 +1,8 @@
 """`zephyr stop`, and a restarting member in `zephyr members`."""
 
 import pytest
-from stand_in import run
+
+from tests.support.cli.scripted_node import run
 
 
 @pytest.mark.parametrize(

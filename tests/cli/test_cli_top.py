@@ -4,9 +4,8 @@ import os
 import pty
 import select
 
-from lone_process import python
-from waiting import WAIT_MAX_S, block_until
-
+from tests.support.processes.lone_process import python
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.cli import main
 
 

@@ -1,6 +1,6 @@
 """`zephyr upgrade` against a stand-in node."""
 
-from stand_in import run
+from tests.support.cli.scripted_node import run
 
 
 def page(state):

@@ -9,9 +9,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from stand_in import refused, run
-from waiting import NEVER_S, WAIT_MAX_S
 
+from tests.support.cli.scripted_node import refused, run
+from tests.support.waiting import NEVER_S, WAIT_MAX_S
 from zephyr.api.http.responses import _MISS
 
 

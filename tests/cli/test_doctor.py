@@ -9,9 +9,9 @@ import socket
 from datetime import UTC, datetime
 
 import pytest
-from client_secrets import ClientSecrets
-from stand_in import server_tls
 
+from tests.support.cli.scripted_node import server_tls
+from tests.support.clients.client_secrets import ClientSecrets
 from zephyr.cli import main
 from zephyr.cli.doctor import _print
 from zephyr.config import Settings, parse_setting, validated

@@ -20,8 +20,8 @@ import pytest
 import pytz
 from hypothesis import given
 from hypothesis import strategies as st
-from lone_client import released_client
 
+from tests.support.clients.lone_client import released_client
 from zephyr.client import Client
 
 NOON = datetime(2026, 7, 1, 12)  # noqa: DTZ001
@@ -157,8 +157,11 @@ def test_a_named_zone_and_a_path_have_forms_that_no_machine_or_version_changes()
     berlin = key_of(NOON.replace(tzinfo=dateutil.tz.gettz("Europe/Berlin")))
     assert berlin == key_of(pytz.timezone("Europe/Berlin").localize(NOON))
     assert berlin.endswith(b",'CEST','Europe/Berlin'))")
-    assert key_of(pathlib.Path("/a/b")) == b"test_cached_arguments.one(value=path('/a/b'))"
-    assert key_of(Slotted(1)) == b"test_cached_arguments.one(value=test_cached_arguments.Slotted(least=1))"
+    assert key_of(pathlib.Path("/a/b")) == b"tests.client.test_cached_arguments.one(value=path('/a/b'))"
+    assert (
+        key_of(Slotted(1))
+        == b"tests.client.test_cached_arguments.one(value=tests.client.test_cached_arguments.Slotted(least=1))"
+    )
 
 
 def test_equal_records_keep_one_key_when_a_cached_property_is_read_or_a_default_is_given():

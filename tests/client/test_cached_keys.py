@@ -15,8 +15,8 @@ from decimal import Decimal
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lone_client import TYPED_APPLICATION, assemble, run
 
+from tests.support.clients.lone_client import TYPED_APPLICATION, assemble, run
 from zephyr.client import AsyncClient, Client
 from zephyr.config import KEY_BYTES_MAX
 
@@ -91,7 +91,7 @@ def test_no_two_lookalikes_share_a_key_in_any_place():
 def test_a_key_is_readable_and_equal_for_positional_named_and_default_arguments():
     key = cached(pair).key
     assert {key(42), key(left=42), key(42, None), key(right=None, left=42)} == {
-        b"test_cached_keys.pair(left=42,right=None)"
+        b"tests.client.test_cached_keys.pair(left=42,right=None)"
     }
     assert cached(variable).key(a=1, b=2) == cached(variable).key(b=2, a=1)
     assert cached(pair, key=lambda left, right: f"{left}/{right}").key(right=2, left=1) == b"1/2"
@@ -99,7 +99,7 @@ def test_a_key_is_readable_and_equal_for_positional_named_and_default_arguments(
 
 def test_an_overlong_key_keeps_its_beginning_and_ends_in_a_hash():
     beginning, _, digest = cached(pair).key("é" * 2000).decode().rpartition("#")
-    assert beginning.startswith("test_cached_keys.pair(left='ééé")
+    assert beginning.startswith("tests.client.test_cached_keys.pair(left='ééé")
     assert len(bytes.fromhex(digest)) == 32
 
 

@@ -10,10 +10,10 @@ import threading
 
 import aiohttp
 import pytest
-from both_clients import CLIENTS
-from stand_in import StandIn, server_tls
-from waiting import NEVER_S, WAIT_MAX_S, until
 
+from tests.support.cli.scripted_node import StandIn, server_tls
+from tests.support.clients.both_clients import CLIENTS
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.client import (
     AccessDeniedError,
     AsyncClient,

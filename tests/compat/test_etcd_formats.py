@@ -4,7 +4,8 @@ import json
 import random
 
 import pytest
-from etcd_values import (
+
+from tests.compat.etcd_values import (
     RECORD_1,
     RECORD_2,
     RECORD_2_FLUSHED,
@@ -20,7 +21,6 @@ from etcd_values import (
     REGISTRATION_6,
     REGISTRATION_PROTOTYPE,
 )
-
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.etcd.registration import decode_registration, encode_registration

@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 import pytest
-from stand_in import refused, run
 
+from tests.support.cli.scripted_node import refused, run
 from zephyr.compat.settings import IGNORED, OLD_SETTINGS
 from zephyr.config import environment_variable, flag
 

@@ -3,9 +3,9 @@
 import json
 from pathlib import Path
 
-import etcd_values
 import pytest
 
+from tests.compat import etcd_values
 from tools import releases
 
 pytestmark = pytest.mark.thorough

@@ -7,10 +7,10 @@ import math
 import os
 
 import pytest
-from config_command import run, shown
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.cli.config_command import run, shown
 from zephyr.config import (
     DEFAULTS,
     SPECS,

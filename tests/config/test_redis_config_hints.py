@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from config_command import run, shown
 
+from tests.support.cli.config_command import run, shown
 from zephyr.cli.redis_config_hints import EQUIVALENTS
 from zephyr.config import SPECS
 

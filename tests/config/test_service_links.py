@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from config_command import run, shown
 
+from tests.support.cli.config_command import run, shown
 from zephyr.cli.environment import NAMES
 from zephyr.compat.settings import OLD_SETTINGS
 from zephyr.config import environment_variable

@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from config_command import run, shown
 
+from tests.support.cli.config_command import run, shown
 from zephyr.config import FILE_SETTINGS
 from zephyr.text.address_settings import REDIS_LISTENERS
 

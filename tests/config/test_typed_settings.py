@@ -8,8 +8,8 @@ import os
 import textwrap
 
 import pytest
-from config_command import run, shown
 
+from tests.support.cli.config_command import run, shown
 from zephyr.cli.health import settings_here
 from zephyr.config import environment_variable, flag, validated
 from zephyr.errors import ConfigError

@@ -13,8 +13,8 @@ from typing import Any
 
 import aiohttp
 import pytest
-from checkouts import COMPOSE, Checkout
 
+from tests.support.deploy.compose_checkout import COMPOSE, Checkout
 from zephyr.chaos.drivers.containers import ComposeProject, Container, run
 
 PORTS = "18080-18179"

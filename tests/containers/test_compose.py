@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from full_nodes import FullNodes
+
+from tests.support.processes.full_nodes import FullNodes
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(300)]
 

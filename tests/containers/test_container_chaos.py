@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from waiting import until
 
+from tests.support.waiting import until
 from zephyr.chaos.drivers.containers import ComposeProject, Container
 from zephyr.chaos.values import incompressible
 from zephyr.client import Client

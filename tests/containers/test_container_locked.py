@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 import redis
-from waiting import until
 
+from tests.support.waiting import until
 from zephyr.chaos.drivers import DriverError
 from zephyr.chaos.drivers.containers import COMPOSE_FILE, ComposeProject, run
 from zephyr.client import Client

@@ -6,7 +6,8 @@ import re
 import time
 
 import pytest
-from waiting import promised
+
+from tests.support.waiting import promised
 
 pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(300)]
 

@@ -12,10 +12,10 @@ import ssl
 from dataclasses import dataclass
 
 import pytest
-from abandoned_bulk import revived_after_timeout
-from checkouts import COMPOSE, Checkout
-from waiting import promised, until
 
+from tests.support.clients.abandoned_bulk import revived_after_timeout
+from tests.support.deploy.compose_checkout import COMPOSE, Checkout
+from tests.support.waiting import promised, until
 from zephyr.chaos.drivers.containers import run
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(600), pytest.mark.parametrize("version", [2])]

@@ -7,8 +7,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from waiting import until
 
+from tests.support.waiting import until
 from zephyr.chaos.drivers.containers import run
 
 pytestmark = pytest.mark.containers

@@ -12,9 +12,9 @@ from functools import partial
 
 import aiohttp
 import pytest
-from checkouts import COMPOSE, ROOT, Checkout
-from waiting import until
 
+from tests.support.deploy.compose_checkout import COMPOSE, ROOT, Checkout
+from tests.support.waiting import until
 from tools import releases
 from zephyr.chaos.drivers.containers import run
 

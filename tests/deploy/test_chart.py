@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import redis
 import yaml
-from deployed import DEPLOY, CommandFailedError, Processes, handshake, run
-from waiting import block_until
 
+from tests.support.deploy.local_deployment import DEPLOY, CommandFailedError, Processes, handshake, run
+from tests.support.waiting import block_until
 from zephyr.config import parse_setting
 
 pytestmark = pytest.mark.kubernetes

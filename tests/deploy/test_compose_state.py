@@ -6,7 +6,8 @@ import os
 import re
 
 import yaml
-from deployed import DEPLOY, run
+
+from tests.support.deploy.local_deployment import DEPLOY, run
 
 NODE = yaml.safe_load((DEPLOY / "keep-state.yml").read_text())["services"]["node"]
 

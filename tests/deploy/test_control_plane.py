@@ -9,10 +9,10 @@ import shlex
 
 import pytest
 import yaml
-from control_plane import ControlPlane, Namespace
-from deployed import DEPLOY, CommandFailedError
-from waiting import block_until
 
+from tests.support.deploy.control_plane import ControlPlane, Namespace
+from tests.support.deploy.local_deployment import DEPLOY, CommandFailedError
+from tests.support.waiting import block_until
 from tools import releases
 from zephyr import __version__
 from zephyr.config import Settings, parse_setting

@@ -10,9 +10,9 @@ import tomllib
 
 import pytest
 from cryptography import x509
-from deployed import DEPLOY, CommandFailedError, Processes, handshake, run
-from waiting import WAIT_MAX_S
 
+from tests.support.deploy.local_deployment import DEPLOY, CommandFailedError, Processes, handshake, run
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import parse_duration_s
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")

@@ -8,7 +8,8 @@ import subprocess
 
 import pytest
 import yaml
-from deployed import DEPLOY
+
+from tests.support.deploy.local_deployment import DEPLOY
 
 PROGRAMS = {
     "apt-get": '[ "$BROKEN" != apt ]',

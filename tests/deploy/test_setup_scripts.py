@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.local.etcd import free_port
 
 SCRIPTS = Path(__file__).parents[2] / "deploy"

@@ -14,9 +14,9 @@ from typing import Any
 
 import aiohttp
 import pytest
-from real_prometheus import Prometheus
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.processes.real_prometheus import Prometheus
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, NodeProcess, namespaced, on_loopback
 from zephyr.client import Client

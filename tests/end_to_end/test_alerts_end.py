@@ -21,10 +21,10 @@ import grpc
 import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
-from real_etcd import etcdctl
-from real_prometheus import FOLDER, UNIT_S
-from waiting import NEVER, WAIT_MAX_S, until
 
+from tests.support.processes.real_prometheus import FOLDER, UNIT_S
+from tests.support.real_etcd import etcdctl
+from tests.support.waiting import NEVER, WAIT_MAX_S, until
 from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
 from zephyr.local.etcd import EmbeddedEtcd, free_port

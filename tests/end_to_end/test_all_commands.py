@@ -6,8 +6,8 @@ ZEPHYRCACHE_SWEEP_SEED=7 gives other small values, nodes and protocols.
 import os
 
 import pytest
-from waiting import block_until
 
+from tests.support.waiting import block_until
 from tools.sweep.between import SPLITTING, interleaved
 from tools.sweep.crowd import crowd_problems
 from tools.sweep.nodes import PATIENT, Nodes

@@ -5,9 +5,9 @@ import subprocess
 import sys
 
 import pytest
-from forks import PROGRAM
-from upgrading import Upgrade
 
+from tests.support.processes.forks import PROGRAM
+from tests.support.processes.upgrading import Upgrade
 from tools import releases
 from zephyr.installation import IS_COMPILED
 

@@ -9,13 +9,13 @@ import subprocess
 import time
 
 import pytest
-from abandoned_bulk import revived_after_timeout
-from bulk_loads import KINDS, Job, client_of, insist, is_counter, run_job
-from resp.resp_wire import listens
-from upgrading import old_program
-from waiting import WAIT_MAX_S, block_until
 
 from bench.throttle import throttled
+from tests.support.clients.abandoned_bulk import revived_after_timeout
+from tests.support.clients.bulk_loads import KINDS, Job, client_of, insist, is_counter, run_job
+from tests.support.processes.upgrading import old_program
+from tests.support.resp.wire import listens
+from tests.support.waiting import WAIT_MAX_S, block_until
 from tools.releases import ROOT
 from zephyr.chaos.values import incompressible
 from zephyr.config import Settings

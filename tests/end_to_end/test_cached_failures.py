@@ -4,9 +4,9 @@ import asyncio
 from functools import partial
 
 import pytest
-from both_clients import CLIENTS
-from waiting import NEVER_S, WAIT_MAX_S, block_until, until
 
+from tests.support.clients.both_clients import CLIENTS
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, ConditionFailedError, RejectedError
 from zephyr.client._fills import Fill
 from zephyr.client._outage import Requests

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
-from both_clients import CLIENTS
-from lone_client import ROOT, python_example
-from waiting import NEVER_S, WAIT_MAX_S, block_until, until
 
+from tests.support.clients.both_clients import CLIENTS
+from tests.support.clients.lone_client import ROOT, python_example
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, Client, ClientError, ConditionFailedError, RejectedError, Stats
 from zephyr.client.asynchronous import IN_FLIGHT_MAX
 from zephyr.client.failover import Failed

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 import pydantic
 import pytest
-from lone_client import released_client
-from waiting import WAIT_MAX_S
 
+from tests.support.clients.lone_client import released_client
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import AsyncClient, Client, Stats
 
 if TYPE_CHECKING:

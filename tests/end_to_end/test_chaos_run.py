@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from real_etcd import require_etcd
-from waiting import WAIT_MAX_S
 
+from tests.support.real_etcd import require_etcd
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.chaos.drivers import Fault, processes
 from zephyr.chaos.drivers.namespaces import can_make_networks
 from zephyr.chaos.drivers.processes import ProcessDriver

@@ -6,9 +6,10 @@ from urllib.parse import quote_from_bytes
 
 import aiohttp
 import pytest
-from forks import run_zephyr
 from redis.asyncio import Redis
-from waiting import NEVER, WAIT_MAX_S, promised, until
+
+from tests.support.processes.forks import run_zephyr
+from tests.support.waiting import NEVER, WAIT_MAX_S, promised, until
 
 
 def path_of(key: bytes) -> str:

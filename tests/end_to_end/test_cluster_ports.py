@@ -8,10 +8,10 @@ import ssl
 import sys
 
 import pytest
-from client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets
-from upgrading import NEW, Upgrade, old_program
-from waiting import WAIT_MAX_S, until
 
+from tests.support.clients.client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets
+from tests.support.processes.upgrading import NEW, Upgrade, old_program
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.config import parse_address
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from upgrading import NEW, RedisData, Upgrade, old_program
 
+from tests.support.processes.upgrading import NEW, RedisData, Upgrade, old_program
 from tools.sweep.nodes import formula_bytes
 from zephyr.chaos.values import json_like
 

@@ -21,10 +21,10 @@ from dataclasses import dataclass, field
 
 import aiohttp
 import pytest
-from real_etcd import etcdctl
-from waiting import IS_TIMED, WAIT_MAX_S, promised, until
 from yarl import URL
 
+from tests.support.real_etcd import etcdctl
+from tests.support.waiting import IS_TIMED, WAIT_MAX_S, promised, until
 from zephyr.chaos.drivers.http import page_of
 from zephyr.chaos.live.watch import Look, Watch
 from zephyr.chaos.live.watch import watching as watched

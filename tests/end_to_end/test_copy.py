@@ -7,9 +7,9 @@ import sys
 
 import pytest
 import redis
-from stand_in import StandIn, refused, run
-from waiting import NEVER_S, WAIT_MAX_S, until
 
+from tests.support.cli.scripted_node import StandIn, refused, run
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from tools import releases
 from zephyr.client import Client
 from zephyr.client.copy import comparison

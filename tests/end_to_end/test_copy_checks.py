@@ -4,12 +4,12 @@ import json
 import shutil
 from urllib.parse import unquote_to_bytes
 
-import copy_servers
 import pytest
-from copy_servers import ADDERS, TTL_S, add, client, dump, fill, user_url
-from stand_in import refused
-from waiting import block_until
 
+from tests.support.cli.scripted_node import refused
+from tests.support.processes import copy_servers
+from tests.support.processes.copy_servers import ADDERS, TTL_S, add, client, dump, fill, user_url
+from tests.support.waiting import block_until
 from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.cli import copy_reports
 from zephyr.client.copy import comparison, redis_source

@@ -5,15 +5,14 @@ import itertools
 import json
 import shutil
 
-import copy_servers
-import lone_process
 import pytest
 import redis
-from client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets
-from copy_servers import ADDERS, TTL_S, add, client, contents, dump, fill, redis_server
-from stand_in import refused
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.cli.scripted_node import refused
+from tests.support.clients.client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets
+from tests.support.processes import copy_servers, lone_process
+from tests.support.processes.copy_servers import ADDERS, TTL_S, add, client, contents, dump, fill, redis_server
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.client import Client
 from zephyr.client.copy import redis_source, redis_target
 from zephyr.client.copy.values import Value

@@ -6,14 +6,14 @@ import re
 import shutil
 import sys
 
-import copy_servers
 import pytest
 import redis
-from client_secrets import ANY_SECRET, ClientSecrets
-from copy_servers import ADDERS, add, client, contents, dump, fill, redis_server, user_url
-from stand_in import refused
-from waiting import block_until
 
+from tests.support.cli.scripted_node import refused
+from tests.support.clients.client_secrets import ANY_SECRET, ClientSecrets
+from tests.support.processes import copy_servers
+from tests.support.processes.copy_servers import ADDERS, add, client, contents, dump, fill, redis_server, user_url
+from tests.support.waiting import block_until
 from zephyr.client.copy.resp import ErrorReply, RespConnection
 from zephyr.client.copy.urls import split_sides
 from zephyr.local.etcd import free_port

@@ -4,7 +4,8 @@ import asyncio
 import sys
 
 import pytest
-from waiting import until
+
+from tests.support.waiting import until
 
 KEYS = [f"key-{number}" for number in range(300)]
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 import redis.asyncio
-from debug_browser import PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_pictures
-from waiting import promised
 
+from tests.support.processes.debug_browser import PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_pictures
+from tests.support.waiting import promised
 from zephyr.api.admin.history import RECENT_STEPS
 from zephyr.chaos.values import incompressible
 

@@ -6,9 +6,10 @@ import re
 from typing import Any
 
 import pytest
-from debug_browser import PICTURES_FOLDER, expect, show
-from resp.resp_wire import connected
-from waiting import until
+
+from tests.support.processes.debug_browser import PICTURES_FOLDER, expect, show
+from tests.support.resp.wire import connected
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
 

@@ -6,7 +6,8 @@ import re
 from typing import Any
 
 import pytest
-from debug_browser import PICTURES_FOLDER, expect, show, take_pictures
+
+from tests.support.processes.debug_browser import PICTURES_FOLDER, expect, show, take_pictures
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(240)]
 

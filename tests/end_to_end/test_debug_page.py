@@ -14,9 +14,17 @@ import time
 from typing import Any
 
 import pytest
-from client_secrets import SECRETS, ClientSecrets
-from debug_browser import DEADLINE_S, PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_pictures
-from waiting import promised
+
+from tests.support.clients.client_secrets import SECRETS, ClientSecrets
+from tests.support.processes.debug_browser import (
+    DEADLINE_S,
+    PICTURES_AFTER_S,
+    PICTURES_FOLDER,
+    expect,
+    show,
+    take_pictures,
+)
+from tests.support.waiting import promised
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
 

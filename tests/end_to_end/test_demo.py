@@ -19,9 +19,9 @@ import venv
 from pathlib import Path
 
 import pytest
-from real_etcd import require_etcd
-from waiting import WAIT_MAX_S, block_until, promised
 
+from tests.support.real_etcd import require_etcd
+from tests.support.waiting import WAIT_MAX_S, block_until, promised
 from zephyr.config import parse_address
 from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, DemoOptions
 from zephyr.local.etcd import claim_ports

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.chaos.drivers.processes import START_MAX_S, on_loopback
 
 ROOT = Path(__file__).parents[2]

@@ -13,9 +13,9 @@ import grpc
 import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
-from real_etcd import etcdctl, revoke_behind_a_full_watch
-from waiting import NEVER, WAIT_MAX_S, promised, until
 
+from tests.support.real_etcd import etcdctl, revoke_behind_a_full_watch
+from tests.support.waiting import NEVER, WAIT_MAX_S, promised, until
 from zephyr.local.etcd import EmbeddedEtcd
 
 CLUSTER_PREFIX = f"/zephyrcache/test-{os.getpid()}/"

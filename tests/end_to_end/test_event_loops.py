@@ -10,9 +10,9 @@ from pathlib import Path
 import aiohttp
 import pytest
 import uvloop
-from lone_client import run
-from waiting import NEVER_S, WAIT_MAX_S, block_until, until
 
+from tests.support.clients.lone_client import run
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, Client
 
 

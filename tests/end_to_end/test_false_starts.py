@@ -3,9 +3,9 @@
 import signal
 
 import pytest
-from upgrading import NEW, old_program
-from waiting import WAIT_MAX_S, until
 
+from tests.support.processes.upgrading import NEW, old_program
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 pytestmark = pytest.mark.chaos

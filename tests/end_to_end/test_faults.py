@@ -6,8 +6,8 @@ import sys
 import time
 
 import pytest
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.chaos.drivers.processes import START_MAX_S
 from zephyr.errors import EXIT_FAULT
 from zephyr.gossip.codec import encode_message

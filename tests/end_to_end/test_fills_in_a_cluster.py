@@ -8,11 +8,11 @@ import sys
 from asyncio.subprocess import PIPE
 from collections import Counter
 
-import fill_callers
 import pytest
-from fill_callers import PROCESSES, ROWS, TABLE_BYTES, open_table
-from waiting import WAIT_MAX_S
 
+from tests.support.clients import fill_callers
+from tests.support.clients.fill_callers import PROCESSES, ROWS, TABLE_BYTES, open_table
+from tests.support.waiting import WAIT_MAX_S
 from tools import releases
 from zephyr.chaos.values import incompressible
 from zephyr.client import AsyncClient, ClientError

@@ -14,9 +14,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from forks import run_zephyr
-from waiting import WAIT_MAX_S, until
 
+from tests.support.processes.forks import run_zephyr
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.local.etcd import free_port
 
 PAUSE_S = 3.0

@@ -15,7 +15,8 @@ from itertools import count
 from typing import Any, NamedTuple
 
 import pytest
-from waiting import WAIT_MAX_S
+
+from tests.support.waiting import WAIT_MAX_S
 
 MIB = 1 << 20
 NUMBERS = count()

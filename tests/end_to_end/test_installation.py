@@ -4,9 +4,9 @@ import json
 
 import pytest
 import redis
-from lone_process import get, node
-from waiting import block_until
 
+from tests.support.processes.lone_process import get, node
+from tests.support.waiting import block_until
 from zephyr import __version__
 from zephyr.installation import BUILD
 from zephyr.local.etcd import free_port

@@ -6,7 +6,8 @@ import json
 import signal
 
 import pytest
-from waiting import until
+
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 

@@ -11,10 +11,10 @@ import zipfile
 from email import message_from_bytes
 
 import pytest
-from lone_client import LIKE_WINDOWS, ROOT, assemble, build, install, run
-from waiting import WAIT_MAX_S
 
 import zephyr
+from tests.support.clients.lone_client import LIKE_WINDOWS, ROOT, assemble, build, install, run
+from tests.support.waiting import WAIT_MAX_S
 
 PACKAGES = "from importlib.metadata import distributions; print(*sorted(item.name for item in distributions()))"
 BLOCKING = """

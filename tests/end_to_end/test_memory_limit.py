@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from full_nodes import FullNodes
-from waiting import until
 
+from tests.support.processes.full_nodes import FullNodes
+from tests.support.waiting import until
 from zephyr.chaos.values import incompressible
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES
 

@@ -5,10 +5,10 @@ import os
 import re
 
 import pytest
-from debug_browser import expect, show
-from resp.resp_wire import connected
-from waiting import WAIT_MAX_S
 
+from tests.support.processes.debug_browser import expect, show
+from tests.support.resp.wire import connected
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.chaos.values import incompressible
 
 CAUSES = ("expired", "evicted", "deleted", "flushed", "unknown")

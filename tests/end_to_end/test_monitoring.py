@@ -17,8 +17,8 @@ from typing import Any
 
 import aiohttp
 import pytest
-from real_prometheus import FOLDER, Prometheus
 
+from tests.support.processes.real_prometheus import FOLDER, Prometheus
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, until
 from zephyr.chaos.values import incompressible
 from zephyr.local.process import NodeProcess

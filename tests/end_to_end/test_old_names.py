@@ -3,9 +3,9 @@
 import json
 
 import pytest
-from stand_in import run
-from waiting import WAIT_MAX_S
 
+from tests.support.cli.scripted_node import run
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import Client
 
 

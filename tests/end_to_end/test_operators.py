@@ -6,7 +6,8 @@ import asyncio
 import json
 
 import pytest
-from waiting import WAIT_MAX_S, until
+
+from tests.support.waiting import WAIT_MAX_S, until
 
 
 async def events_of(cluster, node):

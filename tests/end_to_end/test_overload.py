@@ -9,9 +9,9 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-from settled_ring import settled_ring
-from waiting import WAIT_MAX_S, until
 
+from tests.support.processes.settled_ring import settled_ring
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.chaos.values import incompressible
 
 pytestmark = pytest.mark.thorough

@@ -9,8 +9,8 @@ import socket
 import time
 
 import pytest
-from waiting import WAIT_MAX_S, block_until, until
 
+from tests.support.waiting import WAIT_MAX_S, block_until, until
 from zephyr.config import parse_address
 
 PAUSE_S = 2.5

@@ -3,9 +3,9 @@
 import sys
 
 import pytest
-from lone_client import build, python_example, run
-from waiting import WAIT_MAX_S
 
+from tests.support.clients.lone_client import build, python_example, run
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import Client
 from zephyr.client.testing import redirect
 

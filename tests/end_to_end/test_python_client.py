@@ -8,9 +8,9 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from both_clients import CLIENTS, ThreadedClient
-from waiting import WAIT_MAX_S, until
 
+from tests.support.clients.both_clients import CLIENTS, ThreadedClient
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.client import AsyncClient, ConditionFailedError, OutcomeUnknownError, RejectedError
 
 KEYS = ["..", "a/../b", "a b+c", "%41", "?#", "ключ", bytes(range(256))]

@@ -12,10 +12,10 @@ import sys
 
 import aiohttp
 import pytest
-from name_server import name_server
-from real_etcd import etcdctl
-from waiting import WAIT_MAX_S, until
 
+from tests.support.name_server import name_server
+from tests.support.real_etcd import etcdctl
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.client import Client
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 

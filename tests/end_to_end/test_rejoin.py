@@ -4,8 +4,8 @@ import asyncio
 import time
 
 import pytest
-from waiting import WAIT_MAX_S, until
 
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.local.etcd import free_port
 from zephyr.membership.proposals import JOIN_WAIT_MAX_S

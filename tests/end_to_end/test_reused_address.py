@@ -3,7 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from waiting import until
+
+from tests.support.waiting import until
 
 
 @pytest.mark.thorough

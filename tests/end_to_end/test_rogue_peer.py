@@ -4,8 +4,8 @@ import asyncio
 import time
 
 import pytest
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.protocol.frames import FrameDecoder, encode_hello, encode_request
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, RING_VERSION_BYTES, Member

@@ -5,12 +5,12 @@ import base64
 import contextlib
 
 import pytest
-from full_nodes import FullNodes
-from settled_ring import settled_ring
-from upgrading import NEW, RedisData, Upgrade, old_program
-from upgrading_collections import Collections, HeavyCommands, Subscribers
-from waiting import WAIT_MAX_S, until
 
+from tests.support.processes.full_nodes import FullNodes
+from tests.support.processes.settled_ring import settled_ring
+from tests.support.processes.upgrading import NEW, RedisData, Upgrade, old_program
+from tests.support.processes.upgrading_collections import Collections, HeavyCommands, Subscribers
+from tests.support.waiting import WAIT_MAX_S, until
 from tools import releases
 from zephyr import __version__
 from zephyr.config import Settings

@@ -14,8 +14,8 @@ from dataclasses import replace
 
 import aiohttp
 import pytest
-from waiting import NEVER, until
 
+from tests.support.waiting import NEVER, until
 from zephyr.config import parse_address
 from zephyr.local.etcd import free_port
 from zephyr.local.process import NodeProcess

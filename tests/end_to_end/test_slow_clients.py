@@ -12,8 +12,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.waiting import WAIT_MAX_S, block_until
 from tools.sweep.nodes import PATIENT, Node
 from tools.sweep.wire import Wire, packed, words_of
 from zephyr.chaos.values import incompressible

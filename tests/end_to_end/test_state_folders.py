@@ -11,8 +11,8 @@ import struct
 from zlib import crc32
 
 import pytest
-from waiting import until
 
+from tests.support.waiting import until
 from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
 

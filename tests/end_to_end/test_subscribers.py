@@ -8,13 +8,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import lone_process
 import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.processes import lone_process
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.local.etcd import free_port
 from zephyr.protocol.model import CLUSTER_VERSION_MAX

@@ -13,9 +13,10 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import pytest
-from forks import run_zephyr
-from waiting import NEVER, WAIT_MAX_S
 from yarl import URL
+
+from tests.support.processes.forks import run_zephyr
+from tests.support.waiting import NEVER, WAIT_MAX_S
 
 RACERS = 50
 NODES = 3

@@ -10,9 +10,9 @@ import grpc
 import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
-from real_etcd import etcdctl, grpc_proxy
-from waiting import until
 
+from tests.support.real_etcd import etcdctl, grpc_proxy
+from tests.support.waiting import until
 from zephyr.config import Settings
 from zephyr.etcd.client import EtcdClient, _rpc_error
 from zephyr.local.etcd import EmbeddedEtcd, find_program, free_port

@@ -9,13 +9,13 @@ from unittest.mock import AsyncMock, patch
 
 import grpc
 import pytest
-import real_etcd
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from msgspec.structs import replace
-from name_server import A, NameServer, name_server
-from waiting import NEVER_S, WAIT_MAX_S, until
 
+from tests.support import real_etcd
+from tests.support.name_server import A, NameServer, name_server
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.etcd.client import _CHANNEL_OPTIONS, PING_TIMEOUT_MS, EtcdClient

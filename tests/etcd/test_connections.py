@@ -10,8 +10,8 @@ import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2_grpc
 from structlog.testing import capture_logs
-from waiting import WAIT_MAX_S, until
 
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.config import Settings
 from zephyr.etcd.client import EtcdClient
 from zephyr.local.etcd import EmbeddedEtcd

@@ -11,8 +11,8 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.errors import EtcdError, ZephyrError
 from zephyr.local import etcd as embedded
 from zephyr.local.etcd import PORTS_FIRST, PORTS_PER_BLOCK, EmbeddedEtcd, claim_ports, find_etcd, free_port

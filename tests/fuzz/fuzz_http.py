@@ -7,8 +7,7 @@ import atexit
 import functools
 import re
 
-from api.http_served import TappedNode, now
-
+from tests.support.api.http_server import TappedNode, now
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.protocol.model import FlushRequest

@@ -18,12 +18,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import msgpack
-from api.http_served import TappedNode, now
-from fuzz_http import HTTP_SEEDS, http
-from fuzz_redis_commands import COMMAND_SEEDS, redis_commands
-from fuzz_resp import RESP_SEEDS, resp
 from msgspec import ValidationError
 
+from tests.fuzz.fuzz_http import HTTP_SEEDS, http
+from tests.fuzz.fuzz_redis_commands import COMMAND_SEEDS, redis_commands
+from tests.fuzz.fuzz_resp import RESP_SEEDS, resp
+from tests.support.api.http_server import TappedNode, now
 from zephyr import config
 from zephyr.api.access import AccessControl
 from zephyr.api.admission.controller import AdmissionController

@@ -1,7 +1,8 @@
 """Fuzz the parsers with atheris, one after another: `make fuzz`.
 
 An input is a finding if it raises an undocumented error, or exceeds the cap on time or memory. Each target keeps its
-corpus, its log and its findings in build/fuzz/TARGET. To repeat a finding: run.py TARGET --input FILE.
+corpus, its log and its findings in build/fuzz/TARGET.
+To repeat a finding: python -m tests.fuzz.run TARGET --input FILE.
 """
 
 from __future__ import annotations
@@ -26,9 +27,8 @@ HANG_S = 30
 MEMORY_MIB_MAX = 512
 STRETCH_ONE_IN = 32
 
-sys.path.append(str(ROOT / "tests"))
 with atheris.instrument_imports(include=["zephyr"], exclude=["zephyr.ring", "zephyr.telemetry.metrics"]):
-    from fuzz_targets import TARGETS, FuzzTarget
+    from tests.fuzz.fuzz_targets import TARGETS, FuzzTarget
 
 
 def check(target: FuzzTarget, data: bytes) -> None:

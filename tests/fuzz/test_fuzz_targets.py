@@ -3,7 +3,8 @@
 import random
 
 import pytest
-from fuzz_targets import TARGETS
+
+from tests.fuzz.fuzz_targets import TARGETS
 
 CHANGED_INPUTS = 200
 STRETCHED_INPUTS = 5

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 
 import pytest
-from loopback_nodes import PING, Node, polled, running
 from msgspec.structs import replace
-from one_member import EPOCH, One, at, member, notes
 
+from tests.support.gossip.loopback_nodes import PING, Node, polled, running
+from tests.support.gossip.one_member import EPOCH, One, at, member, notes
 from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope

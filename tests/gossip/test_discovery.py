@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from one_member import EPOCH, One, member, notes
-
+from tests.support.gossip.one_member import EPOCH, One, member, notes
 from zephyr.gossip.discovery import DEAD_PING_INTERVAL_S, SEED_RETRY_FIRST_S, SEED_RETRY_MAX_S, SEED_REVISIT_S
 from zephyr.protocol.events import OpenStream, ResolveSeeds, SeedsResolved, StreamReplied
 from zephyr.protocol.gossip import Alive, Dead, Left, Packet, Ping, Sync, SyncEntry

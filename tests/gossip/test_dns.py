@@ -5,9 +5,9 @@ import asyncio
 import aiodns
 import pytest
 import uvloop
-from name_server import REFUSED, SERVFAIL, SRV, name_server
-from waiting import NEVER_S, WAIT_MAX_S, until
 
+from tests.support.name_server import REFUSED, SERVFAIL, SRV, name_server
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.system import dns
 from zephyr.system.dns import SEED_ADDRESSES_MAX, SRV_TARGETS_MAX, Resolver, resolve_seeds
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from one_member import EPOCH, One, member
 
+from tests.support.gossip.one_member import EPOCH, One, member
 from zephyr.gossip.exits import EXIT_REST_S, EXIT_TESTIMONY_S
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerRefused
 from zephyr.protocol.gossip import Ack, Dead, Exit, Nack, Ping, Suspect

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from loopback_nodes import (
+
+from tests.support.gossip.loopback_nodes import (
     ACK,
     PING,
     Listener,
@@ -22,8 +23,7 @@ from loopback_nodes import (
     polled,
     running,
 )
-from waiting import WAIT_MAX_S
-
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import parse_address
 from zephyr.errors import ConfigError, WireError
 from zephyr.gossip import transport

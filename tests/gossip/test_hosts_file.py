@@ -8,9 +8,9 @@ import sys
 import threading
 
 import pytest
-from name_server import name_server
-from waiting import WAIT_MAX_S, until
 
+from tests.support.name_server import name_server
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.system import dns, hosts_file
 from zephyr.system.dns import Resolver
 

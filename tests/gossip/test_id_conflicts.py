@@ -4,8 +4,18 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from one_member import ELSEWHERE, EPOCH, OTHER_PLACE, One, answer_as, asked_at, at, elsewhere, member
 
+from tests.support.gossip.one_member import (
+    ELSEWHERE,
+    EPOCH,
+    OTHER_PLACE,
+    One,
+    answer_as,
+    asked_at,
+    at,
+    elsewhere,
+    member,
+)
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.id_conflicts import DUPLICATE_PAUSE_S, DUPLICATE_TIMEOUT_S
 from zephyr.protocol.events import OpenStream, Stop, StreamFailed, StreamReceived

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from loopback_nodes import (
+from tests.support.gossip.loopback_nodes import (
     PING,
     Names,
     Node,
@@ -10,7 +10,6 @@ from loopback_nodes import (
     polled,
     running,
 )
-
 from zephyr.config import parse_address
 from zephyr.gossip import names as name_cache
 from zephyr.protocol.events import (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from one_member import ELSEWHERE, EPOCH, One, at, member
 
+from tests.support.gossip.one_member import ELSEWHERE, EPOCH, One, at, member
 from zephyr.gossip import broadcasts, outbox
 from zephyr.gossip.broadcasts import retransmits
 from zephyr.gossip.codec import encode_message

@@ -10,7 +10,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from loopback_nodes import (
+
+from tests.support.gossip.loopback_nodes import (
     ACK,
     PING,
     Listener,
@@ -27,8 +28,7 @@ from loopback_nodes import (
     rest,
     running,
 )
-from waiting import WAIT_MAX_S
-
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import parse_address
 from zephyr.gossip import streams
 from zephyr.gossip.codec import encode_message

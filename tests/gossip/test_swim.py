@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from one_member import EPOCH, MIN_S, PACE, One, at, member, notes
 
+from tests.support.gossip.one_member import EPOCH, MIN_S, PACE, One, at, member, notes
 from zephyr.gossip import table
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.pings import HELPERS

@@ -10,8 +10,8 @@ import socket
 from typing import Any
 
 import pytest
-from ipv6 import needs_ipv6
-from loopback_nodes import (
+
+from tests.support.gossip.loopback_nodes import (
     ACK,
     PING,
     Node,
@@ -20,7 +20,7 @@ from loopback_nodes import (
     running,
     send_raw,
 )
-
+from tests.support.ipv6 import needs_ipv6
 from zephyr.config import parse_address
 from zephyr.gossip import udp
 from zephyr.gossip.codec import encode_message

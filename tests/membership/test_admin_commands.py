@@ -1,8 +1,7 @@
 """How an admin command gets into the ring record."""
 
-from membership_sources import SETTINGS, Etcd, Gossip, at, ring
-from proposers import COPY, IDS, SWITCH, Side, changing
-
+from tests.support.membership.fake_sources import SETTINGS, Etcd, Gossip, at, ring
+from tests.support.membership.proposers import COPY, IDS, SWITCH, ProposingMember, changing
 from zephyr.etcd.lease import confirmed_for_s
 from zephyr.membership.admin_commands import PendingAdminCommands
 from zephyr.membership.proposals import RETRY_S
@@ -12,7 +11,7 @@ from zephyr.ring.record import AdminCommands, RingRecord
 
 
 def test_a_drain_command_changes_the_record_and_not_the_ring():
-    side = Side(*IDS, own="n3")
+    side = ProposingMember(*IDS, own="n3")
     side.proposer.admin_commands.drain("n4", is_drained=True)
     record = side.poll(1)
     assert (record.admin_commands.drained, record.ids, record.step) == (("n4",), IDS, "settled")
@@ -20,7 +19,7 @@ def test_a_drain_command_changes_the_record_and_not_the_ring():
 
 
 def test_a_node_out_of_the_ring_may_propose_an_admin_command():
-    side = Side("n9", own="n9", record=ring(*IDS))
+    side = ProposingMember("n9", own="n9", record=ring(*IDS))
     side.proposer.admin_commands.drain("n4", is_drained=True)
     assert side.poll(1).admin_commands.drained == ("n4",)
 
@@ -40,7 +39,7 @@ def test_an_admin_command_is_taken_during_every_step_of_a_change():
 
 
 def test_an_admin_command_is_proposed_again_until_the_record_shows_it():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.proposer.admin_commands.drain("n4", is_drained=True)
     first = side.poll(1)
     assert side.poll(1 + RETRY_S / 2) is None
@@ -59,7 +58,7 @@ def test_an_admin_command_waits_until_etcd_holds_the_newest_record():
 
 def test_an_admin_command_can_be_ended():
     drained = ring(*IDS).amend("n1", "", AdminCommands(drained=("n2", "n4")))
-    side = Side(*IDS, record=drained)
+    side = ProposingMember(*IDS, record=drained)
     side.proposer.admin_commands.drain("n4", is_drained=False)
     record = side.poll(1)
     assert (record.admin_commands.drained, record.why) == (("n2",), "n4 may own data again")

@@ -4,8 +4,8 @@ from dataclasses import replace
 from math import inf
 
 import pytest
-from membership_sources import SETTINGS, Etcd, Gossip, at, ring
 
+from tests.support.membership.fake_sources import SETTINGS, Etcd, Gossip, at, ring
 from zephyr.etcd.lease import SILENCE_MIN_S, confirmed_for_s
 from zephyr.membership.ownership import SPARE_MEMBERS, OwnershipLease
 from zephyr.membership.progress import PINGS_PER_S
@@ -17,7 +17,7 @@ LEASE_S = SETTINGS.lease_ttl
 PAUSE_MAX_S = LEASE_S / 2
 
 
-class Side:
+class ProposingMember:
     """A node in a ring of five."""
 
     def __init__(self, *, has_etcd: bool = True) -> None:
@@ -36,7 +36,7 @@ class Side:
 
 
 def test_a_node_without_a_place_is_out():
-    side = Side()
+    side = ProposingMember()
     assert side.state(0, None) == "out"
     assert side.state(0, ring("n2")) == "out"
     assert side.ownership.until_s == -inf
@@ -44,7 +44,7 @@ def test_a_node_without_a_place_is_out():
 
 
 def test_a_comparison_with_etcd_confirms_the_ring_until_somebody_could_have_removed_this_node():
-    side = Side()
+    side = ProposingMember()
     trusted_s = min(LEASE_S * 2 / 3, SILENCE_MIN_S + SETTINGS.evict_after)
     assert side.state(0) == "owner"
     assert side.state(trusted_s - 0.01) == "owner"
@@ -54,7 +54,7 @@ def test_a_comparison_with_etcd_confirms_the_ring_until_somebody_could_have_remo
 
 
 def test_a_comparison_with_an_etcd_that_lost_the_record_confirms_no_ring():
-    side = Side()
+    side = ProposingMember()
     trusted_s = min(LEASE_S * 2 / 3, SILENCE_MIN_S + SETTINGS.evict_after)
     assert side.state(0) == "owner"
     side.etcd.record, side.etcd.verified_sent_s = None, 1
@@ -64,7 +64,7 @@ def test_a_comparison_with_an_etcd_that_lost_the_record_confirms_no_ring():
 
 
 def test_more_than_half_of_the_members_confirm_the_ring_while_etcd_is_unavailable():
-    side = Side()
+    side = ProposingMember()
     side.etcd.reachable = False
     assert side.state(1) == "unconfirmed"
     assert side.gossip.rolls == [()], "all members are asked"
@@ -92,7 +92,7 @@ def joining(voters: str, joiners: str):
     ],
 )
 def test_an_owner_needs_a_strict_majority_of_the_members_and_of_the_voters(record, too_few, decisive):
-    side = Side()
+    side = ProposingMember()
     side.etcd.reachable = False
     side.gossip.show(record, 1, *too_few.split())
     assert side.state(1, record) == "unconfirmed"
@@ -101,7 +101,7 @@ def test_an_owner_needs_a_strict_majority_of_the_members_and_of_the_voters(recor
 
 
 def test_a_new_ring_is_asked_about_at_once_and_again_until_a_majority_has_it():
-    side = Side()
+    side = ProposingMember()
     side.etcd.reachable = False
     side.gossip.show(RING, 1, *IDS[1:])
     assert side.state(1) == "owner"
@@ -120,7 +120,7 @@ def test_a_new_ring_is_asked_about_at_once_and_again_until_a_majority_has_it():
 
 @pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "gossip"])
 def test_a_node_is_no_owner_while_another_process_may_have_its_id(has_etcd):
-    side = Side(has_etcd=has_etcd)
+    side = ProposingMember(has_etcd=has_etcd)
     side.gossip.is_id_contested = True
     assert side.state(0.1) == "unconfirmed"
     side.gossip.is_id_contested = False
@@ -128,14 +128,14 @@ def test_a_node_is_no_owner_while_another_process_may_have_its_id(has_etcd):
 
 
 def test_members_with_another_ring_confirm_nothing():
-    side = Side()
+    side = ProposingMember()
     side.etcd.reachable = False
     side.gossip.show(RING.next("n2", "a change"), 1, *IDS[1:])
     assert side.state(1) == "unconfirmed"
 
 
 def test_a_node_that_was_removed_and_is_back_refetches_before_it_is_an_owner():
-    side = Side()
+    side = ProposingMember()
     assert side.state(0) == "owner"
     back = RING.next("n2", "n1 removed", lost=["n1"]).next("n2", "n1 joined", put=[Place("n1", 1.0, "", 0)])
     assert side.state(1, back) == "returning", "it never saw that it was out"
@@ -145,13 +145,13 @@ def test_a_node_that_was_removed_and_is_back_refetches_before_it_is_an_owner():
 
 
 def test_a_place_in_an_older_cluster_is_another_place():
-    side = Side()
+    side = ProposingMember()
     assert side.state(0) == "owner"
     assert side.state(1, ring(*IDS, created=500)) == "returning"
 
 
 def test_a_new_process_and_a_change_of_others_need_no_refetch():
-    side = Side()
+    side = ProposingMember()
     later = RING.next("n2", "n5 removed", remove=["n5"])
     assert side.state(0) == "owner"
     assert side.state(0, later) == "owner"
@@ -159,7 +159,7 @@ def test_a_new_process_and_a_change_of_others_need_no_refetch():
 
 
 def test_a_member_that_leaves_owns_its_data_until_the_change_is_settled():
-    side = Side()
+    side = ProposingMember()
     assert side.state(0) == "owner"
     copying = RING.next("n2", "n1 leaves", remove=["n1"])
     switching = copying.advance("n2")
@@ -168,13 +168,13 @@ def test_a_member_that_leaves_owns_its_data_until_the_change_is_settled():
 
 
 def test_a_member_that_was_removed_as_dead_owns_nothing_at_once():
-    side = Side()
+    side = ProposingMember()
     assert side.state(0) == "owner"
     assert side.state(0, RING.next("n2", "n1 died", lost=["n1"])) == "out"
 
 
 def test_a_pause_ends_the_trust_in_all_that_was_asked_before():
-    side = Side()
+    side = ProposingMember()
     side.gossip.show(RING, 0, *IDS[1:])
     assert side.state(0) == "owner"
     assert not side.ownership.was_paused(at(PAUSE_MAX_S))
@@ -187,18 +187,18 @@ def test_a_pause_ends_the_trust_in_all_that_was_asked_before():
 
 
 def test_nobody_is_an_owner_for_longer_than_a_pause_that_is_noticed():
-    side = Side()
+    side = ProposingMember()
     side.ownership.update(RING, at(0))
     assert side.ownership.until_s == PAUSE_MAX_S
 
 
 @pytest.mark.parametrize("second", [0, 1000])
 def test_without_etcd_a_node_in_the_ring_is_always_an_owner(second):
-    assert Side(has_etcd=False).state(second) == "owner"
+    assert ProposingMember(has_etcd=False).state(second) == "owner"
 
 
 def test_a_new_process_is_no_owner_before_a_membership_source_has_confirmed_its_ring():
-    side = Side()
+    side = ProposingMember()
     assert (side.ownership.state(at(0)), side.ownership.until_s) == ("out", -inf)
     side.etcd.record = None
     side.ownership.update(RING, at(0))
@@ -206,14 +206,14 @@ def test_a_new_process_is_no_owner_before_a_membership_source_has_confirmed_its_
 
 
 def test_an_etcd_with_a_later_record_still_counts_as_a_membership_source():
-    side = Side()
+    side = ProposingMember()
     side.etcd.record = RING.next("n2", "a change")
     side.ownership.update(RING, at(0))
     assert side.ownership.state(at(0)) == "owner"
 
 
 def test_a_node_that_has_retired_is_never_an_owner_again():
-    side = Side()
+    side = ProposingMember()
     assert side.state(0) == "owner"
     side.ownership.retire()
     assert side.ownership.until_s == -inf
@@ -221,14 +221,14 @@ def test_a_node_that_has_retired_is_never_an_owner_again():
 
 
 def test_without_etcd_a_returning_node_is_no_owner_either():
-    side = Side(has_etcd=False)
+    side = ProposingMember(has_etcd=False)
     assert side.state(0) == "owner"
     assert side.state(1, ring(*IDS, created=500)) == "returning"
     assert side.ownership.until_s == -inf
 
 
 def test_the_only_member_is_its_own_majority():
-    side = Side()
+    side = ProposingMember()
     side.etcd.reachable = False
     assert side.state(1, ring("n1")) == "owner"
 
@@ -242,7 +242,7 @@ def test_only_a_gap_of_more_than_half_a_lease_is_a_pause():
 @pytest.mark.parametrize(("resumed_s", "until_s"), [(19, 23), (20, 23), (20.1, -inf)])
 def test_the_oldest_answer_that_a_majority_needs_decides_and_must_follow_the_last_pause(resumed_s, until_s):
     asked_s = {"n0": 20.5, "n2": 19, "n3": 20, "n4": 21, "n5": 18, "n6": 17}
-    side, record = Side(), ring("n1", *asked_s)
+    side, record = ProposingMember(), ring("n1", *asked_s)
     side.etcd.reachable = False
     assert side.ownership.was_paused(at(resumed_s))
     for node_id, second in asked_s.items():
@@ -253,7 +253,7 @@ def test_the_oldest_answer_that_a_majority_needs_decides_and_must_follow_the_las
 
 
 def test_a_majority_for_one_ring_confirms_no_other():
-    side, later = Side(), RING.next("n2", "a change")
+    side, later = ProposingMember(), RING.next("n2", "a change")
     side.etcd.reachable = False
     side.gossip.show(later, 1, *IDS[1:])
     assert [side.state(1, record) for record in (later, RING)] == ["owner", "unconfirmed"]
@@ -261,7 +261,7 @@ def test_a_majority_for_one_ring_confirms_no_other():
 
 @pytest.mark.parametrize(("early_s", "is_asking"), [(0.25, False), (0, True), (-0.25, True)])
 def test_the_members_are_asked_before_the_confirmation_of_etcd_ends(early_s, is_asking):
-    side = Side()
+    side = ProposingMember()
     side.etcd.verified_sent_s = 100
     assert side.state(100 + confirmed_for_s(SETTINGS) - SETTINGS.confirm_max / 2 - early_s) == "owner"
     assert bool(side.gossip.rolls) == is_asking
@@ -269,7 +269,7 @@ def test_the_members_are_asked_before_the_confirmation_of_etcd_ends(early_s, is_
 
 def without_etcd(count: int, seconds: int, answers):
     """Return n1 of a large ring and its states, while the members for which `answers(id, second)` holds answer."""
-    side, others = Side(), [f"m{number}" for number in range(count - 1)]
+    side, others = ProposingMember(), [f"m{number}" for number in range(count - 1)]
     side.etcd.reachable, side.gossip.members = False, {}
     side.gossip.status = side.gossip.members.get
     for node_id in others:
@@ -303,7 +303,7 @@ def test_a_node_that_hears_nobody_asks_a_large_ring_no_faster_than_the_budget():
 
 
 def test_a_node_asks_for_no_confirmation_of_a_ring_until_it_has_built_it():
-    side = Side()
+    side = ProposingMember()
     side.etcd.reachable = False
     assert (side.state(1), side.gossip.asked) == ("unconfirmed", [set(IDS[1:])])
     side.ownership.update(RING.next("n2", "n5 removed", lost=["n5"]), at(2), is_built=False)

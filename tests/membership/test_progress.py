@@ -3,8 +3,8 @@
 from math import inf
 
 import pytest
-from membership_sources import Gossip, at
 
+from tests.support.membership.fake_sources import Gossip, at
 from zephyr.membership.progress import (
     ASK_ONCE_PAUSE_S,
     BURST_S,

@@ -1,9 +1,9 @@
 """When a member proposes a change of the ring, and which."""
 
 import pytest
-from membership_sources import SETTINGS, SHAPE, member, ring
-from proposers import COPY, IDS, SWITCH, Side, changing
 
+from tests.support.membership.fake_sources import SETTINGS, SHAPE, member, ring
+from tests.support.membership.proposers import COPY, IDS, SWITCH, ProposingMember, changing
 from zephyr.etcd.lease import absent_max_s
 from zephyr.membership.proposals import (
     ANSWER_S,
@@ -24,7 +24,7 @@ from zephyr.ring.record import ReplicationConfig
 
 
 def test_a_ring_that_is_as_it_should_be_stays():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     assert side.poll(0) is None
     assert side.proposer.deadline() == float("inf")
 
@@ -33,7 +33,7 @@ def test_a_ring_that_is_as_it_should_be_stays():
 
 
 def test_everybody_is_asked_once_before_a_silent_member_is_removed():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.gossip.says("n4", "dead", heard_s=-5)
     assert side.poll(1, n4="remove") is None
     assert side.gossip.rolls == [("n4",)]
@@ -44,7 +44,7 @@ def test_everybody_is_asked_once_before_a_silent_member_is_removed():
 
 
 def test_a_silent_member_that_answers_keeps_its_place():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.poll(1, n4="remove")
     side.gossip.answer(1.1, "n2", "n3", "n4")
     assert side.poll(1 + ANSWER_S, n4="remove") is None
@@ -52,14 +52,14 @@ def test_a_silent_member_that_answers_keeps_its_place():
 
 @pytest.mark.parametrize(("answers", "is_removed"), [((), False), (("n2",), True)])
 def test_half_of_the_ring_must_answer_the_question(answers, is_removed):
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.poll(1, n4="remove")
     side.gossip.answer(1.1, *answers)
     assert (side.poll(1 + ANSWER_S, n4="remove") is not None) is is_removed
 
 
 def test_the_question_is_repeated_while_too_few_answer():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.poll(1, n4="remove")
     side.poll(1 + ANSWER_S, n4="remove")
     assert len(side.gossip.rolls) == 1
@@ -68,7 +68,7 @@ def test_the_question_is_repeated_while_too_few_answer():
 
 
 def test_a_question_that_was_asked_while_half_of_the_ring_was_silent_is_repeated():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     for node_id in ("n2", "n3", "n4"):
         side.gossip.says(node_id, "dead", heard_s=-5)
     side.poll(1, n2="remove", n3="remove", n4="remove")
@@ -82,7 +82,7 @@ def test_a_question_that_was_asked_while_half_of_the_ring_was_silent_is_repeated
 
 
 def test_a_majority_that_both_gossip_and_etcd_call_gone_is_removed_by_a_minority():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     gone = dict.fromkeys(("n2", "n3", "n4"), "remove by any")
     side.poll(1, **gone)
     assert side.poll(1 + ANSWER_S, **gone).ids == ("n1",)
@@ -90,23 +90,23 @@ def test_a_majority_that_both_gossip_and_etcd_call_gone_is_removed_by_a_minority
 
 def test_79_of_180_members_that_die_together_are_removed_by_one_change():
     ids = [f"m{number:03}" for number in range(180)]
-    side = Side(*ids, own="m000")
+    side = ProposingMember(*ids, own="m000")
     gone = dict.fromkeys(ids[101:], "remove by any")
     side.poll(1, **gone)
     assert side.poll(1 + ANSWER_S, **gone).ids == tuple(ids[:101])
 
 
 def test_a_member_that_leaves_is_removed_at_once_and_the_last_ones_when_they_said_goodbye():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     assert side.poll(1, n2="let go").ids == ("n1", "n3", "n4")
-    side = Side("n1", "n2")
+    side = ProposingMember("n1", "n2")
     assert side.poll(1, n1="let go", n2="let go") is None
     side.gossip.says("n2", "left")
     assert side.poll(1, n1="let go", n2="let go").ids == ("n1",)
 
 
 def test_an_operators_removal_needs_no_membership_source_and_is_requested_once():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.poll(0)
     side.proposer.request_removal("n3")
     assert side.proposer.is_ordered("n3")
@@ -121,7 +121,7 @@ def test_an_operators_removal_needs_no_membership_source_and_is_requested_once()
 
 def test_members_propose_one_after_the_other_by_the_order_of_ids():
     for turn, own in enumerate(("n1", "n2", "n3")):
-        side = Side(*IDS, own=own)
+        side = ProposingMember(*IDS, own=own)
         if turn:
             assert side.poll(1, n4="let go") is None
             assert side.proposer.deadline() == 1 + turn * TURN_S
@@ -129,7 +129,7 @@ def test_members_propose_one_after_the_other_by_the_order_of_ids():
 
 
 def test_a_proposal_without_effect_is_repeated_after_a_pause():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     assert side.poll(1, n4="let go") is not None
     assert side.poll(1 + RETRY_S / 2, n4="let go") is None
     assert side.poll(1 + RETRY_S, n4="let go") is not None
@@ -205,13 +205,13 @@ def test_a_silent_member_that_leaves_is_lost_only_if_half_of_the_ring_misses_it_
 
 @pytest.mark.parametrize("other", ["alive", "dead"])
 def test_a_member_leaves_the_ring_only_if_a_living_one_stays(other):
-    side = Side("n1", "n2")
+    side = ProposingMember("n1", "n2")
     side.gossip.says("n2", other)
     assert (side.poll(1, n1="let go") is not None) is (other == "alive")
 
 
 def test_a_dead_member_that_an_operator_removes_is_lost():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.gossip.says("n3", "dead")
     side.proposer.request_removal("n3")
     assert side.poll(0).former.lost == ("n3",)
@@ -297,7 +297,7 @@ MANY = tuple(f"n{number:02}" for number in range(1, 21))
 @pytest.mark.parametrize(("own", "first_s"), [("n10", 0), ("n11", TURN_MAX_S), ("n19", TURN_MAX_S)])
 def test_members_with_the_last_turn_ask_nothing_before_it_and_then_make_the_change(change, own, first_s):
     record = ring(*MANY).next("n01", "n20 leaves", remove=["n20"]) if change == "step" else ring(*MANY)
-    side = Side(*MANY, own=own, record=record)
+    side = ProposingMember(*MANY, own=own, record=record)
     side.gossip.progress.publish(record.version, is_copying=False)
     side.gossip.show(ring(*MANY), 0, *side.gossip.members)
     proposals = {"step": {}, "addition": {"n21": "add"}, "removal": {"n20": "remove"}}[change]
@@ -317,7 +317,7 @@ def test_members_with_the_last_turn_ask_nothing_before_it_and_then_make_the_chan
 @pytest.mark.parametrize(("own", "rounds"), [("n01", 4), ("n11", 0)])
 def test_the_longer_wait_of_a_large_ring_for_newcomers_takes_no_more_questions(own, rounds):
     ids = [f"n{number:02}" for number in range(1, 4 * JOIN_SCALE_MEMBERS + 1)]
-    side = Side(*ids, own=own)
+    side = ProposingMember(*ids, own=own)
     side.appears("new")
     side.etcd.registrations["next"] = Registration(member("next"), 1, 1, (SHAPE.replicas, SHAPE.virtual_nodes))
     assert not any(side.poll(1 + step * JOIN_WAIT_MAX_S / 14, new="add") for step in range(4 * 14))
@@ -325,7 +325,7 @@ def test_the_longer_wait_of_a_large_ring_for_newcomers_takes_no_more_questions(o
 
 
 def test_newcomers_wait_for_a_registered_node_that_gossip_has_not_met_but_not_for_ever():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.appears("n5")
     side.etcd.registrations["n6"] = Registration(member("n6"), 1, 1, (SHAPE.replicas, SHAPE.virtual_nodes))
     side.gossip.answer(100, *IDS[1:])
@@ -335,7 +335,7 @@ def test_newcomers_wait_for_a_registered_node_that_gossip_has_not_met_but_not_fo
 
 def test_newcomers_wait_for_a_node_that_gossip_has_just_met_but_not_for_one_that_stays_outside():
     for met_s, added_s in ((0.9, 1 + JOIN_WAIT_MAX_S), (-60, 1 + JOIN_PAUSE_S)):
-        side = Side(*IDS)
+        side = ProposingMember(*IDS)
         side.appears("n5")
         side.gossip.says("n6", "alive")
         side.gossip.change("n6", generation_since_s=met_s)
@@ -346,7 +346,7 @@ def test_newcomers_wait_for_a_node_that_gossip_has_just_met_but_not_for_one_that
 
 def test_newcomers_wait_longer_for_each_other_in_a_large_ring():
     ids = [f"n{number}" for number in range(1, 4 * JOIN_SCALE_MEMBERS + 1)]
-    side = Side(*ids)
+    side = ProposingMember(*ids)
     side.appears("x")
     side.gossip.answer(100, *ids[1:])
     assert [side.poll(second, x="add") for second in (1, 1 + 3 * JOIN_PAUSE_S)] == [None, None]
@@ -354,7 +354,7 @@ def test_newcomers_wait_longer_for_each_other_in_a_large_ring():
 
 
 def test_a_ring_deserted_during_the_switch_is_replaced():
-    side = Side("n9", own="n9", record=SWITCH)
+    side = ProposingMember("n9", own="n9", record=SWITCH)
     side.poll(0)
     record = side.poll(absent_max_s(SETTINGS))
     assert (record.ids, record.step) == (("n9",), "settled")
@@ -364,7 +364,7 @@ def test_a_ring_deserted_during_the_switch_is_replaced():
 
 
 def test_newcomers_are_added_together_when_no_other_one_appears():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.appears("n5")
     assert side.poll(1, n5="add") is None
     side.gossip.answer(1.1, "n2", "n3")
@@ -374,7 +374,7 @@ def test_newcomers_are_added_together_when_no_other_one_appears():
 
 
 def test_a_member_that_returns_waits_for_no_others():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.poll(0)
     side.record = side.etcd.record = side.record.next("n2", "n4 died", lost=["n4"])
     side.gossip.copies()
@@ -385,7 +385,7 @@ def test_a_member_that_returns_waits_for_no_others():
 
 @pytest.mark.parametrize("last_answer", ["has copied", "copies", None])
 def test_an_addition_waits_a_moment_for_the_answer_that_may_end_the_copying(last_answer):
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.poll(0)
     side.record = side.etcd.record = side.record.next("n2", "n4 died", lost=["n4"])
     side.gossip.progress.publish(side.record.version, is_copying=False)
@@ -402,7 +402,7 @@ def test_an_addition_waits_a_moment_for_the_answer_that_may_end_the_copying(last
 
 @pytest.mark.parametrize("is_connected", [True, pytest.param(False, id="no attempt to connect has ended")])
 def test_a_newcomer_does_not_wait_for_ever(is_connected):
-    side, second, wanted = Side(*IDS), 1.0, {}
+    side, second, wanted = ProposingMember(*IDS), 1.0, {}
     while second < 1 + JOIN_WAIT_MAX_S:
         node_id = f"x{second:.1f}"
         side.appears(node_id)
@@ -416,7 +416,7 @@ def test_a_newcomer_does_not_wait_for_ever(is_connected):
 
 
 def test_a_newcomer_waits_while_this_member_tries_to_connect_to_it():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.appears("n5")
     del side.connected["n5"]
     assert side.poll(1, n5="add") is None
@@ -427,7 +427,7 @@ def test_a_newcomer_waits_while_this_member_tries_to_connect_to_it():
 
 
 def test_a_newcomer_is_added_once_half_of_the_ring_has_answered():
-    side = Side("n2", "n3", "n4", "n5", own="n2")
+    side = ProposingMember("n2", "n3", "n4", "n5", own="n2")
     side.appears("n1")  # The others have just removed it, and are out of reach; not all are called dead yet.
     side.gossip.says("n4", "dead", heard_s=-5)
     side.poll(1, n1="add")
@@ -439,7 +439,7 @@ def test_a_newcomer_is_added_once_half_of_the_ring_has_answered():
 
 
 def test_a_member_that_hears_less_than_half_adds_nobody():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     for node_id in ("n2", "n3", "n4"):
         side.gossip.says(node_id, "suspect")
     side.appears("n5")
@@ -448,14 +448,14 @@ def test_a_member_that_hears_less_than_half_adds_nobody():
 
 
 def test_a_member_that_restarted_with_another_weight_keeps_its_place():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.present["n2"] = member("n2", weight=2.0, zone="east")
     place = side.poll(1).place("n2")
     assert (place.weight, place.zone, place.since) == (2.0, "east", 1)
 
 
 def test_the_ring_gets_other_replicas_when_all_members_want_them():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     for node_id in IDS:
         assert side.poll(1) is None
         side.etcd.registrations[node_id] = Registration(member(node_id), 1, 1, (2, SHAPE.virtual_nodes))
@@ -466,7 +466,7 @@ def test_the_ring_gets_other_replicas_when_all_members_want_them():
 
 
 def test_the_first_ring_is_made_of_the_nodes_that_are_there_after_a_moment():
-    side = Side()
+    side = ProposingMember()
     side.appears("n2")
     side.present["n1"] = member("n1")
     assert side.poll(0) is None
@@ -478,7 +478,7 @@ def test_the_first_ring_is_made_of_the_nodes_that_are_there_after_a_moment():
 
 @pytest.mark.parametrize(("own", "does_ask"), [("n01", True), ("n10", True), ("n11", False)])
 def test_many_founders_wait_longer_and_only_the_first_in_turn_ask_for_a_ring_meanwhile(own, does_ask):
-    side = Side(own=own)
+    side = ProposingMember(own=own)
     side.present[own] = member(own)
     for node_id in {f"n{number:02}" for number in range(1, 2 * JOIN_SCALE_MEMBERS + 1)} - {own}:
         side.appears(node_id)
@@ -489,7 +489,7 @@ def test_many_founders_wait_longer_and_only_the_first_in_turn_ask_for_a_ring_mea
 
 
 def test_a_node_that_has_lost_its_file_leaves_each_newcomer_the_time_to_propose_a_saved_ring():
-    side = Side(state_dir="state")
+    side = ProposingMember(state_dir="state")
     side.present["n1"] = member("n1")
     side.poll(0)
     side.appears("n2")
@@ -499,7 +499,7 @@ def test_a_node_that_has_lost_its_file_leaves_each_newcomer_the_time_to_propose_
 
 
 def test_no_first_ring_is_made_while_a_peer_may_know_one():
-    side = Side()
+    side = ProposingMember()
     side.present["n1"] = member("n1")
     side.poll(0, is_asking=True)
     assert side.poll(FIRST_RING_WAIT_S, is_asking=True) is None
@@ -508,14 +508,14 @@ def test_no_first_ring_is_made_while_a_peer_may_know_one():
 
 def test_a_ring_that_all_members_left_is_followed_by_one_of_the_same_cluster():
     left = ring("n9").next("n9", "n9 left", remove=["n9"])
-    side = Side("n1", record=left)
+    side = ProposingMember("n1", record=left)
     side.poll(0)
     record = side.poll(FIRST_RING_WAIT_S)
     assert (record.ids, record.created_unix_ms, record.number) == (("n1",), left.created_unix_ms, 3)
 
 
 def test_a_deserted_ring_is_replaced_by_the_nodes_that_are_there():
-    side = Side("n1", record=ring("old1", "old2"))
+    side = ProposingMember("n1", record=ring("old1", "old2"))
     assert side.poll(0) is None
     assert side.poll(absent_max_s(SETTINGS) - 1) is None
     assert side.poll(absent_max_s(SETTINGS)).ids == ("n1",)
@@ -523,7 +523,7 @@ def test_a_deserted_ring_is_replaced_by_the_nodes_that_are_there():
 
 @pytest.mark.parametrize("witness", ["etcd", "gossip"])
 def test_a_ring_of_which_one_member_is_left_is_not_replaced(witness):
-    side = Side("n1", record=ring("old1", "old2"))
+    side = ProposingMember("n1", record=ring("old1", "old2"))
     if witness == "etcd":
         side.etcd.registrations["old1"] = side.etcd.registrations["n1"]
     else:
@@ -533,17 +533,17 @@ def test_a_ring_of_which_one_member_is_left_is_not_replaced(witness):
 
 
 def test_a_record_that_etcd_lost_is_written_again_with_a_higher_number():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.etcd.record = None
     assert side.poll(1).number == side.record.number + 1
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.etcd.record = ring("m1", created=2000).next("m1", "a change").next("m1", "another")
     written = side.poll(1)
     assert (written.ids, written.number) == (IDS, 4), "the older cluster wins"
 
 
 def test_a_member_that_hears_less_than_half_writes_no_lost_record_again():
-    side = Side(*IDS)
+    side = ProposingMember(*IDS)
     side.etcd.record = None
     for node_id in ("n2", "n3", "n4"):
         side.gossip.says(node_id, "dead")
@@ -554,7 +554,7 @@ def test_a_member_that_hears_less_than_half_writes_no_lost_record_again():
 def test_nobody_is_added_while_new_owners_may_have_the_only_copies(lost, is_added):
     """Keys have three replicas, so all former owners of some keys are lost with three members."""
     changed = ring("n1", "n2", "n3", "n4", "n5", "n6", "n7").next("n1", "some died", lost=lost)
-    side = Side(*changed.ids, record=changed)
+    side = ProposingMember(*changed.ids, record=changed)
     side.gossip.copies()
     side.appears("n8")
     side.poll(1, n8="add")

@@ -7,8 +7,9 @@ from collections.abc import Callable, Mapping
 
 import pytest
 import uvloop
-from transports import World
-from waiting import NEVER_S
+
+from tests.support.replication.peer_transports import World
+from tests.support.waiting import NEVER_S
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace as changed
-from transports import VERSION, Node, polled
-from waiting import WAIT_MAX_S
 
+from tests.support.replication.peer_transports import VERSION, Node, polled
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.peer.link import LINK_IDLE_S, LINK_STABLE_S, QUICK_ATTEMPTS, reconnect_delay_s

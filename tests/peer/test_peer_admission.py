@@ -8,8 +8,8 @@ import ssl
 
 import pytest
 from msgspec.structs import replace
-from transports import VALUE_MAX, polled, request
 
+from tests.support.replication.peer_transports import VALUE_MAX, polled, request
 from zephyr.errors import WireError
 from zephyr.peer.authority import derive_credentials
 from zephyr.peer.late import LateAnswer

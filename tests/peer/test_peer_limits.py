@@ -6,9 +6,9 @@ import asyncio
 import struct
 
 import pytest
-from transports import VALUE_MAX, VERSION, polled, request
-from waiting import WAIT_MAX_S
 
+from tests.support.replication.peer_transports import VALUE_MAX, VERSION, polled, request
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.peer.connection import WRITE_CHUNK_BYTES, WRITE_HIGH_BYTES
 from zephyr.protocol.frames import encode_hello, encode_reply, encode_request
 from zephyr.protocol.limits import FRAME_BYTES_MAX, frame_bytes_max

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from msgspec.structs import replace as changed
-from transports import VALUE_MAX, VERSION, polled
-from waiting import WAIT_MAX_S
 
+from tests.support.replication.peer_transports import VALUE_MAX, VERSION, polled
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.peer.connection import PeerConnection
 from zephyr.peer.link import _LinkConnection
 from zephyr.peer.served import ServedConnection

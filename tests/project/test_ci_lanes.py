@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from waiting import WAIT_MAX_S, block_until
+from tests.support.waiting import WAIT_MAX_S, block_until
 
 LANES = Path(__file__).parents[2] / ".ci/lanes"
 

@@ -1,4 +1,4 @@
-"""The table of tests/skips.py, in a copy without the git history."""
+"""The table of tests/support/skips.py, in a copy without the git history."""
 
 import os
 import re
@@ -37,7 +37,7 @@ def test_a_test_that_cannot_run_fails_or_is_listed(tmp_path, variables, failed):
     (tmp_path / "tools").mkdir()
     (tmp_path / "tools/__init__.py").touch()
     shutil.copy(ROOT / "tools/releases.py", tmp_path / "tools")
-    shutil.copy(ROOT / "tests/skips.py", tmp_path / "conftest.py")
+    shutil.copy(ROOT / "tests/support/skips.py", tmp_path / "conftest.py")
     (tmp_path / "test_it.py").write_text(TESTS)
     own = {"PATH": os.environ["PATH"], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "CI_SKIP_LIST": "list", **variables}
     command = [sys.executable, "-m", "pytest"]

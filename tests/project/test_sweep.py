@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from builds import TESTS
 
+from tests.support.builds import TESTS
 from tools.sweep.case import Case, Expected, Form, Limit
 from tools.sweep.data import KEY
 from tools.sweep.selection import large_cases

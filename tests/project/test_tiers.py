@@ -13,8 +13,9 @@ import tempfile
 from pathlib import Path
 
 import pytest
-import selections
 import yaml
+
+from tests.project import selections
 
 ROOT = Path(__file__).parents[2]
 TOOLS = """actionlint apt-get chromium curl docker-compose go haproxy helm javac kube-apiserver kube-controller-manager

@@ -1,4 +1,4 @@
-"""redis-py's part of following.py, which describes the program."""
+"""redis-py's part of tests/support/clients/failover.py, which describes the program."""
 
 import itertools
 import json

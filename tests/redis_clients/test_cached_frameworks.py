@@ -11,9 +11,9 @@ from types import ModuleType, SimpleNamespace
 import fastapi.testclient
 import flask
 import pytest
-from lone_client import TYPED_APPLICATION, assemble, python_example, run
 
 import zephyr.client
+from tests.support.clients.lone_client import TYPED_APPLICATION, assemble, python_example, run
 from zephyr.client.testing import redirect
 
 pytestmark = pytest.mark.clients

@@ -1,7 +1,8 @@
 """Four client libraries, each in three ways, through every kind of change of a cluster."""
 
 import pytest
-from following import CHANGES, REDIS_PORT, follow, open_site
+
+from tests.support.clients.failover import CHANGES, REDIS_PORT, follow, open_site
 
 pytestmark = [pytest.mark.clients, pytest.mark.networks, pytest.mark.timeout(900)]
 

@@ -5,10 +5,18 @@ The nodes have a Sentinel port and the compact slot map, so the other four libra
 
 import pytest
 import redis
-from following import CHANGES, CLUSTER_PORT, HERE, REDIS_PORT, follow, open_site, rolling_restart
 from redis.exceptions import MovedError
-from waiting import until
 
+from tests.support.clients.failover import (
+    CHANGES,
+    CLUSTER_PORT,
+    PROGRAMS,
+    REDIS_PORT,
+    follow,
+    open_site,
+    rolling_restart,
+)
+from tests.support.waiting import until
 from tools.releases import ROOT
 
 pytestmark = [pytest.mark.clients, pytest.mark.networks, pytest.mark.timeout(1200)]
@@ -27,7 +35,7 @@ OUTAGE_STEPS_MAX = 8
 
 async def add(site, client, addresses):
     if client.startswith("predis/"):
-        site.applications["predis"] = await site.run(*PHP, HERE / "php/application.php")
+        site.applications["predis"] = await site.run(*PHP, PROGRAMS / "php/application.php")
     site.add(client, addresses)
 
 

@@ -24,11 +24,11 @@ from typing import NamedTuple
 
 import pytest
 import redis
-from near_cache_cluster import TOLD_WITHIN_S, connect, open_cluster
 from redis.cache import CacheConfig
 from redis.crc import key_slot
-from waiting import WAIT_MAX_S, until
 
+from tests.support.clients.near_cache_cluster import TOLD_WITHIN_S, connect, open_cluster
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.system.children import die_with_parent
 
 pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore::ResourceWarning")]

@@ -12,8 +12,8 @@ import time
 from pathlib import Path
 
 import pytest
-from near_cache_cluster import TOLD_WITHIN_S, connect, open_cluster
 
+from tests.support.clients.near_cache_cluster import TOLD_WITHIN_S, connect, open_cluster
 from tools.releases import ROOT
 
 pytestmark = [pytest.mark.clients, pytest.mark.timeout(600)]

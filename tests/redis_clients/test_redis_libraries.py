@@ -14,18 +14,18 @@ import flask_caching
 import flask_limiter
 import flask_session
 import limits
-import lone_process
 import pytest
 import redis
 import redis.asyncio
 import redis_lock
-from client_secrets import SECRETS, WRONG, ClientSecrets
 from django.core.cache.backends.redis import RedisCache
 from pytheus import backends, exposition, metrics, registry
 from pytheus.backends.redis import MultiProcessRedisBackend
-from waiting import WAIT_MAX_S, block_until
 
 from bench.failover import sessions, setups
+from tests.support.clients.client_secrets import SECRETS, WRONG, ClientSecrets
+from tests.support.processes import lone_process
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.local.etcd import free_port
 
 pytestmark = [

@@ -5,9 +5,9 @@ import time
 
 import pytest
 import redis
-from lone_process import get
-from waiting import block_until
 
+from tests.support.processes.lone_process import get
+from tests.support.waiting import block_until
 from tools.redis_nodes import redis_nodes
 from tools.releases import ROOT
 from zephyr.local.etcd import free_port

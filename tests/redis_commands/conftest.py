@@ -3,7 +3,8 @@
 import os
 
 import pytest
-from redis_server import recording, replaying, running, save
+
+from tests.support.resp.redis_server import recording, replaying, running, save
 
 
 @pytest.fixture(scope="module")

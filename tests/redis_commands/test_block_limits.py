@@ -4,8 +4,8 @@ import tracemalloc
 
 import msgpack
 import pytest
-from one_key import KEY, OneKey, run_without_key
 
+from tests.support.resp.one_key import KEY, OneKey, run_without_key
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis.arguments import glob
 from zephyr.redis.blocks import COMMAND_WORK, SCRIPTS_OFF

@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 from msgspec.msgpack import encode
-from one_key import KEY, OneKey
 
+from tests.support.resp.one_key import KEY, OneKey
 from zephyr.config import Settings
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft

@@ -3,7 +3,8 @@
 import zlib
 
 import pytest
-from one_key import KEY, OneKey
+
+from tests.support.resp.one_key import KEY, OneKey
 
 STRING, HASH = b"Zs\x00v", b"Zh\x81\xc4\x01f\xc4\x01v"
 

@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from one_key import KEY, OneKey
 
+from tests.support.resp.one_key import KEY, OneKey
 from zephyr.redis.types import pruning
 from zephyr.resources.slices import Meter, at_once
 from zephyr.store.large.body import empty_body

@@ -4,9 +4,9 @@ import random
 import time
 
 import pytest
-from one_key import KEY, OneKey
-from redis_server import parsed, recorded
 
+from tests.support.resp.one_key import KEY, OneKey
+from tests.support.resp.redis_server import parsed, recorded
 from zephyr.redis.arguments import glob
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, has_brief_replies
 from zephyr.redis.commands import COMMANDS
@@ -63,7 +63,9 @@ FORMS = {
     "hsetnx hincrby": "fv",
     "hscan": "0 0mp 0mpmp 0m",
 }
-NAMES = [name for name, command in COMMANDS.items() if command.version == 2]  # tests/resp/recording.py has the others.
+NAMES = [
+    name for name, command in COMMANDS.items() if command.version == 2
+]  # tests/support/resp/recording.py has the others.
 FORMS_OF = {name.encode(): forms.split() for names, forms in FORMS.items() for name in names.split()}
 
 

@@ -1,8 +1,8 @@
 """Lua's `pcall` catches what Redis 7.0 would refuse too, and nothing else. Each refusal is reported."""
 
 import pytest
-from one_key import KEY, OneKey
 
+from tests.support.resp.one_key import KEY, OneKey
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis.draft import Draft
 from zephyr.redis.lua.scripts import Scripts

@@ -1,8 +1,8 @@
 """Lua's `pcall`, and the advice for a function that scripts lack."""
 
 import pytest
-from one_key import KEY, OneKey
 
+from tests.support.resp.one_key import KEY, OneKey
 from zephyr.redis.draft import Draft
 from zephyr.redis.lua.interpreter import Interpreter
 from zephyr.redis.lua.scripts import Scripts

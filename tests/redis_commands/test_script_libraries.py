@@ -4,8 +4,8 @@ import json
 import random
 
 import pytest
-from one_key import KEY, OneKey, run_without_key
 
+from tests.support.resp.one_key import KEY, OneKey, run_without_key
 from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
 from zephyr.redis.lua.scripts import Scripts

@@ -6,8 +6,8 @@ import re
 
 import pytest
 from lupa.lua51 import LuaRuntime
-from one_key import KEY, OneKey, run_without_key
 
+from tests.support.resp.one_key import KEY, OneKey, run_without_key
 from zephyr.redis.lua.scripts import Scripts
 
 EVERY_USE = rb"""

@@ -2,8 +2,8 @@
 
 import msgpack
 import pytest
-from one_key import KEY, OneKey
 
+from tests.support.resp.one_key import KEY, OneKey
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.redis.draft import Draft
 from zephyr.redis.lua.scripts import Scripts

@@ -5,8 +5,8 @@ import tracemalloc
 
 import msgpack
 import pytest
-from one_key import KEY, OneKey
 
+from tests.support.resp.one_key import KEY, OneKey
 from zephyr.redis import draft, globs
 from zephyr.redis.replies import Error, unpack_reply, unpacking_reply
 from zephyr.redis.types import collection, large, members, scans

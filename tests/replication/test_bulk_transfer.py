@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 from msgspec import ValidationError
-from sides import UNIX_MS, Side, at, ring
 
+from tests.support.replication.replicas import UNIX_MS, StoreNode, at, ring
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, PAGE_RANGES_MAX
@@ -27,11 +27,11 @@ KEYS = [b"key-%d" % number for number in range(3000)]
 NOW = at(9)
 
 
-def side(node_id: str, **options) -> Side:
-    return Side(node_id, cluster_version=3, **options)
+def side(node_id: str, **options) -> StoreNode:
+    return StoreNode(node_id, cluster_version=3, **options)
 
 
-def holding(keys, value: bytes = b"v", node_id: str = "n1") -> Side:
+def holding(keys, value: bytes = b"v", node_id: str = "n1") -> StoreNode:
     source = side(node_id)
     for key in keys:
         source.put(key, value)
@@ -49,7 +49,7 @@ def count(traffic: Counter, operation: int, payload: tuple) -> None:
     traffic.update("versions" if len(item) == VERSION_BYTES else "records" for item in found)
 
 
-def fetch(receiver: Side, source: Side, ranges=None, between=lambda: None) -> Counter:
+def fetch(receiver: StoreNode, source: StoreNode, ranges=None, between=lambda: None) -> Counter:
     """Fetch ranges or all occupied slots, and count what travels."""
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
     transfer.slots.update(dict.fromkeys(ranges or source.store.occupied_slots()))
@@ -66,7 +66,7 @@ def fetch(receiver: Side, source: Side, ranges=None, between=lambda: None) -> Co
     return traffic
 
 
-def everything(owner: Side) -> dict:
+def everything(owner: StoreNode) -> dict:
     return {key: record for slot in owner.store.occupied_slots() for key, record in owner.store.entries(slot).items()}
 
 

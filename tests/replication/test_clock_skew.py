@@ -1,8 +1,20 @@
 """Stamps of a coordinator while its own clock or that of a peer is wrong."""
 
 import pytest
-from sides import RING_TWO, acknowledged, at, build, completed, record_at, ring, route, sends, use_ring, version_found
 
+from tests.support.replication.replicas import (
+    RING_TWO,
+    acknowledged,
+    at,
+    build,
+    completed,
+    record_at,
+    ring,
+    route,
+    sends,
+    use_ring,
+    version_found,
+)
 from zephyr.protocol.model import Failure, Instant, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Status
 from zephyr.replication.skew import AGE_MAX_S, STEADY_S

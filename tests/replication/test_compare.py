@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 from msgspec import ValidationError
-from sides import Side, at, ring
 
+from tests.support.replication.replicas import StoreNode, at, ring
 from zephyr.compat.wire.slot_digests import LARGE_KEYS, PAUSE_MAX_S, STRETCH_SLOTS
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.operations import Compare, CompareTree, Refusal
@@ -25,7 +25,7 @@ class Pair:
 
     def __init__(self, version: int = 1, keys=KEYS) -> None:
         self.ring = ring("n1", "n2", "n3")
-        self.sides = {node_id: Side(node_id, cluster_version=version) for node_id in ("n1", "n2")}
+        self.sides = {node_id: StoreNode(node_id, cluster_version=version) for node_id in ("n1", "n2")}
         self.machines = {node_id: AntiEntropy(node_id, side.rebalancing, at(0)) for node_id, side in self.sides.items()}
         for side in self.sides.values():
             side.rebalancing.ring, side.rebalancing.rings = (
@@ -224,7 +224,7 @@ def test_a_value_that_a_ghost_has_removed_at_one_owner_goes_at_the_other():
     pair = Pair(3)
     pair.fill()
     store = pair.sides["n1"].store
-    assert store.drop_outdated(key_slot(KEYS[0]), KEYS[0], record_version(Side("n3").put(KEYS[0], b"newer", 5)))
+    assert store.drop_outdated(key_slot(KEYS[0]), KEYS[0], record_version(StoreNode("n3").put(KEYS[0], b"newer", 5)))
     pair.round()
     assert pair.sides["n2"].value(KEYS[0]) is None
 

@@ -1,8 +1,19 @@
 """Reads by a coordinator: which replicas it asks, in which order, and which of them it repairs."""
 
 import pytest
-from sides import UNIX_MS, at, build, completed, found, key_owned_by, record_at, route, sends, version_found
 
+from tests.support.replication.replicas import (
+    UNIX_MS,
+    at,
+    build,
+    completed,
+    found,
+    key_owned_by,
+    record_at,
+    route,
+    sends,
+    version_found,
+)
 from zephyr.protocol.model import NO_RING, Failure, ReadRequest, Trace
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.routes import (

@@ -1,7 +1,8 @@
 """Writes by a coordinator: which replicas it asks, when a write has succeeded, and which owners get a hint."""
 
 import pytest
-from sides import (
+
+from tests.support.replication.replicas import (
     RING_TWO,
     Pending,
     acknowledged,
@@ -15,7 +16,6 @@ from sides import (
     sends,
     use_ring,
 )
-
 from zephyr.api.http.responses import server_timing
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, WriteRequest
 from zephyr.protocol.peer import Operation, Status

@@ -3,8 +3,8 @@
 from functools import partial
 
 import pytest
-from sides import at, build, sends
 
+from tests.support.replication.replicas import at, build, sends
 from zephyr.protocol.model import ExplainRequest, Failure, ScanCursor, ScanRequest
 from zephyr.protocol.operations import Explain, ListKeys
 from zephyr.protocol.peer import Status

@@ -1,8 +1,8 @@
 """A node that joins an older cluster returns to cluster version 1, with work that it queued at a later one."""
 
 import pytest
-from sides import RING_ONE, Side, at, build, key_owned_by, ring, sends
 
+from tests.support.replication.replicas import RING_ONE, StoreNode, at, build, key_owned_by, ring, sends
 from zephyr.compat.wire.slot_pages import pack_slots
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import DatabaseKey
@@ -35,7 +35,7 @@ def test_updates_that_were_to_share_a_call_go_one_by_one():
 
 @pytest.mark.parametrize("is_answered", [True, False])
 def test_waiting_use_reports_are_dropped(is_answered):
-    side = Side("n1")
+    side = StoreNode("n1")
     side.rebalancing.ring_changed(ring("n1", "n2"), RING_ONE, at(0), None)
     reports, calls, sent = UseReports(side.rebalancing), side.transfers.calls, []
     calls.cluster_version = lambda: 2
@@ -53,7 +53,7 @@ def test_waiting_use_reports_are_dropped(is_answered):
 @at_both_versions
 @pytest.mark.parametrize("asked", ["records", "versions", "keys"])
 def test_pages_hold_only_entries_that_the_cluster_version_has(version, sent, asked):
-    source, receiver, slot = Side("n1"), Side("n2"), key_slot(b"a")
+    source, receiver, slot = StoreNode("n1"), StoreNode("n2"), key_slot(b"a")
     for key, record in ENTRIES.items():
         source.take(key, record)
     source.transfers.calls.cluster_version = lambda: version
@@ -89,7 +89,7 @@ def test_an_updated_string_survives_and_loses_only_its_origin_at_version_1(versi
     key, updated = b"key", HybridLogicalClock("n1").stamp_update(at(1).unix_ms)
     record = pack_record(updated, **fields, origin=VERSION)
     if way == "page":
-        source = Side("n1")
+        source = StoreNode("n1")
         source.take(key, record)
         source.transfers.calls.cluster_version = lambda: version
         [(_, sent)] = source.transfers.pairs.serve_fetch(Fetch((key,))).pairs
@@ -107,7 +107,7 @@ def test_an_updated_string_survives_and_loses_only_its_origin_at_version_1(versi
 
 @pytest.mark.parametrize(("versions", "is_kept"), [([5], True), ([5, 6], True), ([6, 5], False), ([6, 5, 6], True)])
 def test_a_compressed_record_on_its_way_is_refused_only_after_a_fall_below_version_6(versions, is_kept):
-    side, record = Side("n1"), pack_compressed(VERSION, bytes(1000), 0, b"")
+    side, record = StoreNode("n1"), pack_compressed(VERSION, bytes(1000), 0, b"")
     for version in versions:
         side.store.allow_compressed(is_allowed=version == 6)
     while side.store.sweep(0, 1):

@@ -3,8 +3,8 @@
 from itertools import permutations, product
 
 import pytest
-from sides import RING_ONE, Side, at, build, record_at, ring
 
+from tests.support.replication.replicas import RING_ONE, StoreNode, at, build, record_at, ring
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.operations import RepairRecord, RestoreCopies, Vouch, Vouched, call_of
 from zephyr.protocol.pages import SlotPart, pack_page
@@ -42,8 +42,8 @@ def answer(source, transfer):
 @pytest.mark.parametrize("cluster_version", [1, 3])
 @pytest.mark.parametrize("others", [GHOSTS, LISTED_MAX + 2 * GHOSTS], ids=["listed", "asked-again"])
 def test_a_slow_page_brings_all_but_the_deleted_key(cluster_version, others):
-    source = Side("n1", cluster_version=cluster_version)
-    receiver = Side("n2", ghosts=GHOSTS, cluster_version=cluster_version)
+    source = StoreNode("n1", cluster_version=cluster_version)
+    receiver = StoreNode("n2", ghosts=GHOSTS, cluster_version=cluster_version)
     for key in DELETED, KEPT:
         source.put(key, b"old")
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
@@ -61,14 +61,14 @@ def test_a_slow_page_brings_all_but_the_deleted_key(cluster_version, others):
 
 def crowded_page(record, cluster_version=3):
     """Return an owner that has only the ghost of a deletion, and a page with its old value after many such records."""
-    receiver = Side("n2", ghosts=GHOSTS, cluster_version=cluster_version, tombstone_bytes=1000)
+    receiver = StoreNode("n2", ghosts=GHOSTS, cluster_version=cluster_version, tombstone_bytes=1000)
     receiver.rebalancing.ring_changed(ring("n1", "n2"), RING_ONE, at(0))
     receiver.store.discard(SLOT, DELETED, record_version(record_at(2)))
     return receiver, dict.fromkeys(CROWD, record) | dict.fromkeys([DELETED, KEPT], record_at(1, b"old"))
 
 
 def by_transfer(receiver, entries, *, is_needed=True):
-    source = Side("n1", cluster_version=receiver.transfers.calls.cluster_version())
+    source = StoreNode("n1", cluster_version=receiver.transfers.calls.cluster_version())
     for key, record in entries.items():
         source.take(key, record)
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=is_needed)
@@ -144,8 +144,8 @@ def test_a_hint_that_is_older_than_a_forgotten_version_creates_no_entry():
 @pytest.mark.parametrize("has_others", [True, False], ids=["versions", "records"])
 @pytest.mark.parametrize("order", [*permutations(["ghost", "older ghost", "stale"])], ids=", ".join)
 def test_a_new_owner_outvotes_a_stale_source_in_any_order(cluster_version, has_room, has_others, order):
-    sources = {name: Side(f"n{number}", cluster_version=cluster_version) for number, name in enumerate(order)}
-    receiver = Side("n4", ghosts=GHOSTS, cluster_version=cluster_version)
+    sources = {name: StoreNode(f"n{number}", cluster_version=cluster_version) for number, name in enumerate(order)}
+    receiver = StoreNode("n4", ghosts=GHOSTS, cluster_version=cluster_version)
     stale, kept = sources["stale"].put(DELETED, b"old", second=1), sources["stale"].put(KEPT, b"old")
     sources["ghost"].store.discard(SLOT, DELETED, record_version(record_at(2)))
     sources["older ghost"].store.discard(SLOT, DELETED, record_version(record_at(0)))

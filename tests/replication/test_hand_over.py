@@ -1,8 +1,8 @@
 """Slots that get fewer owners: the remaining ones fetch what only a former owner has."""
 
 import pytest
-from sides import Side, at, ring
 
+from tests.support.replication.replicas import StoreNode, at, ring
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
@@ -17,7 +17,7 @@ class Shrinking:
     """n1, while n3 leaves a ring of three."""
 
     def __init__(self, version: int = 3) -> None:
-        self.sides = {node_id: Side(node_id, cluster_version=version) for node_id in IDS}
+        self.sides = {node_id: StoreNode(node_id, cluster_version=version) for node_id in IDS}
         for key in KEYS:
             record = self.sides["n1"].put(key, b"value")
             self.sides["n2"].take(key, record)

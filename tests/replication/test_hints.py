@@ -4,8 +4,8 @@ import pytest
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
-from sides import UNIX_MS, at, ring
 
+from tests.support.replication.replicas import UNIX_MS, at, ring
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered

@@ -1,8 +1,8 @@
 """Messages from peers whose fields have the right types, but values that cannot be true."""
 
 import pytest
-from sides import RING_ONE, Side, at, build, completed, found, record_at, sends
 
+from tests.support.replication.replicas import RING_ONE, StoreNode, at, build, completed, found, record_at, sends
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.protocol.operations import OK, PullPage, call_of
@@ -29,7 +29,7 @@ def test_a_forwarded_ttl_that_no_record_can_hold_is_refused():
 
 @pytest.mark.parametrize("version", [record_version(record_at(3600)), VERSION_ZERO], ids=["ahead", "zero"])
 def test_a_full_node_keeps_no_ghost_of_a_listed_version_that_it_would_refuse(version):
-    side, slot = Side("n1", memory=1 << 20), key_slot(b"key")
+    side, slot = StoreNode("n1", memory=1 << 20), key_slot(b"key")
     for number in range(300):
         side.put(b"%d" % number, bytes(4000))
     transfer = Transfer(side.transfers, lambda _: True, is_needed=version == VERSION_ZERO)

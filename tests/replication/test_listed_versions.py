@@ -2,8 +2,20 @@
 
 import pytest
 from msgspec import ValidationError
-from sides import RING_ONE, UNIX_MS, Side, at, build, completed, found, record_at, ring, sends, version_found
 
+from tests.support.replication.replicas import (
+    RING_ONE,
+    UNIX_MS,
+    StoreNode,
+    at,
+    build,
+    completed,
+    found,
+    record_at,
+    ring,
+    sends,
+    version_found,
+)
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNANSWERED, ReadRequest
@@ -60,7 +72,7 @@ class Listing:
     """A transfer whose source has listed some records, and has not yet been asked for them."""
 
     def __init__(self, listed, held, *, is_needed=True, version=CLUSTER_VERSION_MAX):
-        self.receiver, self.source = Side("n1", cluster_version=version), Side("n2", cluster_version=version)
+        self.receiver, self.source = StoreNode("n1", cluster_version=version), StoreNode("n2", cluster_version=version)
         self.store, self.owned = self.receiver.store, {SLOT}
         for side, records in ((self.source, listed), (self.receiver, held)):
             for key, record in records.items():
@@ -75,7 +87,7 @@ class Listing:
         return self.transfer.take(PeerAnswered(1, *answer), at(second))
 
     def copy_from_another_source(self, record):
-        self.source = Side("n3", cluster_version=self.receiver.transfers.calls.cluster_version())
+        self.source = StoreNode("n3", cluster_version=self.receiver.transfers.calls.cluster_version())
         self.source.take(KEY, record)
         self.transfer.restart()
         assert self.step() or self.step()
@@ -180,7 +192,7 @@ def read_that_fetches():
 
 @each_fate
 def test_a_read_returns_nothing_older_than_a_version_that_it_has_seen(fate):
-    (listed, change), peer = FATES[fate], Side("n2")
+    (listed, change), peer = FATES[fate], StoreNode("n2")
     peer.take(KEY, listed)
     coordinator, fetch = read_that_fetches()
     change(peer.store)
@@ -213,14 +225,14 @@ def test_an_owner_that_is_too_small_for_its_read_repair_keeps_the_version(writte
 
 def restored(*records_of_others):
     """Return the store of a node that has checked its saved value against owners with these records. None is absent."""
-    node = Side("n1", cluster_version=CLUSTER_VERSION_MAX)
+    node = StoreNode("n1", cluster_version=CLUSTER_VERSION_MAX)
     others = {node_id: record for node_id, record in zip(("n2", "n3"), records_of_others, strict=True) if record}
     node.rebalancing.ring_changed(ring("n1", "n2", "n3"), RING_ONE, at(9))
     restore = Restore(node.rebalancing)
     restore.pages.keep(pack_page([SlotPart(SLOT, {KEY: BETWEEN}, [])]), 1)
     restore.begin("", 0)
     for call in restore.poll(others, at(9)):
-        other = Side(call.node_id)
+        other = StoreNode(call.node_id)
         other.take(KEY, others[call.node_id])
         reply = give_evidence(Vouch.decode(call.arguments), other.store, lambda _slot: True, None, at(9).unix_ms)
         node.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, reply.encode()), at(9))

@@ -1,7 +1,17 @@
 """A request that a pause has carried past its deadline gets no new version, which would undo later writes."""
 
-from sides import RING_TWO, acknowledged, at, build, completed, found, key_owned_by, record_at, sends, version_found
-
+from tests.support.replication.replicas import (
+    RING_TWO,
+    acknowledged,
+    at,
+    build,
+    completed,
+    found,
+    key_owned_by,
+    record_at,
+    sends,
+    version_found,
+)
 from zephyr.protocol.model import Failure, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 

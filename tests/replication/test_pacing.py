@@ -2,8 +2,8 @@
 
 import pytest
 from msgspec import ValidationError
-from sides import at
 
+from tests.support.replication.replicas import at
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import TRANSFER_BYTES_PER_S

@@ -3,8 +3,8 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from sides import RING_ONE, RING_TWO, UNIX_MS, at, build, sends
 
+from tests.support.replication.replicas import RING_ONE, RING_TWO, UNIX_MS, at, build, sends
 from zephyr.protocol.model import UNANSWERED, Failure, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.paxos.phases import Accept, Prepare

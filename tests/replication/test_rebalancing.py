@@ -8,8 +8,8 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 from msgspec import ValidationError
-from sides import UNIX_MS, Side, at, ring
 
+from tests.support.replication.replicas import UNIX_MS, StoreNode, at, ring
 from zephyr.config import SLOTS, Settings
 from zephyr.node import Node
 from zephyr.protocol.calls import Calls
@@ -50,7 +50,7 @@ class Cluster:
 
     def __init__(self, *ids: str, replicas: int = 3):
         self.replicas = replicas
-        self.sides = {node_id: Side(node_id) for node_id in ids}
+        self.sides = {node_id: StoreNode(node_id) for node_id in ids}
         self.dead: dict[str, bool] = {}
         self.second = 1.0
         self.pages: list[SendPeer] = []
@@ -65,7 +65,7 @@ class Cluster:
     def change(self, *ids: str) -> None:
         """Begin to use another ring everywhere. `settle` ends the change."""
         for node_id in ids:
-            self.sides.setdefault(node_id, Side(node_id))
+            self.sides.setdefault(node_id, StoreNode(node_id))
         self.following = ring(*ids, replicas=self.replicas)
         before = SurvivingRing(self.ring, tuple(self.dead), self.following)
         for node_id in self.living():
@@ -105,7 +105,7 @@ class Cluster:
             self.sides[node_id].take(key, record)
 
 
-def asked(side: Side, living: dict[str, bool]) -> list[SendPeer]:
+def asked(side: StoreNode, living: dict[str, bool]) -> list[SendPeer]:
     """Have a node look at all of its slots; return its calls."""
     calls = side.rebalancing.poll(living, at(2))
     while side.rebalancing.pending and side.rebalancing.deadline() == float("-inf"):
@@ -153,7 +153,7 @@ def test_a_node_that_replaces_a_dead_member_fetches_its_keys():
 @pytest.mark.slow
 def test_a_restarted_node_has_everything_again():
     cluster = filled("n1", "n2", "n3", "n4", "n5")
-    cluster.sides["n2"] = Side("n2")
+    cluster.sides["n2"] = StoreNode("n2")
     use(cluster.sides["n2"].rebalancing, ring("n1", "n2", "n3", "n4", "n5"), at(1))
     cluster.settle()
     assert_complete(cluster)
@@ -181,7 +181,7 @@ def test_a_newcomer_fetches_its_share():
 def test_newcomers_copy_from_the_owners_before_also_what_only_newcomers_own_now():
     old, new = ring("n1", "n2", "n3"), ring("n1", "n2", "n3", "n4", "n5", "n6")
     cluster = filled("n1", "n2", "n3")
-    newcomers = [Side(node_id) for node_id in ("n4", "n5", "n6")]
+    newcomers = [StoreNode(node_id) for node_id in ("n4", "n5", "n6")]
     for side in newcomers:
         cluster.sides[side.id] = side
         side.rebalancing.ring_changed(new, bytes(16), at(1), old)
@@ -202,7 +202,7 @@ def test_the_next_step_of_a_change_leaves_every_slot_in_sync():
 
 def test_a_member_that_leaves_goes_on_copying_what_it_owned_until_the_change_is_settled():
     old, new = ring("n1", "n2", "n3"), ring("n1", "n2", "n4")
-    leaver = Side("n3")
+    leaver = StoreNode("n3")
     leaver.rebalancing.ring_changed(old, bytes(16), at(1))
     asked(leaver, {"n1": True, "n2": True})
     assert leaver.rebalancing.pending == SLOTS
@@ -214,7 +214,7 @@ def test_a_member_that_leaves_goes_on_copying_what_it_owned_until_the_change_is_
 @pytest.mark.slow
 def test_a_slot_is_in_sync_when_all_other_owners_have_answered_and_not_before():
     cluster = filled("n1", "n2", "n3")
-    newcomer = cluster.sides["n2"] = Side("n2")
+    newcomer = cluster.sides["n2"] = StoreNode("n2")
     use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(1))
     slot = key_slot(KEYS[0])
     assert not newcomer.rebalancing.is_in_sync(slot), "not before the node has looked at it"
@@ -228,7 +228,7 @@ def test_a_slot_is_in_sync_when_all_other_owners_have_answered_and_not_before():
 @pytest.mark.slow
 def test_the_time_left_follows_from_the_pace_until_now():
     cluster = filled("n1", "n2", "n3")
-    newcomer = cluster.sides["n2"] = Side("n2")
+    newcomer = cluster.sides["n2"] = StoreNode("n2")
     use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(cluster.second))
     began_s = cluster.second
     while newcomer.rebalancing.seconds_left(at(cluster.second)) is None:
@@ -252,7 +252,7 @@ def test_a_slot_that_an_owner_keeps_over_a_change_of_the_ring_stays_in_sync():
 def test_deletions_travel_and_newer_values_stay():
     cluster = filled("n1", "n2", "n3")
     cluster.write(KEYS[0], None)
-    newcomer = cluster.sides["n2"] = Side("n2")
+    newcomer = cluster.sides["n2"] = StoreNode("n2")
     newcomer.put(KEYS[1], b"written meanwhile", second=30.0)
     newcomer.take(KEYS[0], pack_record(HybridLogicalClock("n9").stamp(UNIX_MS - 1000), b"long ago"))
     use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(1))
@@ -327,7 +327,7 @@ def test_ghosts_without_room_are_held_only_until_all_sources_have_sent_their_slo
     newer = cluster.sides["n1"].clock.stamp(UNIX_MS + 1500)
     for key in KEYS[:300]:
         cluster.sides["n1"].store.discard(key_slot(key), key, newer)
-    joiner = cluster.sides["n4"] = Side("n4", ghosts=500)
+    joiner = cluster.sides["n4"] = StoreNode("n4", ghosts=500)
     for number in range(500):
         joiner.store.discard(number, b"own", newer)
     cluster.change("n1", "n2", "n3", "n4")
@@ -341,7 +341,7 @@ def test_ghosts_without_room_are_held_only_until_all_sources_have_sent_their_slo
 
 
 def test_ghosts_fill_pages_of_their_own_and_a_slot_is_done_with_the_last_of_them():
-    source, slots = Side("n1", ghosts=100_000), tuple(range(40))
+    source, slots = StoreNode("n1", ghosts=100_000), tuple(range(40))
     use(source.rebalancing, ring("n1"), at(1))
     version = source.clock.stamp(UNIX_MS)
     for slot in slots:
@@ -361,7 +361,7 @@ def test_ghosts_fill_pages_of_their_own_and_a_slot_is_done_with_the_last_of_them
 
 
 def test_a_node_sends_no_ghosts_of_a_slot_that_it_neither_holds_nor_owns():
-    source = Side("n1")
+    source = StoreNode("n1")
     version = source.clock.stamp(UNIX_MS)
     first, second = key_slot(KEYS[0]), key_slot(KEYS[1])
     source.store.remember_ghosts(first, {1: version})
@@ -377,7 +377,7 @@ def test_a_node_sends_no_ghosts_of_a_slot_that_it_neither_holds_nor_owns():
 
 
 def test_a_ghost_from_a_clock_far_ahead_is_refused():
-    side = Side("n1")
+    side = StoreNode("n1")
     use(side.rebalancing, ring("n1", "n2"), at(1))
     [call] = asked(side, {"n2": True})[-1:]
     [slot] = struct.unpack(">H", call.arguments[0][:2])
@@ -396,7 +396,7 @@ def test_pages_are_bounded_by_keys_and_by_bytes():
         cluster.write(tag + b"%d" % number, b"x")
     for number in range(20):
         cluster.write(tag + b"large-%d" % number, b"y" * 10_000)
-    cluster.sides["n2"] = Side("n2")
+    cluster.sides["n2"] = StoreNode("n2")
     use(cluster.sides["n2"].rebalancing, ring("n1", "n2", replicas=2), at(1))
     sizes = []
     serve = cluster.sides["n1"].serve_pull
@@ -417,14 +417,14 @@ def test_pages_are_bounded_by_keys_and_by_bytes():
 def test_a_record_larger_than_a_page_travels_alone():
     cluster = Cluster("n1", "n2", replicas=2)
     cluster.write(b"large", b"z" * (4 * PULL_PAGE_BYTES_MAX))
-    cluster.sides["n2"] = Side("n2")
+    cluster.sides["n2"] = StoreNode("n2")
     use(cluster.sides["n2"].rebalancing, ring("n1", "n2", replicas=2), at(1))
     cluster.settle()
     assert len(cluster.sides["n2"].value(b"large")) == 4 * PULL_PAGE_BYTES_MAX
 
 
 def test_a_page_has_time_for_the_largest_value():
-    store = Side("n1").store
+    store = StoreNode("n1").store
     transfers = TransferContext(store, HybridLogicalClock("n1"), Calls())
     rebalancing = Rebalancing("n1", ring(), transfers, value_max=4 * TRANSFER_BYTES_PER_S)
     use(rebalancing, ring("n1", "n2"), at(1))
@@ -439,7 +439,7 @@ def test_fetching_evicts_nothing():
     cluster = Cluster("n1", "n2", replicas=2)
     for number in range(300):
         cluster.write(b"key-%d" % number, b"v" * 1000)
-    small = cluster.sides["n2"] = Side("n2", memory=100_000)
+    small = cluster.sides["n2"] = StoreNode("n2", memory=100_000)
     small.put(b"own", b"value", second=5.0)
     use(small.rebalancing, ring("n1", "n2", replicas=2), at(1))
     cluster.settle()
@@ -450,7 +450,7 @@ def test_fetching_evicts_nothing():
 @pytest.mark.slow
 def test_a_source_that_fails_is_asked_again_and_one_that_dies_is_waited_for_until_it_is_out_of_the_ring():
     cluster = filled("n1", "n2", "n3")
-    newcomer = cluster.sides["n2"] = Side("n2")
+    newcomer = cluster.sides["n2"] = StoreNode("n2")
     use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(1))
     calls = asked(newcomer, cluster.living())
     for call in calls:
@@ -502,7 +502,7 @@ def test_a_node_that_restarts_during_a_ring_change_also_fetches_its_slots_of_bef
     cluster = filled("n1", "n2", "n3", "n4", replicas=2)
     cluster.change("n1", "n2", "n3", "n4", "n5", "n6")
     before = cluster.ring
-    again = cluster.sides["n2"] = Side("n2")
+    again = cluster.sides["n2"] = StoreNode("n2")
     use(again.rebalancing, cluster.following, at(cluster.second), before)
     owned = [key for key in KEYS if "n2" in before.owners(key_slot(key))]
     assert not any(again.rebalancing.is_in_sync(key_slot(key)) for key in owned), "not before the node has looked at it"
@@ -542,7 +542,7 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
 
 def test_an_owner_of_before_that_never_answers_is_waited_for_until_it_is_removed():
     before, after = ring("n1", "n2", replicas=1), ring("n2", "n3", replicas=1)
-    rebalancing = Side("n3").rebalancing
+    rebalancing = StoreNode("n3").rebalancing
     use(rebalancing, after, at(1), before)
     for second in range(2, 60):
         for call in rebalancing.poll({"n1": True, "n2": True}, at(second)):
@@ -556,7 +556,7 @@ def test_an_owner_of_before_that_never_answers_is_waited_for_until_it_is_removed
 
 
 def test_members_that_left_the_ring_are_given_up_as_soon_as_all_slots_were_examined():
-    rebalancing = Side("n1").rebalancing
+    rebalancing = StoreNode("n1").rebalancing
     use(rebalancing, ring("n1", "n2", "n3"), at(1))
     while rebalancing._cursor < SLOTS:
         rebalancing.poll({}, at(1))
@@ -687,7 +687,7 @@ class Asking:
     """A node that has a page under way, again and again."""
 
     def __init__(self) -> None:
-        self.side = Side("n1")
+        self.side = StoreNode("n1")
         use(self.side.rebalancing, ring("n1", "n2"), at(1))
         asked(self.side, {"n2": True})
         self.second = 10.0

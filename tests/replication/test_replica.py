@@ -1,8 +1,8 @@
 """Requests of peers to a replica: which of them it serves, and how it refuses the others."""
 
 import pytest
-from sides import RING_ONE, RING_TWO, at, build, key_owned_by, record_at
 
+from tests.support.replication.replicas import RING_ONE, RING_TWO, at, build, key_owned_by, record_at
 from zephyr.protocol.model import NO_RING
 from zephyr.protocol.peer import Operation, Status
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version

@@ -1,7 +1,8 @@
 """Limits of the requests of a coordinator: their deadlines, their number and their size."""
 
 import pytest
-from sides import (
+
+from tests.support.replication.replicas import (
     RING_TWO,
     SETTINGS,
     Pending,
@@ -14,7 +15,6 @@ from sides import (
     sends,
     version_found,
 )
-
 from zephyr.protocol.events import CompleteRequest
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Status

@@ -1,8 +1,8 @@
 """Calls to one peer that share a frame: each call has its own answer, whatever the peer sends."""
 
 import pytest
-from sides import RING_ONE, acknowledged, at, build, sends
 
+from tests.support.replication.replicas import RING_ONE, acknowledged, at, build, sends
 from zephyr.chaos.values import incompressible
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.events import CompleteRequest, SendPeer

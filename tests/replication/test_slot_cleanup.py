@@ -1,7 +1,6 @@
 """Cleanup of slots that a node no longer owns: which of them it drops, and when."""
 
-from sides import UNIX_MS, empty_store
-
+from tests.support.replication.replicas import UNIX_MS, empty_store
 from zephyr.replication.repair.cleanup import SLICE_SLOTS, SlotCleanup
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot

@@ -2,8 +2,8 @@
 
 import pytest
 from msgspec import ValidationError
-from sides import UNIX_MS, Side, at
 
+from tests.support.replication.replicas import UNIX_MS, StoreNode, at
 from zephyr.compat.wire.slot_pages import LISTS_MAX
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
@@ -18,7 +18,7 @@ KEYS = [b"{one slot}%d" % number for number in range(50)]
 SLOT = key_slot(KEYS[0])
 
 
-def fetch(receiver: Side, source: Side, *slots: int, is_needed: bool = True) -> list[tuple[Operation, int]]:
+def fetch(receiver: StoreNode, source: StoreNode, *slots: int, is_needed: bool = True) -> list[tuple[Operation, int]]:
     """Fetch slots, and return each question with the bytes of keys and records that came."""
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=is_needed)
     transfer.slots.update(dict.fromkeys(slots))
@@ -33,9 +33,9 @@ def fetch(receiver: Side, source: Side, *slots: int, is_needed: bool = True) -> 
     return pages
 
 
-def pair(value: bytes = b"v" * 1000) -> tuple[Side, Side]:
+def pair(value: bytes = b"v" * 1000) -> tuple[StoreNode, StoreNode]:
     """Two owners with the same records."""
-    one, other = Side("n1"), Side("n2")
+    one, other = StoreNode("n1"), StoreNode("n2")
     for key in KEYS:
         other.take(key, one.put(key, value))
     return one, other
@@ -43,7 +43,7 @@ def pair(value: bytes = b"v" * 1000) -> tuple[Side, Side]:
 
 def test_an_empty_receiver_gets_the_records_at_once():
     source, _ = pair()
-    receiver = Side("n3")
+    receiver = StoreNode("n3")
     pages = fetch(receiver, source, SLOT)
     assert {operation for operation, _ in pages} == {Operation.PULL}
     assert receiver.store.digest(SLOT) == source.store.digest(SLOT)
@@ -75,7 +75,7 @@ def test_a_newer_value_of_the_receiver_stays():
 
 
 def test_a_full_receiver_takes_newer_versions_of_what_it_has_and_nothing_else():
-    source, receiver = pair(), Side("n3", memory=30_000)
+    source, receiver = pair(), StoreNode("n3", memory=30_000)
     source = source[0]
     for key in KEYS[:25]:
         receiver.take(key, source.store.stored(SLOT, key))
@@ -102,7 +102,7 @@ def test_an_evicted_value_comes_back_only_to_a_new_owner(is_needed):
 
 
 def test_a_large_slot_is_listed_once_and_loses_nothing_when_the_list_is_forgotten():
-    source, receiver = Side("n1"), Side("n2")
+    source, receiver = StoreNode("n1"), StoreNode("n2")
     keys = [b"{one slot}%d" % number for number in range(3 * PULL_PAGE_KEYS_MAX)]
     for key in keys:
         source.put(key, b"v")
@@ -124,12 +124,12 @@ def test_a_large_slot_is_listed_once_and_loses_nothing_when_the_list_is_forgotte
     assert len(fetch(receiver, source, SLOT)) == 3
     assert listed == [SLOT]
     source.rebalancing.serve = forgetful
-    fetch(other := Side("n3"), source, SLOT)
+    fetch(other := StoreNode("n3"), source, SLOT)
     assert receiver.store.items == other.store.items == len(keys)
 
 
 def test_lists_are_bounded():
-    source = Side("n1")
+    source = StoreNode("n1")
     for number in range(PULL_PAGE_KEYS_MAX + 1):
         source.put(b"{one slot}%d" % number, b"v")
     for _ in range(LISTS_MAX + 10):
@@ -151,17 +151,17 @@ def test_lists_are_bounded():
 )
 def test_a_question_of_another_form_is_refused(arguments):
     with pytest.raises(ValidationError):
-        Side("n1").serve_pull(arguments)
+        StoreNode("n1").serve_pull(arguments)
 
 
 @pytest.mark.parametrize("keys", [(), (b"",), ("key",), (b"k",) * (PULL_PAGE_KEYS_MAX + 1)])
 def test_keys_of_another_form_are_refused(keys):
     with pytest.raises(ValidationError):
-        Side("n1").transfers.pairs.serve_fetch(Fetch.decode(keys))
+        StoreNode("n1").transfers.pairs.serve_fetch(Fetch.decode(keys))
 
 
 def test_an_answer_of_another_form_raises_an_error():
-    transfer = Transfer(Side("n1").transfers, lambda _slot: True, is_needed=True)
+    transfer = Transfer(StoreNode("n1").transfers, lambda _slot: True, is_needed=True)
     transfer.slots[SLOT] = None
     transfer.request()
     page = ((), 1, b"", bytes(16), b"")
@@ -173,7 +173,7 @@ def test_an_answer_of_another_form_raises_an_error():
 
 
 def test_a_record_that_can_never_fit_removes_the_older_one():
-    source, receiver = Side("n1"), Side("n2", memory=1 << 20)
+    source, receiver = StoreNode("n1"), StoreNode("n2", memory=1 << 20)
     receiver.take(KEYS[0], source.put(KEYS[0], b"old"))
     source.put(KEYS[0], bytes(1 << 20), second=1)
     fetch(receiver, source, SLOT)

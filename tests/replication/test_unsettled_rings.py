@@ -1,7 +1,8 @@
 """Requests while the ring of a coordinator is out of date, unconfirmed or about to change."""
 
 import pytest
-from sides import (
+
+from tests.support.replication.replicas import (
     RING_ONE,
     RING_THREE,
     RING_TWO,
@@ -20,7 +21,6 @@ from sides import (
     use_ring,
     version_found,
 )
-
 from zephyr.protocol.events import CompleteRequest, Effect
 from zephyr.protocol.model import Failure, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status

@@ -4,9 +4,9 @@ import shutil
 import subprocess
 
 import pytest
-from resp_wire import listens, serving
-from waiting import block_until
 
+from tests.support.resp.wire import listens, serving
+from tests.support.waiting import block_until
 from zephyr.local.etcd import free_port
 
 

@@ -1,8 +1,9 @@
 """The core hears of the long reads whose clients have gone."""
 
 import pytest
-from resp_wire import serving
-from waiting import until
+
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("is_certain", [False, True], ids=["half-closed", "closed"])

@@ -1,9 +1,9 @@
 """Tokens at the Redis port."""
 
 import pytest
-from api.http_served import QUICK
-from resp_wire import packed, serving
 
+from tests.support.api.http_server import QUICK
+from tests.support.resp.wire import packed, serving
 from zephyr.api.resp.run.table import TABLE
 from zephyr.protocol.tokens import Role, TokenLine
 

@@ -2,8 +2,7 @@
 
 from pathlib import Path
 
-from resp_wire import serving
-
+from tests.support.resp.wire import serving
 from zephyr.api.resp.failures import error_reply, refusal_of
 from zephyr.api.resp.reasons import unknown_name
 from zephyr.api.resp.run.table import TABLE, find

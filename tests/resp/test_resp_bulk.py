@@ -6,10 +6,10 @@ from math import inf
 from random import Random
 
 import pytest
-from resp_wire import packed, serving
-from short_memory import empty, fill
-from waiting import WAIT_MAX_S, until
 
+from tests.support.resp.wire import packed, serving
+from tests.support.short_memory import empty, fill
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.api.admission.queues import InFlightLimit
 from zephyr.protocol.model import Failure, WriteRequest
 from zephyr.resources.limits import MIB

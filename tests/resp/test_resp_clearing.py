@@ -3,10 +3,10 @@
 import socket
 
 import pytest
-from resp_wire import packed, serving
-from short_memory import limit
-from waiting import until
 
+from tests.support.resp.wire import packed, serving
+from tests.support.short_memory import limit
+from tests.support.waiting import until
 from zephyr.api.resp.wire.parser import RespParser, argv_bytes
 from zephyr.protocol.model import Failure
 from zephyr.resources.request_policy import take

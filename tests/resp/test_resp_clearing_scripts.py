@@ -6,10 +6,10 @@ import struct
 from dataclasses import replace
 
 import pytest
-from resp_wire import connected, serving
-from three_nodes import three_nodes
-from waiting import until
 
+from tests.support.processes.three_nodes import three_nodes
+from tests.support.resp.wire import connected, serving
+from tests.support.waiting import until
 from zephyr.api.resp.script_cache import CLEARING_MAX
 from zephyr.protocol.model import Failure
 from zephyr.protocol.tokens import Role, TokenLine

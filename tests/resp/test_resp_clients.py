@@ -1,8 +1,8 @@
 """CLIENT LIST and CLIENT KILL."""
 
 import pytest
-from resp_wire import serving
 
+from tests.support.resp.wire import serving
 from zephyr.api.resp.run.parts import PART_COMMANDS_USUAL
 from zephyr.api.resp.server import RedisApi
 from zephyr.config import parse_address

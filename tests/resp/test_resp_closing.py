@@ -5,11 +5,11 @@ import socket
 import struct
 
 import pytest
-from api.http_served import on_both_loops
-from client_secrets import ClientSecrets
-from resp_wire import packed, serving
-from waiting import until
 
+from tests.support.api.http_server import on_both_loops
+from tests.support.clients.client_secrets import ClientSecrets
+from tests.support.resp.wire import packed, serving
+from tests.support.waiting import until
 from zephyr.api.tls import ServerTls, parse_certificate
 from zephyr.config import parse_address
 

@@ -6,12 +6,12 @@ from operator import or_
 from types import SimpleNamespace
 
 import pytest
-from lone_process import get
-from resp_wire import connected, serving
-from slot_maps import NAMES, agreed_map, ask, node_with, row
-from three_nodes import cluster_flags, three_nodes
-from waiting import NEVER, until
 
+from tests.support.processes.lone_process import get
+from tests.support.processes.three_nodes import cluster_flags, three_nodes
+from tests.support.resp.slot_maps import NAMES, agreed_map, ask, node_with, row
+from tests.support.resp.wire import connected, serving
+from tests.support.waiting import NEVER, until
 from zephyr.api.keyspace import CURSOR_END
 from zephyr.api.resp.cluster import maps_in_use
 from zephyr.api.resp.cluster.maps_in_use import ALL_SLOTS, LONG_AGO, OLD_MAP_S, STAMP_MS, MapsInUse, age_s, stamp_of

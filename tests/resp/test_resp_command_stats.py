@@ -5,10 +5,10 @@ import json
 
 import aiohttp
 import pytest
-from api.http_served import until
-from resp_wire import packed, serving
-from waiting import NEVER_S
 
+from tests.support.api.http_server import until
+from tests.support.resp.wire import packed, serving
+from tests.support.waiting import NEVER_S
 from zephyr.api.resp.statistics import CODES_MAX
 from zephyr.config import Settings
 from zephyr.protocol.model import Failure

@@ -7,9 +7,9 @@ import itertools
 
 import aiohttp
 import pytest
-from resp_wire import serving
-from waiting import until
 
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from zephyr.api.http.responses import ResponseBuilder
 from zephyr.chaos.values import json_like
 from zephyr.redis.previews import preview_of

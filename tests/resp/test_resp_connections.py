@@ -4,11 +4,11 @@ import asyncio
 import socket
 
 import pytest
-from api.http_served import QUICK, on_both_loops
-from resp_wire import packed, serving
-from short_memory import empty, fill
-from waiting import WAIT_MAX_S, until
 
+from tests.support.api.http_server import QUICK, on_both_loops
+from tests.support.resp.wire import packed, serving
+from tests.support.short_memory import empty, fill
+from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.api.admission.queues import InFlightLimit
 from zephyr.protocol.model import Failure
 

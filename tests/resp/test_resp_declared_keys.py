@@ -3,8 +3,8 @@
 import itertools
 
 import pytest
-from resp_wire import serving
 
+from tests.support.resp.wire import serving
 from zephyr.telemetry.error_stats import DETAIL_CHARACTERS_MAX
 
 LATCH = "redisson_unlock_latch:{lock}:1"

@@ -1,8 +1,8 @@
 """Patterns such as `*` match both Sentinel's events and messages. The role decides whether they get the messages."""
 
 import pytest
-from resp_wire import serving
 
+from tests.support.resp.wire import serving
 from zephyr.api.access import Role, TokenLine
 from zephyr.api.resp.commands.subscriptions import push_events
 

@@ -8,11 +8,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from resp_wire import serving
 from structlog.testing import capture_logs
-from waiting import until
 
 import zephyr.api
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from zephyr.api.admission.queues import InFlightLimit
 
 API = Path(zephyr.api.__file__).parent

@@ -2,13 +2,13 @@
 
 import signal
 
-import lone_process
 import pytest
-from cluster_port import CLUSTER_PORT, ask, owners_at
-from resp_wire import connected, serving
-from three_nodes import cluster_flags, three_nodes
-from waiting import until
 
+from tests.support.processes import lone_process
+from tests.support.processes.three_nodes import cluster_flags, three_nodes
+from tests.support.resp.cluster_port import CLUSTER_PORT, ask, owners_at
+from tests.support.resp.wire import connected, serving
+from tests.support.waiting import until
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
 

@@ -1,6 +1,6 @@
 """INFO, as monitoring tools read it."""
 
-from resp_wire import serving
+from tests.support.resp.wire import serving
 
 
 async def test_the_keyspace_has_a_row_for_each_database_with_keys():

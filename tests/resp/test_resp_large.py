@@ -1,8 +1,9 @@
 """Large collections through the Redis port: long replies, pipelines, and copies."""
 
 import pytest
-from resp_wire import serving
-from waiting import until
+
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 
 COUNT = 4000
 MEMBERS = [b"member-%05d" % number for number in range(COUNT)]

@@ -15,11 +15,11 @@ import time
 from http.client import HTTPConnection
 
 import pytest
-from api.http_served import now
-from resp_wire import packed, serving
-from short_memory import empty, fill
-from waiting import NEVER_S, WAIT_MAX_S, until
 
+from tests.support.api.http_server import now
+from tests.support.resp.wire import packed, serving
+from tests.support.short_memory import empty, fill
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.config import parse_address
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import FlushRequest

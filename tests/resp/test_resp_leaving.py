@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import aiohttp
 import pytest
-from api.http_served import PATIENT
-from resp_wire import connected, serving
-from waiting import NEVER_S, WAIT_MAX_S, until
 
+from tests.support.api.http_server import PATIENT
+from tests.support.resp.wire import connected, serving
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.api import errors, listener
 from zephyr.api.client_socket import ClientLimits
 from zephyr.api.resp.cluster import masters

@@ -4,8 +4,8 @@ import gc
 import itertools
 
 import pytest
-from waiting import until
 
+from tests.support.waiting import until
 from zephyr.api.resp.wire import encoding
 from zephyr.api.resp.wire.encoding import ChunkedReply, encode, encode_into
 from zephyr.protocol.model import Failure

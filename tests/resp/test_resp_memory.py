@@ -6,10 +6,10 @@ import itertools
 from dataclasses import replace
 
 import pytest
-from resp_wire import PATIENT, packed, serving
-from short_memory import empty, fill, limit
-from waiting import until
 
+from tests.support.resp.wire import PATIENT, packed, serving
+from tests.support.short_memory import empty, fill, limit
+from tests.support.waiting import until
 from zephyr.protocol.model import Failure
 from zephyr.resources.limits import MIB
 

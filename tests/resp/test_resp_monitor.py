@@ -4,9 +4,9 @@ import asyncio
 import re
 
 import pytest
-from resp_wire import serving
-from waiting import until
 
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from zephyr.api.resp.commands.monitor import MONITORS_MAX
 from zephyr.config import parse_address
 from zephyr.protocol.tokens import Role, TokenLine

@@ -1,9 +1,9 @@
 """A command's outcome depends on neither its neighbours in a pipeline, nor the role that its client had earlier."""
 
 import pytest
-from resp_wire import serving
-from waiting import until
 
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from zephyr.protocol.model import Failure, Outcome
 from zephyr.protocol.tokens import Role, TokenLine
 from zephyr.redis.replies import Error

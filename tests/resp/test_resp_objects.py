@@ -1,9 +1,9 @@
 """MEMORY USAGE and OBJECT."""
 
 import pytest
-from resp_wire import serving
-from waiting import until
 
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from zephyr.chaos.values import incompressible
 from zephyr.redis.dumps import reference_to
 from zephyr.ring.slots import key_slot

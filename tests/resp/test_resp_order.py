@@ -4,8 +4,8 @@ import asyncio
 import random
 
 import pytest
-from waiting import NEVER_S, until
 
+from tests.support.waiting import NEVER_S, until
 from zephyr.api.resp.run.window import CALLS_MAX
 from zephyr.redis.replies import CommandError
 from zephyr.system.clock import monotonic_s

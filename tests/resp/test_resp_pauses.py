@@ -5,9 +5,9 @@ import json
 
 import aiohttp
 import pytest
-from resp_wire import serving
-from waiting import NEVER_S, until
 
+from tests.support.resp.wire import serving
+from tests.support.waiting import NEVER_S, until
 from zephyr.api.commands import CommandLayer
 from zephyr.system.clock import monotonic_s
 

@@ -5,13 +5,13 @@ import random
 import signal
 from hashlib import sha1
 
-import lone_process
 import pytest
-from client_secrets import SECRETS, ClientSecrets
-from resp_wire import connected, listens
-from three_nodes import three_nodes
-from waiting import until
 
+from tests.support.clients.client_secrets import SECRETS, ClientSecrets
+from tests.support.processes import lone_process
+from tests.support.processes.three_nodes import three_nodes
+from tests.support.resp.wire import connected, listens
+from tests.support.waiting import until
 from zephyr.api.resp.run.table import TABLE
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot

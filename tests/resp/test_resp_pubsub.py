@@ -5,9 +5,9 @@ import itertools
 from math import inf
 
 import pytest
-from resp_wire import NEVER_S, serving
-from waiting import until
 
+from tests.support.resp.wire import NEVER_S, serving
+from tests.support.waiting import until
 from zephyr.api.resp import pace
 from zephyr.api.resp.commands import subscriptions
 from zephyr.api.resp.wire.encoding import encode

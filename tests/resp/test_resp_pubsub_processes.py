@@ -6,12 +6,12 @@ import signal
 import socket
 import subprocess
 
-import lone_process
 import pytest
-from resp_wire import connected
-from three_nodes import three_nodes
-from waiting import block_until, until
 
+from tests.support.processes import lone_process
+from tests.support.processes.three_nodes import three_nodes
+from tests.support.resp.wire import connected
+from tests.support.waiting import block_until, until
 from zephyr.local.etcd import free_port
 
 SCRIPT = "redis.call('incr', KEYS[1]); redis.call('publish', 'news', 'a'); redis.call(ARGV[1], 'news', 'b'); return 7"

@@ -7,9 +7,9 @@ import shutil
 import subprocess
 
 import pytest
-from recording import FORMS, RECORDING, RUNS, record, replay
-from resp_wire import serving
 
+from tests.support.resp.recording import FORMS, RECORDING, RUNS, record, replay
+from tests.support.resp.wire import serving
 from zephyr.redis.commands import COMMANDS
 
 

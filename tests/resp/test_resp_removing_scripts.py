@@ -4,9 +4,9 @@ import itertools
 import random
 
 import pytest
-from resp_wire import serving
-from waiting import until
 
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from zephyr.protocol.model import Failure
 from zephyr.protocol.tokens import Role, TokenLine
 from zephyr.redis.lua.interpreter import Interpreter

@@ -1,8 +1,9 @@
 """RENAMENX on a connection. The recording has its replies, and `tests/simulation/test_moves.py` its races."""
 
 import pytest
-from tracking_wire import tracking
-from waiting import until
+
+from tests.support.resp.tracking_wire import tracking
+from tests.support.waiting import until
 
 
 async def test_it_moves_the_value_and_the_ttl_within_the_selected_database(served, redis):

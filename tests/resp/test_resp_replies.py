@@ -1,10 +1,10 @@
 """The size of replies: their limit, and their share of the `responses` budget."""
 
 import pytest
-from resp_wire import serving
-from short_memory import empty, fill, limit
-from waiting import NEVER_S, until
 
+from tests.support.resp.wire import serving
+from tests.support.short_memory import empty, fill, limit
+from tests.support.waiting import NEVER_S, until
 from zephyr.system.clock import monotonic_s
 
 VALUE = bytes(100_000)

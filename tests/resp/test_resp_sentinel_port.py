@@ -4,13 +4,13 @@ import contextlib
 import signal
 from collections import Counter
 
-import lone_process
 import pytest
-from client_secrets import SECRETS, ClientSecrets
-from resp_wire import connected, serving
-from three_nodes import cluster_flags
-from waiting import block_until, until
 
+from tests.support.clients.client_secrets import SECRETS, ClientSecrets
+from tests.support.processes import lone_process
+from tests.support.processes.three_nodes import cluster_flags
+from tests.support.resp.wire import connected, serving
+from tests.support.waiting import block_until, until
 from tools import releases
 from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.cluster.sentinel_balancer import chosen

@@ -9,11 +9,11 @@ import time
 from dataclasses import replace
 
 import pytest
-from api.http_served import PATIENT
-from resp_wire import serving
-from short_memory import empty, fill
-from waiting import until
 
+from tests.support.api.http_server import PATIENT
+from tests.support.resp.wire import serving
+from tests.support.short_memory import empty, fill
+from tests.support.waiting import until
 from zephyr.api.arrivals import QUIET_S
 from zephyr.chaos.values import incompressible
 from zephyr.system.clock import monotonic_s

@@ -3,11 +3,11 @@
 from itertools import combinations, pairwise
 
 import pytest
-from resp_wire import connected, serving
-from slot_maps import NAMES, agreed_map, ask, node_with, row
-from three_nodes import cluster_flags, three_nodes
-from waiting import NEVER, until
 
+from tests.support.processes.three_nodes import cluster_flags, three_nodes
+from tests.support.resp.slot_maps import NAMES, agreed_map, ask, node_with, row
+from tests.support.resp.wire import connected, serving
+from tests.support.waiting import NEVER, until
 from zephyr.api.resp.cluster.slot_map import SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.config import MEMBERS_MAX, SLOTS, parse_address

@@ -5,14 +5,14 @@ import contextlib
 import itertools
 
 import aiohttp
-import lone_process
 import pytest
-from cluster_port import CLUSTER_PORT, owners_at
-from resp_wire import connected, serving
-from three_nodes import three_nodes
-from tracking_wire import ALL, LINES, MONITOR, READ, WRITE, Tracked, redirected, tracking
-from waiting import until
 
+from tests.support.processes import lone_process
+from tests.support.processes.three_nodes import three_nodes
+from tests.support.resp.cluster_port import CLUSTER_PORT, owners_at
+from tests.support.resp.tracking_wire import ALL, LINES, MONITOR, READ, WRITE, Tracked, redirected, tracking
+from tests.support.resp.wire import connected, serving
+from tests.support.waiting import until
 from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.commands.tracking import PREFIXES_MAX
 from zephyr.config import KEY_BYTES_MAX, parse_address

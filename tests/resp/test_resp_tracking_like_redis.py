@@ -5,10 +5,10 @@ import itertools
 import random
 
 import pytest
-from resp_wire import connected, serving
-from three_nodes import three_nodes
-from tracking_wire import ALL, Tracked
 
+from tests.support.processes.three_nodes import three_nodes
+from tests.support.resp.tracking_wire import ALL, Tracked
+from tests.support.resp.wire import connected, serving
 from zephyr.config import parse_address
 
 pytestmark = pytest.mark.thorough

@@ -3,10 +3,10 @@
 import dataclasses
 
 import pytest
-from resp_wire import PATIENT, serving
-from tracking_wire import ALL, LINES, MONITOR, READ, WRITE, redirected, tracking
-from waiting import until
 
+from tests.support.resp.tracking_wire import ALL, LINES, MONITOR, READ, WRITE, redirected, tracking
+from tests.support.resp.wire import PATIENT, serving
+from tests.support.waiting import until
 from zephyr.api.resp.tracking import encode_invalidations
 from zephyr.tracking import readers
 

@@ -4,9 +4,9 @@ import re
 from pathlib import Path
 
 import pytest
-from resp_wire import serving
-from waiting import until
 
+from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from tools.sweep.between import SPLITTING, transactions
 from tools.sweep.data import KEY
 from tools.sweep.shapes import OF_THE_CONNECTION, SHAPES

@@ -13,8 +13,8 @@ from types import SimpleNamespace
 
 import pytest
 import uvloop
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import Settings
 from zephyr.protocol.events import LoopLagged, LoopWorked, TimerFired
 from zephyr.runtime.runtime import Runtime

@@ -4,10 +4,10 @@ import json
 import signal
 
 import pytest
-from client_secrets import ANY_SECRET, SECRETS, ClientSecrets
-from lone_process import node
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.clients.client_secrets import ANY_SECRET, SECRETS, ClientSecrets
+from tests.support.processes.lone_process import node
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.cli import main
 from zephyr.client import Client
 from zephyr.config import parse_address

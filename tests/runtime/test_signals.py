@@ -5,8 +5,9 @@ import os
 import signal
 
 import pytest
-from lone_process import get, node
-from waiting import WAIT_MAX_S, block_until
+
+from tests.support.processes.lone_process import get, node
+from tests.support.waiting import WAIT_MAX_S, block_until
 
 SIGNAL_DURING_IMPORTS = """
 import os, runpy, sys

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
-from waiting import NEVER_S
 
+from tests.support.waiting import NEVER_S
 from zephyr.config import Settings
 from zephyr.runtime import state_disk
 from zephyr.runtime.save_time import SaveTime

@@ -5,8 +5,8 @@ import random
 
 import pytest
 import uvloop
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.endpoint import GossipHost

@@ -12,9 +12,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from lone_process import get, node
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.processes.lone_process import get, node
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.local.etcd import free_port

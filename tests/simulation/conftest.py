@@ -3,8 +3,8 @@
 import gc
 
 import pytest
-from simulated_cluster import Cluster
 
+from tests.support.simulation.simulated_cluster import Cluster
 from zephyr.runtime.tuning import COLLECT_AFTER
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.simulation.simulated_cluster import IDS, Cluster, values
+from tests.support.simulation.simulated_cluster import IDS, Cluster, values
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import Started, StateFound, StateSaved, StopRequested
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, WriteRequest

@@ -1,9 +1,9 @@
 """In a full cluster, sessions that wait unread outlast pages that were used once, long before."""
 
 import pytest
-from large_hash import block
-from restarting_cluster import Restarts
 
+from tests.support.simulation.large_hash import block
+from tests.support.simulation.restarting_cluster import Restarts
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot

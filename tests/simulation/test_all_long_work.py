@@ -3,9 +3,9 @@
 from collections import Counter
 
 import pytest
-from large_hash import FIELDS, Large, block, hset
-from update_scene import KEY, keys_of
 
+from tests.support.simulation.large_hash import FIELDS, Large, block, hset
+from tests.support.simulation.update_scene import KEY, keys_of
 from zephyr.protocol.model import (
     Outcome,
     PublishRequest,

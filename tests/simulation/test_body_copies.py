@@ -1,10 +1,10 @@
 """Only a head with its body is a copy: for writes, for changes of the ring, for a full cache and for state files."""
 
 import pytest
-from large_hash import FIELDS, Large, block, held, hset
-from restarting_cluster import Restarts
-from update_scene import KEY
 
+from tests.support.simulation.large_hash import FIELDS, Large, block, held, hset
+from tests.support.simulation.restarting_cluster import Restarts
+from tests.support.simulation.update_scene import KEY
 from zephyr.protocol.model import Failure, ReadRequest
 from zephyr.protocol.operations import OK, RepairRecord, WriteRecord
 from zephyr.protocol.peer import Operation, Status

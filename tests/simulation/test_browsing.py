@@ -4,11 +4,11 @@ import copy
 from urllib.parse import quote, unquote_to_bytes
 
 import pytest
-from large_hash import block, hset
-from listed_keys import plant
-from simulated_cluster import IDS
-from synced_cluster import Cluster
 
+from tests.support.simulation.large_hash import block, hset
+from tests.support.simulation.listed_keys import plant
+from tests.support.simulation.simulated_cluster import IDS
+from tests.support.simulation.synced_cluster import Cluster
 from zephyr.api.admin import browser
 from zephyr.api.admin.browser import KeyBrowser
 from zephyr.api.errors import RefusedError

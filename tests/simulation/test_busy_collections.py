@@ -3,9 +3,9 @@
 import random
 
 import pytest
-from large_hash import Large, block, held, hset
-from update_scene import KEY
 
+from tests.support.simulation.large_hash import Large, block, held, hset
+from tests.support.simulation.update_scene import KEY
 from zephyr.protocol.model import ReadRequest
 from zephyr.protocol.operations import Batch, WriteRecord, call_of
 from zephyr.protocol.peer import Operation

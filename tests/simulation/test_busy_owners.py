@@ -1,9 +1,9 @@
 """An owner that is busy says so, and is neither judged unfit nor hedged against. It works only for those who wait."""
 
 import pytest
-from large_hash import FIELDS, Large, block
-from update_scene import KEY, Scene, increment, passed_over
 
+from tests.support.simulation.large_hash import FIELDS, Large, block
+from tests.support.simulation.update_scene import KEY, Scene, increment, passed_over
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, ReadRequest
 from zephyr.replication.large import body_reads
 from zephyr.replication.repair.restore import Restore

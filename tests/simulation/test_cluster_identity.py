@@ -4,8 +4,8 @@ from collections import ChainMap
 from dataclasses import replace
 
 import pytest
-from simulated_cluster import Cluster
 
+from tests.support.simulation.simulated_cluster import Cluster
 from zephyr.chaos.sim.etcd_model import EtcdModel
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation

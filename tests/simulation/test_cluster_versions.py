@@ -6,8 +6,8 @@ import random
 from dataclasses import replace
 
 import pytest
-from simulated_cluster import IDS, Cluster
 
+from tests.support.simulation.simulated_cluster import IDS, Cluster
 from zephyr.protocol.events import TransactKey
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, WriteRequest

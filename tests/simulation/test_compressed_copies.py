@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from simulated_cluster import IDS, Cluster
 
+from tests.support.simulation.simulated_cluster import IDS, Cluster
 from zephyr.chaos.values import json_like
 from zephyr.protocol.model import ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S

@@ -3,9 +3,9 @@
 from collections import Counter
 
 import pytest
-from synced_cluster import IDS
-from update_scene import KEY, Scene, block, increment
 
+from tests.support.simulation.synced_cluster import IDS
+from tests.support.simulation.update_scene import KEY, Scene, block, increment
 from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
 from zephyr.protocol.operations import ReadRecord
 from zephyr.protocol.peer import Operation

@@ -4,9 +4,9 @@ import asyncio
 from functools import partial
 
 import pytest
-from listed_keys import all_keys, through
-from simulated_cluster import IDS, Cluster, ended
 
+from tests.support.simulation.listed_keys import all_keys, through
+from tests.support.simulation.simulated_cluster import IDS, Cluster, ended
 from zephyr.api import keyspace
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection

@@ -1,12 +1,8 @@
 """The explorer finds the mutants of the write path among the cases of a complete run. The seeded tests define them."""
 
 import pytest
-import test_claims
-import test_contested_writes
-import test_directed_mutants
-import test_mixed
-import test_update_rounds
 
+from tests.simulation import test_claims, test_contested_writes, test_directed_mutants, test_mixed, test_update_rounds
 from zephyr.chaos.explore.parts import PARTS
 from zephyr.chaos.explore.run import explore
 from zephyr.chaos.explore.scripts import replay

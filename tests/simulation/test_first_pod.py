@@ -1,7 +1,8 @@
 """Kubernetes creates a pod only when all earlier ones are ready, so the first must become ready without the others."""
 
 import pytest
-from simulated_cluster import IDS, Cluster
+
+from tests.support.simulation.simulated_cluster import IDS, Cluster
 
 pytestmark = pytest.mark.thorough
 

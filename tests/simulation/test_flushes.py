@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from simulated_cluster import IDS, KEYS, Cluster, ended
 
+from tests.support.simulation.simulated_cluster import IDS, KEYS, Cluster, ended
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 

@@ -1,7 +1,6 @@
 """The data plane of `Node` as the architecture page of earlier releases describes it."""
 
-from simulated_cluster import Cluster
-
+from tests.support.simulation.simulated_cluster import Cluster
 from zephyr.protocol.events import CompleteRequest
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.requests import Pending

@@ -5,9 +5,9 @@ import random
 from dataclasses import replace
 
 import pytest
-from full_cluster import ROOM, VALUE, FullCluster
-from simulated_cluster import IDS
 
+from tests.support.simulation.full_cluster import ROOM, VALUE, FullCluster
+from tests.support.simulation.simulated_cluster import IDS
 from zephyr.node.readiness import STALLED_MAX_S
 from zephyr.protocol.model import WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from simulated_cluster import IDS, MACHINE_SILENT_S, PROCESS_GONE_S, Cluster
 
+from tests.support.simulation.simulated_cluster import IDS, MACHINE_SILENT_S, PROCESS_GONE_S, Cluster
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.etcd.lease import absent_max_s
 from zephyr.etcd.registration import encode_registration

@@ -4,10 +4,10 @@ import random
 from dataclasses import replace
 
 import pytest
-from large_hash import FIELDS, VALUE_MAX, Large, block, held, hset
-from restarting_cluster import Restarts
-from update_scene import KEY, Scene
 
+from tests.support.simulation.large_hash import FIELDS, VALUE_MAX, Large, block, held, hset
+from tests.support.simulation.restarting_cluster import Restarts
+from tests.support.simulation.update_scene import KEY, Scene
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import (
     ExplainRequest,

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from full_cluster import ROOM, FullCluster
 
+from tests.support.simulation.full_cluster import ROOM, FullCluster
 from zephyr.membership.proposals import RingProposer
 from zephyr.protocol.model import ReadRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S

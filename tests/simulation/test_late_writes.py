@@ -4,10 +4,10 @@ import itertools
 from math import inf
 
 import pytest
-from large_hash import block, hset
-from slow_slices import MORE, Slow
-from update_scene import KEY
 
+from tests.support.simulation.large_hash import block, hset
+from tests.support.simulation.slow_slices import MORE, Slow
+from tests.support.simulation.update_scene import KEY
 from zephyr.chaos.sim.late_scenarios import ABANDONED, BEFORE, LATER, LateCluster, LateRun
 from zephyr.protocol.model import Failure, FlushRequest, WriteRequest
 from zephyr.replication.paxos import late_writes, promises

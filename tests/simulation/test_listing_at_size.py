@@ -3,9 +3,9 @@
 from itertools import count
 
 import pytest
-from listed_keys import all_keys, plant, through
-from simulated_cluster import IDS, Cluster
 
+from tests.support.simulation.listed_keys import all_keys, plant, through
+from tests.support.simulation.simulated_cluster import IDS, Cluster
 from zephyr.api import keyspace
 from zephyr.api.keyspace import EXACT_KEYS_MAX, Selection
 from zephyr.config import SLOTS

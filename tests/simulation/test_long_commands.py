@@ -1,11 +1,11 @@
 """Commands that take many slices, on whole nodes, and what may happen between two slices."""
 
 import pytest
-from large_hash import FIELDS, block, held, hset
-from mixed_runs import assert_green
-from slow_slices import MORE, SLICE_WORK, Slow
-from update_scene import KEY
 
+from tests.support.simulation.large_hash import FIELDS, block, held, hset
+from tests.support.simulation.mixed_runs import assert_green
+from tests.support.simulation.slow_slices import MORE, SLICE_WORK, Slow
+from tests.support.simulation.update_scene import KEY
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest

@@ -3,8 +3,8 @@
 from collections import Counter, defaultdict
 
 import pytest
-from messaging_cluster import Cluster
 
+from tests.support.simulation.messaging_cluster import Cluster
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation

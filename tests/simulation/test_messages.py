@@ -3,8 +3,8 @@
 from collections import Counter
 
 import pytest
-from messaging_cluster import Cluster
 
+from tests.support.simulation.messaging_cluster import Cluster
 from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.pubsub import CHANNEL

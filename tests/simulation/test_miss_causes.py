@@ -1,9 +1,9 @@
 """The cause that a miss names is what really happened to the key, or is not known."""
 
 import pytest
-from cause_runs import CausesRun
-from update_scene import KEY, Scene, block
 
+from tests.support.simulation.cause_runs import CausesRun
+from tests.support.simulation.update_scene import KEY, Scene, block
 from zephyr.protocol.model import (
     Condition,
     ExplainRequest,

@@ -1,8 +1,8 @@
 """Every kind of request on the same keys keeps the guarantees, and breaks them without one of its safeguards."""
 
 import pytest
-from mixed_runs import assert_green
 
+from tests.support.simulation.mixed_runs import assert_green
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.mixed import workload
 from zephyr.chaos.sim import mixed_scenarios

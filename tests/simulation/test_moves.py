@@ -4,9 +4,9 @@ import itertools
 from functools import partial
 
 import pytest
-from movable_keys import KINDS, Keys
-from synced_cluster import IDS
 
+from tests.support.simulation.movable_keys import KINDS, Keys
+from tests.support.simulation.synced_cluster import IDS
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Failure, Outcome
 from zephyr.protocol.requests import Signal

@@ -5,16 +5,18 @@ from dataclasses import dataclass
 from math import inf
 
 import pytest
-import test_cluster_identity
-import test_cluster_versions
-import test_flushes
-import test_joins_and_removals
-import test_outages
-import test_ring_changes
-import test_stale_owners
 from msgspec.structs import replace
-from simulated_cluster import Cluster
 
+from tests.simulation import (
+    test_cluster_identity,
+    test_cluster_versions,
+    test_flushes,
+    test_joins_and_removals,
+    test_outages,
+    test_ring_changes,
+    test_stale_owners,
+)
+from tests.support.simulation.simulated_cluster import Cluster
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.membership import admin_commands, proposals, reconciler
 from zephyr.membership.ownership import OwnershipLease

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster, values
 
+from tests.support.simulation.simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster, values
 from zephyr.api.commands import CUT_OFF_S
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest

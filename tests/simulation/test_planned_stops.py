@@ -4,8 +4,8 @@ from itertools import product
 from math import inf
 
 import pytest
-from restarting_cluster import KEY, OTHER, Restarts
 
+from tests.support.simulation.restarting_cluster import KEY, OTHER, Restarts
 from zephyr.node import shutdown
 from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest

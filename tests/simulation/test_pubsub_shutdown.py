@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from messaging_cluster import Cluster
 
+from tests.support.simulation.messaging_cluster import Cluster
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, PublishRequest
 from zephyr.protocol.pubsub import CHANNEL

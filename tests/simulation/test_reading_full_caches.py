@@ -1,8 +1,8 @@
 """Reading a full cache costs no key its last copy, and still gives the keys in steady use all of theirs."""
 
 import pytest
-from full_cluster import ROOM, FullCluster
 
+from tests.support.simulation.full_cluster import ROOM, FullCluster
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.redis.requests import update_for
 from zephyr.ring.slots import key_slot

@@ -1,8 +1,8 @@
 """Redis commands and scripts travel to an owner that can run them."""
 
 import pytest
-from update_scene import KEY, Scene, block, increment
 
+from tests.support.simulation.update_scene import KEY, Scene, block, increment
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.redis.requests import request_for
 from zephyr.redis.types import strings

@@ -1,8 +1,8 @@
 """A removed value stays removed, also if only an owner outside the update's quorum had it."""
 
 import pytest
-from update_scene import KEY, Scene, block
 
+from tests.support.simulation.update_scene import KEY, Scene, block
 from zephyr.protocol.model import Condition, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot

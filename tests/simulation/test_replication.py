@@ -4,8 +4,8 @@ from collections import Counter
 
 import msgpack
 import pytest
-from synced_cluster import IDS, Cluster
 
+from tests.support.simulation.synced_cluster import IDS, Cluster
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.protocol.model import (
     Condition,

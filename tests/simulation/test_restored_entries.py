@@ -4,8 +4,8 @@ from dataclasses import replace
 from math import inf
 
 import pytest
-from restarting_cluster import KEY, OTHER, Restarts
 
+from tests.support.simulation.restarting_cluster import KEY, OTHER, Restarts
 from zephyr.chaos.sim import simulator
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.restart_scenarios import RestartsRun

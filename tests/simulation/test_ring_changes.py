@@ -4,8 +4,8 @@ import random
 from dataclasses import replace
 
 import pytest
-from simulated_cluster import IDS, MACHINE_SILENT_S, SEEDS, Cluster, values
 
+from tests.support.simulation.simulated_cluster import IDS, MACHINE_SILENT_S, SEEDS, Cluster, values
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import FlushRequest, Outcome, ReadRequest, UpdateRequest, WriteRequest

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from simulated_cluster import IDS, Cluster
 
+from tests.support.simulation.simulated_cluster import IDS, Cluster
 from zephyr.protocol.model import ReadRequest, WriteRequest
 
 

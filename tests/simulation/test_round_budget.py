@@ -3,8 +3,8 @@
 from itertools import pairwise
 
 import pytest
-from update_scene import Scene, keys_of
 
+from tests.support.simulation.update_scene import Scene, keys_of
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis.draft import WORK_MAX

@@ -1,8 +1,8 @@
 """Scans on whole nodes in virtual time: a successful page omits no key, whatever the ring does meanwhile."""
 
 import pytest
-from simulated_cluster import Cluster
 
+from tests.support.simulation.simulated_cluster import Cluster
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest, WriteRequest
 from zephyr.replication.queries.scan_part import key_rank
 from zephyr.ring.slots import key_slot

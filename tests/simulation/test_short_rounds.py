@@ -1,8 +1,8 @@
 """When an update takes one round trip, and what becomes of a wrong guess. The explorer plays all orders."""
 
 import pytest
-from update_scene import KEY, Scene, increment
 
+from tests.support.simulation.update_scene import KEY, Scene, increment
 from zephyr.protocol.model import Condition, Failure, WriteRequest
 from zephyr.protocol.operations import BATCHED
 from zephyr.protocol.peer import Operation

@@ -1,8 +1,8 @@
 """Nodes with an older ring, in virtual time: after a pause or a cut they serve nothing old, and lose no write."""
 
 import pytest
-from simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster
 
+from tests.support.simulation.simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot

@@ -1,8 +1,8 @@
 """What near caches cost a cluster, and which copies stay while it changes."""
 
 import pytest
-from messaging_cluster import Cluster
 
+from tests.support.simulation.messaging_cluster import Cluster
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import ReadRequest, TrackRequest, WriteRequest
 from zephyr.protocol.peer import Operation

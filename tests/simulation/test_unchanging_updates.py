@@ -1,9 +1,9 @@
 """In a full cache, an update of a large collection costs another key its last copy only if it writes."""
 
 import pytest
-from full_cluster import ROOM, VALUE, FullCluster
-from large_hash import VALUE_MAX, held, hset
 
+from tests.support.simulation.full_cluster import ROOM, VALUE, FullCluster
+from tests.support.simulation.large_hash import VALUE_MAX, held, hset
 from zephyr.chaos.values import incompressible
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, UpdateRequest

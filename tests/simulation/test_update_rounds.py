@@ -1,9 +1,9 @@
 """Rounds of updates and unfit owners on whole nodes, and a mutant for each of their rules."""
 
 import pytest
-from synced_cluster import IDS
-from update_scene import KEY, Scene, increment, passed_over
 
+from tests.support.simulation.synced_cluster import IDS
+from tests.support.simulation.update_scene import KEY, Scene, increment, passed_over
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.chaos.sim.update_client import UpdateClient

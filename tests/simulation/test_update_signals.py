@@ -1,11 +1,11 @@
 """What an outcome asks of its coordinator: by fields from cluster version 5 on, and by texts before."""
 
 import pytest
-from large_hash import hset
-from movable_keys import Keys
 from msgspec.structs import replace
-from slow_slices import MORE, Slow
 
+from tests.support.simulation.large_hash import hset
+from tests.support.simulation.movable_keys import Keys
+from tests.support.simulation.slow_slices import MORE, Slow
 from zephyr.redis.requests import request_for
 from zephyr.replication.paxos import dispatch
 

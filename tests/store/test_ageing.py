@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from small_cache import MEMORY, ROOM, Cache, declare
 
+from tests.support.store.small_cache import MEMORY, ROOM, Cache, declare
 from zephyr.ring.slots import key_slot
 from zephyr.store import queues
 from zephyr.store.pages import PageApplier, slot_parts

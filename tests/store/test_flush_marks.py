@@ -3,8 +3,8 @@
 from unittest.mock import Mock
 
 import pytest
-from stores import GRACE_MS, START_MS, Writer, make, put
 
+from tests.support.store.builders import GRACE_MS, START_MS, Writer, make, put
 from zephyr.config import SLOTS
 from zephyr.protocol.model import FlushMark
 from zephyr.ring.slots import key_slot

@@ -4,8 +4,8 @@ import itertools
 import random
 
 import pytest
-from small_cache import MEMORY, POLICIES, ROOM, Cache
 
+from tests.support.store.small_cache import MEMORY, POLICIES, ROOM, Cache
 from zephyr.ring.slots import key_slot
 from zephyr.store import queues
 from zephyr.store.uses import PERIOD_MAX_MS, AccessTimes

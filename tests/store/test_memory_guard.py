@@ -5,8 +5,8 @@ import sys
 from unittest.mock import Mock
 
 import pytest
-from small_cache import Cache
 
+from tests.support.store.small_cache import Cache
 from zephyr.config import Settings
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import least_total_bytes

@@ -1,8 +1,8 @@
 """What one store says of why a key has no value, and when it says nothing."""
 
 import pytest
-from stores import GRACE_MS, START_MS, Writer, make, put
 
+from tests.support.store.builders import GRACE_MS, START_MS, Writer, make, put
 from zephyr.config import SLOTS
 from zephyr.protocol.model import FlushMark
 from zephyr.ring.slots import key_slot

@@ -4,8 +4,8 @@ import struct
 from zlib import crc32
 
 import pytest
-from state_pieces import CLOCK, DEPARTURE, NOW_MS, filled, pieces_of
 
+from tests.support.store.state_pieces import CLOCK, DEPARTURE, NOW_MS, filled, pieces_of
 from zephyr.config import SLOTS
 from zephyr.protocol.events import Departure
 from zephyr.protocol.keys import DatabaseKey

@@ -1,8 +1,8 @@
 """The bound of a state file's size is never too low, and not much too high."""
 
 import pytest
-from state_pieces import NOW_MS, filled, pieces_of
 
+from tests.support.store.state_pieces import NOW_MS, filled, pieces_of
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.ring.slots import key_slot
 from zephyr.store.state_size import FIXED_BYTES, StateSize

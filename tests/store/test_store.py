@@ -4,8 +4,8 @@ import random
 from sys import getsizeof
 
 import pytest
-from stores import GRACE_MS, START_MS, Writer, make, put
 
+from tests.support.store.builders import GRACE_MS, START_MS, Writer, make, put
 from zephyr.config import SLOTS
 from zephyr.protocol.model import Applied, FlushMark
 from zephyr.ring.slots import key_slot

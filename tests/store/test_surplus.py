@@ -1,8 +1,8 @@
 """A store that knows its surplus copies evicts them before any entry that may be a last copy."""
 
 import pytest
-from small_cache import MEMORY, POLICIES, ROOM, Cache, declare
 
+from tests.support.store.small_cache import MEMORY, POLICIES, ROOM, Cache, declare
 from zephyr.ring.slots import key_slot
 from zephyr.store.uses import IN_USE_MS
 

@@ -4,8 +4,8 @@ import itertools
 import random
 
 import pytest
-from stores import START_MS, Writer, make, put
 
+from tests.support.store.builders import START_MS, Writer, make, put
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import in_database, key_database
 from zephyr.protocol.model import FlushMark

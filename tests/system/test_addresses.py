@@ -6,8 +6,8 @@ import errno
 import socket
 
 import pytest
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import LISTENERS, Settings, is_loopback, validated
 from zephyr.errors import ConfigError
 from zephyr.system import addresses

@@ -2,8 +2,7 @@
 
 import socket
 
-from waiting import NEVER_S, until
-
+from tests.support.waiting import NEVER_S, until
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Backlog, Pauses
 

@@ -7,8 +7,8 @@ import os
 from contextlib import asynccontextmanager
 
 import pytest
-from waiting import WAIT_MAX_S
 
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.errors import ConfigError
 from zephyr.system import watched_files
 from zephyr.system.watched_files import WatchedFiles

@@ -4,9 +4,9 @@ import json
 import subprocess
 
 import pytest
-from lone_process import get, node, python
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.processes.lone_process import get, node, python
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.errors import EXIT_CONFIG, EXIT_FAULT
 from zephyr.local.etcd import free_port
 

@@ -4,11 +4,11 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from lone_process import python
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
-from waiting import WAIT_MAX_S, block_until
 
+from tests.support.processes.lone_process import python
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.config import Settings
 from zephyr.local.etcd import free_port
 from zephyr.protocol.model import Instant

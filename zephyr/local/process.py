@@ -46,7 +46,7 @@ class NodeProcess:
     redis_sentinel: str = ""
     """The same for Sentinel's clients."""
     launch: ClassVar[Any] = staticmethod(launch)
-    """Starts a process. Tests replace it by one that starts sooner (`tests/forks.py`)."""
+    """Starts a process. Tests replace it by one that starts sooner (`tests/support/processes/forks.py`)."""
 
     def command(self, *arguments: str) -> list[str]:
         """Return the command line that starts the node."""

@@ -1,4 +1,4 @@
-// The part of Lettuce and Jedis in following.py, which describes the program.
+// The part of Lettuce and Jedis in tests/support/clients/failover.py, which describes the program.
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.ScanArgs;

@@ -1,4 +1,4 @@
-// The part of ioredis and node-redis in following.py, which describes the program.
+// The part of ioredis and node-redis in tests/support/clients/failover.py, which describes the program.
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import Redis from "ioredis";

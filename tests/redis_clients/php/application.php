@@ -1,5 +1,5 @@
 <?php
-// Predis's part of following.py, which describes the program. PHP has no threads, so a process has one client.
+// Predis's part of tests/support/clients/failover.py, which describes the program. PHP has no threads, so a process has one client.
 // Each step is a web request: it makes a new client, and begins with a read. Only workers keep their clients.
 // As docs/redis.md advises, a `worker` scans with another client, and a `scanning-worker` replaces one without nodes.
 require 'Predis/autoload.php';

@@ -1,4 +1,4 @@
-// go-redis's part of following.py, which describes the program.
+// go-redis's part of tests/support/clients/failover.py, which describes the program.
 package main
 
 import (

@@ -1,0 +1,1 @@
+"""Commands of the CLI, run in this process."""

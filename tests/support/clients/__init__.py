@@ -1,0 +1,1 @@
+"""Clients and applications that use real nodes."""

@@ -1,0 +1,1 @@
+"""The deployments of deploy/, on this machine."""

@@ -1,0 +1,1 @@
+"""Gossip without the rest of a node."""

@@ -1,0 +1,1 @@
+"""Real nodes as processes, and the programs that run beside them."""

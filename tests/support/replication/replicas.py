@@ -1,0 +1,181 @@
+"""Stores and coordinators of single nodes, for tests that join several of them in memory or answer for their peers."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import NamedTuple
+
+from zephyr.config import Settings
+from zephyr.protocol.calls import Calls, Services
+from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNANSWERED, UNSENT, Instant, Outcome
+from zephyr.protocol.operations import Fetch, Pull, PullRanges
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.coordinator import Coordinator
+from zephyr.replication.repair.rebalancing import Rebalancing
+from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.replica import Replica
+from zephyr.resources.ledger import MemoryLedger
+from zephyr.resources.scheduler import Scheduler
+from zephyr.ring.ring import Ring, RingMember, build_ring
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_version
+from zephyr.store.store import Store
+from zephyr.updates.updater import Updater
+
+UNIX_MS = 1_700_000_000_000
+SETTINGS = Settings(id="n1", virtual_nodes=64)
+RING_ONE, RING_TWO, RING_THREE = (bytes([number] * 16) for number in (1, 2, 3))
+
+
+def at(second: float) -> Instant:
+    return Instant(second, UNIX_MS + int(second * 1000))
+
+
+def ring(*ids: str, replicas: int = 3):
+    return build_ring(tuple(RingMember(node_id) for node_id in ids), replicas, 64)
+
+
+def empty_store(memory: int = 64 << 20, ghosts: int = 1000, tombstone_bytes: int = 1 << 20) -> Store:
+    return Store(
+        memory_bytes_max=memory, tombstone_bytes_max=tombstone_bytes, tombstone_grace_ms=3_600_000, ghosts_max=ghosts,
+        eviction="slru", slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
+    )  # fmt: skip
+
+
+class StoreNode:
+    """One node's store and the state of its slots."""
+
+    def __init__(self, node_id: str, memory: int = 64 << 20, ghosts: int = 1000, cluster_version: int = 1, **store):
+        self.id = node_id
+        self.store = empty_store(memory, ghosts, **store)
+        self.clock = HybridLogicalClock(node_id)
+        self.transfers = TransferContext(self.store, self.clock, Calls(lambda: cluster_version))
+        self.rebalancing = Rebalancing(node_id, ring(), self.transfers)
+
+    def serve(self, call: SendPeer) -> tuple[int, tuple]:
+        if call.operation == Operation.FETCH:
+            return Status.OK, self.transfers.pairs.serve_fetch(Fetch.decode(call.arguments)).encode()
+        if call.operation == Operation.PULL_RANGES:
+            return Status.OK, self.rebalancing.serve_ranges(PullRanges.decode(call.arguments)).encode()
+        return self.serve_pull(call.arguments)
+
+    def serve_pull(self, arguments: tuple) -> tuple[int, tuple]:
+        return Status.OK, self.rebalancing.serve(Pull.decode(arguments)).encode()
+
+    def put(self, key: bytes, value: bytes | None, second: float = 0.0) -> bytes:
+        version = self.clock.stamp(at(second).unix_ms)
+        record = pack_record(version, value or b"", tombstone=value is None)
+        assert self.store.apply(key_slot(key), key, record, at(second).unix_ms).applied
+        return record
+
+    def take(self, key: bytes, record: bytes) -> None:
+        self.store.apply(key_slot(key), key, record, UNIX_MS)
+
+    def value(self, key: bytes) -> bytes | None:
+        record = self.store.get(key_slot(key), key, UNIX_MS + 60_000)
+        return None if record is None else record[17:]
+
+
+class Pending(NamedTuple):
+    request_id: int
+    effects: list[Effect]
+
+
+class Driven(Coordinator):
+    """A coordinator whose turn ends after each call, which returns the effects."""
+
+    def __init__(self, settings: Settings, calls: Calls):
+        self.store, self.clock = empty_store(settings.memory), HybridLogicalClock(settings.id)
+        replica = Replica(settings, ring(), self.store, self.clock, lambda _: True, calls=calls)
+        super().__init__(settings, replica, calls, Updater(settings, self.store.is_too_large))
+        self.hints, self.latencies, self.services = self.replica.hints, self.routes.latencies, Services()
+        self.offer(self.services)
+        self.serve = self.services.serve
+
+    def begin(self, request, now: Instant) -> Outcome | Pending:
+        result, effects = self.submit(request, now), self.end_turn(now)
+        if isinstance(result, Outcome):
+            return Pending(0, [*effects, CompleteRequest(0, result)]) if effects else result
+        return Pending(result, effects)
+
+    def begin_all(self, requests, now: Instant) -> tuple[list[Outcome | int], list[SendPeer]]:
+        return [self.submit(request, now) for request in requests], sends(self.end_turn(now))
+
+    def replied(self, call_id: int, status: int, payload: tuple, now: Instant) -> list[Effect]:
+        return self.context.calls.on_answered(PeerAnswered(call_id, status, payload), now) + self.end_turn(now)
+
+    def failed(self, call_id: int, reason: str, now: Instant, *, sent: bool) -> list[Effect]:
+        return self.replied(call_id, UNANSWERED if sent else UNSENT, (reason,), now)
+
+    def restarted(self, now: Instant) -> list[Effect]:
+        self.restart(now)
+        return self.end_turn(now)
+
+    def confirmed(self, until_s: float, now: Instant) -> list[Effect]:
+        self.confirm(until_s, now)
+        return self.end_turn(now)
+
+
+def use_ring(coordinator: Coordinator, ring: Ring, now: Instant, version: bytes = RING_ONE) -> list[Effect]:
+    """Change the ring."""
+    coordinator.use(ring, version)
+    return coordinator.restarted(now)
+
+
+def build(*ids: str, replicas: int = 3, cluster_version: int = 1, **settings: object) -> Driven:
+    """Return the coordinator of n1, with an empty store and a ring of these members."""
+    changed = replace(SETTINGS, replicas=replicas, **settings)
+    coordinator = Driven(changed, Calls(lambda: cluster_version))
+    use_ring(coordinator, ring(*ids, replicas=replicas), at(0))
+    return coordinator
+
+
+def sends(effects) -> list[SendPeer]:
+    return [effect for effect in effects if isinstance(effect, SendPeer)]
+
+
+def completed(effects) -> Outcome:
+    [outcome] = [effect.outcome for effect in effects if isinstance(effect, CompleteRequest)]
+    return outcome
+
+
+def key_owned_by(coordinator: Coordinator, wanted) -> bytes:
+    for number in range(100_000):
+        key = b"key-%d" % number
+        if wanted(coordinator.replica.ring.owners(key_slot(key))):
+            return key
+    raise AssertionError("no such key")
+
+
+def record_at(second: float, value: bytes = b"v", node_id: str = "n2") -> bytes:
+    return pack_record(HybridLogicalClock(node_id).stamp(UNIX_MS + int(second * 1000)), value)
+
+
+def acknowledged(*, existed: bool = False, newest: bytes = VERSION_ZERO, applied: bool = True) -> tuple[object, ...]:
+    """The payload of a reply to a write."""
+    return applied, existed, newest, UNIX_MS
+
+
+def found(record: bytes | None, *, is_in_sync: bool = True, mark: bytes = VERSION_ZERO) -> tuple[object, ...]:
+    """The payload of a reply to a read of a record."""
+    return record, is_in_sync, mark
+
+
+def version_found(record: bytes | None, *, is_in_sync: bool = True, mark: bytes = VERSION_ZERO) -> tuple[object, ...]:
+    """The payload of a reply to a read of a version."""
+    return record_version(record) if record else b"", is_in_sync, mark
+
+
+def route(coordinator, unreachable=(), suspects=(), old=()):
+    """Give the coordinator a view in which these members are unreachable, suspected or of release 0.1."""
+    rows = [
+        SimpleNamespace(
+            member=SimpleNamespace(id=node_id, version_max=1 if node_id in old else CLUSTER_VERSION_MAX),
+            is_restarting=False,
+            routable=node_id not in unreachable,
+            in_ring=True,
+            gossip="suspect" if node_id in suspects else "alive",
+        )
+        for node_id in ("n1", "n2", "n3", "n4", "n5", *unreachable)
+    ]
+    coordinator.routes.update(SimpleNamespace(members=rows))

@@ -1,0 +1,1 @@
+"""The Redis protocol and its commands, and redis-server to compare them with."""

@@ -1,0 +1,1 @@
+"""Clients and queries for a `Simulation`, by subject."""

@@ -1,0 +1,48 @@
+"""A simulated cluster in which a command on a large hash takes many slices."""
+
+from tests.support.simulation.large_hash import Large, block
+from zephyr.replication.paxos.evaluation import SHORT_TURNS_MAX
+from zephyr.resources import scheduler, slices
+from zephyr.resources.scheduler import WorkClass
+from zephyr.updates.updater import Evaluation
+
+MORE = {b"more-%d" % number: b"value" for number in range(300)}
+SLICE_WORK = 100_000
+
+
+class Slow(Large):
+    """Each slice is short, and takes a time that the test chooses. Replicas apply a step at once."""
+
+    def __init__(self, monkeypatch, slice_s=0.002, **changes):
+        super().__init__(**changes)
+        self.slices = 0
+        advance = Evaluation.advance
+
+        def counted(decision):
+            self.slices += 1
+            with monkeypatch.context() as patch:
+                patch.setattr(slices, "SLICE_WORK", SLICE_WORK)
+                advance(decision)
+
+        monkeypatch.setattr(Evaluation, "advance", counted)
+        monkeypatch.setattr(scheduler, "REST_S", slice_s / 2)
+
+    def share(self, node_id, kind=WorkClass.LONG_UPDATES):
+        return self.node(node_id).coordinator.scheduler.shares[kind]
+
+    def version(self):
+        return self.node(self.first).coordinator.replica.version
+
+    def begin_long(self, node_id, *commands):
+        """Return when the first owner is in the middle of the commands."""
+        result = self.begin(node_id, block(*commands))
+        self.until(lambda: self.share(self.first).slice_count >= 3 * SHORT_TURNS_MAX + 3)
+        assert self.share(self.first).tasks
+        return result
+
+    def end_of(self, result):
+        for _ in range(1000):
+            if result not in self.simulation.outcomes:
+                self.wait(0.05)
+        outcome = self.ended(result)
+        return outcome.failure or outcome.replies

@@ -1,0 +1,1 @@
+"""Stores, their records and their state files."""
