@@ -4,7 +4,7 @@ from tests.support.membership.fake_sources import SETTINGS, Etcd, Gossip, at, ri
 from tests.support.membership.proposers import COPY, IDS, SWITCH, ProposingMember, changing
 from zephyr.etcd.lease import confirmed_for_s
 from zephyr.membership.admin_commands import PendingAdminCommands
-from zephyr.membership.proposals import RETRY_S
+from zephyr.membership.turns import RETRY_S
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushRequest, Outcome
 from zephyr.ring.record import AdminCommands, RingRecord

@@ -5,20 +5,10 @@ import pytest
 from tests.support.membership.fake_sources import SETTINGS, SHAPE, member, ring
 from tests.support.membership.proposers import COPY, IDS, SWITCH, ProposingMember, changing
 from zephyr.etcd.lease import absent_max_s
-from zephyr.membership.proposals import (
-    ANSWER_S,
-    ASK_AGAIN_S,
-    FIRST_RING_WAIT_S,
-    JOIN_PAUSE_S,
-    JOIN_SCALE_MEMBERS,
-    JOIN_WAIT_MAX_S,
-    LOOK_FIRST_S,
-    RETRY_S,
-    STEP_ASK_S,
-    SWITCH_MAX_S,
-    TURN_MAX_S,
-    TURN_S,
-)
+from zephyr.membership.additions import JOIN_PAUSE_S, JOIN_WAIT_MAX_S
+from zephyr.membership.founding import FIRST_RING_WAIT_S
+from zephyr.membership.proposals import STEP_ASK_S, SWITCH_MAX_S
+from zephyr.membership.turns import ANSWER_S, ASK_AGAIN_S, JOIN_SCALE_MEMBERS, LOOK_FIRST_S, RETRY_S, TURN_MAX_S, TURN_S
 from zephyr.protocol.model import Registration
 from zephyr.ring.record import ReplicationConfig
 

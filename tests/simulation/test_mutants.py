@@ -18,11 +18,13 @@ from tests.simulation import (
 )
 from tests.support.simulation.simulated_cluster import Cluster
 from zephyr.etcd.lease import EtcdMembership
-from zephyr.membership import admin_commands, proposals, reconciler
+from zephyr.membership import additions, admin_commands, reconciler
+from zephyr.membership.founding import RingFounder
 from zephyr.membership.ownership import OwnershipLease
 from zephyr.membership.policy import MemberFacts, Rule, rule_for
 from zephyr.membership.proposals import RingProposer
 from zephyr.membership.reconciler import Reconciler
+from zephyr.membership.removals import MemberRemovals
 from zephyr.membership.trust import ClusterTrust
 from zephyr.node import Node
 from zephyr.protocol.identity import ClusterIdentity
@@ -214,7 +216,7 @@ MUTANTS = {
         lambda: test_outages.test_a_wiped_etcd_gets_the_ring_back(Cluster().started(), is_away=False),
     ),
     "a deserted ring is never replaced": Mutant(
-        RingProposer, "_take_over", lambda *_: None,
+        RingFounder, "take_over", lambda *_: None,
         started(test_joins_and_removals.test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left),
     ),
     "a minority removes members": Mutant(
@@ -226,15 +228,15 @@ MUTANTS = {
         started(test_joins_and_removals.test_a_member_that_cannot_register_keeps_its_place),
     ),
     "nobody is asked before a removal": Mutant(
-        RingProposer, "_removed", removes_without_a_question,
+        MemberRemovals, "_removed", removes_without_a_question,
         started(test_outages.test_a_node_that_was_alone_removes_nobody_when_it_hears_the_others_again),
     ),
     "newcomers are added one by one": Mutant(
-        proposals, "JOIN_PAUSE_S", 0.0,
+        additions, "JOIN_PAUSE_S", 0.0,
         started(test_joins_and_removals.test_nodes_that_start_together_are_added_in_one_change),
     ),
     "the last members are removed before they said goodbye": Mutant(
-        RingProposer, "_has_ended", lambda *_: True,
+        MemberRemovals, "_has_ended", lambda *_: True,
         started(test_joins_and_removals.test_a_cluster_restarts_at_once_after_all_its_members_left),
     ),
     "a lost quorum waits for the dead to restart": Mutant(

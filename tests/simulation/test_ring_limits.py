@@ -12,7 +12,7 @@ from zephyr.protocol.model import ReadRequest, WriteRequest
 @pytest.mark.parametrize("founders", [2, 5])
 @pytest.mark.thorough
 def test_nodes_beyond_the_member_limit_wait_for_a_free_place(monkeypatch, settings, founders):
-    for module in ("ring.ring", "membership.proposals", "membership.cluster", "readiness"):
+    for module in ("ring.ring", "membership.founding", "membership.additions", "membership.cluster", "readiness"):
         monkeypatch.setattr(f"zephyr.{module}.MEMBERS_MAX", 3)
     cluster = Cluster(**settings)
     for group in (IDS[:founders], IDS[founders:]):

@@ -140,6 +140,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "membership.cluster": ("membership.reconciler",),
     "membership.comeback": ("membership.warm_restart",),
     "membership.orders": ("membership.admin_commands",),
+    "membership.proposals": ("membership.turns", "membership.founding", "membership.additions"),
     "membership.record": ("ring.record",),
     "membership.shape": ("membership.replication_config",),
     "metrics": ("telemetry.metrics",),

@@ -3,6 +3,7 @@
 Start with `reconciler`, which looks up each member in the table of `policy`, and passes the wanted changes to
 `proposals`. In this package, "record" means the ring record (`zephyr.ring.record`).
 
+- The parts of `proposals`: `founding`, `additions`, `removals`, `turns` and `liveness`.
 - Fencing: `ownership` holds the ownership lease, and `majority` counts its confirmations.
 - Between peers: `exchange` spreads the record, `progress` tracks which ring each member uses, and `trust` keeps
   clusters apart.

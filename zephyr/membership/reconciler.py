@@ -29,8 +29,9 @@ from zephyr.gossip.swim import Swim
 from zephyr.membership.absences import AbsenceTracker
 from zephyr.membership.policy import EtcdFact, GossipFact, MemberFacts, Rule, rule_for
 from zephyr.membership.progress import RingProgress
-from zephyr.membership.proposals import ANSWER_S, RingProposer
+from zephyr.membership.proposals import RingProposer
 from zephyr.membership.replication_config import difference
+from zephyr.membership.turns import ANSWER_S
 from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
 from zephyr.protocol.events import Effect, Note, Stop
 from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX

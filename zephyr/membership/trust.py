@@ -21,7 +21,7 @@ from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.discovery import LOST_SEED_PING_INTERVAL_S
 from zephyr.gossip.swim import Swim
-from zephyr.membership.proposals import FIRST_RING_WAIT_S
+from zephyr.membership.founding import FIRST_RING_WAIT_S
 from zephyr.protocol import features
 from zephyr.protocol.events import Effect, Note, Stop
 from zephyr.protocol.identity import CLUSTER_IDS_MAX, ClusterId, ClusterIdentity

@@ -12,11 +12,11 @@ from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
 from zephyr.membership.exchange import RingRecordExchange
 from zephyr.membership.ownership import OwnershipLease
-from zephyr.membership.proposals import ASK_AGAIN_S
 from zephyr.membership.reconciler import Reconciler
 from zephyr.membership.replication_config import with_config
 from zephyr.membership.stopping import with_machine
 from zephyr.membership.trust import ClusterTrust
+from zephyr.membership.turns import ASK_AGAIN_S
 from zephyr.membership.warm_restart import WarmRestart
 from zephyr.node.links import Links
 from zephyr.protocol.calls import Calls
@@ -203,8 +203,9 @@ class ControlPlane:
 
     def _on_state_found(self, event: StateFound, now: Instant) -> list[Effect]:
         self.warm_restart.on_found(event.departure, now)
-        self.reconciler.proposer.saved = self.warm_restart.full_stop
-        self.reconciler.proposer.expects_others = self.warm_restart.expects_others
+        self.reconciler.proposer.on_state_file(
+            self.warm_restart.full_stop, expects_others=self.warm_restart.expects_others
+        )
         if self.warm_restart.expects_others:
             self.reconciler.expect_others(event.departure.saved_unix_ms, now)
         return []

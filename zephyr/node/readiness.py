@@ -23,8 +23,8 @@ from typing import Final
 
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
 from zephyr.membership.ownership import OwnershipLease
-from zephyr.membership.proposals import patience_for
 from zephyr.membership.reconciler import Reconciler
+from zephyr.membership.turns import patience_for
 from zephyr.node.saved_state import SavedState
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator

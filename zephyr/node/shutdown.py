@@ -13,7 +13,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from zephyr.config import Settings
-from zephyr.membership.proposals import patience_for
 from zephyr.membership.restarts import Decision, Event, State, rows_of
 from zephyr.membership.stopping import (
     LAST_CHANCE_SHARE,
@@ -26,6 +25,7 @@ from zephyr.membership.stopping import (
     running_members,
     stop_objection,
 )
+from zephyr.membership.turns import patience_for
 from zephyr.node.control import ControlPlane
 from zephyr.node.ring_installer import RingInstaller
 from zephyr.node.timeline import note

@@ -4,9 +4,8 @@ import random
 from dataclasses import replace
 
 from tests.support.membership.fake_sources import SETTINGS, Etcd, Gossip, at, member, ring
-from zephyr.membership.proposals import (
-    RingProposer,
-)
+from zephyr.membership.absences import AbsenceTracker
+from zephyr.membership.proposals import RingProposer
 from zephyr.ring.record import Place, RingRecord
 
 IDS = ("n1", "n2", "n3", "n4")
@@ -29,6 +28,7 @@ class ProposingMember:
             self.gossip,
             self.gossip.progress,
             random.Random(1),
+            absences=AbsenceTracker(own, self.gossip.progress),
         )
 
     def poll(self, second: float, *, is_asking: bool = False, **proposals: str) -> RingRecord | None:

@@ -1,0 +1,129 @@
+"""Decides when members lose their places: those that leave or are evicted, and those that are silent.
+
+Before a silent member is removed, the proposer pings all members once more, the silent one included. The silent member
+keeps its place if it answers. If the policy requires half of the ring, half of its members must have answered this very
+round. Otherwise, the proposer may be the one that is cut off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+from typing import NamedTuple
+
+from zephyr.config import Settings
+from zephyr.gossip.swim import Swim
+from zephyr.membership.liveness import MemberLiveness
+from zephyr.membership.policy import Proposal
+from zephyr.membership.progress import RingProgress
+from zephyr.membership.turns import ANSWER_S, ASK_AGAIN_S, ProposalTurns
+from zephyr.protocol.events import Effect
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.ring.record import RingRecord
+
+
+class _PingRound(NamedTuple):
+    """A ping round to all members before a removal."""
+
+    asked_s: float
+    silent: frozenset[NodeId]
+    """The members that it is about."""
+    heard_half: bool
+    """Whether this node heard half of the ring when it asked. If not, a network that works again now may have lost the
+    round."""
+
+
+_NO_ROUND = _PingRound(-inf, frozenset(), heard_half=False)
+
+
+class MemberRemovals:
+    """Holds an operator's evictions, and runs the ping round before silent members are removed."""
+
+    def __init__(
+        self, settings: Settings, swim: Swim, progress: RingProgress,
+        *, liveness: MemberLiveness, turns: ProposalTurns,
+    ) -> None:  # fmt: skip
+        self.evictions: set[NodeId] = set()
+        """Members that an operator wants to remove."""
+        self._settings = settings
+        self._swim = swim
+        self._progress = progress
+        self._liveness = liveness
+        self._turns = turns
+        self._round = _NO_ROUND
+        self._silent_s = inf
+        """Time since which there are silent members to remove."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the last poll found silent members to remove."""
+        return self._silent_s != inf
+
+    def evict(self, node_id: NodeId) -> None:
+        """Remove a member whatever the membership sources say."""
+        self.evictions.add(node_id)
+
+    def on_record(self, record: RingRecord) -> None:
+        """Forget the evictions that a new record has carried out."""
+        self.evictions.intersection_update(record.ids)
+
+    def poll(
+        self, record: RingRecord, proposals: Mapping[NodeId, Proposal], now: Instant, *, hears_half: bool
+    ) -> tuple[list[NodeId], list[NodeId], list[Effect]]:
+        """Return the members to remove that can hand over their data, those that are lost, and the pings to send."""
+        removed, lost, pings = self._removed(record, proposals, now, hears_half=hears_half)
+        lost += [item for item in (*removed, *leaving_ids(record)) if item not in lost and self._has_ended(item)]
+        return [item for item in removed if item not in lost], lost, pings
+
+    def _removed(
+        self, record: RingRecord, proposals: Mapping[NodeId, Proposal], now: Instant, *, hears_half: bool
+    ) -> tuple[list[NodeId], list[NodeId], list[Effect]]:
+        """Return the members that leave, the dead ones to remove now, and the ping round to send before a removal."""
+        willing = [item for item in record.ids if proposals.get(item) == "let go" or item in self.evictions]
+        if not any(self._liveness.is_heard(item) for item in record.ids if item not in willing):
+            willing = [item for item in willing if self._has_ended(item)]  # Nobody stays, so each serves until exit.
+        silent = [item for item in record.ids if proposals.get(item) in ("remove", "remove by any")]
+        silent += [item for item in leaving_ids(record) if self._is_silent(item, now)]
+        if not silent:
+            self._round = _NO_ROUND
+            self._silent_s = inf
+            return willing, [], []
+        self._turns.want(now)
+        self._silent_s = min(self._silent_s, now.monotonic_s)
+        if self._turns.stands_by(record.ids, self._silent_s, now):
+            return willing, [], []
+        last = self._round
+        has_half = last.heard_half and self._liveness.has_half_answered(record, last.asked_s)
+        is_open = not has_half or not last.silent.issuperset(silent)
+        if is_open and not self._turns.wait_until(last.asked_s + ASK_AGAIN_S, now):
+            self._round = _PingRound(now.monotonic_s, frozenset(silent), hears_half)
+            self._turns.wait_until(now.monotonic_s + ANSWER_S, now)
+            return willing, [], self._progress.ask_now(now, silent=silent)
+        if self._turns.wait_until(last.asked_s + ANSWER_S, now):
+            return willing, [], []
+        still = [item for item in silent if item in last.silent and not self._liveness.has_answered(item, last.asked_s)]
+        return willing, [item for item in still if has_half or proposals.get(item) == "remove by any"], []
+
+    def _has_ended(self, node_id: NodeId) -> bool:
+        """Return whether a leaving member has certainly stopped serving. An operator's eviction vouches for that."""
+        if node_id == self._settings.id:
+            return self._swim.is_leaving
+        record = self._swim.status(node_id)
+        if record is None or record.is_live:
+            return False
+        return record.has_ended or node_id in self.evictions
+
+    def _is_silent(self, node_id: NodeId, now: Instant) -> bool:
+        """Return whether a member that leaves has been dead for `evict_after`. It may still serve others."""
+        record = self._swim.status(node_id)
+        if record is None or record.state != "dead" or self._has_ended(node_id):
+            return False
+        return not self._turns.wait_until(record.since_s + self._settings.evict_after, now)
+
+
+def leaving_ids(record: RingRecord) -> list[NodeId]:
+    """Return the members that this change removes from the ring while their data is still being copied."""
+    if record.former is None:
+        return []
+    ids = (place.id for place in record.former.places)
+    return [item for item in ids if record.place(item) is None and item not in record.former.lost]
