@@ -24,6 +24,7 @@ UNIX_MS = 1_763_870_000_000
 
 def make_store(*, memory_bytes_max: int = 8 << 30, eviction: str = "slru", ghosts_max: int = 100_000) -> Store:
     """Return a store like that of a node, large enough for every row."""
+    ledger = MemoryLedger(Settings())
     return Store(
         memory_bytes_max=memory_bytes_max,
         tombstone_bytes_max=16 << 20,
@@ -31,7 +32,8 @@ def make_store(*, memory_bytes_max: int = 8 << 30, eviction: str = "slru", ghost
         ghosts_max=ghosts_max,
         eviction=eviction,
         slot_of=key_slot,
-        scheduler=Scheduler(MemoryLedger(Settings())),
+        ledger=ledger,
+        scheduler=Scheduler(ledger),
     )
 
 

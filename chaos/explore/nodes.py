@@ -18,19 +18,18 @@ from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.explore.large import Revision, latest_revision
 from zephyr.config import Settings
-from zephyr.protocol.calls import Calls, Later, Services
+from zephyr.context import NodeContext
+from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import AnswerPeer, CompleteRequest, Effect, PeerAnswered, SendPeer
 from zephyr.protocol.model import UNSENT, Instant, NodeId, Outcome, Request, Version
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.replica import Replica
 from zephyr.resources.ledger import MemoryLedger
-from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record
+from zephyr.store.record import VERSION_ZERO, pack_record
 from zephyr.store.store import Store
-from zephyr.updates.updater import Updater
 
 OWNERS = ("n1", "n2", "n3")
 SETTINGS = Settings(id="n1", virtual_nodes=8)
@@ -115,7 +114,9 @@ def _settings(node_id: NodeId) -> Settings:
 
 def build_coordinator(setup: Setup) -> Coordinator:
     """Put the parts of a node together, as `Node` does."""
-    settings, calls, now = _settings(setup.node_id), Calls(lambda: setup.cluster_version), instant(0)
+    settings, now = _settings(setup.node_id), instant(0)
+    node = NodeContext(settings, MemoryLedger(settings))
+    node.cluster_version.change_to(setup.cluster_version)
     store = Store(
         memory_bytes_max=1 << 20,
         tombstone_bytes_max=1 << 16,
@@ -123,13 +124,21 @@ def build_coordinator(setup: Setup) -> Coordinator:
         ghosts_max=10,
         eviction=settings.eviction,
         slot_of=key_slot,
-        scheduler=Scheduler(MemoryLedger(settings)),
+        ledger=node.ledger,
+        scheduler=node.scheduler,
     )
     record, ghost, is_in_sync, revision = setup.content
-    replica = Replica(settings, RING, store, HybridLogicalClock(settings.id), lambda _slot: is_in_sync, calls=calls)
+    replica = Replica(node, RING, store, lambda _slot: is_in_sync)
     replica.inherit_promises(settings.request_timeout, instant(setup.restarted_s, setup.clock_offset_ms))
-    updater = Updater(settings, store.is_too_large, calls.cluster_version)
-    coordinator = Coordinator(settings, replica, calls, updater, is_healing=lambda: setup.is_healing)
+    coordinator = Coordinator(
+        node,
+        store,
+        replica,
+        phi=lambda _node_id, _now: 0.0,
+        is_healing=lambda: setup.is_healing,
+        is_restoring=lambda: False,
+        no_ring_detail=lambda: "this node has no ring yet",
+    )
     coordinator.use(RING, RING_VERSION)
     coordinator.restart(now)
     if record is not None or ghost != VERSION_ZERO:

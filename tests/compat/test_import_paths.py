@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from enum import Enum
+from functools import reduce
 from importlib import import_module
 from types import SimpleNamespace
 
@@ -61,7 +62,8 @@ def test_each_renamed_attribute_keeps_its_old_name():
             if issubclass(owner, Enum):
                 assert getattr(owner, old) is owner[new]
             else:
-                assert vars(owner)[old].fget(SimpleNamespace(**{new: path})) == path
+                holder = reduce(lambda inner, part: SimpleNamespace(**{part: inner}), reversed(new.split(".")), path)
+                assert vars(owner)[old].fget(holder) == path
 
 
 def test_an_attribute_is_read_and_written_by_its_old_name():

@@ -27,6 +27,7 @@ from zephyr.protocol.model import (
 )
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, lend
 from zephyr.redis.replies import Error, pack_reply
@@ -289,12 +290,12 @@ def test_frames_may_grow_too():
 
 def test_an_operation_is_never_sent_below_its_cluster_version():
     with pytest.raises(AssertionError, match="cluster version"):
-        Calls(lambda: 1).open("n2", op.ReadClock(), 1.0)
+        Calls(ClusterVersion(1)).open("n2", op.ReadClock(), 1.0)
 
 
 @pytest.mark.parametrize(("version", "name"), [(1, "clock probe"), (2, "clock")])
 def test_a_flush_asks_for_clocks_in_the_form_of_the_cluster_version(version, name):
-    questions = clock_questions(Calls(lambda: version), ["n2"], [build_ring([RingMember("n2")], 3, 16)])
+    questions = clock_questions(ClusterVersion(version), ["n2"], [build_ring([RingMember("n2")], 3, 16)])
     request, reply = frames_of(name)
     operation, arguments = op.call_of(questions["n2"])
     assert (operation, arguments[1:]) == (request.operation, request.arguments[1:])

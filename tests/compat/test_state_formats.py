@@ -42,9 +42,10 @@ def test_format_1_is_read():
 
 
 def written():
+    ledger = MemoryLedger(Settings())
     store = Store(
         memory_bytes_max=1 << 20, tombstone_bytes_max=1 << 16, tombstone_grace_ms=60_000, ghosts_max=10,
-        eviction="slru", slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
+        eviction="slru", slot_of=key_slot, ledger=ledger, scheduler=Scheduler(ledger),
     )  # fmt: skip
     for key, record in {**ENTRIES, b"ghost": EXPIRED}.items():
         store.apply(key_slot(key), key, record, NOW_MS - 2000)

@@ -10,7 +10,9 @@ import zephyr
 
 PACKAGE = Path(zephyr.__file__).parent
 TABLE = PACKAGE / "protocol" / "features.py"
-CLUSTER_VERSION = re.compile(r"(cluster_version|version_max|version_min|oldest_admitted|\bversion)(\(\)|'\])?$")
+CLUSTER_VERSION = re.compile(
+    r"(cluster_version|version_max|version_min|oldest_admitted|\bversion)(\(\)|'\]|\.number)?$"
+)
 OTHER_CONSTANTS = ("CLUSTER_VERSION_MAX", "VERSION_MAX", "VERSION_ZERO", "NO_VERSION", "NO_RING")
 """The newest cluster version is no feature. The others are versions of records and rings."""
 
@@ -23,7 +25,7 @@ def is_bare(node):
     """Return whether an expression holds a cluster version against a number, or names a number in a refusal."""
     if isinstance(node, ast.Compare):
         terms = [node.left, *node.comparators]
-    elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("needs_version", ".require")):
+    elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("needs_version", ".require", "version.has")):
         return any(map(is_number, node.args[:1]))
     else:
         return False
@@ -47,7 +49,9 @@ def test_no_cluster_version_is_compared_with_a_number():
 @pytest.mark.parametrize(
     "source",
     [
-        "calls.cluster_version() >= 3",
+        "cluster_version() >= 3",
+        "context.cluster_version.number >= 3",
+        "context.cluster_version.has(3)",
         "1 < record.cluster_version",
         "member.version_max == 1",
         "identity.version in (1, 2)",

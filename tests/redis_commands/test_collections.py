@@ -8,6 +8,8 @@ from msgspec.msgpack import encode
 
 from tests.support.resp.one_key import KEY, OneKey
 from zephyr.config import Settings
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
@@ -94,14 +96,15 @@ def test_a_huge_random_count_is_refused_at_once():
 @pytest.mark.parametrize("write", [*WRITES[1:], b"incrbyfloat 1"])
 def test_a_node_declines_what_the_clusters_version_lacks(write):
     request = request_for(KEY, [words(b"del"), words(write)], 100)
-    objections = [Updater(Settings(), max, lambda at=version: at).objection(request) for version in (2, 3)]
+    objections = [Updater(Settings(), max, ClusterVersion(version)).objection(request) for version in (2, 3)]
     name = write.split()[0].upper().decode()
     assert objections == [f"{name} needs cluster version 3: run zephyr upgrade finish", ""]
     assert run(write, cluster_version=2) == [Error(f"ERR {objections[0]}")], "as in a script"
 
 
 def test_a_node_declines_a_command_of_a_later_release():
-    assert "does not know" in Updater(Settings(), max).objection(request_for(KEY, [words(b"future")], 100))
+    updater = Updater(Settings(), max, ClusterVersion(CLUSTER_VERSION_MAX))
+    assert "does not know" in updater.objection(request_for(KEY, [words(b"future")], 100))
 
 
 def test_no_new_type_is_restored_before_cluster_version_3():

@@ -26,7 +26,10 @@ class Pair:
     def __init__(self, version: int = 1, keys=KEYS) -> None:
         self.ring = ring("n1", "n2", "n3")
         self.sides = {node_id: StoreNode(node_id, cluster_version=version) for node_id in ("n1", "n2")}
-        self.machines = {node_id: AntiEntropy(node_id, side.rebalancing, at(0)) for node_id, side in self.sides.items()}
+        self.machines = {
+            node_id: AntiEntropy(node_id, side.transfers, side.rebalancing, at(0))
+            for node_id, side in self.sides.items()
+        }
         for side in self.sides.values():
             side.rebalancing.ring, side.rebalancing.rings = (
                 self.ring,
@@ -214,7 +217,7 @@ def test_full_pages_that_bring_nothing_are_followed_by_long_pauses():
     pair = Pair(3, TAGGED)
     for key in TAGGED[:200]:
         pair.sides["n2"].put(key, b"newer", second=1)
-    pair.machines["n1"] = AntiEntropy("n1", pair.sides["n1"].rebalancing, at(10 * ROUND_S))
+    pair.machines["n1"] = AntiEntropy("n1", pair.sides["n1"].transfers, pair.sides["n1"].rebalancing, at(10 * ROUND_S))
     pair.round()
     moments = [second for second, _, operation in pair.calls if operation == Operation.PULL_RANGES]
     assert min(later - earlier for earlier, later in itertools.pairwise(moments)) > FULL_PAGE_PAUSE_S / 2
@@ -282,7 +285,7 @@ def test_a_comparison_begins_again_when_the_version_of_the_cluster_falls():
     pair.sides["n1"].put(KEYS[0], b"newer", second=5)
     pair.run(ROUND_S, ROUND_S + 0.2)
     for side in pair.sides.values():
-        side.transfers.calls.cluster_version = lambda: 2
+        side.transfers.cluster_version.change_to(2)
     pair.run(ROUND_S + 0.2, ROUND_S + 10)
     assert pair.sides["n2"].value(KEYS[0]) == b"newer"
 

@@ -29,7 +29,7 @@ def test_updates_that_were_to_share_a_call_go_one_by_one():
     key = key_owned_by(coordinator, lambda owners: owners[0] == "n2")
     for _ in range(2):
         coordinator.submit(UpdateRequest(key, "increment", step=1), at(1))
-    coordinator.context.calls.cluster_version = lambda: 1
+    coordinator.context.cluster_version.change_to(1)
     assert [call.operation for call in sends(coordinator.end_turn(at(1)))] == [Operation.UPDATE] * 2
 
 
@@ -37,14 +37,14 @@ def test_updates_that_were_to_share_a_call_go_one_by_one():
 def test_waiting_use_reports_are_dropped(is_answered):
     side = StoreNode("n1")
     side.rebalancing.ring_changed(ring("n1", "n2"), RING_ONE, at(0), None)
-    reports, calls, sent = UseReports(side.rebalancing), side.transfers.calls, []
-    calls.cluster_version = lambda: 2
+    reports, calls, sent = UseReports(side.transfers, side.rebalancing), side.transfers.calls, []
+    side.transfers.cluster_version.change_to(2)
     for second, key in enumerate([b"sent", b"waiting"]):
         side.put(key, b"value")
         side.value(key)
         sent += reports.poll({"n2"}, at(second))
     [call] = sent
-    calls.cluster_version = lambda: 1
+    side.transfers.cluster_version.change_to(1)
     if is_answered:
         assert not calls.on_answered(PeerAnswered(call.call_id, OK, MissingKeys((b"sent",)).encode()), at(1))
     assert not reports.poll({"n2"}, at(60))
@@ -56,7 +56,7 @@ def test_pages_hold_only_entries_that_the_cluster_version_has(version, sent, ask
     source, receiver, slot = StoreNode("n1"), StoreNode("n2"), key_slot(b"a")
     for key, record in ENTRIES.items():
         source.take(key, record)
-    source.transfers.calls.cluster_version = lambda: version
+    source.transfers.cluster_version.change_to(version)
     if asked == "keys":
         page = source.transfers.pairs.serve_fetch(Fetch(tuple(ENTRIES)))
     else:
@@ -73,7 +73,7 @@ def test_hints_hold_only_entries_that_the_cluster_version_has(version, sent):
     coordinator = build("n1", "n2", cluster_version=2)
     for key, record in ENTRIES.items():
         coordinator.hints.keep("n2", key, record, 0)
-    coordinator.context.calls.cluster_version = lambda: version
+    coordinator.context.cluster_version.change_to(version)
     [call] = coordinator.hints.poll(ring("n1", "n2"), {"n2"}, at(1))
     assert [key for _, (key, _) in call.arguments] == sent
     coordinator.check_invariants()
@@ -91,7 +91,7 @@ def test_an_updated_string_survives_and_loses_only_its_origin_at_version_1(versi
     if way == "page":
         source = StoreNode("n1")
         source.take(key, record)
-        source.transfers.calls.cluster_version = lambda: version
+        source.transfers.cluster_version.change_to(version)
         [(_, sent)] = source.transfers.pairs.serve_fetch(Fetch((key,))).pairs
     else:
         coordinator = build("n1", "n2", cluster_version=version)

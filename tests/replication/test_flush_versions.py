@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.contexts import node_context
+from zephyr.config import Settings
 from zephyr.protocol import features
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Failure, FlushRequest, Instant
 from zephyr.protocol.operations import OK, ClockReading
@@ -23,8 +24,9 @@ class Flush:
 
     def __init__(self, *, exited=(), timeout_s=5.0):
         replica = SimpleNamespace(member_ids=lambda: ("n1", "n2", "n3"), rings=tuple)
-        self.calls = Calls(lambda: features.CLOCK_READINGS)
-        self.versions = FlushVersions("n2", replica, self.calls, exited.__contains__)
+        node = node_context(Settings(id="n2"), features.CLOCK_READINGS)
+        self.calls = node.calls
+        self.versions = FlushVersions(node, replica, exited.__contains__)
         self.id = self.versions.begin(FlushRequest(b"a", version_after(BEGAN.unix_ms), timeout_s), BEGAN)
         self.poll(0)
         self.asked = {call.node_id: call for call in self.effects}

@@ -68,7 +68,7 @@ def crowded_page(record, cluster_version=3):
 
 
 def by_transfer(receiver, entries, *, is_needed=True):
-    source = StoreNode("n1", cluster_version=receiver.transfers.calls.cluster_version())
+    source = StoreNode("n1", cluster_version=receiver.transfers.cluster_version.number)
     for key, record in entries.items():
         source.take(key, record)
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=is_needed)
@@ -83,11 +83,13 @@ def by_anti_entropy(receiver, entries):
 
 
 def by_use_report(receiver, entries):
-    UseReports(receiver.rebalancing).serve_copies(RestoreCopies(tuple(entries.items())), RING_ONE, at(3))
+    UseReports(receiver.transfers, receiver.rebalancing).serve_copies(
+        RestoreCopies(tuple(entries.items())), RING_ONE, at(3)
+    )
 
 
 def by_state_file(receiver, entries, unconfirmed=()):
-    restore = Restore(receiver.rebalancing)
+    restore = Restore(receiver.transfers, receiver.rebalancing)
     parts = [SlotPart(slot, {key: entries[key] for key in entries if key_slot(key) == slot}) for slot in SLOTS]
     restore.pages.keep(pack_page(parts), len(entries))
     restore.begin("", 0)

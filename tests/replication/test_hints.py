@@ -5,9 +5,9 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from tests.support.contexts import node_context
 from tests.support.replication.replicas import UNIX_MS, at, ring
 from zephyr.config import Settings
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import HINT_PAGE_CALLS_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Instant
@@ -28,7 +28,7 @@ def record(second: float, value: bytes = b"v", **more: object) -> bytes:
 
 def bounded(in_all: int, of_target: int, **settings: object) -> HintedHandoff:
     hints = HintedHandoff(
-        Settings(id="n1", **settings), Calls(), lambda *_: None, lambda _growth: None, ForgottenGhosts()
+        node_context(Settings(id="n1", **settings)), lambda *_: None, lambda _growth: None, ForgottenGhosts()
     )
     hints._bytes_max, hints._bytes_of_target_max = in_all, of_target
     return hints
@@ -49,7 +49,7 @@ def hints(taken, forgotten):
     def take(key, content, _now):
         taken.append((key, content))
 
-    return HintedHandoff(Settings(id="n1"), Calls(), take, lambda _growth: None, forgotten)
+    return HintedHandoff(node_context(Settings(id="n1")), take, lambda _growth: None, forgotten)
 
 
 def answer(call, statuses):

@@ -87,7 +87,7 @@ class Listing:
         return self.transfer.take(PeerAnswered(1, *answer), at(second))
 
     def copy_from_another_source(self, record):
-        self.source = StoreNode("n3", cluster_version=self.receiver.transfers.calls.cluster_version())
+        self.source = StoreNode("n3", cluster_version=self.receiver.transfers.cluster_version.number)
         self.source.take(KEY, record)
         self.transfer.restart()
         assert self.step() or self.step()
@@ -228,7 +228,7 @@ def restored(*records_of_others):
     node = StoreNode("n1", cluster_version=CLUSTER_VERSION_MAX)
     others = {node_id: record for node_id, record in zip(("n2", "n3"), records_of_others, strict=True) if record}
     node.rebalancing.ring_changed(ring("n1", "n2", "n3"), RING_ONE, at(9))
-    restore = Restore(node.rebalancing)
+    restore = Restore(node.transfers, node.rebalancing)
     restore.pages.keep(pack_page([SlotPart(SLOT, {KEY: BETWEEN}, [])]), 1)
     restore.begin("", 0)
     for call in restore.poll(others, at(9)):

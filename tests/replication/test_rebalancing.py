@@ -9,10 +9,10 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 from msgspec import ValidationError
 
-from tests.support.replication.replicas import UNIX_MS, StoreNode, at, ring
+from tests.support.contexts import node_context
+from tests.support.replication.replicas import UNIX_MS, StoreNode, at, majority, ring
 from zephyr.config import SLOTS, Settings
 from zephyr.node import Node
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import (
     DatagramReceived,
     PeerAnswered,
@@ -425,8 +425,8 @@ def test_a_record_larger_than_a_page_travels_alone():
 
 def test_a_page_has_time_for_the_largest_value():
     store = StoreNode("n1").store
-    transfers = TransferContext(store, HybridLogicalClock("n1"), Calls())
-    rebalancing = Rebalancing("n1", ring(), transfers, value_max=4 * TRANSFER_BYTES_PER_S)
+    transfers = TransferContext(node_context(Settings(id="n1")), store)
+    rebalancing = Rebalancing("n1", ring(), transfers, value_max=4 * TRANSFER_BYTES_PER_S, write_quorum=majority)
     use(rebalancing, ring("n1", "n2"), at(1))
     calls: list[SendPeer] = []
     while not calls:

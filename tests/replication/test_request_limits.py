@@ -55,11 +55,11 @@ def test_the_deadline_covers_each_moment_that_a_request_waits_for():
     assert coordinator.requests.due_s == coordinator.deadline() == pytest.approx(2.01 + OTHER_RING_PAUSE_S)
     route(coordinator, unreachable=["n2"])
     coordinator.begin(WriteRequest(b"key", b"value"), at(2.2))
-    assert coordinator.requests.others_due_s > 2.2, "a hint is kept once the write is decided"
+    assert coordinator.context.outbox.due_s > 2.2, "a hint is kept once the write is decided"
     coordinator.skew.heard("n3", at(2.1).unix_ms, at(2.1))
     [call] = sends(coordinator.begin(WriteRequest(b"key", b"value", quorum="1"), at(2.2)).effects)
     coordinator.replied(call.call_id, Status.OK, acknowledged(), at(2.2))
-    assert coordinator.requests.others_due_s == coordinator.hints.deadline() == -float("inf")
+    assert coordinator.context.outbox.due_s == coordinator.hints.deadline() == -float("inf")
     assert coordinator.deadline() > 2.2
 
 

@@ -11,6 +11,7 @@ from typing import NamedTuple, get_args
 
 import pytest
 
+from tests.support.replication.replicas import build
 from zephyr.chaos.explore.cases import Operation, parse_case
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING, RING_VERSION, SLOT, Memo, Shell, instant
 from zephyr.protocol.model import UNANSWERED
@@ -121,9 +122,10 @@ def test_those_paths_have_every_transition():
 
 
 def test_any_other_transition_is_refused():
+    proposer = build("n1").proposer
     for state, following in product(get_args(Name), repeat=2):
         if following not in TRANSITIONS[state]:
-            round_ = PaxosRound(None, None)
+            round_ = PaxosRound(proposer, None)
             round_.state = RoundState(state)
             with pytest.raises(AssertionError, match=f"is {state} cannot be {following}"):
                 round_.move_to(RoundState(following))

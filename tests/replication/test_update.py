@@ -7,9 +7,10 @@ from msgspec import ValidationError
 
 from tests.support.replication.replicas import at, build, key_owned_by, route, sends
 from zephyr.config import Settings
-from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.peer import Operation
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
 from zephyr.store.entry import UnpackedEntry, unpack_entry
 from zephyr.store.record import ValueType, pack_record, type_extension
@@ -21,7 +22,7 @@ NOW_UNIX_MS = 1_700_000_000_000
 VERSION = (5).to_bytes(8, "big") + bytes(8)
 OTHER = (6).to_bytes(8, "big") + b"some tag"
 ANY = ()
-UPDATER = Updater(Settings(), is_too_large=lambda _key, record: len(record) > 2 << 20)
+UPDATER = Updater(Settings(), lambda _key, record: len(record) > 2 << 20, ClusterVersion(CLUSTER_VERSION_MAX))
 
 
 def apply_updates(record, requests, now_unix_ms=NOW_UNIX_MS):
@@ -208,7 +209,7 @@ def test_updates_of_one_key_run_in_order_and_a_full_line_takes_nobody():
     (*waiting, refused), [call] = coordinator.begin_all([request] * (QUEUED_UPDATES_MAX + 1), at(1))
     assert refused.failure is Failure.OVERLOADED
     assert [ended.request_id for ended in coordinator.failed(call.call_id, "lost", at(1), sent=False)] == waiting
-    assert not coordinator.updates.rounds.current
+    assert not coordinator.proposer.current
 
 
 @pytest.mark.parametrize(("version", "operations"), [(1, [Operation.UPDATE] * 3), (2, [Operation.UPDATES])])

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.contexts import pin_cluster_version
 from tests.support.processes.lone_process import get
 from tests.support.processes.three_nodes import cluster_flags, three_nodes
 from tests.support.resp.slot_maps import NAMES, agreed_map, ask, node_with, row
@@ -132,7 +133,7 @@ def test_a_stamp_never_makes_a_scan_younger_and_its_cursor_fits_a_double():
 @pytest.mark.parametrize("version", [4, 5])
 async def test_a_cursor_keeps_its_form_until_finish_and_then_remembers_the_beginning(version, monkeypatch):
     async with serving(redis_cluster_port="127.0.0.1:0") as served:
-        served.node.calls.cluster_version = lambda: version
+        pin_cluster_version(served.node, version)
         served.api.topology = Topology(node_with([row("n1")]), id, 0.0)
         redis, port = await served.connect(), parse_address(served.api.cluster_address)[1]
         await redis(["MSET", *[word for number in range(500) for word in (number, number)]])

@@ -4,6 +4,7 @@ import itertools
 
 import pytest
 
+from tests.support.contexts import pin_cluster_version
 from tests.support.resp.wire import serving
 from zephyr.telemetry.error_stats import DETAIL_CHARACTERS_MAX
 
@@ -39,7 +40,7 @@ async def test_one_that_touches_only_its_first_key_is_one_update_if_all_have_one
 async def test_before_cluster_version_5_only_the_error_for_two_slots_is_new(monkeypatch, text):
     async with serving() as served:
         redis = await served.connect()
-        served.node.calls.cluster_version = lambda: 4
+        pin_cluster_version(served.node, 4)
         same, different = await redis(script(text, "a {a}b"), script(text, "a b"))
     assert (same[:5], "needs cluster version 5" in same, different[:11]) == ("-ERR ", True, "-CROSSSLOT ")
 

@@ -5,12 +5,11 @@ from math import inf
 
 import pytest
 
+from tests.support.contexts import node_context
 from zephyr.config import Settings
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import ReadRequest
 from zephyr.replication.requests import RequestTable, Waiter
-from zephyr.resources.ledger import MemoryLedger
 from zephyr.runtime import driver
 from zephyr.runtime.driver import GATHER_MAX_S, GATHER_WAITING_MIN, NodeDriver, now
 
@@ -21,7 +20,8 @@ class WaitingNode:
     def __init__(self):
         self.submitted = 0
         self.turns = asyncio.Queue()
-        self.requests = RequestTable(MemoryLedger(Settings()).accounts["stragglers"], Calls())
+        self.context = context = node_context(Settings())
+        self.requests = RequestTable(context.ledger.accounts["stragglers"], context.calls, context.outbox)
 
     def submit(self, _request, _now):
         self.submitted += 1
@@ -70,7 +70,7 @@ class TimedNode(WaitingNode):
 
     def deadline(self):
         self.looks += 1
-        return inf if self.polled.is_set() else self.requests.deadline()
+        return inf if self.polled.is_set() else self.requests.next_timer_s()
 
     def handle(self, _event, _now):
         self.polled.set()

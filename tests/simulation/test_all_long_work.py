@@ -26,7 +26,7 @@ SLICE_WORK = slices.SLICE_WORK // SCALE
 @pytest.mark.slow
 def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
     scene, turns = Large(), Counter()
-    here, scheduler = scene.first, scene.node(scene.first).store.scheduler
+    here, scheduler = scene.first, scene.node(scene.first).context.scheduler
     scene.simulation.tell_subscribers = lambda _effect: None
     subscription = SubscribeRequest(1, CHANNEL, tuple(FIELDS))
     while not isinstance(result := scene.begin(here, subscription), Outcome):
@@ -84,5 +84,5 @@ def test_a_ring_change_gets_its_share_beside_a_flood_of_long_reads(monkeypatch):
     flood = [scene.begin(scene.first, block([b"hmget", KEY, *FIELDS])) for _ in range(100)]
     scene.simulation.start("n6")
     scene.until(lambda: "n6" in node.record.ids and not node.rebalancing.is_scanning)
-    assert node.store.scheduler.task_count > 0
+    assert node.context.scheduler.task_count > 0
     assert not all(result in scene.simulation.outcomes for result in flood)

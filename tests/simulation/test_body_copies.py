@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.contexts import pin_cluster_version
 from tests.support.simulation.large_hash import FIELDS, Large, block, held, hset
 from tests.support.simulation.restarting_cluster import Restarts
 from tests.support.simulation.update_scene import KEY
@@ -149,7 +150,7 @@ def test_beside_release_0_3_an_owner_runs_a_copy_even_if_all_are_unfit():
     target = next(key for key in map(b"copy-%d".__mod__, range(99)) if scene.first not in scene.owners(key))
     restore = [b"restore", target, b"0", reference_to(KEY, scene.finish(scene.first, ReadRequest(KEY)).record)]
     for node_id in scene.simulation.nodes:
-        scene.node(node_id).calls.cluster_version = lambda: 3
+        pin_cluster_version(scene.node(node_id), 3)
         scene.node(node_id).coordinator.routes.writer_of = lambda _version: ""
     scene.updates(scene.first).outliers.unfit.update(scene.owners(target))
     assert scene.run(scene.first, restore) == ["OK"]

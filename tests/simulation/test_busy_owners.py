@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.contexts import pin_cluster_version
 from tests.support.simulation.large_hash import FIELDS, Large, block
 from tests.support.simulation.update_scene import KEY, Scene, increment, passed_over
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, ReadRequest
@@ -17,7 +18,7 @@ NAMES = [*FIELDS][:50]
 
 def keep_busy(scene, monkeypatch):
     monkeypatch.setattr(scheduler, "REST_S", 0.02)
-    Worker(scene.node(scene.first).store.scheduler, WorkClass.BODIES, lambda _now: False).wake()
+    Worker(scene.node(scene.first).context.scheduler, WorkClass.BODIES, lambda _now: False).wake()
 
 
 def keep_restoring(scene, monkeypatch):
@@ -73,13 +74,13 @@ class Burst(Large):
         monkeypatch.setattr(slices, "SLICE_WORK", 100_000)
         monkeypatch.setattr(scheduler, "REST_S", 0.02)
         for node_id in self.simulation.nodes:
-            self.node(node_id).calls.cluster_version = lambda: version
+            pin_cluster_version(self.node(node_id), version)
         self.coordinator = getattr(self, role)
         self.results = [self.begin(self.coordinator, block([b"hmget", KEY, *NAMES])) for _ in range(count)]
         self.wait(0.5)
 
     def working(self):
-        return [owner for owner in self.owners(KEY) if self.node(owner).store.scheduler.task_count]
+        return [owner for owner in self.owners(KEY) if self.node(owner).context.scheduler.task_count]
 
     def open_count(self):
         return sum(result not in self.simulation.outcomes for result in self.results)

@@ -270,7 +270,7 @@ def test_an_uncontested_write_needs_no_round():
     for node_id in IDS * 4:
         assert scene.finish(node_id, increment()).failure is None
         assert scene.finish(node_id, WriteRequest(KEY, b"1")).failure is None
-    assert sum(scene.updates(node_id).rounds.update_count for node_id in IDS) == 20
+    assert sum(scene.updates(node_id).proposer.update_count for node_id in IDS) == 20
 
 
 @pytest.mark.thorough

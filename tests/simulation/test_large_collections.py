@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.contexts import pin_cluster_version
 from tests.support.simulation.large_hash import FIELDS, VALUE_MAX, Large, block, held, hset
 from tests.support.simulation.restarting_cluster import Restarts
 from tests.support.simulation.update_scene import KEY, Scene
@@ -18,6 +19,7 @@ from zephyr.protocol.model import (
     WriteRequest,
 )
 from zephyr.protocol.peer import Operation
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.dumps import reference_to
 from zephyr.redis.replies import Error
 from zephyr.redis.requests import request_for
@@ -62,7 +64,7 @@ def test_an_explanation_has_the_type_and_the_size_of_a_value_unless_old_nodes_ma
     scene.finish(scene.outsider, WriteRequest(b"small", b"12345", ttl_ms=60_000, quorum="all"))
     assert explained(b"small") == {("string", 5)}
     for node_id in scene.simulation.nodes:
-        scene.node(node_id).calls.cluster_version = lambda: 1
+        pin_cluster_version(scene.node(node_id), 1)
     assert explained(b"small") == {("", 0)}
 
 
@@ -163,7 +165,7 @@ def test_the_first_owner_fetches_what_it_has_evicted_so_that_no_second_node_comp
     scene.node(scene.first).store.lose(key_slot(KEY), KEY)
     for node_id in scene.simulation.nodes:
         scene.change(2, by=node_id)
-    assert scene.updates(scene.second).rounds.round_count == 0
+    assert scene.updates(scene.second).proposer.round_count == 0
     scene.wait(0.1)
     scene.assert_replicated()
 
@@ -174,7 +176,7 @@ def test_it_passes_updates_on_if_that_takes_long(scene):
     scene.node(scene.first).store.lose(key_slot(KEY), KEY)
     for node_id in scene.simulation.nodes:
         scene.change(2, by=node_id)
-    assert scene.updates(scene.second).rounds.update_count == 10
+    assert scene.updates(scene.second).proposer.update_count == 10
     scene.drop()
     scene.wait(2)
     scene.assert_replicated()
@@ -295,11 +297,11 @@ def test_one_delta_changes_a_bounded_amount_but_may_remove_any_range(scene):
 def test_collections_stay_packed_before_cluster_version_3():
     scene = Scene(redis="6379")
     for node_id in scene.simulation.nodes:
-        scene.updates(node_id).rounds.updater._cluster_version = lambda: 2
+        scene.updates(node_id).context.updater._cluster_version = ClusterVersion(2)
     assert scene.ask(scene.outsider, block(hset(FIELDS))).replies == [2000]
     assert not is_head(scene.ask(scene.outsider, ReadRequest(KEY)).record)
     for node_id in scene.simulation.nodes:
-        scene.updates(node_id).rounds.updater._cluster_version = lambda: 3
+        scene.updates(node_id).context.updater._cluster_version = ClusterVersion(3)
     assert scene.ask(scene.outsider, block([b"hdel", KEY, b"field-0"])).replies == [1]
     assert len(held(scene.node(scene.third))) == 1999
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.contexts import pin_cluster_version
 from tests.support.simulation.large_hash import FIELDS, block, held, hset
 from tests.support.simulation.mixed_runs import assert_green
 from tests.support.simulation.slow_slices import MORE, SLICE_WORK, Slow
@@ -47,7 +48,7 @@ def test_before_cluster_version_4_an_update_returns_to_its_coordinator_only_if_i
             scene, seen, decode = Slow(patch, slice_s), [], dispatch.decode_update
             patch.setattr(dispatch, "decode_update", lambda message: seen.append(message.key) or decode(message))  # noqa: B023
             for node_id in scene.simulation.nodes:
-                scene.node(node_id).calls.cluster_version = lambda: 3
+                pin_cluster_version(scene.node(node_id), 3)
             assert scene.end_of(scene.begin_long(scene.outsider, hset(MORE))) == [len(MORE)]
             assert seen.count(KEY) == offers
 

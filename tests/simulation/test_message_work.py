@@ -38,7 +38,7 @@ class Busy(Cluster):
         monkeypatch.setattr(Glob, "matches", counted_test)
 
     def turn(self):
-        return self.nodes["n2"].node.store.scheduler.turn
+        return self.nodes["n2"].node.context.scheduler.turn
 
     def _tell(self, effect):
         for subscriber in effect.subscribers:

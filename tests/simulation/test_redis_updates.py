@@ -36,9 +36,9 @@ def test_a_hash_longer_than_a_frames_arrays_travels_and_stays_a_hash_after_a_pat
 def test_owners_without_scripts_are_passed_over(runner):
     scene = Scene(redis="6379")
     for node_id in {*scene.owners(KEY)} - {getattr(scene, runner)}:
-        scene.updates(node_id).rounds.updater._scripts = None
+        scene.updates(node_id).context.updater._scripts = None
     assert scene.ask(scene.outsider, block(SCRIPT), 2).replies == [1]
-    assert scene.updates(getattr(scene, runner)).rounds.update_count == 1
+    assert scene.updates(getattr(scene, runner)).proposer.update_count == 1
     assert scene.unfit() == []
 
 

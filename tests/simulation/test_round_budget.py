@@ -38,7 +38,7 @@ def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replic
 @pytest.mark.thorough
 def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
     scene = Scene(memory=256 << 20)
-    keys, waits, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).rounds.waits, []
+    keys, waits, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).proposer.waits, []
     for key in keys:
         assert scene.ask(scene.first, WriteRequest(key, incompressible(1_000_000)), 0.05).failure is None
     release = waits.release

@@ -99,7 +99,7 @@ def test_concurrent_scripts_that_write_all_count_once(gap_s):
     assert not any(isinstance(result, Failure) for result in results)
     assert sorted(results[1::2]) == [[count] for count in range(1, 41)]
     assert held(cluster.node(cluster.proposer), KEY)[b"count"] == b"40"
-    rounds = cluster.node(cluster.proposer).coordinator.updates.rounds
+    rounds = cluster.node(cluster.proposer).coordinator.proposer
     rounds_before = rounds.round_count
     assert cluster.together([(cluster.outsider, update(WRITING))]) == [[41]]
     assert rounds.round_count > rounds_before, "the first owner has not resumed"
@@ -111,7 +111,7 @@ def test_a_script_writes_even_if_the_owner_with_the_body_cannot_run_it(obstacle)
     if obstacle == "unfit":
         cluster.node(cluster.proposer).coordinator.updates.outliers.unfit.add(cluster.holder)
     elif obstacle == "declines":
-        cluster.node(cluster.holder).coordinator.updates.rounds.updater.objection = lambda _request: "no scripts"
+        cluster.node(cluster.holder).coordinator.updates.context.updater.objection = lambda _request: "no scripts"
     else:
         request.late_s = cluster.simulation.now_s + 0.5
     assert cluster.together([(cluster.proposer, request)]) == [[1]]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.contexts import pin_cluster_version
 from tests.support.simulation.synced_cluster import IDS
 from tests.support.simulation.update_scene import KEY, Scene, increment, passed_over
 from zephyr.chaos.sim.faults import SETTINGS
@@ -25,7 +26,7 @@ def test_waiting_updates_share_a_round_and_only_the_last_etag_matches():
     scene = Scene()
     outcomes = scene.together(scene.first, *[increment()] * 20)
     assert [int(record_value(outcome.record)) for outcome in outcomes] == [*range(1, 21)]
-    assert scene.updates(scene.first).rounds.round_count == 1
+    assert scene.updates(scene.first).proposer.round_count == 1
     swaps = [increment(conditions=(Condition(True, (outcome.version,)),)) for outcome in outcomes]
     failures = [outcome.failure for outcome in scene.together(scene.first, *swaps, swaps[-1])]
     assert failures == [Failure.PRECONDITION] * 19 + [None, Failure.PRECONDITION]
@@ -54,7 +55,7 @@ def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
 def test_a_patch_succeeds_amid_puts(cluster_version):
     scene = Scene()
     for node_id in IDS:
-        scene.node(node_id).calls.cluster_version = lambda: cluster_version
+        pin_cluster_version(scene.node(node_id), cluster_version)
     scene.keep_sending(IDS, WriteRequest(KEY, b"1"), 0.002)
     scene.wait(0.05)
     patch = UpdateRequest(KEY, "expire", ttl_ms=60_000)
@@ -98,7 +99,7 @@ def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_o
     scene.ask(slow, increment(quorum="all"))
     simulation.cuts[slow, rival] = simulation.cuts[rival, slow] = True
     scene.updates(rival).outliers.unfit.update((slow, restarted))
-    rounds, other_bytes = scene.updates(slow).rounds, 1 << 40
+    rounds, other_bytes = scene.updates(slow).proposer, 1 << 40
     rounds.waits.reserve(other_bytes)  # The round waits for room after its first phase.
     late = scene.begin(slow, increment())
     scene.wait(0.2)
@@ -165,7 +166,7 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
         assert scene.unfit() == []
         assert scene.updates(scene.outsider).outliers._recoveries[scene.first].passes == passes
     assert scene.value() == 3
-    assert scene.updates(scene.second).rounds.update_count == 4  # Its first read was slow, which caused a probe.
+    assert scene.updates(scene.second).proposer.update_count == 4  # Its first read was slow, which caused a probe.
 
 
 @pytest.mark.slow

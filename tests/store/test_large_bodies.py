@@ -7,11 +7,10 @@ from itertools import pairwise
 import pytest
 from msgspec.msgpack import encode
 
+from tests.support.contexts import node_context
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant
 from zephyr.resources import slices
-from zephyr.resources.ledger import MemoryLedger
-from zephyr.resources.scheduler import Scheduler
 from zephyr.resources.slices import Meter, Sliced, at_once
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import body as body_module
@@ -186,22 +185,25 @@ class Writer:
         return pack_record(self.revision, delta, extensions=head_extensions(ValueType.HASH))
 
 
-def make_store(size_bytes):
+def make_store(size_bytes, node=None):
     limits = {"tombstone_bytes_max": 10_000, "tombstone_grace_ms": 1000, "ghosts_max": 100}
+    node = node or node_context(Settings())
     return Store(
         memory_bytes_max=size_bytes,
         eviction="slru",
         slot_of=key_slot,
-        scheduler=Scheduler(MemoryLedger(Settings())),
+        ledger=node.ledger,
+        scheduler=node.scheduler,
         **limits,
     )
 
 
 def test_the_log_and_past_revisions_stay_within_their_share_and_end():
-    store, writer = make_store(1 << 20), Writer()
+    node = node_context(Settings())
+    store, writer = make_store(1 << 20, node), Writer()
     for number in range(500):
         store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(100)}), NOW_MS)
-        store.scheduler.end_turn(Instant(0, NOW_MS))
+        node.scheduler.end_turn(Instant(0, NOW_MS))
         assert 0 < store.bodies.kept_bytes == store.bytes_used - store.values.bytes_used <= store.bytes_max / 32
     holding = store.bodies.holdings[KEY]
     assert holding.body.count == 500
@@ -237,12 +239,13 @@ def alive_bytes(trees):
 @pytest.mark.parametrize("seed", range(6))
 def test_earlier_revisions_are_charged_for_the_leaves_that_they_keep_alive(seed):
     """Some members are far above the average, and one in a while above the whole share of past revisions."""
-    store, writer, rng, revisions = make_store(4 << 20), Writer(), random.Random(seed), []
+    node = node_context(Settings())
+    store, writer, rng, revisions = make_store(4 << 20, node), Writer(), random.Random(seed), []
     store.apply(SLOT, KEY, writer.head({b"%d" % number: b"" for number in range(1000)}), NOW_MS)
     for turn in range(150):
         value = rng.choice([None, b"small", bytes(20_000), bytes(20_000), bytes(100_000)])
         store.apply(SLOT, KEY, writer.head({b"%d" % rng.randrange(5): value}), NOW_MS + turn)
-        store.scheduler.end_turn(Instant(0, NOW_MS))
+        node.scheduler.end_turn(Instant(0, NOW_MS))
         revisions.append(writer.revision)
         if seed % 2 and rng.random() < 0.05:
             store.bodies.pin(writer.revision)

@@ -21,9 +21,10 @@ SHARES: MemoryShares = memory_shares(Settings(id="n1", memory=1 << 20, value_max
 
 
 def make(policy: str = "slru", shares: MemoryShares = SHARES) -> Store:
+    ledger = MemoryLedger(Settings())
     return Store(
         memory_bytes_max=shares.store, tombstone_bytes_max=shares.tombstones, tombstone_grace_ms=60_000,
-        ghosts_max=shares.ghosts_max, eviction=policy, slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
+        ghosts_max=shares.ghosts_max, eviction=policy, slot_of=key_slot, ledger=ledger, scheduler=Scheduler(ledger),
     )  # fmt: skip
 
 

@@ -10,9 +10,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from enum import Enum
+from functools import reduce
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec, PathFinder
 from importlib.util import find_spec
+from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any
 
@@ -51,8 +53,9 @@ def _forward_missing_names(module: ModuleType, successors: Sequence[str]) -> Non
     vars(module).setdefault("__getattr__", _MissingNames(module)).searched.update(dict.fromkeys(successors))
 
 
-def _alias(name: str) -> property:
-    return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
+def _alias(path: str) -> property:
+    *parts, name = path.split(".")
+    return property(attrgetter(path), lambda self, value: setattr(reduce(getattr, parts, self), name, value))
 
 
 def _alias_renamed_attributes() -> None:

@@ -1,4 +1,7 @@
-"""The released methods and attributes that were renamed: today's class -> old name -> new name."""
+"""The released methods and attributes that were renamed: today's class -> old name -> new name.
+
+A new name with a dot leads to the object that the attribute has moved to.
+"""
 
 RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
     "api.admin.pages.AdminEndpoints": {"gatherer": "collector"},
@@ -32,6 +35,7 @@ RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
     "node.node.Node": {"cluster": "reconciler", "comeback": "warm_restart", "departed": "cleanup"},
     "node.repair.BackgroundRepair": {"departed": "cleanup"},
     "node.shutdown.Shutdown": {"order_stop": "request_stop"},
+    "protocol.calls.Calls": {"has": "_cluster_version.has"},
     "protocol.model.PublishRequest": {"posts": "publications"},
     "protocol.operations.BodyNews": {"state": "revision", "step": "delta"},
     "protocol.operations.PassPublications": {"posts": "publications"},
@@ -47,15 +51,21 @@ RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
     "redis.types.large.GrowthLimits": {"check_step": "check_delta", "step_bytes_max": "delta_bytes_max"},
     "replication.large.fetcher.BodyFetcher": {"steps_taken": "deltas_applied"},
     "replication.miss_causes.OwnerCopy": {"ending": "removal"},
-    "replication.paxos.dispatch.UpdateDispatcher": {"fitness": "outliers"},
+    "replication.paxos.dispatch.UpdateDispatcher": {"fitness": "outliers", "rounds": "proposer"},
     "replication.paxos.evaluation.EvaluationTask": {"decision": "evaluation"},
     "replication.paxos.phases.Prepare": {"ending": "removal"},
     "replication.paxos.round.PaxosRound": {"overtime": "deadline_extension"},
+    "replication.paxos.round.ProposerContext": {"updater": "context.updater"},
     "replication.reads.QuorumRead": {"ending": "removal"},
     "replication.repair.hints.HintedHandoff": {"spare": "set_restarting"},
     "replication.repair.rebalancing.Rebalancing": {"census": "surplus_scan"},
     "replication.repair.retention.holders.CopyHolders": {"census_number": "scan_number", "end_census": "end_scan"},
     "replication.replica.Replica": {"serve_guess": "serve_fast_accept"},
+    "replication.requests.RequestTable": {
+        "answer_later": "_outbox.answer_later", "deadline": "next_timer_s", "effects": "_outbox._effects",
+        "emit": "_outbox.emit", "is_turn_open": "_outbox._is_turn_open", "others_due_s": "_outbox.due_s",
+        "take_effects": "_outbox.take_effects", "wake_by": "_outbox.wake_by",
+    },
     "replication.routes.Routes": {"stand_ins": "fallbacks"},
     "replication.sloppy_writes.SloppyWrite": {"stand_in_count": "fallback_count"},
     "replication.write_states.OwnerState": {"STAND_IN_ASKED": "FALLBACK_ASKED", "STAND_IN_STORED": "FALLBACK_STORED"},

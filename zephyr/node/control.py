@@ -7,7 +7,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final, TypeAlias
 
-from zephyr.config import Settings
+from zephyr.context import NodeContext
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
 from zephyr.membership.exchange import RingRecordExchange
@@ -19,7 +19,6 @@ from zephyr.membership.trust import ClusterTrust
 from zephyr.membership.turns import ASK_AGAIN_S
 from zephyr.membership.warm_restart import WarmRestart
 from zephyr.node.links import Links
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import (
     DatagramReceived,
     DrainRequested,
@@ -75,23 +74,23 @@ class ControlPlane:
 
     def __init__(
         self,
-        settings: Settings,
+        node: NodeContext,
         member: Member,
         rng: random.Random,
         now: Instant,
         on_record: Callable[[RingRecord, Instant], None],
     ) -> None:
         """`on_record` is called with each new record, before its ring is built."""
+        settings = node.settings
         member = with_machine(member, settings)
         self.etcd = EtcdMembership(settings, member, rng, now) if settings.etcd else None
         self.swim = Swim(settings, with_config(member, settings), rng)
         self.reconciler = Reconciler(settings, self.etcd, self.swim, rng)
+        self.admin_commands = self.reconciler.proposer.admin_commands
         self.trust = ClusterTrust(settings, self.etcd, self.swim, now)
-        self._cluster_version = 1
-        """A cache of the identity's version, because each update reads it several times, and gossip is not compiled."""
+        self._cluster_version = node.cluster_version
         self._trust(None, now)
-        self.calls = Calls(lambda: self._cluster_version)
-        self.exchange = RingRecordExchange(self.calls, self.on_answered)
+        self.exchange = RingRecordExchange(node.calls, self.on_answered)
         self.ownership = OwnershipLease(settings, self.etcd, self.swim, self.reconciler.progress, now)
         self.links = Links(settings.id)
         self.warm_restart = WarmRestart(settings)
@@ -155,7 +154,7 @@ class ControlPlane:
             self.swim.deadline(),
             self._paused_until_s if self._has_new_reports else inf,
             self._view_due_s(),
-            self.reconciler.proposer.admin_commands.deadline(),
+            self.admin_commands.deadline(),
             self.reconciler.progress.deadline(),
             self.ownership.deadline(),
         )
@@ -217,7 +216,7 @@ class ControlPlane:
 
     def _on_drain_requested(self, event: DrainRequested, _now: Instant) -> list[Effect]:
         if not self.reconciler.drain_objection(event.node_id, is_drained=event.is_drained):
-            self.reconciler.proposer.admin_commands.drain(event.node_id, is_drained=event.is_drained)
+            self.admin_commands.drain(event.node_id, is_drained=event.is_drained)
             self.reconciler.proposer.hurry()
         return []
 
@@ -342,5 +341,5 @@ class ControlPlane:
 
     def _trust(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         identity = self.trust.identity(record, now)
-        self._cluster_version = identity.version
+        self._cluster_version.change_to(identity.version)
         return self.swim.set_identity(identity, now)

@@ -9,7 +9,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from zephyr.config import Settings
+from zephyr.context import NodeContext
 from zephyr.node.ring_installer import InstalledRing
 from zephyr.node.timeline import note
 from zephyr.protocol.calls import Services
@@ -42,6 +42,7 @@ from zephyr.resources.slices import SLICE_WORK
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import SurvivingRing
+from zephyr.store.store import Store
 
 SLICES_WORK: Final = SLICE_WORK // 4
 """The cost of one time slice of the scan, the audit or the slot cleanup."""
@@ -50,21 +51,24 @@ SLICES_WORK: Final = SLICE_WORK // 4
 class BackgroundRepair:
     """Keeps the store in step with the ring, and with the other owners."""
 
-    def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
+    def __init__(self, node: NodeContext, store: Store, ring: Ring, now: Instant) -> None:
+        settings = node.settings
+        self.transfers = transfers = TransferContext(node, store)
         self._own_id = settings.id
-        self._run_queue = transfers.store.scheduler.shares[WorkClass.RING_CHANGES]
+        self._run_queue = node.scheduler.shares[WorkClass.RING_CHANGES]
         self._saves = bool(settings.state_dir)
         write_quorum = partial(settings.quorum, settings.write_quorum)
         self.rebalancing = Rebalancing(
             settings.id, ring, transfers, value_max=settings.value_max, write_quorum=write_quorum
         )
         self.audit = self.rebalancing.audit
+        self.loss_log = self.audit.log
         self._is_auditing = False
         """Whether the audit has more slices to judge at once."""
-        self.anti_entropy = AntiEntropy(settings.id, self.rebalancing, now)
-        self.restore = Restore(self.rebalancing)
-        self._use_reports = UseReports(self.rebalancing)
-        self.cleanup = SlotCleanup(settings.id, transfers.store)
+        self.anti_entropy = AntiEntropy(settings.id, transfers, self.rebalancing, now)
+        self.restore = Restore(transfers, self.rebalancing)
+        self._use_reports = UseReports(transfers, self.rebalancing)
+        self.cleanup = SlotCleanup(settings.id, store)
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
@@ -73,8 +77,8 @@ class BackgroundRepair:
             PullRanges,
             lambda request, _version, _now: self.restore.objection() or self.rebalancing.serve_ranges(request),
         )
-        services.add(Fetch, lambda request, _version, _now: self.rebalancing.transfers.pairs.serve_fetch(request))
-        services.add(LossReports, self.audit.log.serve)
+        services.add(Fetch, lambda request, _version, _now: self.transfers.pairs.serve_fetch(request))
+        services.add(LossReports, self.loss_log.serve)
         services.add(Vouch, self.restore.serve)
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
@@ -118,7 +122,7 @@ class BackgroundRepair:
             self.restore.deadline() if self._checks_file else fetching_s,
             self.anti_entropy.deadline(),
             self._use_reports.deadline(),
-            self.audit.log.deadline(),
+            self.loss_log.deadline(),
         )
 
     def ring_changed(
@@ -152,8 +156,8 @@ class BackgroundRepair:
         elif self.rebalancing.is_copying or self.rebalancing.surplus_scan.is_running:
             effects = self.rebalancing.poll(living, now) if has_time or not self.rebalancing.is_scanning else []
             if self.rebalancing.is_done and not was_done:
-                text = f"{self.rebalancing.transfers.records_taken} records fetched since the start"
-                if left_out := self.rebalancing.transfers.left_out:
+                text = f"{self.transfers.records_taken} records fetched since the start"
+                if left_out := self.transfers.left_out:
                     text += f"; {left_out} copies left out for lack of memory"
                 effects.append(note(now, "in-sync", "", text, source="repair"))
         else:

@@ -14,11 +14,13 @@ from math import inf
 from msgspec import ValidationError
 from msgspec.structs import replace
 
-from zephyr.config import SLOTS, Settings
+from zephyr.config import SLOTS
+from zephyr.context import NodeContext
 from zephyr.membership.absences import ASK_FIRST_S, ASK_MAX_S
 from zephyr.membership.restarts import Decision, Event, State, rows_of
 from zephyr.membership.warm_restart import majority, may_vote
 from zephyr.node.control import ControlPlane
+from zephyr.node.repair import BackgroundRepair
 from zephyr.node.status import StateFileStatus
 from zephyr.node.timeline import note
 from zephyr.protocol import features
@@ -27,28 +29,33 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.loss_report import pack_reports, unpack_reports
 from zephyr.protocol.model import Instant
 from zephyr.protocol.pages import SlotPart
-from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.restore_evidence import IN_FILE
 from zephyr.ring.record import RingRecord, decode_record
 from zephyr.ring.transition import AnyRing
 from zephyr.store.pages import slot_parts
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_BYTES, version_after, version_unix_ms
 from zephyr.store.state_file import StateReader, StateWriter
+from zephyr.store.store import Store
 
 
 class SavedState:
     """Takes a loaded state file through its checks, and selects the contents of the next file at a stop."""
 
-    def __init__(self, settings: Settings, control: ControlPlane, rebalancing: Rebalancing, restore: Restore) -> None:
+    def __init__(self, node: NodeContext, store: Store, control: ControlPlane, repair: BackgroundRepair) -> None:
         self.state: State = "used"
         self.is_on_disk = False
         """Whether a later process could load the file. The file lacks the writes that this process acknowledges as an
         owner."""
-        self._settings = settings
+        self._settings = node.settings
+        self._clock = node.clock
+        self._cluster_version = node.cluster_version
+        self._store = store
         self._control = control
-        self._rebalancing = rebalancing
-        self._restore = restore
+        self._warm_restart = control.warm_restart
+        self._rebalancing = repair.rebalancing
+        self._loss_log = repair.loss_log
+        self._restore = repair.restore
+        self._saved_keys = self._restore.pages.keys
         self._reader: StateReader | None = None
         self._is_saving = False
         self.is_ring_in_doubt = False
@@ -70,11 +77,11 @@ class SavedState:
         whole, and of the unchecked pages of a current file. Of any other slot, this node may have fetched a value whose
         deletion it has lost. So it saves only the keys of its file, and values that were written while it was an owner.
         """
-        rebalancing, store, own_id = self._rebalancing, self._rebalancing.transfers.store, self._settings.id
+        rebalancing, store, own_id = self._rebalancing, self._store, self._settings.id
         last, leftover, self._is_saving = decode_record(departure.record), self._restore.halt(), True
-        is_current = self._control.warm_restart.validity.last is not None
+        is_current = self._warm_restart.validity.last is not None
         since_ms = rebalancing.changed_unix_ms + CLOCK_DRIFT_MAX_MS
-        versions, acknowledged = self._restore.pages.keys.versions, self._restore.pages.keys.acknowledged or set()
+        versions, acknowledged = self._saved_keys.versions, self._saved_keys.acknowledged or set()
 
         def is_vouched_for(key: Key, found: bytes) -> bool:
             version = found[:VERSION_BYTES]
@@ -93,7 +100,7 @@ class SavedState:
                     yield part.only({key for key, found in part.entries.items() if is_vouched_for(key, found)})
 
         has_ring = record is not None and record.holders == last.holders
-        header = replace(departure, loss_reports=pack_reports(rebalancing.audit.log.reports))
+        header = replace(departure, loss_reports=pack_reports(self._loss_log.reports))
         return StateWriter(header, store, is_whole, range(SLOTS if has_ring else 0), more)
 
     # --- loading ----------------------------------------------------------------------------------------
@@ -137,7 +144,7 @@ class SavedState:
     @property
     def is_only_copy(self) -> bool:
         """Whether no other owner has what the unchecked pages have. The node must not act as an owner meanwhile."""
-        last = self._control.warm_restart.validity.last
+        last = self._warm_restart.validity.last
         return self._restore.pages_left > 0 and last is not None and majority(last) == 1
 
     def holds_back(self, record: RingRecord | None) -> bool:
@@ -156,7 +163,7 @@ class SavedState:
     def poll(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Apply the transitions that are due. `record` is that of the ring in use."""
         departure = None if self._reader is None else self._reader.departure
-        if self.state == "used" or departure is None or self._control.warm_restart.validity.kind == "none":
+        if self.state == "used" or departure is None or self._warm_restart.validity.kind == "none":
             return []
         if self._ends_s == inf:
             age_s = max(0, now.unix_ms - departure.saved_unix_ms) / 1000
@@ -193,16 +200,16 @@ class SavedState:
 
     def _refusal(self, departure: Departure, record: RingRecord | None, now: Instant) -> str:
         """Return why the file must not be used any further."""
-        validity, transfers = self._control.warm_restart.validity, self._rebalancing.transfers
+        validity = self._warm_restart.validity
         if validity.kind == "refused":
             return validity.reason
         if now.monotonic_s >= self._ends_s:
             return "it has become older than --tombstone-grace"
         if self.state != "loaded" or not self._has_place(record):
             return ""
-        if not transfers.calls.has(features.ABSENCES):
-            return f"the ring record has cluster version {transfers.calls.cluster_version()}"
-        if not transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
+        if not self._cluster_version.has(features.ABSENCES):
+            return f"the ring record has cluster version {self._cluster_version.number}"
+        if not self._clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
             return "this machine's clock was set back, so expired values would return"
         return ""
 
@@ -216,7 +223,7 @@ class SavedState:
             case "refused":
                 return bool(refusal)
             case "has a place":
-                return self._has_place(record) and self._control.warm_restart.validity.kind != "unknown"
+                return self._has_place(record) and self._warm_restart.validity.kind != "unknown"
             case "values wait":
                 return not restore.is_checking and restore.is_waiting
             case "owner back or gone":
@@ -224,7 +231,7 @@ class SavedState:
             case "all decided":
                 return not restore.is_checking
         assert event == "in sync"
-        return restore.pages.keys.versions is None or self._rebalancing.is_done
+        return self._saved_keys.versions is None or self._rebalancing.is_done
 
     def _execute(self, decision: Decision, refusal: str, now: Instant) -> list[Effect]:
         restore, text = self._restore, ""
@@ -246,10 +253,10 @@ class SavedState:
         departure = None if self._reader is None else self._reader.departure
         assert departure is not None
         with suppress(ValidationError):  # The data is usable without the loss reports.
-            self._rebalancing.audit.log.add(unpack_reports(departure.loss_reports), now)
+            self._loss_log.add(unpack_reports(departure.loss_reports), now)
 
     def _begin_check(self) -> None:
-        validity, reader, restore = self._control.warm_restart.validity, self._reader, self._restore
+        validity, reader, restore = self._warm_restart.validity, self._reader, self._restore
         assert reader is not None
         if validity.last is not None:
             # Release 0.3 listed no slots. Its files vote only if nothing was acknowledged since their full stop, and

@@ -89,13 +89,14 @@ class Shutdown:
     """Drives the shutdown state machine from `running` to `stopped`."""
 
     def __init__(
-        self, settings: Settings, control: ControlPlane, rings: RingInstaller, parting: PubSubShutdown, store: Store
+        self, settings: Settings, control: ControlPlane, rings: RingInstaller, pubsub: PubSubShutdown, store: Store
     ) -> None:
         self.state: State = "running"
         self._settings = settings
         self._control = control
+        self._reconciler = control.reconciler
         self._rings = rings
-        self._parting = parting
+        self._pubsub = pubsub
         self._store = store
         self._due_s = inf
         self._state_ends_s = -inf
@@ -164,7 +165,7 @@ class Shutdown:
 
     def poll(self, now: Instant) -> list[Effect]:
         """Compute a new stop plan if that is due, and apply the transitions whose events hold."""
-        known, record, own = self._record, self._control.reconciler.record, self._settings.id
+        known, record, own = self._record, self._reconciler.record, self._settings.id
         if record is not None and record is not known:
             had_place, self._record = known is not None and known.place(own) is not None, record
             self._is_dropped |= had_place and record.place(own) is None and self._is_stopping_now(record.full_stop)
@@ -181,7 +182,7 @@ class Shutdown:
         return stop is not None and any(item.is_live and stop.stops(item.member) for item in others)
 
     def _make_plan(self, now: Instant) -> StopPlan | None:
-        reconciler, view, command = self._control.reconciler, self._rings.view, self._command
+        reconciler, view, command = self._reconciler, self._rings.view, self._command
         if self._times is not None:
             plan = (
                 plan_stop(reconciler, view, self._rings.ring, self._times.signal_s) if self._can_save() else StopPlan()
@@ -203,11 +204,9 @@ class Shutdown:
             self.state, self._plan = row.following, None
         self._plan = None
         if self.state == "deciding":
-            self._control.reconciler.progress.watch(
-                "stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now, awaited=self._awaited
-            )
+            self._reconciler.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now, awaited=self._awaited)
         else:
-            self._control.reconciler.progress.unwatch("stop")
+            self._reconciler.progress.unwatch("stop")
         if self.state not in _PLANNING:
             is_waiting = self.state == "finishing" or (self.state == "holding" and not self._is_held())
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S if is_waiting else inf
@@ -216,7 +215,7 @@ class Shutdown:
 
     def _awaited(self) -> list[NodeId]:
         """Return the members to ask. One that stops too need only say once that it holds its data."""
-        progress, signal_s = self._control.reconciler.progress, inf if self._times is None else self._times.signal_s
+        progress, signal_s = self._reconciler.progress, inf if self._times is None else self._times.signal_s
         return [
             node_id
             for node_id, status in self._control.swim.statuses().items()
@@ -240,7 +239,7 @@ class Shutdown:
                 # A script needs this node as an owner to complete. In a full stop, no owner is left for it anyway.
                 return now.monotonic_s >= self._state_ends_s and (self.is_finishing_writes or self._finish_pubsub(now))
             case "ring in use":
-                return self._rings.record is control.reconciler.record
+                return self._rings.record is self._reconciler.record
             case "not held":
                 return not self._is_held() and self._finish_pubsub(now)
             case "lease ended":
@@ -255,11 +254,11 @@ class Shutdown:
         times = self._times
         exit_s = (now.monotonic_s if times is None else times.signal_s) + self._settings.drain_timeout
         served_until_s = -inf if times is None else times.served_until_s
-        return self._parting.finish(served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
+        return self._pubsub.finish(served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
 
     def _way_out(self, plan: StopPlan, times: _Times, now: Instant) -> Event | None:
         """Return how a node that has received its signal can stop. None while it waits."""
-        reconciler, is_over = self._control.reconciler, times.is_past(1.0, now)
+        reconciler, is_over = self._reconciler, times.is_past(1.0, now)
         saving_s = 0.0 if plan.record is None else self._store.bytes_used / SAVED_BYTES_PER_S
         is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now, saving_s)
         if plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now)):
@@ -285,7 +284,7 @@ class Shutdown:
 
         A node with a state file does not do so merely for lack of a ring, because it may yet learn one.
         """
-        record, own = self._control.reconciler.record, self._settings.id
+        record, own = self._reconciler.record, self._settings.id
         if record is None and self._control.warm_restart.validity.kind == "unknown":
             return ""
         is_drained = record is not None and own in record.admin_commands.drained
@@ -294,21 +293,21 @@ class Shutdown:
     def _is_etcd_failing(self, now: Instant) -> bool:
         """Return whether etcd cannot be reached, or has not accepted this node's record in time."""
         wait_s = inf if self._times is None else max(2 * PROPOSE_AGAIN_S, self._times.span_s(ETCD_SHARE))
-        return bool(self._control.reconciler.objection()) or now.monotonic_s >= self._proposing_s + wait_s
+        return bool(self._reconciler.objection()) or now.monotonic_s >= self._proposing_s + wait_s
 
     def _own_absence(self) -> Absence | None:
-        record = self._control.reconciler.record
+        record = self._reconciler.record
         absence = None if record is None else record.absence
         return absence if absence is not None and absence.stops(self._control.swim.member) else None
 
     def _is_held(self) -> bool:
-        record = self._control.reconciler.record
+        record = self._reconciler.record
         absence = record.absence if self._is_dropped and record is not None else self._own_absence()
         return absence is not None and absence.hold and self._times is None
 
     def _is_being_copied(self) -> bool:
         """Return whether other members are copying this node's data, or will do so soon."""
-        record, etcd, own = self._control.reconciler.record, self._control.etcd, self._settings.id
+        record, etcd, own = self._reconciler.record, self._control.etcd, self._settings.id
         if record is None or record.full_stop is not None:
             return False
         rows = self._rings.view.members
@@ -334,7 +333,7 @@ class Shutdown:
                 self._is_recorded, self._state_ends_s = True, now.monotonic_s + FINISH_S
             case "retire":
                 control.ownership.retire()
-                control.reconciler.proposer.hurry()  # The ring of a full stop has waited for this.
+                self._reconciler.proposer.hurry()  # The ring of a full stop has waited for this.
                 lead = "the ring record does not show this stop"
                 return [] if self._is_recorded else self._explain("saving-unrecorded", lead, now)
             case "save":
@@ -355,7 +354,7 @@ class Shutdown:
         """Note why a node with a state folder has no record that keeps its place."""
         if not self._can_save():
             return []
-        plan, reconciler = self._plan, self._control.reconciler
+        plan, reconciler = self._plan, self._reconciler
         obstacle = self._lasting_obstacle() if plan is None else plan.obstacle if plan.record is None else ""
         obstacle = obstacle or reconciler.objection() or "etcd did not accept the record"
         return [note(now, kind, self._settings.id, f"{lead}: {obstacle}")]

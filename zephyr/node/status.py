@@ -93,12 +93,13 @@ class RequestsStatus(NamedTuple):
 def of_requests(coordinator: Coordinator) -> RequestsStatus:
     """Take a snapshot of the request path's counts."""
     fetcher = coordinator.body_fetcher
+    latencies = coordinator.routes.latencies
     return RequestsStatus(
         in_flight=coordinator.requests.unanswered_count,
-        hedged_reads=coordinator.routes.latencies.hedged_reads,
-        updates=coordinator.updates.rounds.update_count,
-        update_rounds=coordinator.updates.rounds.round_count,
-        update_retries=coordinator.updates.rounds.retry_count,
+        hedged_reads=latencies.hedged_reads,
+        updates=coordinator.proposer.update_count,
+        update_rounds=coordinator.proposer.round_count,
+        update_retries=coordinator.proposer.retry_count,
         unfit_owners=len(coordinator.updates.outliers.unfit),
         catch_ups={"log": fetcher.deltas_applied, "snapshot": fetcher.snapshots_taken, "lost": fetcher.lost},
         read_repairs=coordinator.context.repaired_count,
@@ -106,8 +107,8 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
         other_ring=coordinator.replica.other_ring_count,
         refused_stamps=coordinator.replica.refused_stamp_count,
         clock_skew_ms=coordinator.skew.ms,
-        peer_latencies=coordinator.routes.latencies.totals(),
-        peer_unanswered=dict(coordinator.routes.latencies.unanswered),
+        peer_latencies=latencies.totals(),
+        peer_unanswered=dict(latencies.unanswered),
     )
 
 
@@ -131,10 +132,10 @@ def of_repair(repair: BackgroundRepair, hints: HintedHandoff, now: Instant) -> R
     return RepairStatus(
         pending_slots=repair.pending_slots,
         left_s=repair.rebalancing.seconds_left(now),
-        records_taken=repair.rebalancing.transfers.records_taken,
-        bytes_taken=repair.rebalancing.transfers.bytes_taken,
-        left_out=repair.rebalancing.transfers.left_out,
-        left_out_total=repair.rebalancing.transfers.left_out_total,
+        records_taken=repair.transfers.records_taken,
+        bytes_taken=repair.transfers.bytes_taken,
+        left_out=repair.transfers.left_out,
+        left_out_total=repair.transfers.left_out_total,
         compared_slots=dict(repair.anti_entropy.counts),
         hints=dict(hints.counts),
         hints_pending=hints.pending,
@@ -220,7 +221,7 @@ class DataLossStatus(NamedTuple):
 
 def of_data_loss(repair: BackgroundRepair, reconciler: Reconciler, view: ClusterView, now: Instant) -> DataLossStatus:
     """Return the reports of lost data."""
-    record, reports = reconciler.record, repair.audit.log.current(now.unix_ms)
+    record, reports = reconciler.record, repair.loss_log.current(now.unix_ms)
     if record is None or record.version != view.version or record.cluster_version < features.LOSS_REPORTS:
         return DataLossStatus(reports)
     owners = [row for row in view.members if row.in_ring]

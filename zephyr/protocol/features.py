@@ -1,7 +1,7 @@
 """Feature gates: each constant is the first cluster version that has the feature (`zephyr.protocol.versions`).
 
-Other modules ask `calls.has(features.RECALL)`, or compare a version with a name. None of them knows a number, except
-for the declarations of Redis commands and types.
+Other modules ask `cluster_version.has(features.RECALL)`, or compare a version with a name. None of them knows a
+number, except for the declarations of Redis commands and types.
 """
 
 from typing import Final

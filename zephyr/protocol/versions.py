@@ -14,6 +14,21 @@ from zephyr.protocol.model import Member
 UPGRADE_ADVICE: Final = "run zephyr upgrade finish"
 
 
+class ClusterVersion:
+    """The version of this node's cluster. It rises with an upgrade, and falls if the node joins an older cluster."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+
+    def has(self, feature: int) -> bool:
+        """Return whether the version has one of `zephyr.protocol.features`."""
+        return self.number >= feature
+
+    def change_to(self, number: int) -> None:
+        """Use another version. Only the control plane decides that."""
+        self.number = number
+
+
 def release_of(member: Member) -> str:
     """Return the release that a member runs; empty if it is not known yet. Release 0.1.0 announces none."""
     return member.extension("release") or ("0.1.0" if member.version_max < features.GROWING_MESSAGES else "")

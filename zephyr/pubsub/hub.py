@@ -15,14 +15,13 @@ polled, or that time is over.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from typing import Final
 
-from zephyr.config import Settings
+from zephyr.context import NodeContext
 from zephyr.protocol import features
-from zephyr.protocol.calls import Calls, Later, Services
-from zephyr.protocol.events import Effect
+from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.model import (
     ClusterView,
     Failure,
@@ -53,25 +52,19 @@ from zephyr.pubsub.peers import QUIET_S, Peers, stream_of
 from zephyr.pubsub.shutdown import STOPPING, PubSubShutdown, ShutdownStage
 from zephyr.pubsub.subscriber_counts import SubscriberCounter
 from zephyr.pubsub.subscribers import Subscribers
-from zephyr.resources.ledger import MemoryLedger
-from zephyr.resources.scheduler import Scheduler
 
 NO_RING: Final = "this node has no ring yet"
 
 
 class PubSubHub:
-    """Routes the pub/sub requests of clients and peers to the other classes of this package.
+    """Routes the pub/sub requests of clients and peers to the other classes of this package."""
 
-    Effects leave through `emit`, and `wake_by` asks the shell to look at `deadline`.
-    """
-
-    def __init__(
-        self, settings: Settings, member: Member, calls: Calls, scheduler: Scheduler, *, emit: Callable[[Effect], None],
-        wake_by: Callable[[float], None], now: Instant, ledger: MemoryLedger,
-    ) -> None:  # fmt: skip
+    def __init__(self, node: NodeContext, member: Member, now: Instant) -> None:
+        settings, ledger, scheduler = node.settings, node.ledger, node.scheduler
         stream = stream_of(member.id, member.epoch)
         self._timeout_s = settings.request_timeout
-        self._peers = Peers(member.id, calls, emit, wake_by)
+        self._peers = Peers(node)
+        self._cluster_version = node.cluster_version
         self.subscribers = Subscribers(ledger.accounts["subscriptions"], self._peers)
         deliveries = Deliveries(self._peers, self.subscribers, scheduler)
         self._inbox = Inbox(self._peers, self.subscribers, deliveries, now.monotonic_s)
@@ -141,7 +134,7 @@ class PubSubHub:
     @property
     def version_objection(self) -> str:
         """The error if the cluster is known to have an older version. Otherwise empty."""
-        is_older = self._peers.has_ring and not self._peers.calls.has(features.PUBSUB)
+        is_older = self._peers.has_ring and not self._cluster_version.has(features.PUBSUB)
         return needs_version(features.PUBSUB, "publish/subscribe") if is_older else ""
 
     def owe(self) -> str:

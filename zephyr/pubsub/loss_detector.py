@@ -82,7 +82,7 @@ class MessageLossDetector:
         known = {node_id: item for node_id, item in self._polled.items() if node_id not in gone}
         self._polled = {node_id: known.get(node_id) or _PolledPeer(node_id) for node_id in self._peers.epochs}
         for node_id, epoch in gone.items():
-            if self._peers.calls.has(features.PUBSUB) and not self._has_parted(node_id, epoch):
+            if self._peers.cluster_version.has(features.PUBSUB) and not self._has_parted(node_id, epoch):
                 self._subscribers.missed(now_s, f"{node_id} has stopped, or is out of reach")
 
     def take_farewell(self, farewell: Farewell, now_s: float) -> None:
@@ -104,7 +104,7 @@ class MessageLossDetector:
 
     def is_covered(self, now_s: float) -> bool:
         """Return whether each message from now on arrives here, or is known to be missed."""
-        if not self._peers.calls.has(features.PUBSUB):
+        if not self._peers.cluster_version.has(features.PUBSUB):
             return True  # Nobody can publish.
         if now_s >= self._majority_until_s():
             return False
@@ -128,7 +128,7 @@ class MessageLossDetector:
         """Ask the peers, and act on their replies or their silence."""
         if self._requests or self._subscribers.count:
             self._runs_until_s = now_s + ASK_EVERY_S
-        if now_s >= self._runs_until_s or not self._peers.calls.has(features.PUBSUB):
+        if now_s >= self._runs_until_s or not self._peers.cluster_version.has(features.PUBSUB):
             self._rest()
             return
         self._inbox.want(now_s)

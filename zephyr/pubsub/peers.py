@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from typing import Final
 
-from zephyr.protocol.calls import Calls, OnAnswered
+from zephyr.context import NodeContext
+from zephyr.protocol.calls import OnAnswered
 from zephyr.protocol.events import AnswerPeer, CompleteRequest, Effect
 from zephyr.protocol.model import ClusterView, NodeId, Outcome
 from zephyr.protocol.operations import OK, Message, Refusal
@@ -37,17 +38,15 @@ assert 2 * SILENCE_S < REPORTED_S, "a node that keeps its subscribers hears each
 class Peers:
     """Tracks and calls all running peers, even those that own nothing. Only ring members count towards a majority."""
 
-    def __init__(
-        self, own_id: NodeId, calls: Calls, emit: Callable[[Effect], None], wake_by: Callable[[float], None]
-    ) -> None:
-        self.own_id = own_id
-        self.calls = calls
-        self.emit = emit
+    def __init__(self, node: NodeContext) -> None:
+        self.own_id = node.settings.id
+        self.cluster_version = node.cluster_version
+        self.calls = node.calls
+        self._outbox = node.outbox
         self.epochs: dict[NodeId, int] = {}
         self.due_s = inf
         """No part of pub/sub has work before this monotonic second."""
         self.voters: frozenset[NodeId] = frozenset()
-        self._wake_by = wake_by
 
     def follow(self, view: ClusterView, living: Iterable[NodeId]) -> dict[NodeId, int]:
         """Use a new view. Return the peers whose process is gone, with its epoch."""
@@ -78,6 +77,10 @@ class Peers:
             last_s = until_s[node_id]
         return last_s if self.is_majority(counted) else -inf
 
+    def emit(self, effect: Effect) -> None:
+        """Queue an effect."""
+        self._outbox.emit(effect)
+
     def call(self, node_id: NodeId, request: Message, deadline_s: float, on_answered: OnAnswered) -> None:
         """Send a request."""
         self.emit(self.calls.open(node_id, request, deadline_s, on_answered, is_control=False))
@@ -95,7 +98,7 @@ class Peers:
         """Have all parts polled by then."""
         if at_s < self.due_s:
             self.due_s = at_s
-            self._wake_by(at_s)
+            self._outbox.wake_by(at_s)
 
 
 def stream_of(node_id: NodeId, epoch: int) -> str:

@@ -109,7 +109,7 @@ class PubSubShutdown:
         for node_id in peers.epochs:
             if self._outbox.is_sending_to(node_id) or self._inbox.is_delivering:
                 is_done = False
-            elif peers.calls.has(features.FAREWELLS):
+            elif peers.cluster_version.has(features.FAREWELLS):
                 if node_id not in self._has_answered:
                     self._has_answered[node_id] = False
                     heads = self._outbox.own_head(now_s), *self._inbox.recent_heads(now_s)

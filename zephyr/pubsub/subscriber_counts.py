@@ -133,7 +133,12 @@ class SubscriberCounter:
     ) -> Outcome | None:
         """Query the peers. Return the outcome if none is queried, and otherwise None."""
         query, peers = CountSubscribers(request.kind, request.pattern, request.names), self._peers
-        if own.failure is not None or request.is_local or not peers.epochs or not peers.calls.has(features.PUBSUB):
+        if (
+            own.failure is not None
+            or request.is_local
+            or not peers.epochs
+            or not peers.cluster_version.has(features.PUBSUB)
+        ):
             return own
         if len(self._open) >= COUNT_QUERIES_MAX:
             return Outcome(Failure.OVERLOADED, _TOO_BUSY)

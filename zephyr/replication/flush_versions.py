@@ -16,11 +16,12 @@ from math import inf
 from typing import Final
 
 from zephyr.compat.wire.clock_probe import clock_probes, probed_clock
+from zephyr.context import NodeContext
 from zephyr.protocol import features
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered
 from zephyr.protocol.model import Failure, FlushRequest, Instant, NodeId, Outcome
 from zephyr.protocol.operations import ClockReading, Message, ReadClock, reply_of
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.replication.replica import Replica
 from zephyr.ring.transition import AnyRing
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, version_after, version_unix_ms
@@ -45,11 +46,12 @@ class _ClockPoll:
 class FlushVersions:
     """Polls the members' clocks for each flush of this node, until the flush has its final version."""
 
-    def __init__(self, node_id: NodeId, replica: Replica, calls: Calls, has_exited: Callable[[NodeId], bool]) -> None:
-        self._id = node_id
+    def __init__(self, node: NodeContext, replica: Replica, has_exited: Callable[[NodeId], bool]) -> None:
+        self._id = node.settings.id
         self._replica = replica
         self._has_exited = has_exited
-        self._calls = calls
+        self._calls = node.calls
+        self._cluster_version = node.cluster_version
         self._rounds: dict[int, _ClockPoll] = {}
 
     def __len__(self) -> int:
@@ -109,16 +111,20 @@ class FlushVersions:
         item.ask_s = now.monotonic_s + ASK_AGAIN_S
         effects: list[Effect] = []
         unasked = [node_id for node_id in missing if node_id not in item.calls.values()]
-        for node_id, message in clock_questions(self._calls, unasked, self._replica.rings()).items():
+        for node_id, message in clock_questions(self._cluster_version, unasked, self._replica.rings()).items():
             call = self._calls.open(node_id, message, item.began_s + WAIT_MAX_S, self.on_answered)
             item.calls[call.call_id] = node_id
             effects.append(call)
         return effects
 
 
-def clock_questions(calls: Calls, node_ids: Collection[NodeId], rings: Collection[AnyRing]) -> dict[NodeId, Message]:
+def clock_questions(
+    cluster_version: ClusterVersion, node_ids: Collection[NodeId], rings: Collection[AnyRing]
+) -> dict[NodeId, Message]:
     """Return the request for each member's clock."""
-    return dict.fromkeys(node_ids, ReadClock()) if calls.has(features.CLOCK_READINGS) else clock_probes(node_ids, rings)
+    if cluster_version.has(features.CLOCK_READINGS):
+        return dict.fromkeys(node_ids, ReadClock())
+    return clock_probes(node_ids, rings)
 
 
 def clock_in(event: PeerAnswered) -> int | None:

@@ -57,7 +57,7 @@ class PlainWrite(QuorumWrite):
         context, placement, facts = self.context, self.placement, QuorumWrite.facts(self, now)
         has_quorum = len(placement.reachable) >= max(placement.read_majority, placement.default_read_need)
         facts.is_plain = True
-        facts.can_hand_over = has_quorum and not self.request.is_sloppy and context.calls.has(features.RECALL)
+        facts.can_hand_over = has_quorum and not self.request.is_sloppy and context.cluster_version.has(features.RECALL)
         facts.restamps = self._restamps
         facts.is_informed = self._is_informed
         facts.has_same_owners = placement.has_writers_of(self._stamped_by)
@@ -105,7 +105,7 @@ class PlainWrite(QuorumWrite):
         else:
             ttl_ms = request.ttl_ms
             expires_unix_ms = 0 if ttl_ms is None else self.context.clock.now_unix_ms(now.unix_ms) + ttl_ms
-            if len(request.value) >= VALUE_BYTES_MIN and self._updates.rounds.updater.compresses():
+            if len(request.value) >= VALUE_BYTES_MIN and self.context.updater.compresses():
                 self.record = pack_compressed(version, request.value, expires_unix_ms, request.content_type)
             else:
                 self.record = pack_record(version, request.value, expires_unix_ms, request.content_type)
@@ -139,7 +139,7 @@ class PlainWrite(QuorumWrite):
     def _repair(self, now: Instant) -> None:
         """Override the promises that rejected the write. The rounds that hold them find the write at another owner."""
         replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
-        if replica.store.bars(self.record):
+        if self.context.store.bars(self.record):
             self.fail(refused(CLUSTER_VERSION_FELL), now)
             return
         for owner in owners_in(OwnerState.NEWER_ROUND, self.states):

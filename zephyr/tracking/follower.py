@@ -115,7 +115,7 @@ class JournalFollower:
         else:
             on_answered = partial(self._on_answered, feed, request, now_s)
             call = context.calls.open(feed.node_id, request, now_s + SILENCE_S, on_answered, is_control=False)
-            context.requests.emit(call)
+            context.outbox.emit(call)
 
     def _on_answered(self, feed: Feed, request: AskChanges, asked_s: float, event: PeerAnswered, now: Instant) -> None:
         is_next = feed.ask_s < inf and (request.epoch, request.position) == (feed.epoch, feed.position)
@@ -170,6 +170,6 @@ class JournalFollower:
             self._ask(feed, now)
         elif answer.ring_version > self.ring_version:
             context.newer_rings[feed.node_id] = None
-            context.requests.wake_by(now.monotonic_s)
+            context.outbox.wake_by(now.monotonic_s)
         else:
             self.feeds.heard(feed, page.asked_s, now.monotonic_s, is_confirmed=answer.is_confirmed)

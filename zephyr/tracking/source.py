@@ -23,7 +23,7 @@ class JournalSource:
         self.due_s = inf
         """The monotonic second at which `poll` has work."""
         self._context = context
-        self._store = context.replica.store
+        self._store = context.store
         self._epoch = epoch
         self._is_asked = False
         self._end_before = 0
@@ -35,7 +35,7 @@ class JournalSource:
         self._is_asked = True
         if not journal.is_open:
             journal.is_open, self.due_s = True, now.monotonic_s + KEPT_S
-            self._context.requests.wake_by(self.due_s)
+            self._context.outbox.wake_by(self.due_s)
         end = journal.end()
         has_gap = request.epoch != self._epoch or not journal.first <= request.position <= end
         lines, position = journal.page(end if has_gap else request.position)

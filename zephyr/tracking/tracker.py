@@ -25,7 +25,7 @@ from zephyr.protocol.operations import AskChanges
 from zephyr.protocol.requests import READ_AFTER_WRITE, READ_BEFORE_WRITE
 from zephyr.protocol.versions import needs_version
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.jobs import refused
+from zephyr.replication.jobs import JobContext, refused
 from zephyr.resources.scheduler import WorkClass, Worker
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_expires_unix_ms, record_is_tombstone
@@ -71,8 +71,9 @@ class TrackingStatus(NamedTuple):
 class Tracker:
     """Tracks what this node's readers cache, and invalidates it. Without readers, it only serves its own journal."""
 
-    def __init__(self, coordinator: Coordinator, epoch: int) -> None:
-        context = self._context = coordinator.context
+    def __init__(self, context: JobContext, coordinator: Coordinator, epoch: int) -> None:
+        self._context = context
+        self._store = context.store
         self.readers: dict[TrackingReader, None] = {}
         self.broadcast = BroadcastPrefixes(context.ledger.accounts["tracking"])
         self._coordinator = coordinator
@@ -137,14 +138,14 @@ class Tracker:
     def warm_up(self, now: Instant) -> Outcome | int:
         """Follow the journals. Return success, or the id of a request that succeeds when reads can be tracked."""
         context = self._context
-        if not context.calls.has(features.TRACKING):
+        if not context.cluster_version.has(features.TRACKING):
             has_ring = len(context.replica.ring.members) > 0
             return refused(needs_version(features.TRACKING, "tracking") if has_ring else context.no_ring_detail())
         if self._follower is None and self.readers:
             feeds = Feeds(context.settings.request_timeout, self._doubt)
             self._follower = JournalFollower(context, self._source, feeds, self._report)
             self._follower.follow_ring(now)
-            self._flushes, self._tick_s = context.replica.store.flush_marks, now.monotonic_s + TICK_S
+            self._flushes, self._tick_s = self._store.flush_marks, now.monotonic_s + TICK_S
         if self._follower is None or self._follower.follows_reachable():
             return Outcome()
         request_id = context.calls.next_id()
@@ -162,7 +163,7 @@ class Tracker:
         is_deletion = type(request) is WriteRequest and request.value is None
         if type(result) is Outcome:
             if flight is not None and flight.is_read and result.record is None:  # This node's store has answered.
-                found = self._context.replica.store.stored(key_slot(request.key), request.key)
+                found = self._store.stored(key_slot(request.key), request.key)
                 result.seen = found if found and record_is_tombstone(found) else b""
             self._end(request.key, is_deletion, flight, result, now)
         else:
@@ -233,7 +234,7 @@ class Tracker:
             ticket.reader.tell_after(ticket, key, "change")
         elif flight.generation != self._generation() or not feeds.covers(placement.reachable):
             ticket.reader.tell_after(ticket, key, "unfollowed")
-        elif is_value and context.replica.store.after_flushes(key, record) != record:
+        elif is_value and self._store.after_flushes(key, record) != record:
             ticket.reader.tell_after(ticket, key, "flush")  # The key's owners have yet to learn of the flush.
         else:
             left_s = 0.0 if context.skew.is_off else (expires_unix_ms - context.clock.now_unix_ms(now.unix_ms)) / 1000
@@ -294,8 +295,8 @@ class Tracker:
         if now_s >= self._source.due_s:
             self._source.poll(now_s)
         if follower is not None:
-            if replica.store.flush_marks is not self._flushes:
-                known, self._flushes = {mark.version for mark in self._flushes}, replica.store.flush_marks
+            if self._store.flush_marks is not self._flushes:
+                known, self._flushes = {mark.version for mark in self._flushes}, self._store.flush_marks
                 if any(mark.version not in known for mark in self._flushes):
                     self._doubt(-inf, "flush")
             if follower.ring_version != replica.version:
@@ -325,4 +326,4 @@ class Tracker:
         for request_id, deadline_s in [*self._warming.items()]:
             if now_s >= deadline_s or self._follower is None or self._follower.follows_reachable():
                 del self._warming[request_id]
-                self._context.requests.emit(CompleteRequest(request_id, Outcome()))
+                self._context.outbox.emit(CompleteRequest(request_id, Outcome()))

@@ -17,8 +17,9 @@ from zephyr.config import Settings
 from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
+from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest, Version
 from zephyr.protocol.requests import READ, WRITE
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
@@ -262,7 +263,7 @@ class Updater:
         self,
         settings: Settings,
         is_too_large: Callable[[Key, bytes], bool],
-        cluster_version: Callable[[], int] = lambda: CLUSTER_VERSION_MAX,
+        cluster_version: ClusterVersion,
     ) -> None:
         """`is_too_large` returns whether a key and its record can never fit into memory."""
         self._value_max = settings.value_max
@@ -281,15 +282,15 @@ class Updater:
 
     def objection(self, request: UpdateRequest) -> str:
         """Return why this node cannot run an update, or an empty string. Another node may be able to."""
-        return objection(request.commands, self._cluster_version(), runs_scripts=self._scripts is not None)
+        return objection(request.commands, self._cluster_version.number, runs_scripts=self._scripts is not None)
 
     def has_removal_causes(self) -> bool:
         """Return whether tombstones may tell their cause."""
-        return self._cluster_version() >= features.REMOVAL_CAUSES
+        return self._cluster_version.has(features.REMOVAL_CAUSES)
 
     def compresses(self) -> bool:
         """Return whether new strings are compressed."""
-        return self._compresses and self._cluster_version() >= features.COMPRESSION
+        return self._compresses and self._cluster_version.has(features.COMPRESSION)
 
     def is_slow(self, request: UpdateRequest) -> bool:
         """Return whether an update calls a script that has been slow."""
@@ -305,7 +306,7 @@ class Updater:
 
     def draft(self, entry: UnpackedEntry | None, request: UpdateRequest, version: Version, now_unix_ms: int) -> Draft:
         """Return the working copy for an update in the round with this version."""
-        cluster_version = self._cluster_version()
+        cluster_version = self._cluster_version.number
         draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
         draft.growth = self._growth if cluster_version >= features.LARGE_COLLECTIONS else None
         draft.revision, draft.borrowed = version, request.borrowed

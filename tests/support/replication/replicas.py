@@ -4,8 +4,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import NamedTuple
 
+from tests.support.contexts import node_context
 from zephyr.config import Settings
-from zephyr.protocol.calls import Calls, Services
+from zephyr.protocol.calls import Services
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered, SendPeer
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNANSWERED, UNSENT, Instant, Outcome
 from zephyr.protocol.operations import Fetch, Pull, PullRanges
@@ -14,13 +15,10 @@ from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.replica import Replica
-from zephyr.resources.ledger import MemoryLedger
-from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_version
 from zephyr.store.store import Store
-from zephyr.updates.updater import Updater
 
 UNIX_MS = 1_700_000_000_000
 SETTINGS = Settings(id="n1", virtual_nodes=64)
@@ -35,10 +33,15 @@ def ring(*ids: str, replicas: int = 3):
     return build_ring(tuple(RingMember(node_id) for node_id in ids), replicas, 64)
 
 
-def empty_store(memory: int = 64 << 20, ghosts: int = 1000, tombstone_bytes: int = 1 << 20) -> Store:
+def majority(owners: int) -> int:
+    return owners // 2 + 1
+
+
+def empty_store(memory: int = 64 << 20, ghosts: int = 1000, tombstone_bytes: int = 1 << 20, node=None) -> Store:
+    node = node or node_context(SETTINGS)
     return Store(
         memory_bytes_max=memory, tombstone_bytes_max=tombstone_bytes, tombstone_grace_ms=3_600_000, ghosts_max=ghosts,
-        eviction="slru", slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
+        eviction="slru", slot_of=key_slot, ledger=node.ledger, scheduler=node.scheduler,
     )  # fmt: skip
 
 
@@ -47,10 +50,11 @@ class StoreNode:
 
     def __init__(self, node_id: str, memory: int = 64 << 20, ghosts: int = 1000, cluster_version: int = 1, **store):
         self.id = node_id
-        self.store = empty_store(memory, ghosts, **store)
-        self.clock = HybridLogicalClock(node_id)
-        self.transfers = TransferContext(self.store, self.clock, Calls(lambda: cluster_version))
-        self.rebalancing = Rebalancing(node_id, ring(), self.transfers)
+        node = node_context(replace(SETTINGS, id=node_id), cluster_version)
+        self.store = empty_store(memory, ghosts, node=node, **store)
+        self.clock = node.clock
+        self.transfers = TransferContext(node, self.store)
+        self.rebalancing = Rebalancing(node_id, ring(), self.transfers, write_quorum=majority)
 
     def serve(self, call: SendPeer) -> tuple[int, tuple]:
         if call.operation == Operation.FETCH:
@@ -84,10 +88,17 @@ class Pending(NamedTuple):
 class Driven(Coordinator):
     """A coordinator whose turn ends after each call, which returns the effects."""
 
-    def __init__(self, settings: Settings, calls: Calls):
-        self.store, self.clock = empty_store(settings.memory), HybridLogicalClock(settings.id)
-        replica = Replica(settings, ring(), self.store, self.clock, lambda _: True, calls=calls)
-        super().__init__(settings, replica, calls, Updater(settings, self.store.is_too_large))
+    def __init__(self, node):
+        self.store, self.clock = empty_store(node.settings.memory, node=node), node.clock
+        super().__init__(
+            node,
+            self.store,
+            Replica(node, ring(), self.store, lambda _: True),
+            phi=lambda _node_id, _now: 0.0,
+            is_healing=lambda: False,
+            is_restoring=lambda: False,
+            no_ring_detail=lambda: "this node has no ring yet",
+        )
         self.hints, self.latencies, self.services = self.replica.hints, self.routes.latencies, Services()
         self.offer(self.services)
         self.serve = self.services.serve
@@ -125,7 +136,7 @@ def use_ring(coordinator: Coordinator, ring: Ring, now: Instant, version: bytes 
 def build(*ids: str, replicas: int = 3, cluster_version: int = 1, **settings: object) -> Driven:
     """Return the coordinator of n1, with an empty store and a ring of these members."""
     changed = replace(SETTINGS, replicas=replicas, **settings)
-    coordinator = Driven(changed, Calls(lambda: cluster_version))
+    coordinator = Driven(node_context(changed, cluster_version))
     use_ring(coordinator, ring(*ids, replicas=replicas), at(0))
     return coordinator
 

@@ -23,7 +23,7 @@ class Keys(Cluster):
     def __init__(self, version=4, form="packed", kind="hash", **changes):
         super().__init__(version_max=version, redis="6379", **FORMS[form], **changes)
         self.kind, self._numbers = kind, itertools.count()
-        assert self.node("n1").calls.cluster_version() == version
+        assert self.node("n1").context.cluster_version.number == version
 
     def finish(self, node_id, request):
         result = self.begin(node_id, request)

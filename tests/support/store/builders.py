@@ -15,6 +15,7 @@ GRACE_MS = 60_000
 
 
 def make(policy: str = "slru", *, memory: int = 1 << 20, tombstones: int = 1 << 16, ghosts: int = 100) -> Store:
+    ledger = MemoryLedger(Settings())
     return Store(
         memory_bytes_max=memory,
         tombstone_bytes_max=tombstones,
@@ -22,7 +23,8 @@ def make(policy: str = "slru", *, memory: int = 1 << 20, tombstones: int = 1 << 
         ghosts_max=ghosts,
         eviction=policy,
         slot_of=key_slot,
-        scheduler=Scheduler(MemoryLedger(Settings())),
+        ledger=ledger,
+        scheduler=Scheduler(ledger),
     )
 
 

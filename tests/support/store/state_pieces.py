@@ -15,9 +15,10 @@ CLOCK = HybridLogicalClock("n1")
 
 
 def filled(values):
+    ledger = MemoryLedger(Settings())
     store = Store(
         memory_bytes_max=64 << 20, tombstone_bytes_max=1 << 20, tombstone_grace_ms=60_000, ghosts_max=100,
-        eviction="slru", slot_of=key_slot, scheduler=Scheduler(MemoryLedger(Settings())),
+        eviction="slru", slot_of=key_slot, ledger=ledger, scheduler=Scheduler(ledger),
     )  # fmt: skip
     records = {
         key: pack_record(CLOCK.stamp(NOW_MS), value or b"", tombstone=not value) for key, value in values.items()

@@ -70,7 +70,7 @@ class KeyBrowser:
             began_s = self._now().monotonic_s
             while (request := scan.due(self._now().monotonic_s - began_s)) is not None:
                 scan.take(await ask(self._backend, request, self._now()))
-            is_detailed = self._node().calls.has(features.BROWSING)
+            is_detailed = self._node().context.cluster_version.has(features.BROWSING)
             if is_detailed and scan.keys:
                 rows = await self._inspected(InspectRequest(database, tuple(scan.keys)))
             else:

@@ -58,7 +58,7 @@ class ScriptCache:
         """Exchange scripts with peers. `tell` sends them a request that gets no reply."""
 
         def share(text: bytes | None) -> None:
-            if node.calls.has(features.REDIS_UPDATES):
+            if node.context.cluster_version.has(features.REDIS_UPDATES):
                 tell([row.member.id for row in node.view.members], *call_of(ShareScript(text)))
 
         self.share = share

@@ -35,7 +35,7 @@ class AwaitedParts:
         part_id = self._context.calls.next_id()
         self._parts.setdefault(owner, {})[part_id] = self._context.routes.busy_s[owner] = now.monotonic_s
         self.due_s = min(self.due_s, now.monotonic_s + HEARTBEAT_S)
-        self._context.requests.wake_by(self.due_s)
+        self._context.outbox.wake_by(self.due_s)
         return part_id
 
     def confirmed_s(self, owner: NodeId, part_id: int) -> float:
@@ -51,11 +51,11 @@ class AwaitedParts:
         if now.monotonic_s < self.due_s:
             return
         context, calls, until_s = self._context, self._context.calls, now.monotonic_s + LEASE_MIN_S
-        if calls.has(features.BUSY_OWNERS):
+        if context.cluster_version.has(features.BUSY_OWNERS):
             for owner, parts in self._parts.items():
                 message = AwaitParts(context.id, pack_ids([*parts]), calls.next_id())
                 on_answered = partial(self._on_answered, owner)
-                context.requests.emit(calls.open(owner, message, until_s, on_answered, is_control=False))
+                context.outbox.emit(calls.open(owner, message, until_s, on_answered, is_control=False))
         self._parts = {owner: parts for owner, parts in self._parts.items() if parts}
         self.due_s = now.monotonic_s + HEARTBEAT_S if self._parts else inf
 

@@ -85,7 +85,7 @@ class BodyRead(QuorumJob[ReadRequest]):
         self.placement = context.placements.of(self.slot)
         owners = (self._source, *context.routes.read_order(self.placement, now), *self.placement.peers)
         owner = next((owner for owner in owners if owner and owner not in self._lacking), "")
-        if owner and context.calls.has(features.LARGE_COLLECTIONS):
+        if owner and context.cluster_version.has(features.LARGE_COLLECTIONS):
             self._lacking += (owner,)
             self.state, self._asked_s = "asking", now.monotonic_s
             message, long_s = self._message(0), work_s(self._reading)
@@ -94,7 +94,7 @@ class BodyRead(QuorumJob[ReadRequest]):
                 self.ask_alone(owner, message, now)
             else:
                 self.ask(owner, call_of(message), len(message.key) + len(message.head) + len(message.commands), now)
-            self.wake_at(now.monotonic_s + long_s + max(PATIENCE_S, context.routes.latencies.hedge_delay_s((owner,))))
+            self.wake_at(now.monotonic_s + long_s + max(PATIENCE_S, context.latencies.hedge_delay_s((owner,))))
         elif self.waiting:
             self.wake_at(self.deadline_s)
         else:
@@ -104,7 +104,7 @@ class BodyRead(QuorumJob[ReadRequest]):
 
     def _message(self, part_id: int) -> ReadBody:
         message = self._reading.message()
-        if self.context.calls.has(features.BUSY_OWNERS):
+        if self.context.cluster_version.has(features.BUSY_OWNERS):
             message.caller, message.part_id = self.context.id, part_id
         return message
 

@@ -40,7 +40,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
         done: Callable[[Any, Outcome, Instant], None],
     ) -> None:
         super().__init__(context, ReadRequest(key), key_slot(key), deadline_s, done)
-        found = context.replica.store.bodies.find(key, revision_of(delta))
+        found = context.store.bodies.find(key, revision_of(delta))
         self.loan = Loan(body_bytes(delta) if found is None else 0)
         """Holds the body once the job has succeeded. The caller closes the loan."""
         self.loan.body = found
@@ -51,13 +51,13 @@ class BodyCopy(QuorumJob[ReadRequest]):
     def start(self, now: Instant) -> None:
         """Look here, or ask the first owner."""
         context = self.context
-        if self.loan.size_bytes > context.replica.store.bytes_max * VALUE_SHARE_MAX:  # It would evict all in vain.
+        if self.loan.size_bytes > context.store.bytes_max * VALUE_SHARE_MAX:  # It would evict all in vain.
             self.end(refused("the item is larger than the memory bound", Failure.TOO_LARGE), now)
             return
         self.placement = context.placements.of(self.slot)
         self._sources = sorted(self.placement.peers, key=context.routes.is_suspected)
         if self.loan.body is not None:
-            context.replica.store.bodies.lend(self._snapshot.revision)
+            context.store.bodies.lend(self._snapshot.revision)
         self.advance(now)
 
     def take(self, _node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
@@ -80,14 +80,14 @@ class BodyCopy(QuorumJob[ReadRequest]):
 
     def advance(self, now: Instant) -> None:
         """Ask for the next page, or end."""
-        store = self.context.replica.store
+        store = self.context.store
         self.state = "asking"
         if not store.bodies.loans.grants(self.loan) or (self.loan.body is None and store.memory.awaits_room()):
             self.state = "idle"
             self.wake_at(now.monotonic_s + ROOM_WAIT_S)
         elif self.loan.body is not None:
             self.end(Outcome(), now)
-        elif self._sources and self.context.calls.has(features.LARGE_COLLECTIONS):
+        elif self._sources and self.context.cluster_version.has(features.LARGE_COLLECTIONS):
             snapshot = self._snapshot
             self.ask_alone(self._sources[0], PullSnapshot(self.request.key, snapshot.revision, snapshot.start), now)
             self.wake_at(now.monotonic_s + PAGE_TIMEOUT_S)

@@ -104,7 +104,7 @@ class BodyFetcher:
         self.deltas_applied = self.snapshots_taken = self.pages_taken = self.lost = 0
         self._is_healing = is_healing
         self._context = context
-        self._store = context.replica.store
+        self._store = context.store
         self._bodies = self._store.bodies
         self._tasks: dict[Key, _BodyFetch] = {}
         self._news: dict[Key, None] = {}
@@ -132,7 +132,7 @@ class BodyFetcher:
         task = self._tasks.get(key)
         if task is None or not (task.caller.is_open or task.due_s == -inf):
             self._news[key] = None
-            self._context.requests.wake_by(-inf)
+            self._context.outbox.wake_by(-inf)
 
     def is_near(self, key: Key, now: Instant) -> bool:
         """Prioritize the fetch of a body. Return whether it will probably end soon, so that updates should wait."""
@@ -178,7 +178,7 @@ class BodyFetcher:
             if due is None:
                 break
             self._advance(due, now)
-        self._context.requests.wake_by(now_s)  # While the searcher was queued, `deadline` has hidden the timers.
+        self._context.outbox.wake_by(now_s)  # While the searcher was queued, `deadline` has hidden the timers.
         return True
 
     def _take_news(self, now_s: float) -> None:
@@ -213,7 +213,7 @@ class BodyFetcher:
         if due_s < task.due_s:
             task.due_s = due_s
             heappush(self._queue, (due_s, self._context.calls.next_id(), task))
-            self._context.requests.wake_by(due_s)
+            self._context.outbox.wake_by(due_s)
 
     # --- one fetch ------------------------------------------------------------------------------------
 
@@ -314,7 +314,7 @@ class BodyFetcher:
     # --- calls ----------------------------------------------------------------------------------------
 
     def _may_call(self) -> bool:
-        return self._context.calls.has(features.LARGE_COLLECTIONS)
+        return self._context.cluster_version.has(features.LARGE_COLLECTIONS)
 
     def _call(self, task: _BodyFetch, request: PullBody | PullSnapshot, size_bytes: int, now: Instant) -> None:
         context = self._context
@@ -323,10 +323,8 @@ class BodyFetcher:
             self._schedule(task, -inf)
             return
         take = partial(self._on_answered, task, task.lack.snapshot if type(request) is PullSnapshot else None)
-        context.requests.emit(
-            task.caller.call(task.source, request, take, now, size_bytes + context.settings.value_max)
-        )
-        context.requests.wake_by(task.caller.due_s)
+        context.outbox.emit(task.caller.call(task.source, request, take, now, size_bytes + context.settings.value_max))
+        context.outbox.wake_by(task.caller.due_s)
         task.due_s, self._fetching[task] = inf, None
         self._parked.pop(task, None)
 

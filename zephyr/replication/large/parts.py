@@ -73,7 +73,7 @@ class PartTask(Task):
 
     def __init__(self, context: JobContext, reading: LargeRead, body: Body, now_unix_ms: int) -> None:
         self._scheduler = context.scheduler
-        self._windows_picks = context.calls.has(features.WINDOWED_PICKS)
+        self._windows_picks = context.cluster_version.has(features.WINDOWED_PICKS)
         self.reading = reading
         self.body = body
         self.work = 0
@@ -125,7 +125,7 @@ class Parts:
 
     def __init__(self, context: JobContext) -> None:
         self.context = context
-        self._bodies = context.replica.store.bodies
+        self._bodies = context.store.bodies
         self._scheduler = context.scheduler
         self._peers = context.ledger.accounts["peers"]
         self._lease_s = max(context.settings.request_timeout, LEASE_MIN_S)
@@ -199,7 +199,7 @@ class Parts:
         if may_build_answer(self._peers) and now.monotonic_s < self._leases[ticket].until_s:
             return True
         self._end_lease(ticket)
-        self.context.requests.emit(AnswerPeer(ticket, int(Status.OVERLOADED), ()))
+        self.context.outbox.emit(AnswerPeer(ticket, int(Status.OVERLOADED), ()))
         return False
 
     def _end_lease(self, ticket: int) -> None:
@@ -218,7 +218,7 @@ class Parts:
 
     def _answer_later(self, ticket: int, reading: LargeRead, part: ReadPart, _now: Instant) -> None:
         self._end_lease(ticket)
-        self.context.requests.answer_later(ticket, self._answer(reading, part))
+        self.context.outbox.answer_later(ticket, self._answer(reading, part))
 
     def _answer(self, reading: LargeRead, part: ReadPart) -> BodyReplies:
         if not reading.is_last(part):

@@ -27,6 +27,7 @@ from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.head import NO_REVISION, is_head, revision_of
 from zephyr.store.record import VERSION_BYTES, record_is_valid
+from zephyr.store.store import Store
 
 NO_BODY: Final = Refusal(Status.NO_BODY)
 PAUSE_FIRST_S: Final = 0.025
@@ -50,9 +51,10 @@ class _Throttle:
 class BodySource:
     """Serves the peers that fetch bodies, and throttles updates that would outrun them."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, store: Store, replica: Replica) -> None:
         self._replica = replica
-        self._bodies = replica.store.bodies
+        self._store = store
+        self._bodies = store.bodies
         self._throttles: dict[Key, _Throttle] = {}
 
     def offer(self, services: Services) -> None:
@@ -83,7 +85,7 @@ class BodySource:
             return bad_request("not a head")
         if key in bodies.holdings:
             replica.serve_repair(RepairRecord(key, head), replica.version, now)
-        own = replica.store.stored(key_slot(key), key) or b""
+        own = self._store.stored(key_slot(key), key) or b""
         is_ahead = is_head(own) and key not in bodies.lacking and own[:VERSION_BYTES] > head[:VERSION_BYTES]
         revision = revision_of(own if is_ahead else head)
         body = bodies.find(key, revision)

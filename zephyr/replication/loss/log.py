@@ -18,6 +18,7 @@ from zephyr.protocol.events import Effect, Note, PeerAnswered
 from zephyr.protocol.loss_report import LossReport, merge_reports, pack_reports, unpack_reports
 from zephyr.protocol.model import Instant, NodeId, RingVersion, TimelineEntry
 from zephyr.protocol.operations import LossReports, reply_of
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
 
@@ -32,11 +33,12 @@ NOTE_DELAY_MAX_S: Final = 30.0
 class LossLog:
     """Merges and logs loss reports, and sends them to the members that may lack them."""
 
-    def __init__(self, node_id: NodeId, calls: Calls) -> None:
+    def __init__(self, node_id: NodeId, calls: Calls, cluster_version: ClusterVersion) -> None:
         self.reports: tuple[LossReport, ...] = ()
         """Oldest first. Unlike `current`, this may include expired reports."""
         self._id = node_id
         self._calls = calls
+        self._cluster_version = cluster_version
         self._informed: set[NodeId] = set()
         """The members that have these very reports."""
         self._callers: dict[NodeId, PacedCaller] = {}
@@ -93,7 +95,7 @@ class LossLog:
         self._callers = {item: self._callers.get(item) or PacedCaller(self._calls, pacing.LOSSES) for item in others}
         self._informed.intersection_update(others)
         uninformed = [item for item in others if item not in self._informed]
-        if not uninformed or not self._calls.has(features.LOSS_REPORTS):
+        if not uninformed or not self._cluster_version.has(features.LOSS_REPORTS):
             return []
         self._called_s, self._round_s = now.monotonic_s, now.monotonic_s + ROUND_S
         due = sorted([item for item in uninformed if self._callers[item].is_due(now)], key=self._turn_of)

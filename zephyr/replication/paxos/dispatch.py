@@ -63,11 +63,12 @@ _FORWARDED: Final[Call] = (Operation.UPDATE, ())
 class UpdateDispatcher:
     """Routes the updates of this node's clients to a proposer, and accepts the updates that peers forward."""
 
-    def __init__(self, context: JobContext, rounds: PaxosProposer, is_restoring: Callable[[], bool]) -> None:
+    def __init__(self, context: JobContext, proposer: PaxosProposer, is_restoring: Callable[[], bool]) -> None:
         self.context = context
-        self.rounds = rounds
+        self.proposer = proposer
+        self.delegations = proposer.delegations
         self.forwarder = Forwarder(context)
-        self.outliers = OutlierDetector(context, lambda: rounds.has_long_work() or is_restoring())
+        self.outliers = OutlierDetector(context, lambda: proposer.has_long_work() or is_restoring())
 
     def offer(self, services: Services) -> None:
         """Register the operations that forward updates."""
@@ -77,7 +78,7 @@ class UpdateDispatcher:
 
     def check_invariants(self) -> None:
         """Assert what must hold between any two calls."""
-        self.rounds.check_invariants()
+        self.proposer.check_invariants()
 
     def job(self, request: UpdateRequest, slot: int, deadline_s: float) -> Update:
         """Return an update that has not started."""
@@ -116,21 +117,21 @@ class UpdateDispatcher:
         if not takes_forwarded(context.ledger, size_bytes):
             return Refusal(Status.OVERLOADED, (NO_MEMORY,))
         call.start(updates, size_bytes, now)
-        context.requests.is_turn_open = True
+        context.outbox.open_turn()
         return Later(call.ticket)
 
     def end_turn(self, now: Instant) -> None:
         """Start the rounds, and forward the updates of this turn."""
-        self.rounds.waits.end_turn(now)
+        self.proposer.waits.end_turn(now)
         self.forwarder.end_turn()
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return min(self.rounds.waits.deadline(), self.outliers.deadline())
+        return min(self.proposer.waits.deadline(), self.outliers.deadline())
 
     def poll(self, now: Instant) -> None:
         """Continue paused rounds, and probe unfit owners."""
-        self.rounds.waits.end_pauses(now.monotonic_s)
+        self.proposer.waits.end_pauses(now.monotonic_s)
         self.outliers.poll(now)
 
 
@@ -139,7 +140,8 @@ class _ForwardedCall:
 
     def __init__(self, context: JobContext, reply: Callable[[tuple[UpdateOutcome, ...]], Message]) -> None:
         self.ticket = context.calls.next_id()
-        self._requests = context.requests
+        self._outbox = context.outbox
+        self._cluster_version = context.cluster_version
         self._reply = reply
         self._ledger = context.ledger
         self._updates: list[Update] = []
@@ -154,16 +156,14 @@ class _ForwardedCall:
     def take(self, update: Update, outcome: Outcome, _now: Instant) -> None:
         if update.has_room_command:
             texts.answer_room_command(outcome)
-        if outcome.failure is Failure.LATE and not update.context.calls.has(features.LATE_WRITES):
+        if outcome.failure is Failure.LATE and not self._cluster_version.has(features.LATE_WRITES):
             outcome.failure = (
                 Failure.OVERLOADED
             )  # Older coordinators know this failure, and ask no other owner after it.
         self._outcomes[update], update.done = encode_outcome(outcome), None  # The callback would form a cycle.
         if len(self._outcomes) == len(self._updates):
             self._ledger.give_back_forwarded(self._size_bytes)
-            self._requests.answer_later(
-                self.ticket, self._reply(tuple([self._outcomes[item] for item in self._updates]))
-            )
+            self._outbox.answer_later(self.ticket, self._reply(tuple([self._outcomes[item] for item in self._updates])))
 
 
 class Update(QueuedUpdate):
@@ -201,10 +201,10 @@ class Update(QueuedUpdate):
             if (
                 placement.owners
                 and self.offered_by_ring == NO_RING
-                and not self.context.calls.has(features.REDIS_UPDATES)
+                and not self.context.cluster_version.has(features.REDIS_UPDATES)
             ):
                 return refused(needs_version(features.REDIS_UPDATES, "this Redis command"))
-            if reason := self.updates.rounds.updater.objection(self.request):
+            if reason := self.context.updater.objection(self.request):
                 return refused(reason)
         self.need = max(placement.write_need(self.request.quorum), placement.read_need())
         return self.context.refusal(placement, self.need, is_write=True)
@@ -212,8 +212,8 @@ class Update(QueuedUpdate):
     def begin(self, now: Instant) -> None:
         """Forward the update, or put it into the queue of its key."""
         owner = self.context.id if self._must_stay(now) else self.choose_owner()
-        if self.updates.rounds.delegations.by_key and owner == self.context.id:
-            owner = self.updates.rounds.delegations.join(self, now) or owner
+        if self.updates.delegations.by_key and owner == self.context.id:
+            owner = self.updates.delegations.join(self, now) or owner
         if self.limit_s:  # Only the node that runs it can tell whether it makes progress.
             own_s = min(self.limit_s, now.monotonic_s + self.context.settings.request_timeout)
             self.deadline_s = own_s if owner == self.context.id else self.limit_s
@@ -221,7 +221,7 @@ class Update(QueuedUpdate):
             self.state = "idle"
             source = revision_to_borrow(self.request)
             if source is None:
-                self.updates.rounds.add(self, now)
+                self.updates.proposer.add(self, now)
             else:
                 BodyCopy(self.context, source[0], source[1], self.deadline_s, self._on_borrowed).start(now)
             if self.outcome is None and self.state == "idle":
@@ -229,7 +229,7 @@ class Update(QueuedUpdate):
         else:
             self.waiting[owner] = _FORWARDED
             self._trace(owner, now)
-            has_signals = not self.request.room_bytes or self.context.calls.has(features.SIGNALS)
+            has_signals = not self.request.room_bytes or self.context.cluster_version.has(features.SIGNALS)
             self._sent = self.request if has_signals else texts.with_room_command(self.request)
             self.updates.forwarder.add(self, self._sent, owner, now, is_long=self.limit_s > 0)
             self.wake_at(now.monotonic_s + DOUBT_S)
@@ -237,7 +237,7 @@ class Update(QueuedUpdate):
     def _must_stay(self, now: Instant) -> bool:
         """Return whether the update must run here, because older owners cannot be sent its deadline or signature."""
         left_s = self.request.late_s - now.monotonic_s
-        if left_s > SIGNED_FROM_S or self.context.calls.has(features.LATE_WRITES):
+        if left_s > SIGNED_FROM_S or self.context.cluster_version.has(features.LATE_WRITES):
             return False
         return left_s < (self.context.settings.request_timeout / 2 if self.request.commands else 0.0)
 
@@ -259,18 +259,18 @@ class Update(QueuedUpdate):
             self.fail(outcome, now)
         else:
             self.request.borrowed = borrowing.loan.body
-            self.updates.rounds.add(self, now)
+            self.updates.proposer.add(self, now)
 
     def retire(self, now: Instant) -> None:
         """Leave a delegation. Return the memory of a borrowed body, unless this node's replica has taken it over."""
-        if self.updates.rounds.delegations.by_key:
-            self.updates.rounds.delegations.leave(self)
+        if self.updates.delegations.by_key:
+            self.updates.delegations.leave(self)
         if self._loan is not None:
             self._close_loan()
         QueuedUpdate.retire(self, now)
 
     def _close_loan(self) -> None:
-        loan, bodies, self._loan, self.request.borrowed = self._loan, self.context.replica.store.bodies, None, None
+        loan, bodies, self._loan, self.request.borrowed = self._loan, self.context.store.bodies, None, None
         assert loan is not None
         bodies.loans.close(loan)
         if loan.body is not None:
@@ -297,7 +297,7 @@ class Update(QueuedUpdate):
         if self._has_limit():
             self.deadline_s = max(self.deadline_s, min(until_s, self.limit_s))
         elif self.request.commands and (
-            self.context.calls.has(features.PROLONGED_UPDATES) or now.monotonic_s + took_s >= self.deadline_s
+            self.context.cluster_version.has(features.PROLONGED_UPDATES) or now.monotonic_s + took_s >= self.deadline_s
         ):
             self.fail(refused(texts.TAKES_LONG, Failure.OVERLOADED, Signal.TAKES_LONG), now)
 
@@ -317,7 +317,7 @@ class Update(QueuedUpdate):
                     return owner
             if (
                 not self.placement.is_owner
-                and not context.calls.has(features.LENDING)
+                and not context.cluster_version.has(features.LENDING)
                 and revision_to_borrow(self.request)
             ):
                 # Owners of release 0.3 would not ask this node for the body.
@@ -327,7 +327,7 @@ class Update(QueuedUpdate):
     def take(self, node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
         """Keep the owner's reply."""
         self._answer = node_id, reply
-        if type(reply) is UpdateOutcome and reply.failure and not self.context.calls.has(features.SIGNALS):
+        if type(reply) is UpdateOutcome and reply.failure and not self.context.cluster_version.has(features.SIGNALS):
             texts.read_signal(reply)
 
     def advance(self, now: Instant) -> None:

@@ -55,7 +55,7 @@ class Forwarder:
         placement, deadline_s = update.placement, update.deadline_s
         message = encode_update(request, deadline_s - now.monotonic_s)
         size_bytes = frame_bytes(request, message)
-        if self._context.calls.has(features.LATE_WRITES):
+        if self._context.cluster_version.has(features.LATE_WRITES):
             message.signature = request.signature
             if request.late_s < inf:
                 message.late_unix_ms = now.unix_ms + int((request.late_s - now.monotonic_s) * 1000)
@@ -68,15 +68,16 @@ class Forwarder:
         if call is None or call.room_bytes < size_bytes:
             call = self._with_room[group] = _Call(owner, BATCH_BYTES_MAX, [], [])
             self._unsent.append(call)
-            self._context.requests.is_turn_open = True
+            self._context.outbox.open_turn()
         call.room_bytes -= size_bytes
         call.updates.append(update)
         call.messages.append(message)
 
     def end_turn(self) -> None:
         """Emit the calls of this turn."""
-        calls, emit = self._context.calls, self._context.requests.emit
-        if self._unsent and not calls.has(features.REDIS_UPDATES):  # The cluster version can fall during a turn.
+        calls, emit = self._context.calls, self._context.outbox.emit
+        # The cluster version can fall during a turn.
+        if self._unsent and not self._context.cluster_version.has(features.REDIS_UPDATES):
             self._unsent = [
                 _Call(call.owner, 0, [update], [message])
                 for call in self._unsent
@@ -94,7 +95,7 @@ class Forwarder:
         self, owner: NodeId, updates: list[QuorumJob[UpdateRequest]], event: PeerAnswered, now: Instant
     ) -> None:
         if event.status <= UNSENT:
-            self._context.routes.latencies.unanswered[owner] += len(updates)
+            self._context.latencies.unanswered[owner] += len(updates)
         for at, reply in enumerate(_replies(event, len(updates))):
             if updates[at].outcome is None:
                 updates[at].on_answer(owner, reply, now)

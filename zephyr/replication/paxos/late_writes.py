@@ -45,7 +45,7 @@ def batch_signature(batch: list[QueuedUpdate], now: Instant) -> bytes:
 
 def is_overtaken(update: QueuedUpdate, queue: UpdateQueue, read: Prepare, now: Instant) -> bool:
     """Return whether another connection may have written or removed the key since the deadline of an update."""
-    store, signature = read.context.replica.store, update.request.signature
+    store, signature = read.context.store, update.request.signature
     changes = [read.newest() if update.is_queued_late else queue.changed_elsewhere, store.flush_version(queue.key)]
     if not read.best:
         if not read.placement.is_owner:  # It cannot tell what the owners have forgotten.
@@ -69,7 +69,7 @@ def is_cleared_by(inquiry: LineageQuery | None, update: QueuedUpdate, record: by
 
 def latest_origin(update: QueuedUpdate, read: Prepare, now: Instant) -> Version:
     """Return the origin for a key that a late write creates. A flush that is still on its way removes it."""
-    return max(_deadline_version(update, now), read.context.replica.store.flush_version(read.request.key))
+    return max(_deadline_version(update, now), read.context.store.flush_version(read.request.key))
 
 
 def _deadline_version(update: QueuedUpdate, now: Instant) -> Version:

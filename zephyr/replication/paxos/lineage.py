@@ -28,7 +28,7 @@ def is_applied(version: Version, read: Prepare, base: bytes, inquiry: LineageQue
         return False  # And the round's promises keep it out.
     if base and record_origin(base) <= version:
         return record_origin(base) == version  # With an older origin, a round has overwritten it unseen.
-    if read.context.replica.history.origins.has(version) or (inquiry is not None and version in inquiry.origins):
+    if read.context.history.origins.has(version) or (inquiry is not None and version in inquiry.origins):
         return True
     return False if inquiry is not None and inquiry.horizon < version else None
 

@@ -140,7 +140,7 @@ class OutlierDetector:
         [outcome] = outcomes
         is_probe = key_name(key).startswith(_KEY_PREFIX)
         if is_probe and outcome.failure in _PASSED and (self._is_busy or self._has_long_work()):
-            if self._context.calls.has(features.SIGNALS):
+            if self._context.cluster_version.has(features.SIGNALS):
                 outcome.signal = Signal.OWNER_IS_BUSY.value
             else:
                 outcome.detail = OWNER_IS_BUSY
@@ -164,11 +164,11 @@ class OutlierDetector:
         message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
         on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
-        context.requests.emit(call)
-        if context.calls.has(features.BUSY_OWNERS):
+        context.outbox.emit(call)
+        if context.cluster_version.has(features.BUSY_OWNERS):
             on_report = partial(self._on_busy_report, node_id)
-            context.requests.emit(context.calls.open(node_id, AskBusy(), probe.ends_s, on_report, is_control=False))
-        context.requests.wake_by(probe.ends_s)
+            context.outbox.emit(context.calls.open(node_id, AskBusy(), probe.ends_s, on_report, is_control=False))
+        context.outbox.wake_by(probe.ends_s)
 
     def _jitter_s(self) -> float:
         """Return the time to add before the next probe of a late owner.
@@ -180,7 +180,7 @@ class OutlierDetector:
 
     def _loaded_s(self, node_id: NodeId) -> float:
         """Return how long a probe of an owner may take because the other peers are slow too."""
-        return LATE_LOADED_ROUND_TRIPS * self._context.routes.latencies.usual_s(without=node_id)
+        return LATE_LOADED_ROUND_TRIPS * self._context.latencies.usual_s(without=node_id)
 
     def _wait_s(self, node_id: NodeId, now: Instant) -> float:
         return PROBE_BUSY_S if self._context.routes.is_busy(node_id, now) else self._period_s(node_id)
@@ -203,7 +203,7 @@ class OutlierDetector:
         if now.monotonic_s >= probe.ends_s and probe.wait_s < self._wait_s(node_id, now):
             return  # The probe had too little time.
         probe.has_result, probe.ends_s = True, probe.next_s
-        self._context.requests.wake_by(probe.ends_s)
+        self._context.outbox.wake_by(probe.ends_s)
         reply = reply_of(event, UpdateOutcome)
         if isinstance(reply, Refusal):
             return  # Another ring or a missing connection says nothing, and makes no update fail.
@@ -211,8 +211,8 @@ class OutlierDetector:
             self._failed(node_id, reply.detail, now)
             return
         took_s, late = now.monotonic_s - probe.sent_s, self._late.pop(node_id, 0)
-        distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.farthest_s()
-        if not self._context.calls.has(features.SIGNALS):
+        distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.latencies.farthest_s()
+        if not self._context.cluster_version.has(features.SIGNALS):
             read_signal(reply)
         is_busy = reply.signal == Signal.OWNER_IS_BUSY.value or self._context.routes.is_busy(node_id, now)
         if took_s > max(distant_s, self._loaded_s(node_id)) and not is_busy:
@@ -229,7 +229,7 @@ class OutlierDetector:
         recovery = self._recoveries[node_id]
         recovery.passes += 1
         probe.ends_s -= PROBE_S * (1 - PASSES_MIN / recovery.passes_needed)
-        self._context.requests.wake_by(probe.ends_s)
+        self._context.outbox.wake_by(probe.ends_s)
         if recovery.passes >= recovery.passes_needed:
             recovery.recovered_s = now.monotonic_s
             self.unfit.remove(node_id)
@@ -261,4 +261,4 @@ class OutlierDetector:
             if not probe.has_result or node_id in self.unfit or node_id in self._late:
                 self.doubt(node_id, now)
         while self._news:
-            self._context.requests.emit(Note(self._news.pop(0)))
+            self._context.outbox.emit(Note(self._news.pop(0)))

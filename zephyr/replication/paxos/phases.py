@@ -70,7 +70,9 @@ class Prepare(QuorumRead):
         entry, mark = found.entry or b"", found.mark
         if len(mark) > VERSION_BYTES:
             mark, self._local_removal = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
-        if is_head(entry) or replica.store.may_be_evicted(mark):  # A read would search all owners for the last copy.
+        if is_head(entry) or self.context.store.may_be_evicted(
+            mark
+        ):  # A read would search all owners for the last copy.
             return False
         self.placement, self.best, self.mark, self.is_local = placement, entry, mark, True
         return True
@@ -114,7 +116,7 @@ class Prepare(QuorumRead):
         if version <= self._replaced or not QuorumRead.repair_owners(self, now):
             return False
         if self.is_unsettled(version, now) and not self.is_overtaken():
-            self.context.replica.history.note_use(self.best)
+            self.context.history.note_use(self.best)
         return True
 
     # --- bodies ---------------------------------------------------------------------------------------
@@ -270,7 +272,7 @@ class FastAccept(Accept):
 
     def wake(self, now: Instant) -> None:
         """Go on waiting for a peer that is only late. The fast path is closed until it answers."""
-        self.context.routes.latencies.overdue.update(self.waiting)
+        self.context.latencies.overdue.update(self.waiting)
         if self.state != "asking" or now.monotonic_s >= self.deadline_s:
             Accept.wake(self, now)
         elif not self.is_confirmed and all(self.context.routes.is_suspected(owner) for owner in self.waiting):

@@ -28,7 +28,7 @@ from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX, QueuedUpdate, Upd
 from zephyr.replication.paxos.round import PaxosRound, ProposerContext
 from zephyr.replication.paxos.states import Ready, attempt_at_once
 from zephyr.replication.paxos.values import RoundValues
-from zephyr.updates.updater import Evaluation, Updater
+from zephyr.updates.updater import Evaluation
 
 REPORT_PERIOD_S: Final = 10.0
 
@@ -36,10 +36,8 @@ REPORT_PERIOD_S: Final = 10.0
 class PaxosProposer(ProposerContext):
     """Queues this node's updates by key, and runs one Paxos round at a time for each key."""
 
-    def __init__(
-        self, context: JobContext, updater: Updater, body_fetcher: BodyFetcher, body_source: BodySource
-    ) -> None:
-        super().__init__(context, updater, RoundValues(context, body_fetcher, body_source))
+    def __init__(self, context: JobContext, body_fetcher: BodyFetcher, body_source: BodySource) -> None:
+        super().__init__(context, RoundValues(context, body_fetcher, body_source))
         self.current: dict[Key, PaxosRound] = {}
         self._reported_s = -inf
 
@@ -74,7 +72,7 @@ class PaxosProposer(ProposerContext):
         self.context.scheduler.spend(evaluation.work)
         if evaluation.fault and now.monotonic_s >= self._reported_s + REPORT_PERIOD_S:
             self._reported_s = now.monotonic_s
-            self.context.requests.emit(Note(TimelineEntry(now.unix_ms, "update-failed", "", "node", evaluation.fault)))
+            self.context.outbox.emit(Note(TimelineEntry(now.unix_ms, "update-failed", "", "node", evaluation.fault)))
 
     def has_long_work(self) -> bool:
         """Return whether slices are due, or a long round waits for its replicas."""

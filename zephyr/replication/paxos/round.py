@@ -13,15 +13,14 @@ from zephyr.replication.paxos.queue import UpdateQueue, in_time
 from zephyr.replication.paxos.transitions import ENDED, NEW, TRANSITIONS, RoundState
 from zephyr.replication.paxos.values import RoundValues
 from zephyr.replication.paxos.waits import RoundWaits
-from zephyr.updates.updater import Evaluation, Updater
+from zephyr.updates.updater import Evaluation
 
 
 class ProposerContext:
     """The components, counters and callbacks that a proposer gives to its rounds."""
 
-    def __init__(self, context: JobContext, updater: Updater, values: RoundValues) -> None:
+    def __init__(self, context: JobContext, values: RoundValues) -> None:
         self.context = context
-        self.updater = updater
         self.values = values
         self.waits = RoundWaits(context)
         self.delegations = Delegations()
@@ -43,6 +42,9 @@ class PaxosRound:
 
     def __init__(self, proposer: ProposerContext, queue: UpdateQueue) -> None:
         self.proposer = proposer
+        self.context = proposer.context
+        self.values = proposer.values
+        self.waits = proposer.waits
         self.queue = queue
         self.state = NEW
         self.retries = 0
@@ -73,9 +75,9 @@ class PaxosRound:
     def drop_sliced(self) -> None:
         """Drop the time-sliced evaluation, and release its memory."""
         if self.sliced is not None:
-            self.proposer.context.scheduler.account.add(-self.sliced.reserved_bytes)
+            self.context.scheduler.account.add(-self.sliced.reserved_bytes)
             self.sliced = None
-            self.proposer.values.count_draft(self.queue.key, 0)
+            self.values.count_draft(self.queue.key, 0)
 
     # --- the end --------------------------------------------------------------------------------------
 
@@ -114,7 +116,7 @@ class PaxosRound:
             if all(update.may_run_at(owner, now) for update in queue.batch + queue.waiting):
                 updates = queue.take_all()
                 self.end(now)
-                proposer.delegations.begin(in_time(updates, now), owner, proposer.context.replica.version, now)
+                proposer.delegations.begin(in_time(updates, now), owner, self.context.replica.version, now)
                 return True
         return False
 
@@ -123,5 +125,5 @@ class PaxosRound:
         self.move_to(ENDED)
         self.queue.batch = []
         self.drop_sliced()
-        self.proposer.values.unstage(self.queue.key)
+        self.values.unstage(self.queue.key)
         self.proposer.on_round_ended(self.queue, now)

@@ -51,12 +51,12 @@ class Ready(RoundState):
 
     def begin(self, _now: Instant) -> None:
         """Wait for the end of the turn."""
-        self.round.proposer.waits.await_turn_end(self)
+        self.round.waits.await_turn_end(self)
 
     def resume(self, now: Instant) -> None:
         """Collect the batch unless a proposal is in doubt, and prepare under a new ballot."""
         round_, queue = self.round, self.round.queue
-        placement = round_.proposer.context.placements.of(queue.slot)
+        placement = round_.context.placements.of(queue.slot)
         if round_.in_doubt is None:
             queue.gather(placement, now)
             if queue.batch and self._leaves_for_fetch(now):
@@ -65,7 +65,7 @@ class Ready(RoundState):
 
     def _leaves_for_fetch(self, now: Instant) -> bool:
         """Give way while this node or a peer fetches the value. A promise would disturb rounds at other nodes."""
-        round_, values, key = self.round, self.round.proposer.values, self.round.queue.key
+        round_, values, key = self.round, self.round.values, self.round.queue.key
         if not values.is_missing(key):
             due_s = values.round_due_s(key, now)
             if due_s <= now.monotonic_s:
@@ -78,7 +78,7 @@ class Ready(RoundState):
         return True
 
     def _read(self, placement: ReplicaPlacement, now: Instant) -> None:
-        round_, queue, context = self.round, self.round.queue, self.round.proposer.context
+        round_, queue, context = self.round, self.round.queue, self.round.context
         deadline_s = 0.0
         trace: Trace | None = None
         for update in queue.batch:
@@ -103,18 +103,18 @@ class Ready(RoundState):
 
     def _has_fast_path(self, placement: ReplicaPlacement) -> bool:
         """Return whether this node and any one peer are a quorum for reads, and nothing speaks against trying."""
-        round_, context, updater = self.round, self.round.proposer.context, self.round.proposer.updater
+        round_, context = self.round, self.round.context
         if round_.retries or round_.sliced is not None or not placement.is_owner or placement.second:
             return False
         if placement.default_read_need != 2 or not 2 <= placement.default_write_need <= len(placement.reachable):
             return False
         for update in round_.queue.batch:
-            if update.request.quorum or update.request.sent_version or updater.is_slow(update.request):
+            if update.request.quorum or update.request.sent_version or context.updater.is_slow(update.request):
                 return False
         for peer in placement.peers:
-            if context.routes.is_suspected(peer) or peer in context.routes.latencies.overdue:
+            if context.routes.is_suspected(peer) or peer in context.latencies.overdue:
                 return False
-        return context.calls.has(features.FAST_PATH)
+        return context.cluster_version.has(features.FAST_PATH)
 
 
 class Paused(RoundState):
@@ -127,7 +127,7 @@ class Paused(RoundState):
 
     def begin(self, _now: Instant) -> None:
         """Set the timer."""
-        self.round.proposer.waits.pause(self, self.until_s)
+        self.round.waits.pause(self, self.until_s)
 
     def resume(self, now: Instant) -> None:
         """Begin the next attempt."""
@@ -163,6 +163,7 @@ class Promised(RoundState):
         super().__init__(name)
         self.round = round_
         self.read = read
+        self.context = round_.context
         self.inquiry: LineageQuery | None = None
 
     def begin(self, now: Instant) -> None:
@@ -171,7 +172,7 @@ class Promised(RoundState):
 
     def resume(self, now: Instant) -> None:
         """Retry if the ring has changed. Otherwise act, or wait for memory or time."""
-        context, waits = self.round.proposer.context, self.round.proposer.waits
+        context, waits = self.round.context, self.round.waits
         if self.read.placement.version != context.replica.version:
             _retry(self.round, now)  # The promises count only for a write by the same ring.
         elif not waits.has_room(record_expanded_bytes(self.read.best)):
@@ -187,14 +188,14 @@ class Promised(RoundState):
 
     def is_costly(self) -> bool:
         """Return whether the record is large, or the batch has a slow script."""
-        updater, batch = self.round.proposer.updater, self.round.queue.batch
+        updater, batch = self.context.updater, self.round.queue.batch
         return record_expanded_bytes(self.read.best) > SMALL_RECORD_BYTES or any(
             updater.is_slow(update.request) for update in batch
         )
 
     def inquires(self, versions: tuple[Version, ...], now: Instant) -> bool:
         """Start a lineage query, unless the attempt has made one or cannot. Return whether it has started."""
-        if self.inquiry is not None or not self.round.proposer.context.calls.has(features.RECALL):
+        if self.inquiry is not None or not self.context.cluster_version.has(features.RECALL):
             return False
         self.inquiry = LineageQuery(self.read, versions, self._on_lineage)
         self.inquiry.start(now)
@@ -213,7 +214,7 @@ class Evaluating(Promised):
 
     def act(self, now: Instant) -> None:
         """Get the base value, settle contested and late writes, and evaluate the batch."""
-        base = self.round.proposer.values.base(self.round.queue, self.read)
+        base = self.round.values.base(self.round.queue, self.read)
         if base is None:
             self._find_body(now)
         elif self._sorts_out_contested(base, now) and self._sorts_out_late(base, now):
@@ -221,7 +222,7 @@ class Evaluating(Promised):
 
     def _find_body(self, now: Instant) -> None:
         """Fetch the body, or let another owner run the updates. Evict as for a write only if no holder can run them."""
-        round_, values = self.round, self.round.proposer.values
+        round_, values = self.round, self.round.values
         if values.fetch(self.read, now, is_extra=True):
             _retry(round_, now)
         elif round_.try_delegate(self.read.holders(), now):
@@ -271,14 +272,14 @@ class Evaluating(Promised):
 
     def _evaluate(self, base: BaseValue, now: Instant) -> None:
         """Run the first slice of the updates, unless the round has already evaluated them on the same base."""
-        round_, read, proposer = self.round, self.read, self.round.proposer
+        round_, read, context = self.round, self.read, self.round.context
         batch = round_.queue.batch = in_time(round_.queue.batch, now)
         if not batch:
             round_.end(now)
             return
         if base.record and not read.is_local:  # Nobody has seen what the fast path builds on until it is stored.
-            proposer.context.replica.history.note_use(base.record)
-        requests, now_unix_ms = [update.request for update in batch], proposer.context.clock.now_unix_ms(now.unix_ms)
+            context.history.note_use(base.record)
+        requests, now_unix_ms = [update.request for update in batch], context.clock.now_unix_ms(now.unix_ms)
         earlier = round_.unchanging if round_.sliced is None else round_.sliced.evaluation
         if earlier is not None and earlier.holds_for(base, requests, read.ballot):
             self._follow(earlier, now)
@@ -286,8 +287,8 @@ class Evaluating(Promised):
             round_.pass_on(now)
         else:
             round_.drop_sliced()
-            evaluation = proposer.updater.apply(base, requests, read.ballot, now_unix_ms)
-            proposer.account(evaluation, now)
+            evaluation = context.updater.apply(base, requests, read.ballot, now_unix_ms)
+            round_.proposer.account(evaluation, now)
             self._follow(evaluation, now)
 
     def _has_lost_to_first_owner(self, base: BaseValue) -> bool:
@@ -296,7 +297,7 @@ class Evaluating(Promised):
         if sliced is None or not sliced.is_long or not base.record or sliced.evaluation.builds_on(base):
             return False
         version = base.record[:VERSION_BYTES]
-        writer = self.round.proposer.context.routes.writer_of(version)
+        writer = self.context.routes.writer_of(version)
         return version_is_of_update(version) and self.read.placement.reachable[:1] == (writer,)
 
     def _follow(self, evaluation: Evaluation, now: Instant) -> None:
@@ -308,9 +309,9 @@ class Evaluating(Promised):
         round_.queue.shorten_batch(evaluation.count())
         if not evaluation.is_made:
             round_.sliced = EvaluationTask(evaluation, now, self._on_turn, self._on_slice)
-            round_.proposer.context.scheduler.add(WorkClass.LONG_UPDATES, round_.sliced)
+            self.context.scheduler.add(WorkClass.LONG_UPDATES, round_.sliced)
         elif evaluation.record:
-            round_.proposer.values.stage(round_.queue.key, evaluation)
+            round_.values.stage(round_.queue.key, evaluation)
             proposal = Proposal(read.best[:VERSION_BYTES], evaluation.record, evaluation.outcomes, [])
             round_.enter(Accepting(round_, read, proposal), now)
         else:
@@ -322,7 +323,7 @@ class Evaluating(Promised):
         deadline_extension: DeadlineExtension | None = None
         if sliced.is_long:
             deadline_extension = round_.deadline_extension = DeadlineExtension(
-                sliced.began_s, round_.proposer.context.settings.request_timeout, now
+                sliced.began_s, self.context.settings.request_timeout, now
             )
         left = in_time(queue.batch, now) if deadline_extension is None else deadline_extension.grant(queue.batch, now)
         if len(left) < len(queue.batch):
@@ -336,11 +337,11 @@ class Evaluating(Promised):
     def _on_slice(self, sliced: EvaluationTask, now: Instant) -> None:
         round_, queue, evaluation = self.round, self.round.queue, sliced.evaluation
         round_.proposer.account(evaluation, now)
-        round_.proposer.values.count_draft(queue.key, evaluation.new_bytes())
+        round_.values.count_draft(queue.key, evaluation.new_bytes())
         if evaluation.is_writing():
-            round_.proposer.context.replica.store.memory.evict_slice()
+            round_.values.evict_for_draft()
         if evaluation.is_made and evaluation.record:
-            sliced.reserved_bytes = round_.proposer.context.scheduler.hand_over(sliced)
+            sliced.reserved_bytes = self.context.scheduler.hand_over(sliced)
         if evaluation.is_made and sliced.is_long:
             assert round_.deadline_extension is not None
             round_.deadline_extension.add_write()
@@ -390,7 +391,7 @@ class Accepting(RoundState):
         record = proposal.record
         request = WriteRequest(round_.queue.key, None if record_is_tombstone(record) else b"")
         request.quorum, request.trace = _strictest_quorum(round_.queue.batch, read.placement), read.request.trace
-        round_.proposer.waits.reserve(record_expanded_bytes(record))
+        round_.waits.reserve(record_expanded_bytes(record))
         if read.is_local:
             FastAccept(read, request, self._on_written, record).start(now)
         else:
@@ -399,7 +400,7 @@ class Accepting(RoundState):
     def _on_written(self, write: Accept, outcome: Outcome, now: Instant) -> None:
         round_, proposal = self.round, self.proposal
         write.done = None
-        round_.proposer.waits.release(record_expanded_bytes(write.record))
+        round_.waits.release(record_expanded_bytes(write.record))
         _share_trace(write.request.trace, round_.queue.batch)
         if outcome.failure is None:
             round_.queue.written = self.read.ballot
@@ -420,7 +421,7 @@ class Accepting(RoundState):
         if self.proposal.is_unconfirmed and OwnerState.NEWER_ROUND not in write.states.values():
             return 0.0
         if write.awaits_ring:
-            return OTHER_RING_PAUSE_S if write.placement.version == write.context.replica.version else 0.0
+            return OTHER_RING_PAUSE_S if write.placement.version == self.round.context.replica.version else 0.0
         return CONFLICT_PAUSE_S * (self.round.retries + 1) * write.version[-1] / 255
 
 
@@ -434,7 +435,7 @@ def attempt_at_once(round_: PaxosRound, now: Instant) -> None:
 
 
 def _take_promises(round_: PaxosRound, read: Prepare, now: Instant) -> None:
-    context = round_.proposer.context
+    context = round_.context
     if read.best >= read.ballot or (read.mark >= read.ballot and context.clock.observe(read.mark, now.unix_ms)):
         outbid(context, round_.retries, now)  # The promises count only above all that the key has held.
         _retry(round_, now)

@@ -26,7 +26,8 @@ class RoundValues:
 
     def __init__(self, context: JobContext, fetcher: BodyFetcher, source: BodySource) -> None:
         self._context = context
-        self._bodies = context.replica.store.bodies
+        self._bodies = context.store.bodies
+        self._memory = context.store.memory
         self._fetcher = fetcher
         self._source = source
         self._staged: dict[Key, bytes] = {}
@@ -48,11 +49,11 @@ class RoundValues:
 
     def base(self, queue: UpdateQueue, read: Prepare) -> BaseValue | None:
         """Return the value that a read has found, or None if this node must `fetch` it."""
-        record = self._context.replica.store.after_flushes(queue.key, read.best)
+        record = self._context.store.after_flushes(queue.key, read.best)
         base = BaseValue(record, is_ghost=read.is_ghost())
         if (not record or record[FLAGS_AT] & FLAG_TOMBSTONE) and record == read.best:
             base.removal = read.removal()
-        if self._context.calls.has(features.RECALL):
+        if self._context.cluster_version.has(features.RECALL):
             # A write that has expired or was evicted has still taken effect, and must not be repeated.
             base.origin = record_origin(record) if record else read.mark if base.is_ghost else read.ballot
         if record and record[FLAGS_AT] & FLAG_LARGE:
@@ -67,7 +68,7 @@ class RoundValues:
     def fetch(self, read: Prepare, now: Instant, *, is_extra: bool) -> bool:
         """Begin to fetch what a read has found, even if it was evicted here. Return False if this node cannot."""
         replica, key = self._context.replica, read.request.key
-        head = replica.store.after_flushes(key, read.best)
+        head = self._context.store.after_flushes(key, read.best)
         return replica.owns(read.slot) and replica.take_back(read.slot, key, head, now, is_extra=is_extra)
 
     # --- the result -----------------------------------------------------------------------------------
@@ -75,6 +76,10 @@ class RoundValues:
     def count_draft(self, key: Key, size_bytes: int) -> None:
         """Count the memory of a result that is made in slices. `stage` or a size of 0 ends that."""
         self._bodies.count_draft(key, size_bytes)
+
+    def evict_for_draft(self) -> None:
+        """Evict for one time slice, if the results that are being made need the memory."""
+        self._memory.evict_slice()
 
     def stage(self, key: Key, evaluation: Evaluation) -> None:
         """Keep the new body of a large collection, in place of the round's earlier result."""

@@ -29,7 +29,7 @@ class RoundWaits:
     def await_turn_end(self, state: RoundState) -> None:
         """Resume at the end of this turn."""
         self._ready.append(state)
-        self._context.requests.is_turn_open = True
+        self._context.outbox.open_turn()
 
     def end_turn(self, now: Instant) -> None:
         """Resume the rounds that waited for memory, the cheap ones first, and then those that are ready."""
@@ -47,7 +47,7 @@ class RoundWaits:
     def pause(self, state: RoundState, until_s: float) -> None:
         """Resume at that monotonic second, or with the next ring."""
         self._paused[state] = until_s
-        self._context.requests.wake_by(until_s)
+        self._context.outbox.wake_by(until_s)
 
     def end_pauses(self, due_s: float = inf) -> None:
         """End the pauses that last until this monotonic second at most."""
@@ -79,7 +79,7 @@ class RoundWaits:
         """Stop counting the record of a write that has ended."""
         self.proposals.add(-record_bytes)
         if self._awaiting_memory:
-            self._context.requests.is_turn_open = True
+            self._context.outbox.open_turn()
 
     # --- time -----------------------------------------------------------------------------------------
 

@@ -55,7 +55,7 @@ def ring_refusal(context: JobContext, version: RingVersion, now: Instant) -> Ref
 
 
 class CoverageQueries:
-    """Runs this node's coverage queries, with their retries and deadlines. Their effects go into the request table."""
+    """Runs this node's coverage queries, with their retries and deadlines."""
 
     def __init__(self, context: JobContext, services: Services) -> None:
         """Create the table. This node answers its own requests through `services`, like any other member."""
@@ -80,7 +80,7 @@ class CoverageQueries:
     def refuse(self, result: QueryResult) -> int:
         """Like `begin`, for a coverage query that fails before anybody is asked."""
         request_id = self._context.calls.next_id()
-        self._context.requests.emit(CompleteQuery(request_id, result))
+        self._context.outbox.emit(CompleteQuery(request_id, result))
         return request_id
 
     def poll(self, now: Instant) -> None:
@@ -105,7 +105,7 @@ class CoverageQueries:
             else:
                 call = context.calls.open(node_id, question, query.deadline_s, self._on_answered, ring_version=version)
                 query.waiting[call.call_id] = node_id
-                context.requests.emit(call)
+                context.outbox.emit(call)
         if not query.waiting:
             self._conclude(query, now)
 
@@ -130,4 +130,4 @@ class CoverageQueries:
             query.due_s = now.monotonic_s + ASK_AGAIN_S
         else:
             del self._open[query.request_id]
-            self._context.requests.emit(CompleteQuery(query.request_id, result))
+            self._context.outbox.emit(CompleteQuery(query.request_id, result))

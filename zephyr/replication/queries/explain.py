@@ -94,15 +94,17 @@ def serve_explain(context: JobContext, request: Explain, _version: RingVersion, 
     replica, key, slot = context.replica, request.key, key_slot(request.key)
     is_owner = context.placements.of(slot).is_owner
     role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
-    record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms), with_removal=True)
-    mark = mark if mark != VERSION_ZERO and context.calls.has(features.REMOVAL_CAUSES) else b""
+    record, mark = context.store.current(slot, key, context.clock.now_unix_ms(now.unix_ms), with_removal=True)
+    mark = mark if mark != VERSION_ZERO and context.cluster_version.has(features.REMOVAL_CAUSES) else b""
     if record is None:
-        ghost = replica.store.ghost(slot, key)
+        ghost = context.store.ghost(slot, key)
         return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role, mark=mark)
     version, expires_unix_ms = record_version(record), record_expires_unix_ms(record)
     if record_is_tombstone(record):
         return KeyState("tombstone", version, expires_unix_ms, *role, mark=mark)
-    if not context.calls.has(features.GROWING_MESSAGES):  # A node of version 1 refuses a reply with more fields.
+    if not context.cluster_version.has(
+        features.GROWING_MESSAGES
+    ):  # A node of version 1 refuses a reply with more fields.
         return KeyState("value", version, expires_unix_ms, *role)
     size_bytes = value_bytes(record)
     return KeyState("value", version, expires_unix_ms, *role, record_type(record).name.lower(), size_bytes)

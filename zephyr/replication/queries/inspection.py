@@ -91,7 +91,7 @@ def serve_inspect(
         if not context.placements.of(slot).is_owner:
             rows.append(None)
             continue
-        record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms))
+        record, mark = context.store.current(slot, key, context.clock.now_unix_ms(now.unix_ms))
         facts = KeyFacts(mark if record is None else record_version(record), replica.knows(slot, key, record or mark))
         if record is not None and not record_is_tombstone(record):
             preview = preview_of(record, _body(context, key, record)) if request.wants_preview else None
@@ -102,4 +102,4 @@ def serve_inspect(
 
 
 def _body(context: JobContext, key: Key, record: bytes) -> Body | None:
-    return context.replica.store.bodies.find(key, revision_of(record)) if is_head(record) else None
+    return context.store.bodies.find(key, revision_of(record)) if is_head(record) else None

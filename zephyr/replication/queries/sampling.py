@@ -61,10 +61,10 @@ def serve_sample(context: JobContext, request: SampleKeys, version: RingVersion,
     """Return this node's part of a sample."""
     if refusal := ring_refusal(context, version, now):
         return refusal
-    store, members = context.replica.store, {*request.members}
+    store, members = context.store, {*request.members}
     end = min(SLOTS, request.first + LIST_PAGE_SLOTS_MAX)
     slots = [slot for slot in range(request.first, end) if _is_left_to_this_node(context, slot, members)]
-    sums = _Sums(store, request, context.replica.clock.now_unix_ms(now.unix_ms))
+    sums = _Sums(store, request, context.clock.now_unix_ms(now.unix_ms))
     picked = sums.add_entries(slots)
     sums.add_large_collections({*slots})
     return Sampled(len(slots), picked, tuple(sums.by_segment.values()))

@@ -53,7 +53,7 @@ def scan(
 ) -> CoverageQuery:
     """Return the coverage query that asks each reachable member of the ring for its part of a page."""
     deadline_s = now.monotonic_s + (request.timeout_s or context.settings.request_timeout)
-    listing = _list_request(request, context.calls.cluster_version())
+    listing = _list_request(request, context.cluster_version.number)
     return CoverageQuery(listing, deadline_s, partial(_page, context, request, listing), is_routable)
 
 

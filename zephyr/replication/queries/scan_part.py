@@ -39,7 +39,7 @@ def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now
         return bad_request("a count has no filter")
     if refusal := ring_refusal(context, version, now):
         return refusal
-    part, wanted = _ScanPart(replica.store, request, replica.clock.now_unix_ms(now.unix_ms)), {*request.slots}
+    part, wanted = _ScanPart(context.store, request, context.clock.now_unix_ms(now.unix_ms)), {*request.slots}
     for slot in range(request.first, request.end):
         if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
             continue

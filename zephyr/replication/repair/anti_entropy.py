@@ -28,7 +28,7 @@ from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.comparison import ReplicaComparison
 from zephyr.replication.repair.merkle import Examined, SharedTree, TreeWalk
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.transfer import Transfer
+from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 ROUND_S: Final = 60.0
 """Time from the start of one round to the start of the next."""
@@ -42,10 +42,11 @@ _CATCHING_UP: Final = Refusal(Status.UNCONFIRMED, ("still catching up",))
 class AntiEntropy:
     """Compares this node's slots with each other owner in turn, and fetches the records that this node lacks."""
 
-    def __init__(self, node_id: NodeId, rebalancing: Rebalancing, now: Instant) -> None:
+    def __init__(self, node_id: NodeId, transfers: TransferContext, rebalancing: Rebalancing, now: Instant) -> None:
         self._id = node_id
         self._rebalancing = rebalancing
-        self._store = rebalancing.transfers.store
+        self._transfers = transfers
+        self._store = transfers.store
         self.counts = {"same": 0, "different": 0}
         """Slots compared since the start, by result."""
         self._members: dict[NodeId, bool] = {}
@@ -54,11 +55,11 @@ class AntiEntropy:
         self._examined: dict[NodeId, Examined] = {}
         self._comparison: ReplicaComparison | None = None
         """The comparison with the current member, once it has begun."""
-        self._transfer = Transfer(rebalancing.transfers, rebalancing.owns, is_needed=False, holders=rebalancing.holders)
+        self._transfer = Transfer(transfers, rebalancing.owns, is_needed=False, holders=rebalancing.holders)
         """The ranges to fetch from the current member."""
         self._taken_before = self._postponed_before = 0
         """The counts of `TransferContext` when the transfer got these ranges."""
-        self._caller = PacedCaller(rebalancing.transfers.calls, pacing.ANTI_ENTROPY)
+        self._caller = PacedCaller(transfers.calls, pacing.ANTI_ENTROPY)
         self._caller.due_s = self._round_s = now.monotonic_s + ROUND_S
 
     def deadline(self) -> float:
@@ -108,8 +109,8 @@ class AntiEntropy:
 
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
         """Fetch the ranges known to differ, or else ask for digests. Return no call if the comparison is complete."""
-        transfer, transfers = self._transfer, self._rebalancing.transfers
-        uses_trees = transfers.calls.has(features.MERKLE_REPAIR)
+        transfer, transfers = self._transfer, self._transfers
+        uses_trees = transfers.cluster_version.has(features.MERKLE_REPAIR)
         if self._comparison is None or isinstance(self._comparison, TreeWalk) != uses_trees:
             self._begin_member(now)  # The cluster's version may have changed.
             self._comparison = self._new_comparison(node_id)
@@ -131,7 +132,7 @@ class AntiEntropy:
 
     def _new_comparison(self, node_id: NodeId) -> ReplicaComparison:
         ring, store = self._rebalancing.ring, self._store
-        if not self._rebalancing.transfers.calls.has(features.MERKLE_REPAIR):
+        if not self._transfers.cluster_version.has(features.MERKLE_REPAIR):
             step_s = ROUND_S / (ring.replicas * store.items / STRETCH_KEYS + 1)
             return SlotWalk(self._id, store, self._is_shared_with(node_id), step_s)
         return TreeWalk(
@@ -157,7 +158,7 @@ class AntiEntropy:
         """Note the ranges that differ, or store the records that this node lacked."""
         if event.status != Status.OK:
             return
-        transfer, transfers = self._transfer, self._rebalancing.transfers
+        transfer, transfers = self._transfer, self._transfers
         taken_before, pause_s = transfers.records_taken, comparison.pause_s
         if not transfer.slots:
             comparison.take(event.payload)
@@ -173,7 +174,7 @@ class AntiEntropy:
         """Reply to a peer with the slots that differ. Raises ValidationError."""
         if not self._rebalancing.is_done:
             return _CATCHING_UP
-        unix_ms = self._rebalancing.transfers.clock.now_unix_ms(now.unix_ms)
+        unix_ms = self._transfers.clock.now_unix_ms(now.unix_ms)
         return serve_compare(self._store, request, self._is_shared_with(request.caller), unix_ms)
 
     def serve_tree(self, request: CompareTree) -> TreeDigests | Refusal:

@@ -34,7 +34,7 @@ from itertools import islice
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
-from zephyr.config import Settings
+from zephyr.context import NodeContext
 from zephyr.protocol import features
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
@@ -94,8 +94,7 @@ class HintedHandoff:
 
     def __init__(
         self,
-        settings: Settings,
-        calls: Calls,
+        node: NodeContext,
         take: Callable[[Key, bytes, Instant], object],
         lend: Callable[[int], None],
         forgotten: ForgottenGhosts,
@@ -105,6 +104,7 @@ class HintedHandoff:
         `take` stores a record in this node's own replica, if this node has become an owner itself. `lend` makes room
         for that many bytes in the store, or returns them if the number is negative.
         """
+        settings = node.settings
         self.counts = dict.fromkeys(("queued", "delivered", "redirected", "expired", "dropped"), 0)
         """Hints queued since the start, and how they ended."""
         self._id = settings.id
@@ -119,7 +119,8 @@ class HintedHandoff:
         self._restarting: Collection[NodeId] = ()
         self.pending_bytes = 0
         """Memory of all hints."""
-        self._calls = calls
+        self._calls = node.calls
+        self._cluster_version = node.cluster_version
 
     @property
     def pending(self) -> int:
@@ -219,7 +220,7 @@ class HintedHandoff:
         for key in list(islice(target.hints, SWEEP_HINTS_MAX)):
             hint = target.hints[key]
             is_old = hint.from_s + self._window_s <= now.monotonic_s
-            is_unreadable = entry_cluster_version(key, hint.record) > self._calls.cluster_version()
+            is_unreadable = entry_cluster_version(key, hint.record) > self._cluster_version.number
             if is_old or is_unreadable or 0 < record_expires_unix_ms(hint.record) <= now.unix_ms:
                 self.counts["expired"] += 1
                 self._remove(node_id, key)
@@ -237,7 +238,7 @@ class HintedHandoff:
         return target.caller.call(node_id, batch, take, now, sum(len(hint.record) for _, hint in page))
 
     def _call(self, key: Key, record: bytes) -> Call:
-        version = self._calls.cluster_version()
+        version = self._cluster_version.number
         if self._may_be_deleted(key, record) or (record_is_compressed(record) and version < features.COMPRESSION):
             return call_of(DropRecord(key, record_version(record)))
         return call_of(RepairRecord(key, record_to_send(record, version), is_hint=version >= features.MARKED_HINTS))

@@ -5,11 +5,11 @@ from __future__ import annotations
 from msgspec import ValidationError
 
 from zephyr.protocol import features
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.operations import Fetch, FetchPage, PullPage
 from zephyr.protocol.pages import SlotPart
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import entry_cluster_version, record_to_send, record_version
 from zephyr.store.store import Store
@@ -41,9 +41,9 @@ class PairPage:
 class PairSource:
     """Fills pages with this node's entries."""
 
-    def __init__(self, store: Store, calls: Calls) -> None:
+    def __init__(self, store: Store, cluster_version: ClusterVersion) -> None:
         self.store = store
-        self._calls = calls
+        self._cluster_version = cluster_version
 
     def serve_fetch(self, request: Fetch) -> FetchPage:
         """Answer a peer with the records of some keys."""
@@ -61,14 +61,14 @@ class PairSource:
         An older release would reject the whole page. If the entry stayed here, the slot would differ for ever.
         """
         record = self.store.stored(slot, key)
-        if record and entry_cluster_version(key, record) > self._calls.cluster_version():
+        if record and entry_cluster_version(key, record) > self._cluster_version.number:
             self.store.discard(slot, key, record_version(record))
             return None
-        return record_to_send(record, self._calls.cluster_version()) if record else None
+        return record_to_send(record, self._cluster_version.number) if record else None
 
     def use_times(self, page: PairPage) -> tuple[int, ...]:
         """Return when each key of a page was last used, if the cluster's version has that field."""
-        if not self._calls.has(features.USE_TIMES):
+        if not self._cluster_version.has(features.USE_TIMES):
             return ()
         return tuple([self.store.uses.last_ms(key) for key, _ in page.pairs])
 

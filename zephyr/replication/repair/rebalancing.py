@@ -77,10 +77,6 @@ SCAN_SLOTS: Final = 1024
 """Slots that one slice examines after a change of the ring. A slice takes 1 to 4 ms."""
 
 
-def _majority(owners: int) -> int:
-    return owners // 2 + 1
-
-
 def _within(ascending: Sequence[int], slots: range) -> Sequence[int]:
     return ascending[bisect_left(ascending, slots.start) : bisect_left(ascending, slots.stop)]
 
@@ -95,7 +91,7 @@ class Rebalancing:
         transfers: TransferContext,
         *,
         value_max: int = 0,
-        write_quorum: Callable[[int], int] = _majority,
+        write_quorum: Callable[[int], int],
     ) -> None:
         """Start with an empty ring.
 
@@ -104,6 +100,7 @@ class Rebalancing:
         self._id = node_id
         self.value_max = value_max
         self.transfers = transfers
+        self._store = transfers.store
         self.ring = ring
         """The current ring. It is empty at first, because this node owned nothing before it started."""
         self.rings: tuple[AnyRing, ...] = (ring,)
@@ -122,8 +119,8 @@ class Rebalancing:
         self.read_copies = ReadCopies(transfers.store, transfers.clock, self.holders)
         self._slot_source = SlotSource(transfers.pairs)
         self.surplus_scan = SurplusScan(transfers, self.holders)
-        self._sources = TransferSources(self._new_source, transfers.calls.cluster_version)
-        self._hand_over = TransferSources(self._new_source, transfers.calls.cluster_version)
+        self._sources = TransferSources(self._new_source, transfers.cluster_version)
+        self._hand_over = TransferSources(self._new_source, transfers.cluster_version)
         """The sources of the slots that this node keeps, while they get fewer owners."""
         self._is_shrinking = False
         """Whether the slots that are being examined get fewer owners."""
@@ -133,7 +130,8 @@ class Rebalancing:
         """Time of the last change of the owners or refetch."""
         self._has_fetched = False
         """Whether slots were being fetched at the last call of `follow_bodies`."""
-        log, copies = LossLog(node_id, transfers.calls), OwnCopies(node_id, transfers.store, self.resumed)
+        log = LossLog(node_id, transfers.calls, transfers.cluster_version)
+        copies = OwnCopies(node_id, transfers.store, self.resumed)
         self.audit = LossAudit(node_id, ring, log, copies, write_quorum)
         self._source_count = 0
         """Number of sources when the audit last learned of all slots without one. -1 after a scan."""
@@ -192,18 +190,18 @@ class Rebalancing:
     @property
     def awaits_bodies(self) -> bool:
         """Whether fetched slots may have heads whose bodies are still on their way (`zephyr.store.large`)."""
-        bodies = self.transfers.store.bodies
+        bodies = self._store.bodies
         return bool(bodies.awaited) or (self._has_fetched and bool(bodies.lacking))
 
     def missing_bodies(self) -> list[Key]:
         """Return the keys of the fetched heads whose bodies are still on their way."""
-        bodies = self.transfers.store.bodies
+        bodies = self._store.bodies
         return [*bodies.lacking] if self._has_fetched else [*bodies.awaited]
 
     def follow_bodies(self) -> None:
         """After the last slot, wait for the revisions that are missing then. Later writes have their own quorums."""
         if self._has_fetched and not self.is_copying:
-            self.transfers.store.bodies.await_lacking()
+            self._store.bodies.await_lacking()
         self._has_fetched = self.is_copying
 
     def is_ready_for(self, ring: Ring) -> bool:
@@ -285,7 +283,7 @@ class Rebalancing:
             owners = self.ring.owners(group[0])
             if not self._is_owner(group[0], self._held):
                 self._sources.add(self.others(group[0]), group)
-                self.transfers.store.watch.begin(group, self.changed_unix_ms)
+                self._store.watch.begin(group, self.changed_unix_ms)
                 self.audit.begin(group, is_hand_over=self._is_shrinking)
             elif self._is_shrinking and self._id in owners:
                 self._hand_over.add(self.others(group[0]), group)
@@ -380,7 +378,7 @@ class Rebalancing:
             self.audit.copies.leave_out([member.id for member in self.ring.members])
         self.audit.log.add(source.loss_reports, now)
         # These records stay, even if the source dies before the page counts.
-        size = self.transfers.store.size
+        size = self._store.size
         self.audit.take_data({slot: grade for slot, grade in source.grades.items() if size(slot)}, now)
         if is_complete and source.version < self.version:
             pause_max_s = spread(OLDER_RING_RETRY_S, len(sources.members))
@@ -411,8 +409,8 @@ class Rebalancing:
         """
         if request.lists_all:
             self.holders.answer_scan()
-        page = serve_ranges(self.transfers.store, request, self.version, self.owns)
-        bodies = self.transfers.store.bodies
+        page = serve_ranges(self._store, request, self.version, self.owns)
+        bodies = self._store.bodies
         if request.lists_all and bodies.lacking:
             listed = [key for part in unpack_page(page.parts) for key in part.entries if key in bodies.lacking]
             if any(bodies.holdings[key].body is None for key in listed):

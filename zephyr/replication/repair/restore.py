@@ -30,6 +30,7 @@ from zephyr.replication.pacing import RESTORE, spread
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, give_evidence, weigh
 from zephyr.replication.repair.saved_pages import Leftover, SavedPage, SavedPages
+from zephyr.replication.repair.transfer import TransferContext
 from zephyr.store.pages import current_parts
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
@@ -74,12 +75,12 @@ class _PageCheck:
 class Restore:
     """Checks this node's state file page by page, stores the confirmed values, and answers the checks of peers."""
 
-    def __init__(self, rebalancing: Rebalancing) -> None:
+    def __init__(self, transfers: TransferContext, rebalancing: Rebalancing) -> None:
         self.kept = self.outdated = self.unconfirmed = 0
         """Numbers of the values that were checked."""
         self._rebalancing = rebalancing
-        self._transfers = rebalancing.transfers
-        self._store = rebalancing.transfers.store
+        self._transfers = transfers
+        self._store = transfers.store
         self.pages = SavedPages(self._store)
         self.absent: set[NodeId] = set()
         """The owners that this pass, or the last one, could not ask."""

@@ -23,6 +23,7 @@ from typing import Final
 from zephyr.config import SLOTS
 from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId
+from zephyr.protocol.versions import ClusterVersion
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.retention.holders import CopyHolders
@@ -81,7 +82,7 @@ class TransferSource(Transfer):
 class TransferSources:
     """Tracks the members that still have to send slots, and assigns each slot to its next source."""
 
-    def __init__(self, make: Callable[[NodeId], TransferSource], cluster_version: Callable[[], int]) -> None:
+    def __init__(self, make: Callable[[NodeId], TransferSource], cluster_version: ClusterVersion) -> None:
         self.members: dict[NodeId, TransferSource] = {}
         self._make = make
         self._cluster_version = cluster_version
@@ -181,7 +182,7 @@ class TransferSources:
         replying = [source for source in sources if source.state == _REPLYING]
         for source in replying:
             slots -= source.slots.keys() & slots
-        offered = slots if self._cluster_version() >= features.USE_TIMES else slots.copy()
+        offered = slots if self._cluster_version.has(features.USE_TIMES) else slots.copy()
         for source in replying:
             slots -= source.take_turn(offered & source.staying, is_begun=is_begun)
         for source in sources:

@@ -98,7 +98,7 @@ def _check_version(session: RedisSession, subcommand: str) -> None:
     Clients that fall back to no caching look for the error of an older Redis.
     """
     node = session.commands.served_node()
-    if node.view.owners and not node.calls.has(features.TRACKING):
+    if node.view.owners and not node.context.cluster_version.has(features.TRACKING):
         reason = needs_version(features.TRACKING, "Client-side caching")
         raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try CLIENT HELP. {reason}")
 

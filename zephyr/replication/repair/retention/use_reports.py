@@ -29,6 +29,7 @@ from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.pairs import PairPage
 from zephyr.replication.repair.rebalancing import Rebalancing
+from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid, record_version
 from zephyr.store.uses import UNREPORTED_MAX
@@ -52,10 +53,10 @@ class _PendingReport:
 class UseReports:
     """Sends this node's use reports and the copies that owners ask for, and handles those of its peers."""
 
-    def __init__(self, rebalancing: Rebalancing) -> None:
+    def __init__(self, transfers: TransferContext, rebalancing: Rebalancing) -> None:
         self._rebalancing = rebalancing
-        self._transfers = rebalancing.transfers
-        self._store = rebalancing.transfers.store
+        self._transfers = transfers
+        self._store = transfers.store
         self._outboxes: dict[NodeId, _PendingReport] = {}
         self._due_s = -inf
 
@@ -71,7 +72,7 @@ class UseReports:
         if now.monotonic_s < self.deadline():
             return []
         reads, members = self._store.uses.unreported, max(len(ring.members) for ring in self._rebalancing.rings)
-        if members < 2 or not self._transfers.calls.has(features.USE_TIMES):
+        if members < 2 or not self._transfers.cluster_version.has(features.USE_TIMES):
             reads.clear()
         for slot, key in reads[:SORTED_MAX]:
             for node_id in self._rebalancing.others(slot):
@@ -91,7 +92,7 @@ class UseReports:
 
     def _send(self, node_id: NodeId, outbox: _PendingReport, now: Instant) -> list[Effect]:
         """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
-        if not (outbox.used or outbox.missing) or not self._transfers.calls.has(features.USE_TIMES):
+        if not (outbox.used or outbox.missing) or not self._transfers.cluster_version.has(features.USE_TIMES):
             self._outboxes.pop(node_id).caller.cancel()
             return []
         request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)
