@@ -3,6 +3,7 @@
 Start with `node`, whose `Node` routes events and requests to the other parts:
 
 - Membership: `control` drives gossip, etcd and the reconciler, `ring_installer` builds rings, and `links` tracks peers.
+- Requests that concern all members: `flushes`, `queries`.
 - Background work: `repair`, `expiry`.
 - Start and stop: `readiness`, `saved_state`, `shutdown`.
 - Observability: `status`, `timeline`.

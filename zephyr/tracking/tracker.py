@@ -139,7 +139,7 @@ class Tracker:
         """Follow the journals. Return success, or the id of a request that succeeds when reads can be tracked."""
         context = self._context
         if not context.cluster_version.has(features.TRACKING):
-            has_ring = len(context.replica.ring.members) > 0
+            has_ring = context.replica.has_ring()
             return refused(needs_version(features.TRACKING, "tracking") if has_ring else context.no_ring_detail())
         if self._follower is None and self.readers:
             feeds = Feeds(context.settings.request_timeout, self._doubt)

@@ -162,7 +162,7 @@ def _counts_from(first_slot: int, end_slot: int, reply: KeyList) -> list[int]:
 
 def _shortfall(context: JobContext, slot: int) -> str:
     """Say why a page cannot begin at a slot."""
-    if not context.replica.ring.members:
+    if not context.replica.has_ring():
         return context.no_ring_detail()
     absent = ", ".join(context.placements.of(slot).unreachable) if slot < SLOTS else ""
     return "too few replicas of some keys answered" + (f"; absent: {absent}" if absent else "")

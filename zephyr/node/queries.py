@@ -1,0 +1,91 @@
+"""Admits the requests that list, explain, preview or sample keys, and chooses the members that each of them asks.
+
+`zephyr.replication.queries` has the queries themselves.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from zephyr.node.links import Links
+from zephyr.protocol import features
+from zephyr.protocol.calls import Services
+from zephyr.protocol.model import (
+    ExplainRequest,
+    Failure,
+    Inspection,
+    InspectRequest,
+    Instant,
+    NodeId,
+    QueryRequest,
+    Sample,
+    SampleRequest,
+    ScanPage,
+    ScanRequest,
+)
+from zephyr.protocol.operations import Explain, Inspect, ListKeys, SampleKeys
+from zephyr.protocol.versions import needs_version
+from zephyr.redis.previews import preview_of
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.queries.coverage import CoverageQueries
+from zephyr.replication.queries.explain import explain, serve_explain
+from zephyr.replication.queries.inspection import inspect, serve_inspect
+from zephyr.replication.queries.sampling import sample, serve_sample
+from zephyr.replication.queries.scan import scan, scan_refusal
+from zephyr.replication.queries.scan_part import serve_list
+
+
+class KeyQueries:
+    """Turns clients' requests into coverage queries, and answers the queries of peers."""
+
+    def __init__(self, context: JobContext, links: Links, services: Services) -> None:
+        self._context = context
+        self._links = links
+        self._running = CoverageQueries(context, services)
+
+    def offer(self, services: Services) -> None:
+        """Register the handlers for peers' requests."""
+        services.add(ListKeys, partial(serve_list, self._context))
+        services.add(Explain, partial(serve_explain, self._context))
+        services.add(Inspect, partial(serve_inspect, self._context, preview_of))
+        services.add(SampleKeys, partial(serve_sample, self._context))
+
+    def begin(self, request: QueryRequest, now: Instant) -> int:
+        """Start a query, and return the id in the `CompleteQuery` that follows."""
+        context = self._context
+        match request:
+            case ScanRequest():
+                if refusal := scan_refusal(context, request):
+                    return self._running.refuse(ScanPage(refusal.failure, refusal.detail))
+                query = scan(context, request, self._is_routable, now)
+            case ExplainRequest():
+                query = explain(context, request, self._is_living, now)
+            case InspectRequest():
+                if objection := self._browsing_objection("the preview of a value"):
+                    return self._running.refuse(Inspection((), Failure.UNAVAILABLE, objection))
+                query = inspect(context, request, self._is_routable, now)
+            case SampleRequest():
+                if objection := self._browsing_objection("a sample of the keys"):
+                    return self._running.refuse(Sample(failure=Failure.UNAVAILABLE, detail=objection))
+                query = sample(context, request, self._is_routable, now)
+        return self._running.begin(query, now)
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return self._running.deadline()
+
+    def poll(self, now: Instant) -> None:
+        """Repeat or end the queries that are due."""
+        self._running.poll(now)
+
+    def _is_routable(self, node_id: NodeId) -> bool:
+        return node_id in self._links.routable
+
+    def _is_living(self, node_id: NodeId) -> bool:
+        return node_id in self._links.living
+
+    def _browsing_objection(self, what: str) -> str:
+        context = self._context
+        if not context.replica.has_ring():
+            return context.no_ring_detail()
+        return "" if context.cluster_version.has(features.BROWSING) else needs_version(features.BROWSING, what)
