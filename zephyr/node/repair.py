@@ -149,7 +149,7 @@ class BackgroundRepair:
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done
         keys = self.restore.pages.keys
-        keys.acknowledged = (keys.acknowledged or set()) if self._saves and not was_done else None
+        keys.collect_acknowledged(is_wanted=self._saves and not was_done)
         self.restore.follow(living)
         if self._checks_file:
             effects = self.restore.poll(living, now)
@@ -167,7 +167,7 @@ class BackgroundRepair:
 
     def _poll_audit(self, living: dict[NodeId, bool], now: Instant, *, has_time: bool) -> list[Effect]:
         audit, rebalancing, restore = self.audit, self.rebalancing, self.restore
-        audit.copies.is_file_intact = not (restore.pages_left or restore.is_waiting or restore.unconfirmed)
+        audit.copies.follow_file(is_intact=not (restore.pages_left or restore.is_waiting or restore.unconfirmed))
         if not rebalancing.awaits_bodies:
             audit.resume()
         # A node that saves counts nobody as living, and gives up its sources.

@@ -258,12 +258,12 @@ class SavedState:
     def _begin_check(self) -> None:
         validity, reader, restore = self._warm_restart.validity, self._reader, self._restore
         assert reader is not None
+        whole_slots = reader.take_whole_slots()
         if validity.last is not None:
             # Release 0.3 listed no slots. Its files vote only if nothing was acknowledged since their full stop, and
             # all that can be fetched after such a stop has confirming replicas.
             is_unlisted = bool(validity.stop) and reader.departure is not None and not reader.departure.epoch
-            self._rebalancing.resumed.update(range(SLOTS) if is_unlisted else reader.whole_slots)
-        reader.whole_slots = set()
+            self._rebalancing.resume(range(SLOTS) if is_unlisted else whole_slots)
         self.is_ring_in_doubt = self._control.etcd is None and bool(validity.stop)
         restore.begin(validity.stop, majority(validity.last) if validity.stop and validity.last is not None else 0)
         if self.is_ring_in_doubt and self.is_only_copy:  # Other values wait anyway, as their owners count as absent.

@@ -16,7 +16,6 @@ polled, or that time is over.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from math import inf
 from typing import Final
 
 from zephyr.context import NodeContext
@@ -123,7 +122,7 @@ class PubSubHub:
             self._poll(now.monotonic_s)
 
     def _poll(self, now_s: float) -> None:
-        self._peers.due_s = inf
+        self._peers.clear_wake_up()
         self._outbox.poll(now_s)
         self._loss_detector.poll(now_s)
         self._counter.poll(now_s)
@@ -141,20 +140,19 @@ class PubSubHub:
         """Note a write that may publish afterwards, until `settle`. Return the error if it must not begin."""
         if self.shutdown.stage is not ShutdownStage.OPEN:
             return STOPPING
-        self.shutdown.has_publishers = True
-        self.shutdown.debts += 1
+        self.shutdown.owe()
         return ""
 
     def settle(self) -> None:
         """Note that a write registered with `owe` has ended, and has published its messages."""
-        self.shutdown.debts -= 1
+        self.shutdown.settle()
 
     def publish(self, request: PublishRequest, now: Instant) -> Outcome | int:
         """Return the outcome, whose `replies` count the receivers of each message, or the id of the request."""
         peers, outbox, publications, now_s = self._peers, self._outbox, request.publications, now.monotonic_s
         if objection := self.version_objection if peers.has_ring else NO_RING:
             return Outcome(Failure.UNAVAILABLE, objection)
-        self.shutdown.has_publishers = True
+        self.shutdown.note_publisher()
         if self.shutdown.is_silent or (self.shutdown.stage is ShutdownStage.SETTLING and not request.is_owed):
             return Outcome(Failure.UNAVAILABLE, STOPPING)
         if now_s < outbox.quiet_until_s and not self._inbox.is_wanted(now_s):

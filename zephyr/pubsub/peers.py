@@ -94,6 +94,10 @@ class Peers:
         status, payload = (OK, reply.encode()) if isinstance(reply, Message) else reply
         self.emit(AnswerPeer(ticket, status, payload))
 
+    def clear_wake_up(self) -> None:
+        """Forget `due_s`, because all parts are being polled."""
+        self.due_s = inf
+
     def wake_by(self, at_s: float) -> None:
         """Have all parts polled by then."""
         if at_s < self.due_s:

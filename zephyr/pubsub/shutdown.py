@@ -71,6 +71,19 @@ class PubSubShutdown:
         """Whether the node has stopped publishing and acknowledging."""
         return self.stage is ShutdownStage.PARTING or self.stage is ShutdownStage.OVER
 
+    def note_publisher(self) -> None:
+        """Note that a client tries to publish."""
+        self.has_publishers = True
+
+    def owe(self) -> None:
+        """Wait for a write that may publish afterwards, until `settle`."""
+        self.note_publisher()
+        self.debts += 1
+
+    def settle(self) -> None:
+        """Stop waiting for such a write."""
+        self.debts -= 1
+
     def finish(self, served_until_s: float, gives_up_s: float, now_s: float) -> bool:
         """Begin the shutdown, once. Return whether the node may leave; if not, ask again after each event.
 

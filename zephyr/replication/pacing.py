@@ -117,6 +117,14 @@ class PacedCaller:
         """Forget the open call and all failures."""
         self._call_id, self.tries, self._silent_from_s, self.due_s = 0, 0, inf, due_s
 
+    def reset_tries(self) -> None:
+        """Count no call so far towards `has_failed`."""
+        self.tries = 0
+
+    def pause_until(self, due_s: float) -> None:
+        """Make the next call due at this monotonic second."""
+        self.due_s = due_s
+
     def put_off(self, now: Instant) -> None:
         """Wait at least as long as after a failed call."""
         self.due_s = max(self.due_s, now.monotonic_s + self._pace.retry_s)

@@ -88,6 +88,10 @@ class Journal:
             self._account.add(-len(self._chunks.popleft()) - OBJECT_BYTES)
             self.first += 1
 
+    def open(self) -> None:
+        """Let the store add lines from now on."""
+        self.is_open = True
+
     def close(self) -> None:
         """Drop all lines, and take no more. Each earlier position then lies before a gap."""
         self.forget_before(self.end())

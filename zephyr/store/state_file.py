@@ -268,6 +268,11 @@ class StateReader:
         problems += self._other_losses
         return Loaded(self.departure, self._entries, self._size_bytes, "; ".join(problems))
 
+    def take_whole_slots(self) -> set[int]:
+        """Return the slots that the file has in full, and forget them."""
+        slots, self.whole_slots = self.whole_slots, set()
+        return slots
+
     def _end(self, problem: str) -> None:
         self.is_over, self._end_problem = True, problem
 

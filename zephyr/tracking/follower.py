@@ -169,7 +169,6 @@ class JournalFollower:
             self._worker.wake()  # This node's own next page is then read in a slice, and not by recursion.
             self._ask(feed, now)
         elif answer.ring_version > self.ring_version:
-            context.newer_rings[feed.node_id] = None
-            context.outbox.wake_by(now.monotonic_s)
+            context.note_newer_ring(feed.node_id, now)
         else:
             self.feeds.heard(feed, page.asked_s, now.monotonic_s, is_confirmed=answer.is_confirmed)

@@ -38,6 +38,10 @@ class Ticket:
         self.is_replied = False
 
 
+def _wake_nobody() -> None:
+    """Stand in for the callback of a closed reader, which must not keep its connection alive."""
+
+
 class TrackingReader:
     """One client's queue of invalidations. The tracker fills it, and the connection drains it."""
 
@@ -169,7 +173,8 @@ class TrackingReader:
 
     def close(self) -> None:
         """Give all memory back, and take nothing more."""
-        self.wake, self.is_closed = bool, True
+        self.is_closed = True
+        self.wake = _wake_nobody
         self.replied(None)
         self._drop_due()
         self._is_all_due = False

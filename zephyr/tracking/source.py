@@ -34,7 +34,8 @@ class JournalSource:
         store, journal, replica = self._store, self._store.journal, self._context.replica
         self._is_asked = True
         if not journal.is_open:
-            journal.is_open, self.due_s = True, now.monotonic_s + KEPT_S
+            journal.open()
+            self.due_s = now.monotonic_s + KEPT_S
             self._context.outbox.wake_by(self.due_s)
         end = journal.end()
         has_gap = request.epoch != self._epoch or not journal.first <= request.position <= end

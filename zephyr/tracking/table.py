@@ -141,6 +141,14 @@ class TrackingTable:
         self.listed.clear()
         self.doubted_s = inf
 
+    def doubt_since(self, since_s: float) -> None:
+        """Let the next steps invalidate the reads from this monotonic second on."""
+        self.doubted_s = min(self.doubted_s, since_s)
+
+    def expire_before(self, aged_s: float) -> None:
+        """Let the next steps invalidate the reads before this monotonic second."""
+        self.aged_s = aged_s
+
     def step(self, now_s: float) -> int:
         """Do the most urgent thing that is due. Return its work in invalidations; 0 if there is none."""
         listed = self.listed

@@ -168,7 +168,7 @@ class Tracker:
             self._end(request.key, is_deletion, flight, result, now)
         else:
             assert type(result) is int
-            self._coordinator.observers[result] = partial(self._end, request.key, is_deletion, flight)
+            self._coordinator.add_observer(result, partial(self._end, request.key, is_deletion, flight))
         return result
 
     def _begin(self, request: Request, ticket: Ticket) -> InFlightRequest | None:
@@ -265,7 +265,7 @@ class Tracker:
     def _doubt(self, since_s: float, reason: Reason = "lost") -> None:
         """Invalidate the reads from a monotonic second on."""
         if since_s > -inf:
-            self._table.doubted_s = min(self._table.doubted_s, since_s)
+            self._table.doubt_since(since_s)
             self.broadcast.doubt("gap")
         else:
             self._table.clear()
@@ -312,7 +312,7 @@ class Tracker:
         table, now_s = self._table, now.monotonic_s
         follower.tick(now)
         table.forgotten.resume_all()
-        table.aged_s = max(now_s - self._context.settings.tracking_max_age, follower.evicted_s)
+        table.expire_before(max(now_s - self._context.settings.tracking_max_age, follower.evicted_s))
         if not self._worker.is_queued and not self._sweeps(now):
             self._worker.wake()
         self._urgent_s = min(self._urgent_s, now_s) if table.is_urgent(now_s) else inf

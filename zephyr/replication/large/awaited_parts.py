@@ -33,7 +33,8 @@ class AwaitedParts:
     def add(self, owner: NodeId, now: Instant) -> int:
         """Return the id of a part that an owner is about to queue."""
         part_id = self._context.calls.next_id()
-        self._parts.setdefault(owner, {})[part_id] = self._context.routes.busy_s[owner] = now.monotonic_s
+        self._parts.setdefault(owner, {})[part_id] = now.monotonic_s
+        self._context.routes.note_busy(owner, now)
         self.due_s = min(self.due_s, now.monotonic_s + HEARTBEAT_S)
         self._context.outbox.wake_by(self.due_s)
         return part_id
@@ -64,4 +65,5 @@ class AwaitedParts:
         if isinstance(reply, QueuedParts):
             for part_id in unpack_ids(reply.ids):
                 if part_id in parts:
-                    parts[part_id] = self._context.routes.busy_s[owner] = now.monotonic_s
+                    parts[part_id] = now.monotonic_s
+                    self._context.routes.note_busy(owner, now)

@@ -121,8 +121,7 @@ class BodyFetcher:
     def follow_store(self) -> None:
         """Collect the keys whose bodies have changed in the store, and ask for a `poll` if they need one."""
         bodies = self._bodies
-        changed, bodies.changed, bodies.has_news = bodies.changed, {}, False
-        for key in changed:
+        for key in bodies.take_changed():
             self.hurry(key)
         if bodies.has_work():
             self._builder.wake()

@@ -104,6 +104,10 @@ class OwnCopies:
         self._evictions_max = self._store.evictions + TURNOVERS * self._store.items
         self._ahead.update([item for item in members if item != self._id])
 
+    def follow_file(self, *, is_intact: bool) -> None:
+        """Note how the check of the state file stands."""
+        self.is_file_intact = is_intact
+
     def owners_changed(self, ring: Ring) -> None:
         """Follow a ring change. What was left out before it may now be with any member."""
         if self._lacks_copies:

@@ -358,7 +358,7 @@ class Update(QueuedUpdate):
         elif self._sent is not self.request:
             texts.read_room_command(outcome)
         if outcome.signal is Signal.TAKES_LONG:
-            self.context.routes.busy_s[owner] = now.monotonic_s
+            self.context.routes.note_busy(owner, now)
         if (
             outcome.signal is Signal.TAKES_LONG
             and not self.limit_s

@@ -95,7 +95,7 @@ class Forwarder:
         self, owner: NodeId, updates: list[QuorumJob[UpdateRequest]], event: PeerAnswered, now: Instant
     ) -> None:
         if event.status <= UNSENT:
-            self._context.latencies.unanswered[owner] += len(updates)
+            self._context.latencies.count_unanswered(owner, len(updates))
         for at, reply in enumerate(_replies(event, len(updates))):
             if updates[at].outcome is None:
                 updates[at].on_answer(owner, reply, now)

@@ -133,7 +133,7 @@ class OutlierDetector:
     def _on_busy_report(self, node_id: NodeId, event: PeerAnswered, now: Instant) -> None:
         report = reply_of(event, BusyReport)
         if isinstance(report, BusyReport) and report.is_busy:
-            self._context.routes.busy_s[node_id] = now.monotonic_s
+            self._context.routes.note_busy(node_id, now)
 
     def answer(self, key: Key, outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
         """Return the reply to a peer's single update. If that is a probe, say whether this node is busy."""

@@ -272,7 +272,7 @@ class FastAccept(Accept):
 
     def wake(self, now: Instant) -> None:
         """Go on waiting for a peer that is only late. The fast path is closed until it answers."""
-        self.context.latencies.overdue.update(self.waiting)
+        self.context.latencies.note_overdue(self.waiting)
         if self.state != "asking" or now.monotonic_s >= self.deadline_s:
             Accept.wake(self, now)
         elif not self.is_confirmed and all(self.context.routes.is_suspected(owner) for owner in self.waiting):

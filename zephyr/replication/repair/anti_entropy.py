@@ -60,7 +60,8 @@ class AntiEntropy:
         self._taken_before = self._postponed_before = 0
         """The counts of `TransferContext` when the transfer got these ranges."""
         self._caller = PacedCaller(transfers.calls, pacing.ANTI_ENTROPY)
-        self._caller.due_s = self._round_s = now.monotonic_s + ROUND_S
+        self._round_s = now.monotonic_s + ROUND_S
+        self._caller.pause_until(self._round_s)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
@@ -92,7 +93,7 @@ class AntiEntropy:
             if node_id in living and (calls := self._step(node_id, now)):
                 return calls
             self._end_member(now)
-        self._caller.due_s = self._round_s
+        self._caller.pause_until(self._round_s)
         return []
 
     # --- one member after another -------------------------------------------------------------------------

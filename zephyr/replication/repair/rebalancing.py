@@ -258,6 +258,14 @@ class Rebalancing:
             self._begin_scan(now)
         self.version, self.ring, self.rings = version, ring, (ring,) if before is None else (before, ring)
 
+    def resume(self, slots: Iterable[int]) -> None:
+        """Note that the state file has all of these slots."""
+        self.resumed.update(slots)
+
+    def forget_resumed(self, slots: Iterable[int]) -> None:
+        """Note that entries of these slots in the state file were dropped unchecked."""
+        self.resumed.difference_update(slots)
+
     def refetch(self, now: Instant) -> None:
         """Fetch all shared slots again, because this node's data is lost or may be stale."""
         self._sources.members.clear()
@@ -371,7 +379,7 @@ class Rebalancing:
         if sources.members.get(source.source) is not source:
             return
         if event.status == Status.UNCONFIRMED:
-            source.caller.tries = 0  # The member is within reach, and can send the page later.
+            source.caller.reset_tries()  # The member is within reach, and can send the page later.
         left_out = self.transfers.left_out
         is_complete = source.take(event, now)
         if self.transfers.left_out > left_out:

@@ -20,6 +20,7 @@ from collections.abc import Container
 from math import inf
 from typing import Final
 
+from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
@@ -130,14 +131,15 @@ class Restore:
 
     def halt(self) -> Leftover:
         """End the check for good, because the store is being saved. Return what is still unchecked."""
-        self.pages.due += [check.page for check in self._checks]
+        for check in self._checks:
+            self.pages.put_back(check.page)
         self._checks, self._is_halted = [], True
         return Leftover(self.pages, self._store)
 
     def abandon(self) -> None:
         """Drop all that is left of the file."""
         if self.pages_left or self.is_waiting:
-            self._rebalancing.resumed.clear()
+            self._rebalancing.forget_resumed(range(SLOTS))
         self._checks = []
         self.pages.drop_all()
 
@@ -149,7 +151,7 @@ class Restore:
         if not pages.waiting or self.pages_left or self._is_halted:
             return
         if version != self._pass_version or any(node_id in living for node_id in self.absent):
-            pages.due, pages.waiting = sorted(pages.waiting, key=lambda page: page.number), []
+            pages.begin_pass()
             self.absent, self._pass_version, self._due_s = set(), version, -inf
 
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
@@ -158,16 +160,16 @@ class Restore:
         while self._checks and now.monotonic_s >= self._checks[0].deadline_s:
             self._put_back(self._checks[0], now)
         while pages.due and not pages.fits(0):
-            self._drop(pages.due.pop())
+            self._drop(pages.take_next())
         effects: list[Effect] = []
         if pages.due and len(self._checks) < PAGES_ASKED_MAX and now.monotonic_s >= self._due_s:
-            effects = self._ask(pages.due.pop(), living, now)
+            effects = self._ask(pages.take_next(), living, now)
         self.follow(living)
         return effects
 
     def _drop(self, page: SavedPage) -> None:
         parts = page.parts()
-        self._rebalancing.resumed.difference_update([part.slot for part in parts])
+        self._rebalancing.forget_resumed([part.slot for part in parts])
         self.pages.release(page)
         self.pages.withdraw(self.pages.release_bodies(parts, []))
 
@@ -202,7 +204,7 @@ class Restore:
 
     def _put_back(self, check: _PageCheck, now: Instant) -> None:
         self._checks.remove(check)
-        self.pages.due.append(check.page)
+        self.pages.put_back(check.page)
         self._due_s = now.monotonic_s + spread(RESTORE.retry_s, check.member_count)
 
     def _on_answered(self, event: PeerAnswered, now: Instant) -> None:

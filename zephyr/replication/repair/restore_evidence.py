@@ -118,6 +118,10 @@ class SavedKeys:
         if self.acknowledged is not None and len(self.acknowledged) < ACKNOWLEDGED_MAX:
             self.acknowledged.add(version)
 
+    def collect_acknowledged(self, *, is_wanted: bool) -> None:
+        """Begin or continue to note acknowledged writes, or forget them."""
+        self.acknowledged = (self.acknowledged or set()) if is_wanted else None
+
     def is_waiting(self, slot: int, key: Key, known: Version) -> bool:
         """Return whether a key may have a waiting value that is newer than the version known to the store."""
         wanted, versions = _hash(key), self.versions

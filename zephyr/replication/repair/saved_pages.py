@@ -65,6 +65,7 @@ class SavedPages:
         self.waiting: list[SavedPage] = []
         self.keys = SavedKeys()
         self._store = store
+        self._memory = store.memory
         self._versions_bytes = 0
         self._bodies: dict[bytes, int] = {}
         """Revision -> memory of the bodies that wait for their heads."""
@@ -82,8 +83,8 @@ class SavedPages:
         size_bytes += 0 if self.keys.versions is None else count * SAVED_VERSION_BYTES
         while count and self._headless and not self.fits(size_bytes):
             state = self._headless.pop()
-            self._store.memory.restored_bytes -= self._bodies.pop(state)
-            self._store.bodies.offered.pop(state, None)
+            self._memory.count_restored(-self._bodies.pop(state))
+            self._store.bodies.withdraw_saved(state)
         return self.fits(size_bytes)
 
     def fits(self, size_bytes: int) -> bool:
@@ -97,25 +98,39 @@ class SavedPages:
         page, versions = SavedPage(len(self.due), packed), self.keys.versions
         self.due.append(page)
         self._headless.clear()
-        self._store.memory.restored_bytes += page.size_bytes
+        self._memory.count_restored(page.size_bytes)
         if versions is not None:
             for part in page.parts():
                 versions.add(part)
             self._versions_bytes += count * SAVED_VERSION_BYTES
-            self._store.memory.restored_bytes += count * SAVED_VERSION_BYTES
+            self._memory.count_restored(count * SAVED_VERSION_BYTES)
 
     def keep_body(self, state: bytes, body: Body) -> None:
         """Hold the body of a large collection. It needs no check, because only a head can make it a key's value."""
         if state not in self._bodies:
-            self._bodies[state], self._store.bodies.offered[state] = body.entries.size_bytes, body
+            self._bodies[state] = body.entries.size_bytes
+            self._store.bodies.offer_saved(state, body)
             self._headless.append(state)
-            self._store.memory.restored_bytes += body.entries.size_bytes
+            self._memory.count_restored(body.entries.size_bytes)
 
     # --- checking -------------------------------------------------------------------------------------
 
+    def begin_pass(self) -> None:
+        """Make the waiting pages due. No other page may be due."""
+        self.due = sorted(self.waiting, key=lambda page: page.number)
+        self.waiting = []
+
+    def take_next(self) -> SavedPage:
+        """Remove the page to check next from those that are due, and return it."""
+        return self.due.pop()
+
+    def put_back(self, page: SavedPage) -> None:
+        """Make a page due again, because its check has not ended."""
+        self.due.append(page)
+
     def release(self, page: SavedPage) -> None:
         """Stop counting a page that is neither due nor waiting."""
-        self._store.memory.restored_bytes -= page.size_bytes
+        self._memory.count_restored(-page.size_bytes)
         for slot in page.waiting_slots:
             del self.keys.waiting[slot][page.number]
             if not self.keys.waiting[slot]:
@@ -135,7 +150,7 @@ class SavedPages:
         for slot, item in rows.items():
             self.keys.waiting.setdefault(slot, {})[number] = item
         self.waiting.append(page)
-        self._store.memory.restored_bytes += page.size_bytes
+        self._memory.count_restored(page.size_bytes)
 
     def release_bodies(self, parts: list[SlotPart], waiting: list[SlotPart]) -> list[bytes]:
         """Stop counting the bodies of a page, whose heads need the memory. Return their revisions for `withdraw`."""
@@ -143,19 +158,19 @@ class SavedPages:
             return []
         staying = set(_revisions(waiting))
         states = [state for state in _revisions(parts) if state not in staying]
-        self._store.memory.restored_bytes -= sum([self._bodies.pop(state, 0) for state in states])
+        self._memory.count_restored(-sum([self._bodies.pop(state, 0) for state in states]))
         return states
 
     def withdraw(self, states: list[bytes]) -> None:
         """Give up bodies, unless the store has taken their heads."""
         bodies = self._store.bodies
         for state in states:
-            if (body := bodies.offered.pop(state, None)) is not None:
+            if (body := bodies.withdraw_saved(state)) is not None:
                 bodies.unfreed.add(body.entries, body.entries.size_bytes)
 
     def forget_versions(self) -> None:
         """Drop the index of versions. The file then confirms no more values."""
-        self._store.memory.restored_bytes -= self._versions_bytes
+        self._memory.count_restored(-self._versions_bytes)
         self.keys.versions, self._versions_bytes = None, 0
 
     def drop_all(self) -> None:
@@ -164,7 +179,8 @@ class SavedPages:
         self.withdraw(list(self._bodies))
         self._bodies.clear()
         self.keys.waiting.clear()
-        self.due, self.waiting, self._store.memory.restored_bytes = [], [], 0
+        self.due, self.waiting = [], []
+        self._memory.count_restored(-self._memory.restored_bytes)
 
 
 class Leftover:

@@ -146,6 +146,14 @@ class Bodies:
             self._revisions.end(RevisionLink(revision, body))
             self._count()
 
+    def offer_saved(self, revision: bytes, body: Body) -> None:
+        """Keep a body from the state file for its head. The caller counts its memory."""
+        self.offered[revision] = body
+
+    def withdraw_saved(self, revision: bytes) -> Body | None:
+        """End such an offer, and return its body if it was still on offer."""
+        return self.offered.pop(revision, None)
+
     def await_lacking(self) -> None:
         """Note the revisions that are missing now. A busy key may never be complete, but it does reach these."""
         self.awaited = {key: self.holdings[key].wanted for key in self.lacking}
@@ -209,6 +217,12 @@ class Bodies:
         return before_bytes - self.kept_bytes
 
     # --- applying deltas ------------------------------------------------------------------------------
+
+    def take_changed(self) -> dict[Key, None]:
+        """Return the keys whose bodies have changed since the last call."""
+        changed, self.changed = self.changed, {}
+        self.has_news = False
+        return changed
 
     def is_building(self, key: Key) -> bool:
         """Return whether a long delta is being applied to a key. When it is done, the key enters `changed`."""
