@@ -55,7 +55,7 @@ class VirtualSelector(selectors.DefaultSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Let virtual time pass, then check for real events without waiting."""
         if timeout is not None and timeout > 0:
-            self._simulation.run_until(self._simulation.now_s + timeout)
+            self._simulation.wait(timeout)
         # Without a timer, nothing can happen in virtual time any more, so wait for a real event.
         return super().select(None if timeout is None else 0)
 
@@ -80,8 +80,7 @@ class SimulatedDriver(Driver):
     async def open(self) -> str:
         """Start all nodes, and wait until they are ready."""
         self.simulation.tick_etcd(ETCD_TICK_S, float("inf"))
-        for node_id in self.node_ids:
-            self.simulation.start(node_id)
+        self.simulation.start_nodes(*self.node_ids)
         deadline_s = self.simulation.now_s + OPEN_MAX_S
         while not all([await self.is_ready(node_id) for node_id in self.node_ids]):
             if self.simulation.now_s > deadline_s:
@@ -139,14 +138,11 @@ class SimulatedDriver(Driver):
 
     async def heal(self) -> None:
         """Deliver all messages again."""
-        self.simulation.cuts.clear()
-        self.simulation.udp_blocked.clear()
-        self.simulation.cut_from_etcd.clear()
+        self.simulation.heal()
 
     async def kill_etcd(self) -> None:
         """Stop etcd. It keeps its data."""
-        self.simulation.etcd_up = False
-        self.simulation.break_watches()
+        self.simulation.switch_etcd(is_up=False)
 
     async def wipe_etcd(self) -> None:
         """Stop etcd, and delete its data."""
@@ -156,8 +152,7 @@ class SimulatedDriver(Driver):
     async def restart_etcd(self) -> None:
         """Start etcd again. Each lease has its full time again."""
         await asyncio.sleep(ETCD_START_S)
-        self.simulation.etcd_up = True
-        self.simulation.etcd.restart(self.simulation.now_s)
+        self.simulation.switch_etcd(is_up=True)
 
     async def add(self) -> NodeId:
         """Start another node."""

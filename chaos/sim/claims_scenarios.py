@@ -171,7 +171,7 @@ class ClaimsRun(RandomFaults):
         simulation.run_until(FAULTS_END_S + 1)
         self._heal()
         self._wait_until_in_sync()
-        simulation.run_until(simulation.now_s + REPAIR_S)
+        simulation.wait(REPAIR_S)
         assert simulation.is_in_sync(self.ids), f"the nodes were in sync, but are not any more: {self._readiness()}"
         if not self._full:  # Anti-entropy adds nothing to a full node, so only reads repair it.
             simulation.take_stock(self.keys)
@@ -206,18 +206,18 @@ class ClaimsRun(RandomFaults):
         while not simulation.is_in_sync(self.ids):
             if simulation.now_s > FAULTS_END_S + CATCH_UP_WITHIN_S:
                 raise AssertionError(f"not in sync {CATCH_UP_WITHIN_S:g} s after the last fault: {self._readiness()}")
-            simulation.run_until(simulation.now_s + 0.5)
+            simulation.wait(0.5)
 
     def _readiness(self) -> dict[NodeId, tuple[str, ...]]:
-        return {node_id: self.simulation.nodes[node_id].node.readiness() for node_id in self.ids}
+        return {node_id: self.simulation.node(node_id).readiness() for node_id in self.ids}
 
     def _read_back(self) -> None:
         simulation = self.simulation
         for node_id in self.ids:
             for key in self.keys:
-                simulation.ask(f"last-{node_id}", node_id, ReadRequest(key))
-            simulation.run_until(simulation.now_s + 0.1)
-        simulation.run_until(simulation.now_s + CLIENT_TIMEOUT_S + 1)
+                simulation.ask_as(f"last-{node_id}", node_id, ReadRequest(key))
+            simulation.wait(0.1)
+        simulation.wait(CLIENT_TIMEOUT_S + 1)
 
     # --- clients ------------------------------------------------------------------------------------------
 
@@ -233,7 +233,7 @@ class ClaimsRun(RandomFaults):
         def go_on() -> None:
             simulation.at(simulation.now_s + rng.expovariate(1 / THINK_S), lambda: self._act(process))
 
-        simulation.ask(process, node_id, self._request(), go_on)
+        simulation.ask_as(process, node_id, self._request(), go_on)
 
     def _request(self) -> ReadRequest | WriteRequest:
         rng = self.simulation.rng

@@ -76,7 +76,7 @@ class RandomRun(FaultyCluster):
         self._heal()
         simulation.run_until(FAULTS_S + 1 + HEAL_MAX_S)
         self._check_rings()
-        simulation.run_until(simulation.now_s + SETTLE_S)
+        simulation.wait(SETTLE_S)
         self._check_authority()
         self._check_service()
         self._check_reads()
@@ -131,21 +131,17 @@ class RandomRun(FaultyCluster):
         for node_id in self.ids:
             key, value = f"final-{node_id}".encode(), f"through-{node_id}".encode()
             self.written[key] = [value]
-            result = simulation.submit(node_id, WriteRequest(key, value))
-            simulation.run_until(simulation.now_s + 0.5)
-            outcome = result if isinstance(result, Outcome) else simulation.outcomes[result]
+            outcome = simulation.ask(node_id, WriteRequest(key, value), wait_s=0.5)
             assert outcome.failure is None, f"write through {node_id}: {outcome}"
             for reader in self.ids:
-                read = simulation.submit(reader, ReadRequest(key))
-                simulation.run_until(simulation.now_s + 0.1)
-                outcome = read if isinstance(read, Outcome) else simulation.outcomes[read]
+                outcome = simulation.ask(reader, ReadRequest(key), wait_s=0.1)
                 assert outcome.record is not None, f"read through {reader}: {outcome}"
                 assert outcome.record.endswith(value), f"read through {reader} another value"
 
     def _check_scans_and_flushes(self) -> None:
         simulation, bulk = self.simulation, BulkClient(self.simulation)
         bulk.start(simulation.now_s, simulation.now_s + BULK_AFTER_S)
-        simulation.run_until(simulation.now_s + BULK_AFTER_S)
+        simulation.wait(BULK_AFTER_S)
         verdicts = bulk.verdicts(keeps_data=lambda *_: True, has_one_ring=lambda *_: True)
         assert any(verdict.judged for verdict in verdicts), "no scan was completed"
         for verdict in verdicts:
@@ -154,7 +150,7 @@ class RandomRun(FaultyCluster):
     def _check_updates(self, during_faults: UpdateClient) -> None:
         simulation, afterwards = self.simulation, UpdateClient(self.simulation)
         afterwards.start(simulation.now_s, simulation.now_s + BULK_AFTER_S)
-        simulation.run_until(simulation.now_s + BULK_AFTER_S)
+        simulation.wait(BULK_AFTER_S)
         verdicts = afterwards.verdicts(lambda *_: True)
         assert all(verdict.judged for verdict in verdicts), "no updates succeeded"
         for verdict in verdicts + during_faults.verdicts(lambda *_: False):

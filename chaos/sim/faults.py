@@ -80,17 +80,12 @@ class FaultyCluster:
 
     def _toggle_etcd(self) -> None:
         simulation = self.simulation
-        simulation.etcd_up = not simulation.etcd_up
-        simulation.record("etcd", "up" if simulation.etcd_up else "down")
-        if simulation.etcd_up:
-            simulation.etcd.restart(simulation.now_s)
-        else:
-            simulation.break_watches()
+        simulation.record("etcd", "down" if simulation.etcd_up else "up")
+        simulation.switch_etcd(is_up=not simulation.etcd_up)
 
     def _wipe_etcd(self) -> None:
         self.simulation.record("etcd", "wiped")
-        self.simulation.etcd_up = False
-        self.simulation.break_watches()
+        self.simulation.switch_etcd(is_up=False)
         self.simulation.etcd.wipe()
         self.simulation.etcd_up = True
 
@@ -118,7 +113,7 @@ class FaultyCluster:
         one, other = self._pick(), self._pick()
         if one and other and one != other:
             self.simulation.record(one, f"cut from {other}")
-            self.simulation.cuts[one, other] = self.simulation.cuts[other, one] = True
+            self.simulation.cut(one, other)
 
     def _split(self) -> None:
         """Split the cluster in two, or end the split. One side, both or none can reach etcd."""
@@ -236,9 +231,7 @@ class FaultyCluster:
         simulation = self.simulation
         simulation.record("world", "healed")
         simulation.loss = 0.0
-        simulation.cuts.clear()
-        simulation.udp_blocked.clear()
-        simulation.cut_from_etcd.clear()
+        simulation.heal()
         simulation.etcd.is_read_only = False
         if not simulation.etcd_up:
             self._toggle_etcd()
@@ -260,5 +253,5 @@ class FaultyCluster:
 
     def _check_authority(self) -> None:
         for node_id in self.ids:
-            view = self.simulation.nodes[node_id].node.view
+            view = self.simulation.node(node_id).view
             assert view.authority == "both", f"{node_id}: authority {view.authority}"

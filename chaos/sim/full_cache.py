@@ -59,14 +59,14 @@ class FullCache:
         """
         if self._may_have_aged():
             self._read_all()
-            self._simulation.run_until(self._simulation.now_s + 0.5)
+            self._simulation.wait(0.5)
         self._fill()
-        self._simulation.run_until(self._simulation.now_s + 0.5)
+        self._simulation.wait(0.5)
         kept = [key for key in WORKING_SET if keeps_data or any(self._copies(key))]
         for node_id in self._ids:
             for key in kept:
                 self._simulation.submit(node_id, ReadRequest(key))
-        self._simulation.run_until(self._simulation.now_s + 1.5)
+        self._simulation.wait(1.5)
         for key in kept:
             assert all(self._copies(key)), f"{key!r} is in use, but its owners have these copies: {self._copies(key)}"
 
@@ -90,7 +90,7 @@ class FullCache:
 
     def _submit(self, *requests: ReadRequest | WriteRequest) -> None:
         running = [node_id for node_id in self._ids if self._simulation.is_running(node_id)]
-        node_id = next((item for item in running if not self._simulation.nodes[item].node.coordinator.skew.is_off), "")
+        node_id = next((item for item in running if not self._simulation.node(item).coordinator.skew.is_off), "")
         for request in requests if node_id else ():
             result = self._simulation.submit(node_id, request)
             if isinstance(request, ReadRequest):

@@ -27,7 +27,7 @@ from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.gossip.local import LAG_STEP_S
 from zephyr.installation import IS_COMPILED
 from zephyr.protocol.events import Effect, Event, LoopLagged, OpenStream, SendDatagram
-from zephyr.protocol.model import Instant, Outcome, WriteRequest
+from zephyr.protocol.model import Instant, WriteRequest
 
 CALL_S: Final = 0.5e-6
 EVENT_S: Final = 30e-6
@@ -127,8 +127,7 @@ class GrowthRun:
         assert not IS_COMPILED, "this scenario counts function calls, which needs the source"
         simulation = self.simulation
         simulation.tick_etcd(0.5, 4 * SETTLE_MAX_S)
-        for node_id in self._old:
-            simulation.start(node_id)
+        simulation.start_nodes(*self._old)
         self._settle()
         simulation.is_slow = True
         self._measure("join", self._join)
@@ -149,31 +148,31 @@ class GrowthRun:
         simulation = self.simulation
         for node_id in self._new:
             simulation.at(simulation.now_s + simulation.rng.random(), simulation.start, node_id)
-        simulation.run_until(simulation.now_s + 1)
+        simulation.wait(1)
 
     def _death(self) -> None:
         self.simulation.crash(self._new[-1])
 
     def _outage(self) -> None:
         simulation = self.simulation
-        simulation.etcd_up, self._was_etcd_away = False, True
-        simulation.break_watches()
-        simulation.run_until(simulation.now_s + OUTAGE_S / 2)
+        self._was_etcd_away = True
+        simulation.switch_etcd(is_up=False)
+        simulation.wait(OUTAGE_S / 2)
         begun = []
         for node_id in self._old[:10]:
             begun.append(simulation.submit(node_id, WriteRequest(node_id.encode(), b"v", quorum="quorum")))
-            simulation.run_until(simulation.now_s + OUTAGE_S / 20)
-        simulation.run_until(simulation.now_s + simulation.settings.request_timeout)
+            simulation.wait(OUTAGE_S / 20)
+        simulation.wait(simulation.settings.request_timeout)
         simulation.etcd_up = True
         for item in begun:
-            outcome = item if isinstance(item, Outcome) else simulation.outcomes[item]
+            outcome = simulation.outcome(item)
             assert outcome.failure is None, f"a write failed without etcd: {outcome.detail}"
 
     def _settle(self) -> None:
         simulation, end_s = self.simulation, self.simulation.now_s + SETTLE_MAX_S
         while not all(map(self._is_settled, simulation.nodes.values())):
             assert simulation.now_s < end_s, f"the ring has not settled within {SETTLE_MAX_S:g} s"
-            simulation.run_until(simulation.now_s + LOOK_S)
+            simulation.wait(LOOK_S)
             self._check_log()
         self._check_log()
 

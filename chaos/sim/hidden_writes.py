@@ -79,7 +79,7 @@ def hide_write(
     *, episode: str, read: Callable[[], None], write_at: Callable[[NodeId], None],
 ) -> None:  # fmt: skip
     """Begin an episode for a client of the node `own`, if the key has enough owners."""
-    owners = simulation.nodes[own].node.ring.owners(key_slot(key))
+    owners = simulation.node(own).ring.owners(key_slot(key))
     others = [owner for owner in owners if owner != own and simulation.is_running(owner)]
     if len(owners) < 3 or len(others) < 2:
         return

@@ -148,7 +148,7 @@ class LateCluster(LossCluster):
         later, node_id, simulation = LATER[name], self.any_node(), self.simulation
         began_s = simulation.now_s
         if name == "flush":
-            version = simulation.nodes[node_id].node.clock.stamp(simulation.instant(node_id).unix_ms)
+            version = simulation.node(node_id).clock.stamp(simulation.instant(node_id).unix_ms)
             result = (yield from self._ask(node_id, FlushRequest(key, version, 3))).failure or []
         else:
             result = yield from self.call(node_id, key, later.command)

@@ -77,7 +77,7 @@ class Ledger:
             (node_id, key, value)
             for node_id in filter(simulation.is_running, simulation.nodes)
             for key in KEYS
-            if (record := simulation.nodes[node_id].node.store.stored(key_slot(key), key))
+            if (record := simulation.node(node_id).store.stored(key_slot(key), key))
             and not record_is_tombstone(record)
             and (value := self._values.get(record_version(record), record_value(record))) != self._acknowledged[key]
         }

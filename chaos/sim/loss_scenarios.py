@@ -156,8 +156,7 @@ class LossCluster:
         simulation = self.simulation
         simulation.cuts.clear()
         simulation.cuts.update({(a, b): True for a in self.ids for b in self.ids if (a in side) != (b in side)})
-        simulation.cut_from_etcd = {} if reaches_etcd else dict.fromkeys(side, True)
-        simulation.break_watches()
+        simulation.cut_etcd(*([] if reaches_etcd else side))
 
     def stop(self, node_ids: list[NodeId]) -> None:
         """Stop these nodes gracefully, and wait for their exits."""

@@ -103,7 +103,7 @@ class MixedRun(RandomFaults):
         for node_id in self.ids:
             simulation.clock_offsets_ms[node_id] = self._rng.randint(-skew_ms, skew_ms) // (1 + self.is_faulty)
             simulation.start(node_id)
-            simulation.run_until(simulation.now_s + 0.2)
+            simulation.wait(0.2)
         simulation.run_until(WARM_S)
         assert simulation.is_in_sync(self.ids), "the cluster did not start in time"
         self.tally.start(WARM_S, self.faults_end_s)
@@ -145,7 +145,7 @@ class MixedRun(RandomFaults):
             return
 
         def owns(node_id: NodeId, key: str) -> bool:
-            return node_id in simulation.nodes[node_id].node.ring.owners(key_slot(key.encode()))
+            return node_id in simulation.node(node_id).ring.owners(key_slot(key.encode()))
 
         foreign = [(node_id, key) for node_id, key in pairs if owns(node_id, key) and not owns(node_id, moved(key))]
         node_id, key = self._rng.choice(foreign or pairs)
@@ -156,7 +156,7 @@ class MixedRun(RandomFaults):
         simulation = self.simulation
         if not simulation.is_running(node_id):
             return
-        ring = simulation.nodes[node_id].node.ring
+        ring = simulation.node(node_id).ring
         self._note("isolation", self.ids, STALL_S, f"{node_id}, except for gossip and etcd")
         self._stall_tcp(node_id, STALL_S)
         for counter in {ring.owners(key_slot(counter))[:1]: counter for counter in COUNTERS}.values():
@@ -200,12 +200,10 @@ class MixedRun(RandomFaults):
         simulation.run_until(self.faults_end_s + 0.01)
         self._correct_clocks()
         self._heal()
-        while not simulation.is_in_sync(self.ids):
-            assert simulation.now_s < self.faults_end_s + IN_SYNC_WITHIN_S, "not in sync after the last fault"
-            simulation.run_until(simulation.now_s + SYNC_POLL_S)
+        left_s = self.faults_end_s + IN_SYNC_WITHIN_S - simulation.now_s
+        failure = "not in sync after the last fault"
+        simulation.until(lambda: simulation.is_in_sync(self.ids), left_s, poll_s=SYNC_POLL_S, failure=failure)
 
     def _finish_clients(self) -> None:
-        simulation, give_up_s = self.simulation, self.simulation.now_s + IN_SYNC_WITHIN_S
-        while self._clients.open_count:
-            assert simulation.now_s < give_up_s, "a request was never answered"
-            simulation.run_until(simulation.now_s + 0.1)
+        failure = "a request was never answered"
+        self.simulation.until(lambda: not self._clients.open_count, IN_SYNC_WITHIN_S, poll_s=0.1, failure=failure)

@@ -59,6 +59,10 @@ class Scheduler:
                 return
         self.now_s = end_s
 
+    def wait(self, duration_s: float) -> None:
+        """Let so much time pass."""
+        self.run_until(self.now_s + duration_s)
+
     def halt(self) -> None:
         """End the current `run_until` after the current action, at the current time."""
         self._is_halted = True

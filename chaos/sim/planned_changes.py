@@ -62,7 +62,7 @@ class PlannedChanges:
         simulation.start(node_id)
 
     def _drain(self, node_id: NodeId) -> Steps:
-        simulation, node = self._simulation, self._simulation.nodes[node_id].node
+        simulation, node = self._simulation, self._simulation.node(node_id)
         simulation.record("plan", f"{node_id} is drained")
         simulation.drain(node_id, node_id)
         yield lambda: node.is_drained

@@ -115,7 +115,7 @@ class RandomFaults(FaultyCluster):
         if node_id is None or not self._runs(node_id):
             return
         others = [item for item in simulation.nodes if item != node_id and self._runs(item)]
-        if all(simulation.nodes[item].node.readiness() for item in others):
+        if all(simulation.node(item).readiness() for item in others):
             return
         leaving = simulation.nodes[node_id]
         simulation.leave(node_id)

@@ -94,7 +94,7 @@ class RestartsRun(FaultyCluster):
             simulation.clock_offsets_ms[node_id] = rng.randint(-skew_ms, skew_ms)
             simulation.start(node_id)
         self._wait_for_sync()
-        self._wait(SETTLE_S)
+        self.simulation.wait(SETTLE_S)
         self._burst()
         for _ in range(EPISODES):
             self._episode()
@@ -145,13 +145,13 @@ class RestartsRun(FaultyCluster):
         crashed = self._maybe_crash([item for item in self.ids if item != node_id], 0.3)
         if crashed and len(self.ids) == 2:  # One of two hands off, so the crash has ended the only owner of all keys.
             simulation.fault("kill", (node_id,), simulation.now_s, simulation.now_s, "the node that it handed off to")
-        self._wait(rng.uniform(0.5, 2.0))
+        self.simulation.wait(rng.uniform(0.5, 2.0))
         if self._happens(0.2):
-            self._wait(RESTART_GRACE_S)
+            self.simulation.wait(RESTART_GRACE_S)
             self._lost.add(node_id)
         for item in rng.sample([node_id, *crashed], 1 + len(crashed)):
             self._start(item)
-            self._wait(rng.uniform(0, 1.0))
+            self.simulation.wait(rng.uniform(0, 1.0))
         self._disturb_check([node_id])
 
     def _restart_all(self) -> None:
@@ -166,13 +166,13 @@ class RestartsRun(FaultyCluster):
         for node_id in self.ids:
             if self._spoil_file(node_id, may_be_older=not is_wiped):
                 self._note_lost_file(node_id)
-        self._wait(rng.uniform(0.5, 2.0))
+        self.simulation.wait(rng.uniform(0.5, 2.0))
         late = rng.sample(self.ids, rng.randrange(1, len(self.ids))) if self.ids[1:] and self._happens(0.2) else []
         away = [rng.choice(self.ids)] if not late and self._copies > 1 and rng.random() < 0.3 else []
         early = [node_id for node_id in self.ids if node_id not in late + away]
         for node_id in early:
             self._start(node_id)
-            self._wait(rng.uniform(0, 1.0))
+            self.simulation.wait(rng.uniform(0, 1.0))
         if late:
             for node_id in late:
                 self._note_lost_file(node_id)
@@ -191,13 +191,13 @@ class RestartsRun(FaultyCluster):
             self._note_lost_file(crashed[0])
             others = [item.node for item in simulation.nodes.values()]
             self._wait_until(lambda: any(crashed[0] not in node.view.owners for node in others), "nobody healed")
-            self._wait(self._rng.uniform(0, 0.5))
+            self.simulation.wait(self._rng.uniform(0, 0.5))
 
     def _stay_away(self, node_id: NodeId) -> None:
         """Read and write while a member is not back from a full stop. Perhaps restart the others. Then start it."""
         simulation = self.simulation
         simulation.record("plan", f"{node_id} stays away")
-        self._wait(RESTART_GRACE_S / 4)
+        self.simulation.wait(RESTART_GRACE_S / 4)
         self._ledger.read_back(may_lose=self._may_lose, may_fail=True)
         self._ledger.change()
         if self._rng.random() < AGAIN_SHARE:
@@ -207,19 +207,19 @@ class RestartsRun(FaultyCluster):
     def _restart_again(self) -> None:
         """Stop all nodes that run, or one of them, before they are in sync. Then start them."""
         simulation, rng = self.simulation, self._rng
-        self._wait(rng.uniform(0, 1.5))
+        self.simulation.wait(rng.uniform(0, 1.5))
         running = list(filter(simulation.is_running, self.ids))
         node_ids = rng.sample(running, rng.choice((1, len(running))))
         simulation.record("plan", f"{', '.join(node_ids)} restart again")
         self._stop(node_ids)
         for node_id in node_ids:
             self._start(node_id)
-            self._wait(rng.uniform(0, 0.5))
+            self.simulation.wait(rng.uniform(0, 0.5))
 
     def _disturb_check(self, restarted: list[NodeId]) -> None:
         for node_id in self._maybe_crash(restarted, 0.15):
             self._note_lost_file(node_id)
-            self._wait(0.5)
+            self.simulation.wait(0.5)
             self._start(node_id)
         if self._rng.random() < 0.4:
             self._change_keys()
@@ -238,7 +238,7 @@ class RestartsRun(FaultyCluster):
         simulation = self.simulation
         for node_id in node_ids:
             simulation.leave(node_id)
-            self._wait(self._rng.uniform(0, 0.7 * simulation.settings.shutdown_delay / len(node_ids)))
+            self.simulation.wait(self._rng.uniform(0, 0.7 * simulation.settings.shutdown_delay / len(node_ids)))
         self._wait_until(lambda: not any(map(simulation.is_running, node_ids)), "a node did not stop")
 
     def _start(self, node_id: NodeId) -> None:
@@ -285,14 +285,8 @@ class RestartsRun(FaultyCluster):
 
     # --- time ---------------------------------------------------------------------------------------------
 
-    def _wait(self, lasts_s: float) -> None:
-        self.simulation.run_until(self.simulation.now_s + lasts_s)
-
     def _wait_until(self, is_done: Callable[[], bool], failure: str) -> None:
-        give_up_s = self.simulation.now_s + WITHIN_S
-        while not is_done():
-            assert self.simulation.now_s < give_up_s, failure
-            self._wait(STEP_S)
+        self.simulation.until(is_done, WITHIN_S, poll_s=STEP_S, failure=failure)
 
     def _wait_for_sync(self) -> None:
         self._wait_until(lambda: self.simulation.is_in_sync(self.ids), "the nodes did not get in sync")

@@ -81,11 +81,11 @@ class _Cluster(SlowLinks):
     def start(self, node_id: NodeId, host: str = "") -> None:
         super().start(node_id, host)
         for account, bytes_max in self._ceilings.items():
-            self.nodes[node_id].node.ledger.accounts[account].bytes_max = bytes_max
+            self.node(node_id).ledger.accounts[account].bytes_max = bytes_max
         if self._lends:
             self._recall_loan(self.nodes[node_id])
         else:
-            self.nodes[node_id].node.ledger.tracking.on_recall = None
+            self.node(node_id).ledger.tracking.on_recall = None
 
     def _recall_loan(self, simulated: SimulatedNode) -> None:
         if not simulated.stopped:
@@ -140,7 +140,7 @@ class TrackingRun(RandomFaults):
             self._begin_faults(WARM_S + 4)
         simulation.run_until(self.faults_end_s + TOLD_WITHIN_S)
         while simulation.now_s < end_s and any(client.copies for client in self._clients):
-            simulation.run_until(simulation.now_s + 0.5)
+            simulation.wait(0.5)
         for client in self._clients:
             client.close()
         for node_id, simulated in simulation.nodes.items():

@@ -107,7 +107,7 @@ class TransferRun(LossCluster):
         slot, simulation = key_slot(key), self.simulation
         copies: list[tuple[bytes, bool]] = []
         for owner in self.nodes()[0].ring.owners(slot):
-            record, mark = simulation.nodes[owner].node.store.current(slot, key, simulation.instant().unix_ms)
+            record, mark = simulation.node(owner).store.current(slot, key, simulation.instant().unix_ms)
             copies.append((record_version(record), record_value(record) == OLD) if record else (mark, False))
         return any(max(quorum)[1] for quorum in combinations(copies, len(copies) // 2 + 1))
 

@@ -47,7 +47,7 @@ class Plan:
 
     def ask(self, node_id, request, without=()):
         self.simulation.tcp_stalled = dict.fromkeys(without, True)
-        self.simulation.ask("client", node_id, request)
+        self.simulation.ask_as("client", node_id, request)
         self.wait(0.3)
         self.simulation.tcp_stalled = {}
 

@@ -237,7 +237,7 @@ class Play:
         """Return why the cluster refuses an admin command. Empty for any other action."""
         if step.action not in ("stop", "drain"):
             return ""
-        node = self.world.nodes[self._asked()].node
+        node = self.world.node(self._asked())
         return node.stop_objection() if step.action == "stop" else node.drain_objection(step.node_id, is_drained=True)
 
     def _asked(self) -> NodeId:
@@ -248,7 +248,7 @@ class Play:
 
     def _wait(self, lasts_s: float) -> None:
         world = self.world
-        world.run_until(world.now_s + lasts_s)
+        world.wait(lasts_s)
         if records := [item.node.record for item in world.nodes.values() if item.node.record is not None]:
             self._note_record(max(records, key=lambda record: record.version))
         for node_id, simulated in list(world.nodes.items()):
@@ -279,7 +279,7 @@ class Play:
         world = self.world
         if node_id not in world.signalled:
             raise ViolationError(f"exited: {node_id} by itself: {reason}")
-        node = world.nodes[node_id].node
+        node = world.node(node_id)
         self._saved[node_id] = (node.record, has_unchecked(node), node.rebalancing.is_done)
         self.keys.follow()
         self.keys.note_exit(node_id)

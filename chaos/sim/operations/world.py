@@ -21,7 +21,7 @@ from zephyr.chaos.sim.operations.steps import CHECKING, COPY, FETCHING, LOADING,
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import SLOTS, Settings
 from zephyr.node import Node
-from zephyr.protocol.events import DrainRequested, SendPeer, StopRequested
+from zephyr.protocol.events import SendPeer
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, RingVersion
 from zephyr.protocol.operations import BATCHED, Answer
@@ -98,7 +98,7 @@ class World(Simulation):
 
     def running(self) -> dict[NodeId, Node]:
         """Return the nodes that have loaded and not exited, by id."""
-        return {host: self.nodes[host].node for host in self.ids if host in self.nodes and not self.nodes[host].stopped}
+        return {host: self.node(host) for host in self.ids if host in self.nodes and not self.nodes[host].stopped}
 
     def down(self) -> list[NodeId]:
         """Return the nodes without a process."""
@@ -149,18 +149,6 @@ class World(Simulation):
             self.loading.remove(node_id)
         else:
             self.crash(node_id)
-
-    def order(self, node_id: NodeId, event: StopRequested | DrainRequested) -> None:
-        """Give an admin command to a node."""
-        self._handle(self.nodes[node_id], event)
-
-    def switch_etcd(self, *, is_up: bool) -> None:
-        """Stop etcd, or start it with its data."""
-        self.etcd_up = is_up
-        if is_up:
-            self.etcd.restart(self.now_s)
-        else:
-            self.break_watches()
 
     # --- holding a phase ------------------------------------------------------------------------------
 
