@@ -14,7 +14,8 @@ from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from tests.support.real_etcd import etcdctl, grpc_proxy
 from tests.support.waiting import until
 from zephyr.config import Settings
-from zephyr.etcd.client import EtcdClient, _rpc_error
+from zephyr.etcd.choice import KnownRing
+from zephyr.etcd.client import EtcdClient, _rpc_error, never_lagging
 from zephyr.local.etcd import EmbeddedEtcd, find_program, free_port
 from zephyr.protocol.events import EtcdSnapshotRead, ReadSnapshot
 from zephyr.ring.record import Place, ReplicationConfig, first_record
@@ -90,7 +91,15 @@ class Client(EtcdClient):
         self.seen = set()
         """The clusters that it has ever read."""
         settings = Settings(id="n1", etcd=addresses, **settings)
-        super().__init__(settings, b"a", b"b", self.events.put_nowait, random.Random(1))
+        super().__init__(
+            settings,
+            b"a",
+            b"b",
+            self.events.put_nowait,
+            random.Random(1),
+            knowledge=KnownRing,
+            is_lagging=never_lagging,
+        )
 
     async def read(self):
         """Return the name of the cluster that answers, or why none does."""

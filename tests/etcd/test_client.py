@@ -18,7 +18,8 @@ from tests.support.name_server import A, NameServer, name_server
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.etcd.client import _CHANNEL_OPTIONS, PING_TIMEOUT_MS, EtcdClient
+from zephyr.etcd.choice import KnownRing
+from zephyr.etcd.client import _CHANNEL_OPTIONS, PING_TIMEOUT_MS, EtcdClient, never_lagging
 from zephyr.etcd.registration import Keyspace
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 from zephyr.protocol.events import (
@@ -54,7 +55,7 @@ class Dialogue:
         changed = Settings(**{"id": "n1", "etcd": endpoints, "etcd_timeout": WAIT_MAX_S, **settings})
         self.client = EtcdClient(
             changed, KEYS.range_start, KEYS.range_end, self.events.put_nowait, random.Random(1),
-            resolver=server and Resolver(server.make_resolver),
+            knowledge=KnownRing, is_lagging=never_lagging, resolver=server and Resolver(server.make_resolver),
         )  # fmt: skip
 
     async def next(self, kind: type):

@@ -13,7 +13,8 @@ from structlog.testing import capture_logs
 
 from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.config import Settings
-from zephyr.etcd.client import EtcdClient
+from zephyr.etcd.choice import KnownRing
+from zephyr.etcd.client import EtcdClient, never_lagging
 from zephyr.local.etcd import EmbeddedEtcd
 from zephyr.protocol.events import EtcdSnapshotRead, ReadSnapshot
 
@@ -24,7 +25,15 @@ class Client(EtcdClient):
     def __init__(self, *endpoints, **files):
         self.events = asyncio.Queue()
         settings = Settings(id="n1", etcd=endpoints, etcd_timeout=WAIT_MAX_S, **files)
-        super().__init__(settings, b"a", b"b", self.events.put_nowait, random.Random(1))
+        super().__init__(
+            settings,
+            b"a",
+            b"b",
+            self.events.put_nowait,
+            random.Random(1),
+            knowledge=KnownRing,
+            is_lagging=never_lagging,
+        )
 
     async def is_served(self):
         self.execute(ReadSnapshot())

@@ -157,6 +157,11 @@ class _EtcdConnection:
     """Until then, an identity check takes that id instead of opening another connection."""
 
 
+def never_lagging() -> bool:
+    """Stand in for `is_lagging` in a program that does not measure its event loop."""
+    return False
+
+
 class EtcdClient:
     """Executes etcd effects as gRPC calls. It calls `emit` in the event loop, and never from within `execute`."""
 
@@ -168,9 +173,9 @@ class EtcdClient:
         emit: Callable[[EtcdEvent], None],
         rng: random.Random,
         *,
-        knowledge: Callable[[], KnownRing] = KnownRing,
+        knowledge: Callable[[], KnownRing],
+        is_lagging: Callable[[], bool],
         resolver: Resolver | None = None,
-        is_lagging: Callable[[], bool] = bool,
     ) -> None:
         """Read the certificates. Raises ConfigError when a file cannot be read.
 

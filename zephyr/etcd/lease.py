@@ -202,13 +202,13 @@ class EtcdMembership:
             member is self.session.member or member == self.session.member
         ) and silent_generations == self.session.silent_generations:
             return []
-        self.session.member, self.session.silent_generations = member, silent_generations
+        self.session.announce(member, silent_generations)
         self.change_count += 1
         return self._plan(now)
 
     def announce_cluster(self, record: RingRecord, now: Instant) -> list[Effect]:
         """Register this node with the cluster id and version of the record that it uses."""
-        self.session.cluster = record.cluster_id, record.cluster_version
+        self.session.announce_cluster(record.cluster_id, record.cluster_version)
         return self._plan(now)
 
     def propose(self, record: RingRecord, now: Instant) -> list[Effect]:
@@ -276,7 +276,7 @@ class EtcdMembership:
         """Make a new snapshot, because this node may have missed changes."""
         if not self.mirror.is_watch(event.watch_id):
             return []
-        self.mirror.is_synced = False
+        self.mirror.invalidate()
         return [note(now, "etcd-watch-ended", "", f"{event.reason}; listing again"), *self._plan(now)]
 
     def on_checked(self, event: EtcdKeysChecked, now: Instant) -> list[Effect]:
@@ -312,7 +312,7 @@ class EtcdMembership:
             return [*notes, *self._plan(now)]
         if not event.succeeded:
             retried.fail(now.monotonic_s, self._rng)
-            self.mirror.is_synced = False  # Another value is there. A snapshot shows it.
+            self.mirror.invalidate()  # Another value is there. A snapshot shows it.
             return [*notes, *self._plan(now)]
         self.change_count += 1
         return [*notes, *self.session.on_registered(event.revision, now), *self._plan(now)]
@@ -329,7 +329,7 @@ class EtcdMembership:
         if retried is None or not retried.in_flight:
             return []
         if isinstance(event.effect, KeepLeaseAlive) and event.effect.lease_id != self.session.lease_id:
-            retried.in_flight = False  # A call for a former lease says nothing about the current one.
+            retried.abandon()  # A call for a former lease says nothing about the current one.
             return self._plan(now)
         retried.fail(now.monotonic_s, self._rng)
         if retried is self._propose:
@@ -355,7 +355,7 @@ class EtcdMembership:
         """
         if retried is self.session.register:
             self.session.on_registration_refused(now)
-        self._probe.due_s = now.monotonic_s + PROBE_AFTER_S
+        self._probe.reschedule(now.monotonic_s + PROBE_AFTER_S)
         if self.refusal == reason:
             return []
         self.refusal = reason

@@ -74,6 +74,10 @@ class EtcdMirror:
         """Revision of the ring record's last change; 0 if etcd has no such key."""
         return self._keys.get(self.keyspace.ring, 0)
 
+    def invalidate(self) -> None:
+        """Distrust the mirror until the next snapshot."""
+        self.is_synced = False
+
     def request_check(self, now: Instant) -> None:
         """Compare the mirror with etcd soon."""
         if self.is_synced:

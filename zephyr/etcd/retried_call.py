@@ -33,6 +33,10 @@ class RetriedCall:
         elif self.due_s == inf:
             self.due_s = at_s
 
+    def reschedule(self, at_s: float) -> None:
+        """Plan the call for this time, in place of any plan or back-off."""
+        self.due_s = at_s
+
     def start_if_due(self, now: Instant) -> bool:
         """Return whether the call must be sent now. If so, it counts as in flight."""
         if self.in_flight or now.monotonic_s < self.due_s:
@@ -50,6 +54,10 @@ class RetriedCall:
         pause_s = min(RETRY_FIRST_S * 2 ** min(self.failures, 16), RETRY_MAX_S)
         self.failures += 1
         self.due_s = now_s + pause_s * rng.uniform(0.75, 1.25)
+
+    def abandon(self) -> None:
+        """End the call as neither a success nor a failure."""
+        self.in_flight = False
 
     def cancel(self) -> None:
         """Drop the planned call."""

@@ -65,6 +65,15 @@ class EtcdSession:
         own = self._mirror.registrations.get(self.member.id)
         return own is not None and own.member.epoch == self.member.epoch and own.lease_id == self.lease_id != 0
 
+    def announce(self, member: Member, silent_generations: tuple[int, ...]) -> None:
+        """Register this description of the node from the next `plan` on."""
+        self.member = member
+        self.silent_generations = silent_generations
+
+    def announce_cluster(self, cluster_id: str, cluster_version: int) -> None:
+        """Register with this cluster from the next `plan` on."""
+        self.cluster = cluster_id, cluster_version
+
     def plan(self, at_s: float) -> None:
         """Plan the calls that get this node registered. The mirror must be synced."""
         own = self._mirror.registrations.get(self.member.id)
@@ -133,7 +142,7 @@ class EtcdSession:
             return []
         self.lease_id, self.lease_deadline_s = 0, None
         # The registration ended with the lease. A snapshot shows what else changed, before this node registers again.
-        self._mirror.is_synced = False
+        self._mirror.invalidate()
         return [note(now, "lease-lost", self.member.id, "etcd no longer knows the lease; registering again")]
 
     def on_registered(self, revision: int, now: Instant) -> list[Effect]:

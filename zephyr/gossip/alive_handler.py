@@ -57,7 +57,7 @@ class AliveHandler:
                 self._outbox.sync_with(member.gossip)
             return
         if record.learn_extensions(member):
-            self._table.change_count += 1
+            self._table.note_change()
             news = record.alive() if record.state == "alive" else record.accusation(self._own.member.id)
             self._outbox.spread(member.id, news, now)
         received = (member.epoch, message.incarnation)
@@ -76,7 +76,7 @@ class AliveHandler:
     def _add(self, member: Member, incarnation: int, now: Instant) -> None:
         record = MemberEntry(member, incarnation, now.monotonic_s)
         self._table.add(record)
-        self._table.change_count += 1
+        self._table.note_change()
         self._outbox.note(now, "member-alive", member.id, f"at {member.gossip}")
 
     def _accept_alive(self, record: MemberEntry, message: Alive, now: Instant) -> None:

@@ -80,6 +80,15 @@ class Endpoint:
         self.tasks: Tasks = set()
         self.stopping = False
 
+    def attach(self, loop: asyncio.AbstractEventLoop, families: set[socket.AddressFamily]) -> None:
+        """Take the event loop and the address families of the sockets, once they are bound."""
+        self.loop = loop
+        self.families = families
+
+    def stop(self) -> None:
+        """Tell all parts to begin no more work, and to dispatch no more events."""
+        self.stopping = True
+
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a task that is cancelled when the transport closes."""
         return spawn(self.loop, work, self.tasks)

@@ -118,7 +118,7 @@ class IdConflicts:
                     None,
                     (*self.silent_generations, other.epoch)[-SILENT_GENERATIONS_MAX:],
                 )
-                self._table.change_count += 1
+                self._table.note_change()
                 if other.epoch > mine.epoch:
                     self._own.outlive(other.epoch, at)
             elif epoch < mine.epoch or epoch == answered_epoch:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from zephyr.config import GossipPace, Settings
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.outbox import GossipOutbox
+from zephyr.gossip.outbox import GOSSIP_FANOUT, GossipOutbox
 from zephyr.gossip.table import MemberTable
 from zephyr.gossip.timers import Timers
 from zephyr.protocol.events import (
@@ -19,6 +19,7 @@ from zephyr.protocol.gossip import (
     Alive,
     Dead,
     Exit,
+    Left,
     Packet,
     Ping,
     Suspect,
@@ -64,6 +65,11 @@ class LocalHealth:
         """Add to the score, within its range."""
         self.score = min(HEALTH_MAX, max(0, self.score + delta))
 
+    def on_pause(self, gap_s: float) -> None:
+        """Count a pause of this process."""
+        self.paused_s += gap_s
+        self.change(1)
+
     def on_lag(self, event: LoopLagged, now: Instant) -> None:
         """Count a long lag of the event loop, at most once in a probe interval."""
         self.lag_s = event.lag_s
@@ -91,10 +97,27 @@ class LocalMember:
         """Announce new data of this node, with an epoch or incarnation that overrides earlier messages."""
         self.member = member
         self.incarnation = incarnation
-        self._table.change_count += 1
+        self._table.note_change()
         self.alive_message = encode_message(Alive(member, incarnation))
         if not self.is_leaving:
             self._outbox.spread(member.id, self.alive_message, now, at_once=True)
+
+    def set_identity(self, identity: ClusterIdentity, now: Instant) -> None:
+        """Use another cluster id or version."""
+        is_upgraded = identity.version > self.identity.version
+        self.identity = identity
+        self._outbox.set_identity(identity)
+        if is_upgraded and not self.is_leaving:  # The new format may carry more of this member.
+            self._outbox.spread(self.member.id, self.alive_message, now, at_once=True)
+
+    def leave(self, now: Instant) -> None:
+        """Broadcast a graceful leave, once."""
+        if not self.is_leaving:
+            self.is_leaving = True
+            message = encode_message(Left(self.member.id, self.member.epoch, self.incarnation))
+            self._outbox.spread(self.member.id, message, now, at_once=True)
+            for record in self._table.some(GOSSIP_FANOUT):
+                self._outbox.send(record.member.gossip, [message])
 
     def outlive(self, epoch: int, now: Instant) -> None:
         """Continue as a later generation than that of `epoch`."""

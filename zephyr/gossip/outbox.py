@@ -65,6 +65,14 @@ class GossipOutbox:
         self._gossip_armed = False
         self._crowd_sync_s = -inf
 
+    def start(self) -> None:
+        """Let the next broadcast set the gossip timer."""
+        self.is_started = True
+
+    def on_datagram(self, packet: Packet) -> None:
+        """Limit the replies to an unknown sender to the size of its packet."""
+        self.stranger_room_bytes = packet.size_bytes
+
     def set_identity(self, identity: ClusterIdentity) -> None:
         """Account for the cluster ids in each packet."""
         self._plain_overhead_bytes = plain_overhead_bytes(*self._names, identity)

@@ -44,6 +44,10 @@ class PingHandler:
         self._outbox = context.outbox
         self._id_conflicts = id_conflicts
 
+    def set_payload(self, payload: bytes) -> None:
+        """Send this with each ack from now on."""
+        self.payload = payload
+
     def ping(self, target: MemberEntry) -> int:
         """Ping a member, and return the sequence of the ping."""
         sequence = self._outbox.next_sequence()
@@ -129,14 +133,13 @@ class PingHandler:
         """Note that the sender of a stream packet was heard."""
         record = self._table.members.get(packet.sender) if packet is not None else None
         if packet is not None and record is not None:
-            self._table.heard_s = now.monotonic_s
+            self._table.note_heard(now.monotonic_s)
             if record.member.epoch == packet.epoch:
                 record.heard_s = now.monotonic_s
 
     def record_payload(self, record: MemberEntry, message: Ack, epoch: int, sent_s: float) -> None:
         """Record the payload of a member's ack. `epoch` is that of the answering generation."""
         if epoch == record.member.epoch and sent_s > record.payload_s:
-            reporters, node_id = self._table.reporters, record.member.id
             has_changed = message.payload != record.payload or record.payload_s < record.generation_since_s
-            reporters[node_id] = has_changed or reporters.get(node_id, False)
+            self._table.note_report(record.member.id, has_changed=has_changed)
             record.payload, record.payload_s = message.payload, sent_s

@@ -165,7 +165,7 @@ class Prober:
 
     def _set_udp_blocked(self, record: MemberEntry, *, blocked: bool) -> None:
         record.is_udp_blocked = blocked
-        self._table.change_count += 1
+        self._table.note_change()
 
     def on_nack(self, message: Nack, packet: Packet, _source: Address, _now: Instant) -> None:
         """Note that a helper reached this node, but not the target."""

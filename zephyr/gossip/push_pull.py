@@ -69,7 +69,7 @@ class PushPull:
                 continue
             if message.by_join and packet.cluster_ids and set(packet.cluster_ids).isdisjoint(self._own.identity.ids):
                 self._foreign_clusters.on_joined(packet.cluster_ids[0], now)
-                self._table.change_count += 1
+                self._table.note_change()
             for member, incarnation, state in message.entries:
                 if not self._id_conflicts.accepts(member, packet):
                     continue

@@ -184,7 +184,7 @@ class SuspicionHandler:
 
     def set_state(self, entry: MemberEntry, state: GossipState, now: Instant) -> None:
         """Move a member to a state, and end its suspicion unless that state is suspect."""
-        self._table.change_count += 1
+        self._table.note_change()
         if state != "suspect":
             entry.suspicion = None
             self.certificates.closed(entry.member.id)
@@ -213,4 +213,4 @@ class SuspicionHandler:
             self._timers.at(forget_s, self._forget, entry)
             return
         del self._table.members[entry.member.id]
-        self._table.change_count += 1
+        self._table.note_change()

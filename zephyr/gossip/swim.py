@@ -57,14 +57,13 @@ from msgspec.structs import replace
 
 from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.gossip.alive_handler import AliveHandler
-from zephyr.gossip.codec import encode_message
 from zephyr.gossip.death_certificates import DeathCertificates
 from zephyr.gossip.discovery import INTRODUCE_RETRY_S, Discovery
 from zephyr.gossip.exits import ExitDetector
 from zephyr.gossip.foreign_clusters import ForeignClusters
 from zephyr.gossip.id_conflicts import DUPLICATE_TIMEOUT_S, IdConflicts
 from zephyr.gossip.local import HEALTH_MAX, GossipContext, LocalHealth, LocalMember
-from zephyr.gossip.outbox import GOSSIP_FANOUT, GossipOutbox
+from zephyr.gossip.outbox import GossipOutbox
 from zephyr.gossip.pings import PingHandler
 from zephyr.gossip.probes import RELAYS_MAX, IndirectProbes, Prober
 from zephyr.gossip.push_pull import PushPull
@@ -155,7 +154,7 @@ class Swim:
 
     def start(self, now: Instant) -> list[Effect]:
         """Start to probe, and to look for other members."""
-        self._outbox.is_started = True
+        self._outbox.start()
         self._prober.start(now)
         self._discovery.start(now)
         return self._outbox.flush()
@@ -188,10 +187,7 @@ class Swim:
         """Use this identity from now on. The transports read it here."""
         if identity == self._own.identity:
             return []
-        is_upgraded, self._own.identity = identity.version > self._own.identity.version, identity
-        self._outbox.set_identity(identity)
-        if is_upgraded and not self._own.is_leaving:  # The new format may carry more of this member.
-            self._outbox.spread(self._own.member.id, self._own.alive_message, now, at_once=True)
+        self._own.set_identity(identity, now)
         return self._outbox.flush()
 
     def introduce(self, members: Iterable[Member], now: Instant) -> list[Effect]:
@@ -204,17 +200,12 @@ class Swim:
 
     def leave(self, now: Instant) -> list[Effect]:
         """Broadcast a graceful leave. Each member accepts it at once, and it is final for this generation."""
-        if not self._own.is_leaving:
-            self._own.is_leaving = True
-            message = encode_message(Left(self._own.member.id, self._own.member.epoch, self._own.incarnation))
-            self._outbox.spread(self._own.member.id, message, now, at_once=True)
-            for record in self.table.some(GOSSIP_FANOUT):
-                self._outbox.send(record.member.gossip, [message])
+        self._own.leave(now)
         return self._outbox.flush()
 
     def assume(self, members: Iterable[Member], now: Instant) -> None:
         """Add these members as alive, for simulations that start with a settled cluster."""
-        self.table.change_count += 1
+        self.table.note_change()
         for member in members:
             if member.id != self._own.member.id:
                 self.table.add(MemberEntry(member, 0, now.monotonic_s))
@@ -228,8 +219,7 @@ class Swim:
 
     def take_reporters(self) -> dict[NodeId, bool]:
         """Return the members whose payloads have arrived since the last call, each with whether it has changed."""
-        reporters, self.table.reporters = self.table.reporters, {}
-        return reporters
+        return self.table.take_reporters()
 
     def request_heartbeat(self, now: Instant) -> list[Effect]:
         """Find out whether any member answers at all. `heard_s` shows the result."""
@@ -238,13 +228,13 @@ class Swim:
 
     @property
     def ack_payload(self) -> bytes:
-        """What each ack of this node carries. Membership sets it."""
+        """What each ack of this node carries."""
         return self._pings.payload
 
-    @ack_payload.setter
-    def ack_payload(self, payload: bytes) -> None:
+    def set_ack_payload(self, payload: bytes) -> None:
+        """Send this with each ack from now on."""
         assert len(payload) <= PAYLOAD_BYTES_MAX
-        self._pings.payload = payload
+        self._pings.set_payload(payload)
 
     # --- queries ------------------------------------------------------------------------------------
 
@@ -402,7 +392,7 @@ class Swim:
             Exit: lambda message, packet, _source, now: self._on_exit(message, packet, now),
             Dead: lambda message, packet, source, now: self._suspicion_handler.on_dead(message, now, packet, source),
             Left: lambda message, _packet, _source, now: self._alive_handler.on_left(message, now),
-            Sync: lambda _message, _packet, _source, _now: None,  # Arrives only over streams.
+            Sync: _ignore_sync,
         }
 
     def _on_datagram(self, event: DatagramReceived, now: Instant) -> None:
@@ -410,7 +400,7 @@ class Swim:
         if self._versions.is_from_outdated(packet):
             return
         self._on_packet_from(packet, now)
-        self._outbox.stranger_room_bytes = packet.size_bytes
+        self._outbox.on_datagram(packet)
         for message in packet.messages:
             self._on_message[type(message)](message, packet, source, now)
 
@@ -447,10 +437,11 @@ class Swim:
         ids, own_ids = packet.cluster_ids, self._own.identity.ids
         if len(ids) > 1 and ids[0] not in own_ids and not set(ids).isdisjoint(own_ids):
             self._foreign_clusters.on_joined(ids[0], now)  # The sender has joined this cluster with another.
-            self.table.change_count += 1
+            self.table.note_change()
         record = self.table.members.get(packet.sender)
         if record is not None and record.member.epoch == packet.epoch:
-            record.heard_s = self.table.heard_s = now.monotonic_s
+            record.heard_s = now.monotonic_s
+            self.table.note_heard(now.monotonic_s)
             self.table.phi_of(record).heard(now.monotonic_s - self._health.paused_s)
             if record.exit_sequence:
                 record.clear_exit()
@@ -473,7 +464,8 @@ class Swim:
         if record is not None and event.member.epoch >= record.member.epoch:
             record.clear_exit()
             record.greeting = event.member
-            self.table.change_count += record.learn_extensions(event.member)
+            if record.learn_extensions(event.member):
+                self.table.note_change()
         self._discovery.on_connected(event.member)
 
     def _on_ack(self, message: Ack, packet: Packet, _source: Address, now: Instant) -> None:
@@ -499,12 +491,11 @@ class Swim:
         The local health also gets worse by one. During a pause of `DUPLICATE_TIMEOUT_S` or more, another process may
         have taken its id. This node therefore continues as a later generation than that process.
         """
-        self._health.paused_s += gap_s
         self._timers.shift(gap_s)
         for record in self.table.live:
             if record.suspicion is not None:
                 record.suspicion.shift(gap_s)
-        self._health.change(1)
+        self._health.on_pause(gap_s)
         if gap_s >= DUPLICATE_TIMEOUT_S:
             self._own.renew(replace(self._own.member, epoch=max(now.unix_ms, self._own.member.epoch + 1)), 0, now)
 
@@ -513,3 +504,7 @@ class Swim:
 
     def _merge(self, packet: Packet | None, now: Instant) -> None:
         self._push_pull.merge(packet, now)
+
+
+def _ignore_sync(_message: Sync, _packet: Packet, _source: Address, _now: Instant) -> None:
+    """Drop a `Sync` in a datagram. It counts only over a stream."""

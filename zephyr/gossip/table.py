@@ -231,6 +231,23 @@ class MemberTable:
         """Number of members that are alive or suspected, this node included."""
         return len(self.live) + 1
 
+    def note_change(self) -> None:
+        """Count a change that membership must look at."""
+        self.change_count += 1
+
+    def note_heard(self, at_s: float) -> None:
+        """Record that a packet of some member has arrived."""
+        self.heard_s = at_s
+
+    def note_report(self, node_id: NodeId, *, has_changed: bool) -> None:
+        """Record that a member's payload has arrived."""
+        self.reporters[node_id] = has_changed or self.reporters.get(node_id, False)
+
+    def take_reporters(self) -> dict[NodeId, bool]:
+        """Return `reporters`, and start to collect them again."""
+        reporters, self.reporters = self.reporters, {}
+        return reporters
+
     def add(self, record: MemberEntry) -> None:
         """Add a member that was unknown until now."""
         self.members[record.member.id] = record

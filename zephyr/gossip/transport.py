@@ -75,7 +75,6 @@ class GossipTransport:
 
         Raises ConfigError when that is not possible. Nothing stays open then.
         """
-        self._endpoint.loop = asyncio.get_running_loop()
         host, port = parse_address(self._settings.gossip)
         try:
             literal = preferred(await self._endpoint.resolver.addresses(host))
@@ -83,9 +82,10 @@ class GossipTransport:
         except OSError as error:
             await self._endpoint.resolver.close()
             raise refusal(self._settings, "gossip", error) from None
+        families = {datagrams.family} | ({socket.AF_INET} if is_unspecified(literal) else set())
+        self._endpoint.attach(asyncio.get_running_loop(), families)
         self._datagrams, self._server = Datagrams(self._endpoint, datagrams), StreamServer(self._endpoint, listener)
         self._execute |= {SendDatagram: self._datagrams.send, ReplyStream: self._server.reply}
-        self._endpoint.families = {datagrams.family} | ({socket.AF_INET} if is_unspecified(literal) else set())
 
     def start(self) -> None:
         """Start to read datagrams and to accept streams in the next turn of the event loop."""
@@ -98,7 +98,7 @@ class GossipTransport:
         """Close everything within `CLOSE_TIMEOUT_S`. Open streams end without an event."""
         if self._endpoint.stopping:
             return
-        self._endpoint.stopping = True
+        self._endpoint.stop()
         for part in (self._datagrams, self._server):
             if part is not None:
                 part.close()

@@ -59,6 +59,10 @@ class AbsenceTracker:
         elif absence.stop != self._stop or len(self.away) < self._fewest:
             self.until_s, self._stop, self._fewest = now.monotonic_s + absence.grace, absence.stop, len(self.away)
 
+    def on_members_judged(self, *, is_cut_short: bool) -> None:
+        """Take note of whether the other members' states end the wait early."""
+        self.is_cut_short = is_cut_short
+
     def are_all_back(self, record: RingRecord, now: Instant, *, rarity: float = 1.0) -> bool:
         """Return whether every member reports this record, and knows that all are back. If not, keep asking.
 

@@ -115,7 +115,7 @@ class RingProgress:
         """Set this node's own report."""
         if (ring_version, is_copying, copied) != self.own[:3] or misses_members != self.own.misses_members:
             self.own = ProgressReport(ring_version, is_copying, copied, misses_members=misses_members)
-            self._swim.ack_payload = self.own.encode()
+            self._swim.set_ack_payload(self.own.encode())
 
     def report(self, node_id: NodeId) -> ProgressReport:
         """Return the last report of another member."""

@@ -152,7 +152,7 @@ class Reconciler:
         proposed, effects = None, self._check_isolation(now)
         rows = tuple(self._row(member, rules[node_id], connected, now) for node_id, member in listed.items())
         if not self.objection() and self.settings.id not in self.absences.away:
-            self.absences.is_cut_short = self._is_absence_cut_short(rows, rules)
+            self.absences.on_members_judged(is_cut_short=self._is_absence_cut_short(rows, rules))
             proposals = {node_id: rule.proposal for node_id, rule in rules.items() if rule.proposal}
             proposed, pings = self.proposer.poll(
                 self.record, proposals, self._present(listed, connected), connected, now, is_asking=is_asking,

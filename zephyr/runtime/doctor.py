@@ -25,7 +25,8 @@ from zephyr.api.admin.health import unreached_words
 from zephyr.api.listener import LISTEN_BACKLOG
 from zephyr.config import LISTENERS, Settings, flag, parse_address
 from zephyr.errors import ConfigError
-from zephyr.etcd.client import EtcdClient
+from zephyr.etcd.choice import KnownRing
+from zephyr.etcd.client import EtcdClient, never_lagging
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
 from zephyr.installation import HAS_LUA, IS_COMPILED, LUA_ADVICE
 from zephyr.protocol.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
@@ -120,7 +121,8 @@ async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
     for endpoint in settings.etcd:
         events: asyncio.Queue[EtcdEvent] = asyncio.Queue()
         alone = replace(settings, etcd=(endpoint,), etcd_follow="on")
-        client = EtcdClient(alone, b"", b"", events.put_nowait, random.Random())  # noqa: S311
+        rng = random.Random()  # noqa: S311
+        client = EtcdClient(alone, b"", b"", events.put_nowait, rng, knowledge=KnownRing, is_lagging=never_lagging)
         began_s = monotonic_s()
         client.execute(GrantLease(settings.lease_ttl_s))
         event = await events.get()

@@ -45,6 +45,9 @@ class Gossip:
         self.members[node_id] = MemberStatus(member(node_id), 0, 0.0)
         self.change(node_id, state=state, heard_s=heard_s, generation_since_s=-inf)
 
+    def set_ack_payload(self, payload: bytes) -> None:
+        self.ack_payload = payload
+
     def change(self, node_id: NodeId, **fields: object) -> None:
         for name, value in fields.items():
             setattr(self.members[node_id], name, value)
