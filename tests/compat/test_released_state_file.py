@@ -9,7 +9,6 @@ import pytest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, Simulation
 from zephyr.protocol.keys import in_database
-from zephyr.protocol.model import Outcome
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_content_type
@@ -46,18 +45,16 @@ def started(release):
 def ask(simulation, command, database=0):
     block = [command.split()]
     request = request_for(in_database(database, block[0][1]), block, SETTINGS.value_max)
-    result = simulation.submit("n1", request)
-    simulation.run_until(simulation.now_s + 0.01)
-    outcome = result if isinstance(result, Outcome) else simulation.outcomes[result]
+    outcome = simulation.ask("n1", request, wait_s=0.01)
     return replies_for(request, block, outcome, simulation.instant("n1").unix_ms, SETTINGS.value_max)[0]
 
 
 def stored(simulation, key):
-    return simulation.nodes["n1"].node.store.stored(key_slot(key), key)
+    return simulation.node("n1").store.stored(key_slot(key), key)
 
 
 def test_nothing_is_lost(restored, release):
-    node = restored.nodes["n1"].node
+    node = restored.node("n1")
     assert node.status(restored.instant("n1")).state_file.losses == ()
     assert (node.store.items, node.store.tombstones, len(node.store.bodies.holdings)) == COUNTS[release]
 

@@ -4,7 +4,8 @@ import gc
 
 import pytest
 
-from tests.support.simulation.simulated_cluster import Cluster
+from tests.support.simulation.membership import seeded_cluster
+from zephyr.chaos.sim.simulator import Simulation
 from zephyr.runtime.tuning import COLLECT_AFTER
 
 
@@ -18,5 +19,5 @@ def rare_collections():
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster().started()
+def cluster() -> Simulation:
+    return seeded_cluster()

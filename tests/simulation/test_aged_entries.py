@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.simulation.large_hash import block
-from tests.support.simulation.restarting_cluster import Restarts
+from tests.support.simulation.restarts import saving_cluster, start_and_sync, stop_and_save
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
@@ -38,21 +38,21 @@ KINDS = {
     [("string, read", "n2"), ("hash, read", "n1 n2 n3"), ("large hash, updated", "")],
 )
 def test_waiting_sessions_keep_all_their_copies(kind, restarted):
-    cluster, (write, use) = Restarts(3, redis="6379", memory=1 << 20), KINDS[kind]
+    cluster, (write, use) = saving_cluster(3, redis="6379", memory=1 << 20), KINDS[kind]
     for number in range(ROOM + 10):
         for request in write(b"page-%d" % number), use(b"page-%d" % number):
-            cluster.simulation.submit("n1", request)
+            cluster.submit("n1", request)
             cluster.wait(0.02)
     cluster.wait(5)
-    cluster.stop(*restarted.split())
-    cluster.start(*restarted.split())
-    stores = [cluster.node(node_id).store for node_id in cluster.ids]
+    stop_and_save(cluster, *restarted.split())
+    start_and_sync(cluster, *restarted.split())
+    stores = [cluster.node(node_id).store for node_id in cluster.hosts]
     assert all(store.is_nearly_full for store in stores)
 
     sessions = [b"session-%d" % number for number in range(10)]
     for key in sessions:
-        cluster.ask(block([b"hset", key, b"user", b"anna"]))
+        cluster.ask("n1", block([b"hset", key, b"user", b"anna"]))
     for number in range(ROOM // 2):
-        cluster.ask(write_string(b"crawled-%d" % number))
+        cluster.ask("n1", write_string(b"crawled-%d" % number))
     cluster.wait(0.1)
     assert [sum(bool(store.stored(key_slot(key), key)) for key in sessions) for store in stores] == [10, 10, 10]

@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
-from tests.support.simulation.large_hash import FIELDS, Large, block, hset
-from tests.support.simulation.update_scene import KEY, keys_of
+from tests.support.simulation.large_hash import FIELDS, LargeHashClient, block, hset
+from tests.support.simulation.replication import owners_of
+from tests.support.simulation.updates import KEY, keys_of
 from zephyr.protocol.model import (
     Outcome,
     PublishRequest,
@@ -25,32 +26,33 @@ SLICE_WORK = slices.SLICE_WORK // SCALE
 
 @pytest.mark.slow
 def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
-    scene, turns = Large(), Counter()
-    here, scheduler = scene.first, scene.node(scene.first).context.scheduler
-    scene.simulation.tell_subscribers = lambda _effect: None
+    client, turns = LargeHashClient(), Counter()
+    cluster = client.cluster
+    here, scheduler = client.first, cluster.node(client.first).context.scheduler
+    cluster.tell_subscribers = lambda _effect: None
     subscription = SubscribeRequest(1, CHANNEL, tuple(FIELDS))
-    while not isinstance(result := scene.begin(here, subscription), Outcome):
-        scene.wait(0.1)
+    while not isinstance(result := cluster.submit(here, subscription), Outcome):
+        cluster.wait(0.1)
     assert result.existed
-    copied = next(key for key in keys_of(scene, scene.second, 20) if here in scene.owners(key))
-    own, small, wide = keys_of(scene, here, 3)
-    scene.run(here, [b"append", wide, bytes(10_000)])
+    copied = next(key for key in keys_of(client, client.second, 20) if here in owners_of(cluster, key))
+    own, small, wide = keys_of(client, here, 3)
+    client.run(here, [b"append", wide, bytes(10_000)])
     for key in own, copied:
-        scene.run(here, hset(FIELDS, key))
-    tracker = scene.node(here).tracker
+        client.run(here, hset(FIELDS, key))
+    tracker = cluster.node(here).tracker
     reader = tracker.open(bool)
-    scene.finish(here, TrackRequest())
+    cluster.ask(here, TrackRequest())
     for number in range(40):
         read = ReadRequest(b"copy-%d" % number)
         read.ticket = reader.ticket(is_cached=True)
-        scene.finish(here, read)
+        cluster.ask(here, read)
 
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
     for name in "SLICE_WORK", "TURN_WORK_MAX", "SHARE_WORK_MIN":
         monkeypatch.setattr(scheduling, name, getattr(scheduling, name) // SCALE)
     spend = scheduler.spend
     monkeypatch.setattr(scheduler, "spend", lambda work: (turns.update({scheduler.turn: work}), spend(work)))
-    flood = [scene.begin(here, block([b"hmget", KEY, *[*FIELDS][:100]])) for _ in range(100)]
+    flood = [cluster.submit(here, block([b"hmget", KEY, *[*FIELDS][:100]])) for _ in range(100)]
     changes = dict.fromkeys([*FIELDS][::20], b"new")
     others = [
         block(hset(changes, own)),
@@ -60,29 +62,30 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
         PublishRequest([(CHANNEL, b"field-1", b"text")] * 100),
         SubscriberCountRequest(CHANNEL, b"*7"),
     ]
-    results = [scene.begin(here, request) for request in others]
+    results = [cluster.submit(here, request) for request in others]
     assert not any(isinstance(result, Outcome) for result in results)
-    assert "tracking" in scene.node(here).ledger.in_use()
+    assert "tracking" in cluster.node(here).ledger.in_use()
     tracker.close(reader)
-    scene.until(lambda: all(result in scene.simulation.outcomes for result in results))
+    cluster.until(lambda: all(result in cluster.outcomes for result in results))
 
-    assert [scene.ended(result).failure for result in results] == [None] * len(others)
-    assert 0 < sum(result in scene.simulation.outcomes for result in flood) < len(flood) / 2
+    assert [cluster.outcome(result).failure for result in results] == [None] * len(others)
+    assert 0 < sum(result in cluster.outcomes for result in flood) < len(flood) / 2
     assert [kind for kind in WorkClass if not scheduler.shares[kind].slice_count] == [
         WorkClass.RING_CHANGES
     ]  # It never queues.
-    assert "tracking" not in scene.node(here).ledger.in_use()
+    assert "tracking" not in cluster.node(here).ledger.in_use()
     assert max(turns.values()) < 4 * SLICE_WORK
 
 
 @pytest.mark.slow
 def test_a_ring_change_gets_its_share_beside_a_flood_of_long_reads(monkeypatch):
-    scene = Large()
-    node = scene.node(scene.first)
+    client = LargeHashClient()
+    cluster = client.cluster
+    node = cluster.node(client.first)
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
     monkeypatch.setattr(scheduling, "REST_S", 0.005)
-    flood = [scene.begin(scene.first, block([b"hmget", KEY, *FIELDS])) for _ in range(100)]
-    scene.simulation.start("n6")
-    scene.until(lambda: "n6" in node.record.ids and not node.rebalancing.is_scanning)
+    flood = [cluster.submit(client.first, block([b"hmget", KEY, *FIELDS])) for _ in range(100)]
+    cluster.start("n6")
+    cluster.until(lambda: "n6" in node.record.ids and not node.rebalancing.is_scanning)
     assert node.context.scheduler.task_count > 0
-    assert not all(result in scene.simulation.outcomes for result in flood)
+    assert not all(result in cluster.outcomes for result in flood)

@@ -5,10 +5,10 @@ from urllib.parse import quote, unquote_to_bytes
 
 import pytest
 
+from tests.support.simulation.cluster import IDS
 from tests.support.simulation.large_hash import block, hset
 from tests.support.simulation.listed_keys import plant
-from tests.support.simulation.simulated_cluster import IDS
-from tests.support.simulation.synced_cluster import Cluster
+from tests.support.simulation.replication import owners_of, synced_cluster
 from zephyr.api.admin import browser
 from zephyr.api.admin.browser import KeyBrowser
 from zephyr.api.errors import RefusedError
@@ -36,28 +36,26 @@ class Browsing:
 
     def __init__(self, cluster, node_id="n1"):
         self.cluster, self.node_id, self.asked = cluster, node_id, []
-        self._browser = KeyBrowser(self, cluster.simulation.instant, lambda: cluster.node(node_id))
+        self._browser = KeyBrowser(self, cluster.instant, lambda: cluster.node(node_id))
 
     def submit(self, request, _now, done):
         self.asked.append(request)
-        simulation = self.cluster.simulation
-        asked = simulation.submit(self.node_id, request)
-        while asked not in simulation.surveys:
-            self.cluster.wait(0.005)
-        done(asked[1], simulation.surveys.pop(asked))
+        asked = self.cluster.submit(self.node_id, request)
+        self.cluster.until(lambda: asked in self.cluster.surveys, poll_s=0.005)
+        done(asked[1], self.cluster.surveys.pop(asked))
         return asked[1]
 
     async def get(self, name, **parameters):
         """Return a document, or the status of its refusal."""
         query = "&".join(f"{name}={quote(v if isinstance(v, bytes) else str(v))}" for name, v in parameters.items())
-        began_s = self.cluster.simulation.now_s
+        began_s = self.cluster.now_s
         try:
             return await getattr(self._browser, name)(query.encode())
         except RefusedError as refused:
             self.refusal = refused.detail
             return refused.problem.status
         finally:
-            assert self.cluster.simulation.now_s - began_s < DOCUMENT_S_MAX
+            assert self.cluster.now_s - began_s < DOCUMENT_S_MAX
 
     async def names(self, **parameters):
         names, cursor = [], ""
@@ -74,11 +72,11 @@ class Browsing:
 
 @pytest.fixture
 def cluster():
-    return Cluster(redis="6379")
+    return synced_cluster(redis="6379")
 
 
 def put(cluster, node_id, key, value, **fields):
-    unix_ms = cluster.simulation.instant().unix_ms
+    unix_ms = cluster.instant().unix_ms
     record = pack_record(cluster.node("n1").clock.stamp(unix_ms), value, **fields)
     cluster.node(node_id).store.apply(key_slot(key), key, record, unix_ms)
     return record
@@ -98,11 +96,11 @@ def traces(cluster):
 
 
 async def test_browsing_uses_repairs_and_prolongs_nothing_at_any_owner(cluster, monkeypatch):
-    plant(cluster, NAMES, expires_unix_ms=cluster.simulation.instant().unix_ms + 60_000)
-    assert cluster.ask("n1", block(hset(FIELDS, b"large"))).failure is None
-    assert cluster.ask("n1", block(hset({b"a": b"b"}, b"small"))).failure is None
+    plant(cluster, NAMES, expires_unix_ms=cluster.instant().unix_ms + 60_000)
+    assert cluster.ask("n1", block(hset(FIELDS, b"large")), wait_s=0.3).failure is None
+    assert cluster.ask("n1", block(hset({b"a": b"b"}, b"small")), wait_s=0.3).failure is None
     cluster.wait(1)
-    put(cluster, cluster.owners(KEY)[0], KEY, b"at one owner only")
+    put(cluster, owners_of(cluster, KEY)[0], KEY, b"at one owner only")
     touched = []
     for node_id in IDS:
         monkeypatch.setattr(cluster.node(node_id).store.values.policy, "touch", touched.append, raising=False)
@@ -124,7 +122,7 @@ def lose(cluster, owner):
 
 
 def expire(cluster, owner, *, is_removed=False):
-    unix_ms = cluster.simulation.instant().unix_ms
+    unix_ms = cluster.instant().unix_ms
     put(cluster, owner, KEY, b"new", expires_unix_ms=unix_ms - 1)
     if is_removed:
         cluster.node(owner).store.expire(unix_ms + 60_000, 100)
@@ -139,12 +137,12 @@ ENDS = {
 
 
 async def test_an_old_value_is_not_shown_if_any_owner_knows_of_its_end(cluster):
-    owners = cluster.owners(KEY)
+    owners = owners_of(cluster, KEY)
     for name, end in ENDS.items():
         for knowing in owners:
             old = put(cluster, owners[0], KEY, b"old")
             for owner in owners[1:]:
-                cluster.node(owner).store.apply(key_slot(KEY), KEY, old, cluster.simulation.instant().unix_ms)
+                cluster.node(owner).store.apply(key_slot(KEY), KEY, old, cluster.instant().unix_ms)
             browsing = Browsing(cluster, owners[0])
             assert await browsing.string(KEY) == b"old"
             end(cluster, knowing)
@@ -153,8 +151,8 @@ async def test_an_old_value_is_not_shown_if_any_owner_knows_of_its_end(cluster):
 
 
 async def test_the_last_copy_and_the_newest_value_are_shown(cluster):
-    first, second, third = cluster.owners(KEY)
-    cluster.ask("n1", WriteRequest(KEY, b"old"))
+    first, second, third = owners_of(cluster, KEY)
+    cluster.ask("n1", WriteRequest(KEY, b"old"), wait_s=0.3)
     for owner in (first, second):
         cluster.node(owner).store.lose(key_slot(KEY), KEY)
     assert await Browsing(cluster, first).string(KEY) == b"old"
@@ -164,9 +162,9 @@ async def test_the_last_copy_and_the_newest_value_are_shown(cluster):
 
 async def test_flushed_keys_are_in_no_document_before_they_are_swept(cluster, monkeypatch):
     plant(cluster, [*NAMES, b"kept:1"])
-    cluster.ask("n1", block(hset(FIELDS, b"user:large")))
+    cluster.ask("n1", block(hset(FIELDS, b"user:large")), wait_s=0.3)
     monkeypatch.setattr(Store, "sweep", lambda *_: False)
-    stamp = cluster.ask("n1", WriteRequest(b"user:\0", None)).version
+    stamp = cluster.ask("n1", WriteRequest(b"user:\0", None), wait_s=0.3).version
     assert cluster.ask("n1", FlushRequest(b"user:", stamp, 5.0), wait_s=2).failure is None
     assert sum(cluster.node(node_id).store.items for node_id in IDS) > 2 * len(NAMES)
     browsing = Browsing(cluster)
@@ -177,8 +175,8 @@ async def test_flushed_keys_are_in_no_document_before_they_are_swept(cluster, mo
 
 
 async def test_a_large_collection_is_previewed_through_any_node_by_an_owner_with_its_body(cluster):
-    cluster.ask("n1", block(hset(FIELDS, KEY)))
-    owners = cluster.owners(KEY)
+    cluster.ask("n1", block(hset(FIELDS, KEY)), wait_s=0.3)
+    owners = owners_of(cluster, KEY)
     for owner in owners:
         for node_id in IDS:
             value = await Browsing(cluster, node_id).get("value", key=KEY)
@@ -205,8 +203,8 @@ async def test_a_bounded_sample_finds_the_shares_despite_a_hash_tag_and_one_larg
     spread, tagged = [b"app:user:%d" % n for n in range(4000)], [b"app:cart:{1}%d" % n for n in range(2000)]
     plant(cluster, [*spread, *tagged])
     plant(cluster, [b"other:%d" % number for number in range(500)], database=3)
-    cluster.ask("n1", block(hset({**FIELDS, b"big": bytes(500_000)}, b"app:report:1")))
-    store = cluster.node(cluster.owners(b"app:report:1")[0]).store
+    cluster.ask("n1", block(hset({**FIELDS, b"big": bytes(500_000)}, b"app:report:1")), wait_s=0.3)
+    store = cluster.node(owners_of(cluster, b"app:report:1")[0]).store
     memory = {
         "app%3Auser%3A": sum(store.values.size(name, bytes(17)) for name in spread),
         "app%3Acart%3A": sum(store.values.size(name, bytes(17)) for name in tagged),
@@ -227,8 +225,8 @@ async def test_each_giant_among_many_large_collections_has_its_own_memory(cluste
     monkeypatch.setattr(sampling, "SAMPLE_KEYS_MAX", 8)
     carts, giants = [b"cart:{1}%d" % number for number in range(20)], [b"a:{1}", b"b:{1}"]
     for key in (*carts, *giants):
-        cluster.ask("n1", block(hset({b"field": bytes(400_000 if key in giants else 17_000)}, key)))
-    store = cluster.node(cluster.owners(b"{1}")[0]).store
+        cluster.ask("n1", block(hset({b"field": bytes(400_000 if key in giants else 17_000)}, key)), wait_s=0.3)
+    store = cluster.node(owners_of(cluster, b"{1}")[0]).store
     true = {key: store.values.size(key, store.stored(key_slot(key), key)) for key in store.bodies.holdings}
     memory = {row["prefix"]: row["memory_bytes"] for row in (await Browsing(cluster).get("prefixes"))["prefixes"]}
     assert [memory["a%3A"], memory["b%3A"]] == [true[key] for key in giants]
@@ -238,7 +236,7 @@ async def test_each_giant_among_many_large_collections_has_its_own_memory(cluste
 async def test_a_prefix_with_many_keys_is_named_although_they_take_little_memory(cluster):
     plant(cluster, [b"flag:%d" % number for number in range(10)])
     for number in range(browser.PREFIXES_MAX + 5):
-        cluster.ask("n1", WriteRequest(b"%d:image" % number, incompressible(20_000)))
+        cluster.ask("n1", WriteRequest(b"%d:image" % number, incompressible(20_000)), wait_s=0.3)
     named = (await Browsing(cluster).get("prefixes"))["prefixes"]
     assert (len(named), named[-1]["prefix"], named[-1]["keys"]) == (browser.PREFIXES_MAX, "flag%3A", 10)
 
@@ -252,50 +250,48 @@ async def test_only_the_largest_of_many_prefixes_are_named_and_all_count(cluster
 
 async def test_all_documents_come_in_time_beside_a_silent_node_and_a_dead_one(cluster):
     plant(cluster, NAMES)
-    cluster.simulation.stop("n3")
+    cluster.stop("n3")
     browsing = Browsing(cluster)
     sample = await browsing.get("prefixes")
     assert sample["slots"] > 0.9 * SLOTS
     assert sample["keys"] == pytest.approx(len(NAMES), rel=0.1)
     assert await browsing.names(limit=40, prefix="user:1") == sorted(name for name in NAMES if name.startswith(KEY))
-    cluster.simulation.crash("n3")
+    cluster.crash("n3")
     assert await browsing.names() == sorted(NAMES)
     assert await browsing.string(KEY) == b""
 
 
 async def test_one_owner_alone_shows_no_value(cluster):
-    cluster.ask("n1", WriteRequest(KEY, b"old"))
-    first, *others = cluster.owners(KEY)
+    cluster.ask("n1", WriteRequest(KEY, b"old"), wait_s=0.3)
+    first, *others = owners_of(cluster, KEY)
     for owner in others:
-        cluster.simulation.stop(owner)
+        cluster.stop(owner)
     assert await Browsing(cluster, first).string(KEY) == 503
 
 
 async def test_no_earlier_value_is_shown_while_the_ring_grows(cluster):
     keys = NAMES[:8]
-    for node_id in ("n6", "n7", "n8"):
-        cluster.simulation.start(node_id)
+    cluster.start_nodes("n6", "n7", "n8")
     steps, turn = set(), 0
     while (len(cluster.node("n1").record.ids), cluster.node("n1").record.step) != (8, "settled"):
         key, turn = keys[turn % len(keys)], turn + 1
         value = None if turn % 3 == 0 else b"%d" % turn
-        written = cluster.begin("n2", WriteRequest(key, value))
-        while isinstance(written, tuple) and written not in cluster.simulation.outcomes:
-            cluster.wait(0.005)
-        assert cluster.ended(written).failure is None
+        written = cluster.submit("n2", WriteRequest(key, value))
+        cluster.until(lambda written=written: cluster.has_ended(written), poll_s=0.005)
+        assert cluster.outcome(written).failure is None
         assert await Browsing(cluster).string(key) == (value or 404)
         if cluster.node("n1").record.step not in steps:
             steps.add(cluster.node("n1").record.step)
             assert (await Browsing(cluster).get("prefixes"))["keys"] <= 2 * len(keys)
-        assert cluster.simulation.now_s < 60, "the change ends"
+        assert cluster.now_s < 60, "the change ends"
     assert len(steps) > 1
 
 
 async def test_before_the_upgrade_is_finished_there_are_names_and_no_new_calls(monkeypatch):
-    cluster = Cluster(version_max=3)
+    cluster = synced_cluster(version_max=3)
     plant(cluster, NAMES)
-    sent, send = set(), cluster.simulation._send
-    monkeypatch.setattr(cluster.simulation, "_send", lambda by, call: (sent.add(call.operation), send(by, call)))
+    sent, send = set(), cluster._send
+    monkeypatch.setattr(cluster, "_send", lambda by, call: (sent.add(call.operation), send(by, call)))
     browsing = Browsing(cluster)
     assert await browsing.names() == sorted(NAMES)
     page = await browsing.get("keys", limit=1)

@@ -4,8 +4,9 @@ import random
 
 import pytest
 
-from tests.support.simulation.large_hash import Large, block, held, hset
-from tests.support.simulation.update_scene import KEY
+from tests.support.simulation.large_hash import LargeHashClient, block, held, hset
+from tests.support.simulation.replication import owners_of
+from tests.support.simulation.updates import KEY
 from zephyr.protocol.model import ReadRequest
 from zephyr.protocol.operations import Batch, WriteRecord, call_of
 from zephyr.protocol.peer import Operation
@@ -50,7 +51,7 @@ FILLERS = {
 }
 
 
-class Busy(Large):
+class RewritingClient(LargeHashClient):
     """Collections of 300 KB that writers rewrite several times while a snapshot travels. The log has 50 KB."""
 
     def __init__(self, *changes):
@@ -60,36 +61,38 @@ class Busy(Large):
             for first in range(0, MEMBERS, 30):
                 self.run(self.first, *[FILLERS[change](key, number) for number in range(first, first + 30)])
         self.is_writing, self.results, self.turn, self._rng = True, [], 0, random.Random(1)
-        self.wait(0.1)
+        self.cluster.wait(0.1)
         self._write()
 
     def _write(self):
         self.turn += 1
         for key, change in self.keys.items():
-            self.results.append(self.begin(self.first, block(change(key, self._rng, self.turn))))
+            self.results.append(self.cluster.submit(self.first, block(change(key, self._rng, self.turn))))
         if self.is_writing:
-            self.simulation.at(self.simulation.now_s + 0.002, self._write)
+            self.cluster.at(self.cluster.now_s + 0.002, self._write)
 
     def evict_at(self, node_id):
         for key in self.keys:
-            self.node(node_id).store.lose(key_slot(key), key)
+            self.cluster.node(node_id).store.lose(key_slot(key), key)
 
     def until_caught_up(self, node_id):
-        store, missing = self.node(node_id).store, {*self.keys}
+        store, missing = self.cluster.node(node_id).store, {*self.keys}
 
         def has_caught_up():
             missing.difference_update(store.bodies.holdings.keys() - store.bodies.lacking.keys())
             return not missing
 
-        self.until(has_caught_up)
+        self.cluster.until(has_caught_up)
 
     def assert_alike(self):
         self.is_writing = False
-        self.wait(1.5)
-        for node in map(self.node, self.owners(KEY)):
-            assert all(held(node, key) == held(self.node(self.first), key) is not None for key in self.keys)
+        self.cluster.wait(1.5)
+        for node in map(self.cluster.node, owners_of(self.cluster, KEY)):
+            assert all(held(node, key) == held(self.cluster.node(self.first), key) is not None for key in self.keys)
             for key in self.keys:
-                ours, theirs = (item.store.bodies.holdings[key].body.entries for item in (node, self.node(self.first)))
+                ours, theirs = (
+                    item.store.bodies.holdings[key].body.entries for item in (node, self.cluster.node(self.first))
+                )
                 assert ours.between(0, ours.count) == theirs.between(0, theirs.count)
             node.store.check_invariants()
 
@@ -110,66 +113,70 @@ def short_pages(monkeypatch):
 )
 def test_one_snapshot_is_enough_however_much_is_written_meanwhile(changes, monkeypatch):
     monkeypatch.setattr(pruning, "NAMED_BYTES_MAX", 10_000)
-    scene = Busy(*changes)
-    evictions = scene.node(scene.first).store.evictions
-    bodies, begun = scene.node(scene.third).store.bodies, []
+    client = RewritingClient(*changes)
+    cluster = client.cluster
+    evictions = cluster.node(client.first).store.evictions
+    bodies, begun = cluster.node(client.third).store.bodies, []
     begin = bodies.begin_snapshot
     monkeypatch.setattr(bodies, "begin_snapshot", lambda key, snapshot: (begun.append(key), begin(key, snapshot)))
-    scene.evict_at(scene.third)
-    scene.until_caught_up(scene.third)
-    scene.assert_alike()
-    assert sorted(begun) == sorted(scene.keys)
-    assert {scene.ended(result).failure for result in scene.results} == {None}
-    assert scene.node(scene.first).store.evictions == evictions
+    client.evict_at(client.third)
+    client.until_caught_up(client.third)
+    client.assert_alike()
+    assert sorted(begun) == sorted(client.keys)
+    assert {cluster.outcome(result).failure for result in client.results} == {None}
+    assert cluster.node(client.first).store.evictions == evictions
 
 
 @pytest.mark.slow
 def test_a_snapshot_continues_at_another_source(monkeypatch):
-    scene = Large()
-    scene.node(scene.third).store.lose(key_slot(KEY), KEY)
-    scene.change(1)
-    scene.until(lambda: scene.fetcher(scene.third).pages_taken == 10)
-    scene.drop(Operation.PULL_SNAPSHOT, Operation.PULL_BODY, to=[scene.first])
-    scene.until(lambda: scene.fetcher(scene.third).snapshots_taken)
-    resumed = scene.fetcher(scene.third).pages_taken
-    scene.assert_replicated()
-    scene.drop()
-    scene.node(scene.third).store.lose(key_slot(KEY), KEY)
-    scene.change(1)
-    scene.until(lambda: scene.fetcher(scene.third).snapshots_taken == 2)
-    assert resumed <= scene.fetcher(scene.third).pages_taken - resumed + 1
+    client = LargeHashClient()
+    cluster = client.cluster
+    cluster.node(client.third).store.lose(key_slot(KEY), KEY)
+    client.change(1)
+    cluster.until(lambda: client.fetcher(client.third).pages_taken == 10)
+    client.drop(Operation.PULL_SNAPSHOT, Operation.PULL_BODY, to=[client.first])
+    cluster.until(lambda: client.fetcher(client.third).snapshots_taken)
+    resumed = client.fetcher(client.third).pages_taken
+    client.assert_replicated()
+    client.drop()
+    cluster.node(client.third).store.lose(key_slot(KEY), KEY)
+    client.change(1)
+    cluster.until(lambda: client.fetcher(client.third).snapshots_taken == 2)
+    assert resumed <= client.fetcher(client.third).pages_taken - resumed + 1
 
 
 @pytest.mark.thorough
 def test_writers_slow_down_for_a_replica_that_misses_more_than_the_log_keeps():
-    scene = Busy(overwrite)
-    passes, last_s = scene.simulation._passes, [0.0]
+    client = RewritingClient(overwrite)
+    cluster = client.cluster
+    passes, last_s = cluster._passes, [0.0]
 
     def passes_slowly(sender, target, operation=0):
         """Let the replica get a write only every 90 ms."""
-        if target == scene.third and operation in (Operation.WRITE, Operation.MANY, Operation.REPAIR):
-            if scene.simulation.now_s < last_s[0] + 0.09:
+        if target == client.third and operation in (Operation.WRITE, Operation.MANY, Operation.REPAIR):
+            if cluster.now_s < last_s[0] + 0.09:
                 return False
-            last_s[0] = scene.simulation.now_s
+            last_s[0] = cluster.now_s
         return passes(sender, target, operation)
 
-    scene.simulation._passes = passes_slowly
-    scene.evict_at(scene.third)
-    scene.until_caught_up(scene.third)
-    scene.drop()
-    scene.assert_alike()
-    assert scene.fetcher(scene.third).snapshots_taken <= 4
+    cluster._passes = passes_slowly
+    client.evict_at(client.third)
+    client.until_caught_up(client.third)
+    client.drop()
+    client.assert_alike()
+    assert client.fetcher(client.third).snapshots_taken <= 4
 
 
 @pytest.mark.thorough
 def test_a_node_that_restarts_amid_such_writers_gets_ready():
-    scene = Busy(overwrite)
-    scene.simulation.crash(scene.third)
-    scene.wait(0.3)
-    scene.simulation.start(scene.third)
-    scene.until(lambda: not scene.node(scene.third).readiness())
-    assert all(scene.node(scene.third).store.bodies.holdings[key].body for key in scene.keys)
-    scene.assert_alike()
+    client = RewritingClient(overwrite)
+    cluster = client.cluster
+    cluster.crash(client.third)
+    cluster.wait(0.3)
+    cluster.start(client.third)
+    cluster.until(lambda: not cluster.node(client.third).readiness())
+    assert all(cluster.node(client.third).store.bodies.holdings[key].body for key in client.keys)
+    client.assert_alike()
 
 
 def following_heads(node, count, now):
@@ -185,8 +192,8 @@ def following_heads(node, count, now):
 
 @pytest.mark.slow
 def test_healing_does_not_wait_for_the_steps_that_follow_its_last_slot():
-    scene = Large()
-    node, now = scene.node(scene.third), scene.simulation.instant()
+    client = LargeHashClient()
+    node, now = client.cluster.node(client.third), client.cluster.instant()
     (fetched, later), _ = following_heads(node, 2, now)
     node.store.apply(key_slot(KEY), KEY, fetched, now.unix_ms, is_copy=True)
     node.rebalancing._has_fetched = True
@@ -201,14 +208,15 @@ def test_healing_does_not_wait_for_the_steps_that_follow_its_last_slot():
 # --- slices -------------------------------------------------------------------------------------------
 
 
-def longest_turn(scene, node_id, monkeypatch):
+def longest_turn(client, node_id, monkeypatch):
     """Return a list with the most work that steps have cost a node at one moment."""
-    node, longest, turns = scene.node(node_id), [0], {}
+    cluster = client.cluster
+    node, longest, turns = cluster.node(node_id), [0], {}
     advance, inside = slices.Sliced.advance, []
 
     def counted(sliced):
         if inside:
-            turns[scene.simulation.now_s] = turns.get(scene.simulation.now_s, 0) + 1
+            turns[cluster.now_s] = turns.get(cluster.now_s, 0) + 1
             longest[0] = max(turns.values())
         return advance(sliced)
 
@@ -231,40 +239,42 @@ def longest_turn(scene, node_id, monkeypatch):
 @pytest.mark.thorough
 @pytest.mark.parametrize("command", [b"zadd", b"hset"])
 def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(command, monkeypatch):
-    scene = Large()
-    longest = longest_turn(scene, scene.third, monkeypatch)
+    client = LargeHashClient()
+    longest = longest_turn(client, client.third, monkeypatch)
     monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
     words = [word for number in range(2000) for word in (b"%d" % number, b"%d" % number)]
     key = KEY if command == b"hset" else b"{%b}ranked" % KEY
-    assert scene.run(scene.first, [command, key, *words], quorum="all") == [2000]
-    assert held(scene.node(scene.third), key) == held(scene.node(scene.first), key)
+    assert client.run(client.first, [command, key, *words], quorum="all") == [2000]
+    assert held(client.cluster.node(client.third), key) == held(client.cluster.node(client.first), key)
     assert 0 < longest[0] <= 2
-    assert scene.fetcher(scene.third).snapshots_taken == 0
+    assert client.fetcher(client.third).snapshots_taken == 0
 
 
 @pytest.mark.thorough
 def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):
-    scene = Large()
+    client = LargeHashClient()
+    cluster = client.cluster
     monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
-    stores = [scene.node(owner).store for owner in scene.owners(KEY)]
+    stores = [cluster.node(owner).store for owner in owners_of(cluster, KEY)]
     before, most = stores[0].bodies.holdings[KEY].body, [0] * len(stores)
-    result = scene.begin(scene.first, block(hset(dict.fromkeys([*scene.fields][::4], b"")), quorum="all"))
+    result = cluster.submit(client.first, block(hset(dict.fromkeys([*client.fields][::4], b"")), quorum="all"))
 
     def has_ended():
         for at, store in enumerate(stores):
             if store.bodies.holdings[KEY].body.items(0, 50) == before.items(0, 50) and not store.bodies.offered:
                 most[at] = max(most[at], store.bodies.owed_bytes)
-        return result in scene.simulation.outcomes
+        return result in cluster.outcomes
 
-    scene.until(has_ended)
+    cluster.until(has_ended)
     assert min(most) > before.entries.size_bytes / 2
     assert [store.bodies.owed_bytes for store in stores] == [0] * len(stores)
 
 
 @pytest.mark.thorough
 def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
-    scene = Large()
-    node, now = scene.node(scene.third), scene.simulation.instant()
+    client = LargeHashClient()
+    cluster = client.cluster
+    node, now = cluster.node(client.third), cluster.instant()
     monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
     monkeypatch.setattr(scheduler, "TURN_WORK_MAX", 300_000)
     monkeypatch.setattr(scheduler, "SHARE_WORK_MIN", 50_000)
@@ -272,8 +282,8 @@ def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
     calls = [call_of(WriteRecord(KEY, head)) for head in heads]
     node.serve_peer(Operation.MANY, Batch(tuple(calls)).encode(), node.view.version, now)
     assert node.store.bodies.holdings[KEY].body.count < 2050
-    scene.simulation._end_turn_soon(scene.simulation.nodes[scene.third])
-    scene.wait(0.1)
+    cluster._end_turn_soon(cluster.nodes[client.third])
+    cluster.wait(0.1)
     assert held(node) == made.items(0, made.count)
 
 
@@ -282,20 +292,21 @@ def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
 
 @pytest.mark.thorough
 def test_borrowed_bodies_count_and_take_turns():
-    scene = Large(memory=2 << 20, value_max=100_000)
-    store, most = scene.node(scene.outsider).store, [0]
-    size_bytes = scene.node(scene.first).store.bodies.holdings[KEY].body.entries.size_bytes
-    targets = [key for key in map(b"copy-%d".__mod__, range(99)) if scene.owners(key)[0] == scene.outsider][:6]
-    reference = reference_to(KEY, scene.finish(scene.first, ReadRequest(KEY)).record)
-    results = [scene.begin(scene.outsider, block([b"restore", target, b"0", reference])) for target in targets]
+    client = LargeHashClient(memory=2 << 20, value_max=100_000)
+    cluster = client.cluster
+    store, most = cluster.node(client.outsider).store, [0]
+    size_bytes = cluster.node(client.first).store.bodies.holdings[KEY].body.entries.size_bytes
+    targets = [key for key in map(b"copy-%d".__mod__, range(99)) if owners_of(cluster, key)[0] == client.outsider][:6]
+    reference = reference_to(KEY, cluster.ask(client.first, ReadRequest(KEY)).record)
+    results = [cluster.submit(client.outsider, block([b"restore", target, b"0", reference])) for target in targets]
 
     def have_ended():
         most[0] = max(most[0], store.bodies.kept_bytes)
-        return all(result in scene.simulation.outcomes for result in results)
+        return all(result in cluster.outcomes for result in results)
 
-    scene.until(have_ended)
-    assert [scene.ended(result).replies for result in results] == [["OK"]] * len(targets)
+    cluster.until(have_ended)
+    assert [cluster.outcome(result).replies for result in results] == [["OK"]] * len(targets)
     assert size_bytes <= most[0] <= store.bytes_max / 4 + store.bytes_max / 32 < len(targets) * size_bytes
     assert store.bodies.kept_bytes < size_bytes
     for target in targets:
-        assert held(scene.node(scene.outsider), target) == scene.fields
+        assert held(cluster.node(client.outsider), target) == client.fields

@@ -7,7 +7,18 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.simulation.simulated_cluster import IDS, Cluster
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.membership import (
+    KEYS,
+    empty_cluster,
+    logged,
+    read_all,
+    ring_of_all,
+    rings,
+    seeded_cluster,
+    write_all,
+)
+from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import TransactKey
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, WriteRequest
@@ -19,12 +30,11 @@ RING = b"/zephyrcache/ring"
 with_and_without_etcd = pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
 
 
-def rolled(ids=IDS, seed=1, old=1, **settings) -> Cluster:
+def rolled(ids=IDS, seed=1, old=1, **settings) -> Simulation:
     """Return a cluster of an old version with data, in which these members have been upgraded."""
-    cluster = Cluster(seed, **settings)
-    cluster.simulation.version_max = old
-    cluster.started().write_all(b"value")
-    cluster.simulation.version_max = NEWEST
+    cluster = seeded_cluster(seed=seed, version_max=old, **settings)
+    write_all(cluster, b"value")
+    cluster.version_max = NEWEST
     for node_id in ids:
         cluster.restart(node_id)
         cluster.wait(3)
@@ -32,19 +42,19 @@ def rolled(ids=IDS, seed=1, old=1, **settings) -> Cluster:
 
 
 def status(cluster, node_id="n1"):
-    return cluster.node(node_id).status(cluster.simulation.instant()).upgrade
+    return cluster.node(node_id).status(cluster.instant()).upgrade
 
 
 def versions(cluster) -> set[int]:
-    return {item.node.swim.identity.version for item in cluster.simulation.nodes.values() if not item.stopped}
+    return {item.node.swim.identity.version for item in cluster.nodes.values() if not item.stopped}
 
 
 def stored(cluster) -> dict:
-    return json.loads(cluster.simulation.etcd.pairs[RING].value)
+    return json.loads(cluster.etcd.pairs[RING].value)
 
 
 def store(cluster, record: dict) -> None:
-    etcd, now_s = cluster.simulation.etcd, cluster.simulation.now_s
+    etcd, now_s = cluster.etcd, cluster.now_s
     put = TransactKey("ring", RING, json.dumps(record).encode(), 0, etcd.pairs[RING].mod_revision)
     etcd.execute("operator", put, now_s, now_s, print)
 
@@ -53,12 +63,12 @@ def store(cluster, record: dict) -> None:
 @with_and_without_etcd
 @pytest.mark.parametrize("lowest", [*OLDER, NEWEST])
 def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(settings, lowest):
-    cluster = Cluster(**settings)
-    cluster.simulation.start("n1")
-    cluster.simulation.version_max = lowest
-    cluster.simulation.start("n2")
+    cluster = empty_cluster(**settings)
+    cluster.start("n1")
+    cluster.version_max = lowest
+    cluster.start("n2")
     cluster.wait(4)
-    assert cluster.ring_of_all() == ["n1", "n2"]
+    assert ring_of_all(cluster) == ["n1", "n2"]
     assert versions(cluster) == {lowest}
 
 
@@ -66,33 +76,33 @@ def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(sett
 @with_and_without_etcd
 def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_upgraded(settings):
     cluster = rolled(IDS[:4], **settings)
-    cluster.simulation.finish_upgrade("n1")
+    cluster.finish_upgrade("n1")
     cluster.wait(11)
     assert status(cluster).obstacles == ("n5 knows only version 1: upgrade it",)
-    cluster.simulation.crash("n5")
+    cluster.crash("n5")
     cluster.wait(1)
     assert status(cluster).obstacles == ("n5 is not alive: gossip says dead",)
-    cluster.simulation.start("n5")
+    cluster.start("n5")
     cluster.wait(3)
     assert (status(cluster).state, versions(cluster)) == ("ready", {1})
     for node_id in ("n2", "n4"):
-        cluster.simulation.finish_upgrade(node_id)
+        cluster.finish_upgrade(node_id)
     cluster.wait(0.5)
     assert (status(cluster, "n2").state, versions(cluster)) == ("finished", {NEWEST})
     assert len({status(cluster, node_id).cluster_id for node_id in IDS}) == 1
-    assert cluster.read_all("n3") == []
+    assert read_all(cluster, "n3") == []
 
 
 @pytest.mark.thorough
 @with_and_without_etcd
 @pytest.mark.parametrize("old", OLDER)
 def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings, old):
-    cluster = Cluster(**settings).started()
+    cluster = seeded_cluster(**settings)
     record = cluster.node("n1").record
-    cluster.simulation.version_max = old
-    cluster.simulation.start("n6")
+    cluster.version_max = old
+    cluster.start("n6")
     cluster.wait(3)
-    assert f"cluster version {NEWEST}" in cluster.simulation.nodes["n6"].stopped
+    assert f"cluster version {NEWEST}" in cluster.nodes["n6"].stopped
     assert cluster.node("n1").record == record
 
 
@@ -100,62 +110,62 @@ def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings, o
 def test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade():
     cluster = rolled()
     backup = stored(cluster)
-    cluster.simulation.finish_upgrade("n1")
+    cluster.finish_upgrade("n1")
     cluster.wait(1)
     store(cluster, {**backup, "number": 50})
     cluster.restart("n2")
     cluster.wait(4)
     assert versions(cluster) == {NEWEST}
     assert (stored(cluster)["cluster_version"], stored(cluster)["number"]) == (NEWEST, 51)
-    assert not cluster.log("n1 note ring-record  number 50"), "a running member never uses it, even briefly"
+    assert not logged(cluster, "n1 note ring-record  number 50"), "a running member never uses it, even briefly"
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("upgraded", [[], IDS[1:]], ids=["first", "last"])
 def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finish_it(upgraded):
     cluster = rolled(upgraded, etcd=())
-    cluster.simulation.settings = replace(cluster.simulation.settings, join=())
+    cluster.settings = replace(cluster.settings, join=())
     cluster.restart("n1")
     cluster.split("n1")
     cluster.wait(10)
     assert status(cluster).cluster_version == NEWEST
-    for key in cluster.keys:
+    for key in KEYS:
         assert cluster.ask("n1", WriteRequest(DatabaseKey(1, key), b"value")).failure is None
     cluster.heal()
     cluster.wait(12)
-    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {1})
-    assert cluster.read_all("n1") == []
+    assert (ring_of_all(cluster), versions(cluster)) == (IDS, {1})
+    assert read_all(cluster, "n1") == []
     cluster.wait(ROUND_S)
-    assert sum(cluster.node(node_id).store.items for node_id in IDS) == 3 * len(cluster.keys), "database 1 is gone"
+    assert sum(cluster.node(node_id).store.items for node_id in IDS) == 3 * len(KEYS), "database 1 is gone"
 
 
 @pytest.mark.thorough
 def test_an_older_cluster_takes_the_higher_version_of_one_that_joins_it():
     cluster = rolled(etcd=())
-    cluster.simulation.settings = replace(cluster.simulation.settings, join=("n6:79",))
-    cluster.simulation.start("n6")
-    cluster.simulation.start("n7")
+    cluster.settings = replace(cluster.settings, join=("n6:79",))
+    cluster.start("n6")
+    cluster.start("n7")
     cluster.split("n6", "n7")
     cluster.wait(10)
     assert versions(cluster) == {1, NEWEST}
     cluster.heal()
     cluster.wait(45)
-    assert (cluster.ring_of_all(), versions(cluster)) == ([*IDS, "n6", "n7"], {NEWEST})
+    assert (ring_of_all(cluster), versions(cluster)) == ([*IDS, "n6", "n7"], {NEWEST})
 
 
 @pytest.mark.thorough
 def test_a_merge_raises_the_version_no_higher_than_that_of_either_cluster():
     cluster = rolled(etcd=())
-    cluster.simulation.settings = replace(cluster.simulation.settings, join=("n6:79",))
-    cluster.simulation.start("n6")
-    cluster.simulation.version_max = 2
-    cluster.simulation.start("n7")
+    cluster.settings = replace(cluster.settings, join=("n6:79",))
+    cluster.start("n6")
+    cluster.version_max = 2
+    cluster.start("n7")
     cluster.split("n6", "n7")
     cluster.wait(10)
     assert versions(cluster) == {1, 2}
     cluster.heal()
     cluster.wait(45)
-    assert (cluster.ring_of_all(), versions(cluster)) == ([*IDS, "n6", "n7"], {2})
+    assert (ring_of_all(cluster), versions(cluster)) == ([*IDS, "n6", "n7"], {2})
 
 
 @pytest.mark.thorough
@@ -164,52 +174,52 @@ def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns(o
     cluster = rolled(IDS[:4], old=old, etcd=())
     cluster.split("n5")
     cluster.wait(25)
-    cluster.simulation.finish_upgrade("n1")
+    cluster.finish_upgrade("n1")
     cluster.wait(1)
     cluster.heal()
     cluster.wait(20)
-    assert cluster.simulation.nodes["n5"].stopped
-    assert (cluster.rings()["n1"], versions(cluster)) == (IDS[:4], {NEWEST})
+    assert cluster.nodes["n5"].stopped
+    assert (rings(cluster)["n1"], versions(cluster)) == (IDS[:4], {NEWEST})
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": NEWEST + 1, "members": {}}])
 def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(cluster, news):
-    cluster.write_all(b"value")
+    write_all(cluster, b"value")
     newer = {**stored(cluster), "number": 6, **news}
     store(cluster, newer)
-    cluster.simulation.start("n6")
+    cluster.start("n6")
     cluster.wait(8)
     assert stored(cluster) == newer
-    assert "upgrade this node" in cluster.simulation.nodes["n6"].stopped
+    assert "upgrade this node" in cluster.nodes["n6"].stopped
     assert "upgrade this node" in cluster.node("n1").view.etcd.reason
-    assert cluster.read_all("n1") == []
+    assert read_all(cluster, "n1") == []
 
 
 # --- finish, with a fault at any moment -------------------------------------------------------------------
 
 
 def roll_back(cluster, victim):
-    cluster.simulation.version_max = 1
+    cluster.version_max = 1
     cluster.restart(victim)
-    cluster.simulation.version_max = NEWEST
+    cluster.version_max = NEWEST
 
 
 def wipe_etcd(cluster, _victim):
-    cluster.etcd_fails()
-    cluster.simulation.etcd.wipe()
-    cluster.etcd_returns()
+    cluster.switch_etcd(is_up=False)
+    cluster.etcd.wipe()
+    cluster.switch_etcd(is_up=True)
 
 
 FAULTS = {
-    "kill": lambda cluster, victim: cluster.simulation.crash(victim),
-    "restart": Cluster.restart,
-    "leave": lambda cluster, victim: cluster.simulation.leave(victim),
-    "pause": lambda cluster, victim: cluster.simulation.pause(victim, 7),
-    "partition": Cluster.split,
+    "kill": lambda cluster, victim: cluster.crash(victim),
+    "restart": Simulation.restart,
+    "leave": lambda cluster, victim: cluster.leave(victim),
+    "pause": lambda cluster, victim: cluster.pause(victim, 7),
+    "partition": Simulation.split,
     "rollback": roll_back,
-    "etcd-cut": Cluster.cut_from_etcd,
-    "etcd-down": lambda cluster, _victim: cluster.etcd_fails(),
+    "etcd-cut": Simulation.cut_etcd,
+    "etcd-down": lambda cluster, _victim: cluster.switch_etcd(is_up=False),
     "etcd-wiped": wipe_etcd,
 }
 IN_CI = {("rollback", True, 0), ("etcd-wiped", True, 0), ("kill", False, 0), ("partition", False, 0)}
@@ -224,31 +234,31 @@ CASES = [
 def test_a_fault_around_finish_loses_no_key_and_lowers_no_version(fault, has_etcd, seed):
     rng = random.Random(f"{fault}/{has_etcd}/{seed}")
     cluster = rolled(seed=seed, **({} if has_etcd else {"etcd": ()}))
-    simulation, victim = cluster.simulation, rng.choice(["n2", "n3"])
-    finish_s = simulation.now_s + 1
-    simulation.at(finish_s, lambda: "n2" in simulation.nodes and simulation.finish_upgrade("n2"))
-    simulation.at(finish_s + rng.uniform(-1, 1) * rng.choice([0.003, 0.015, 1]), lambda: FAULTS[fault](cluster, victim))
+    victim = rng.choice(["n2", "n3"])
+    finish_s = cluster.now_s + 1
+    cluster.at(finish_s, lambda: "n2" in cluster.nodes and cluster.finish_upgrade("n2"))
+    cluster.at(finish_s + rng.uniform(-1, 1) * rng.choice([0.003, 0.015, 1]), lambda: FAULTS[fault](cluster, victim))
     highest = {}
 
     def watch(duration_s):
         for _ in range(duration_s * 20):
             cluster.wait(0.05)
-            for life in simulation.nodes.values():
+            for life in cluster.nodes.values():
                 assert life.node.swim.identity.version >= highest.get(life.address, 1)
                 highest[life.address] = life.node.swim.identity.version
 
     watch(rng.choice([10, 20]))
     cluster.heal()
-    if not simulation.etcd_up:  # Otherwise, its watches would end without a word, and only gossip would tell.
-        cluster.etcd_returns()
+    if not cluster.etcd_up:  # Otherwise, its watches would end without a word, and only gossip would tell.
+        cluster.switch_etcd(is_up=True)
     if fault in ("leave", "rollback"):
-        simulation.crash(victim)
-    if victim not in simulation.nodes:
-        simulation.start(victim)
+        cluster.crash(victim)
+    if victim not in cluster.nodes:
+        cluster.start(victim)
     watch(20)
     assert len(versions(cluster)) == 1
-    simulation.finish_upgrade("n1")
+    cluster.finish_upgrade("n1")
     watch(1)
-    assert not [life.stopped for life in simulation.nodes.values() if life.stopped]
-    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {NEWEST})
-    assert cluster.read_all(victim) == []
+    assert not [life.stopped for life in cluster.nodes.values() if life.stopped]
+    assert (ring_of_all(cluster), versions(cluster)) == (IDS, {NEWEST})
+    assert read_all(cluster, victim) == []

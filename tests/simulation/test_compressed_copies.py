@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.simulation.simulated_cluster import IDS, Cluster
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.membership import ring_of_all, seeded_cluster
 from zephyr.chaos.values import json_like
 from zephyr.protocol.model import ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
@@ -19,21 +20,21 @@ KEYS = [b"page-%d" % number for number in range(30)]
 def write(cluster, node_id, keys=KEYS):
     for number, key in enumerate(keys):
         request = WriteRequest(key, VALUE) if number % 2 else UpdateRequest(key, "put", value=VALUE)
-        assert cluster.ask(node_id, request).failure is None
+        assert cluster.ask(node_id, request, wait_s=3).failure is None
 
 
 def copies(cluster, key):
-    found = [item.node.store.stored(key_slot(key), key) for item in cluster.simulation.nodes.values()]
+    found = [item.node.store.stored(key_slot(key), key) for item in cluster.nodes.values()]
     return [record for record in found if record]
 
 
 @pytest.mark.slow
 def test_nodes_that_do_not_compress_or_allow_less_copy_and_serve_the_same_bytes():
-    cluster = Cluster().started()
-    cluster.simulation.pause("n5", 1)
+    cluster = seeded_cluster()
+    cluster.pause("n5", 1)
     write(cluster, "n1")
     before = {key: copies(cluster, key)[0] for key in KEYS}
-    cluster.simulation.settings = replace(cluster.simulation.settings, compression="off", value_max=1024)
+    cluster.settings = replace(cluster.settings, compression="off", value_max=1024)
     for node_id in IDS:
         cluster.wait(5)
         cluster.restart(node_id)
@@ -41,23 +42,21 @@ def test_nodes_that_do_not_compress_or_allow_less_copy_and_serve_the_same_bytes(
     for key, record in before.items():
         assert record_is_compressed(record)
         assert copies(cluster, key) == [record] * 3
-        assert cluster.ask("n2", UpdateRequest(key, "expire", ttl_ms=10**6)).failure is None
-        assert record_value(cluster.ask("n2", ReadRequest(key)).record) == VALUE
+        assert cluster.ask("n2", UpdateRequest(key, "expire", ttl_ms=10**6), wait_s=3).failure is None
+        assert record_value(cluster.ask("n2", ReadRequest(key), wait_s=3).record) == VALUE
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("version", [1, 2, 3, 5])
 def test_nodes_that_join_an_older_cluster_bring_it_no_compressed_record(monkeypatch, version):
-    cluster = Cluster(etcd=())
-    simulation = cluster.simulation
-    simulation.version_max = version
-    write(cluster.started(), "n1", [b"old-1", b"old-2"])
+    cluster = seeded_cluster(version_max=version, etcd=())
+    write(cluster, "n1", [b"old-1", b"old-2"])
     assert not any(map(record_is_compressed, copies(cluster, b"old-1") + copies(cluster, b"old-2")))
-    simulation.version_max = 6
+    cluster.version_max = 6
     for node_id in IDS:
         cluster.restart(node_id)
         cluster.wait(3)
-    simulation.start("n6")
+    cluster.start("n6")
     cluster.split("n6")
     cluster.wait(20)
     write(cluster, "n6")
@@ -71,8 +70,8 @@ def test_nodes_that_join_an_older_cluster_bring_it_no_compressed_record(monkeypa
     monkeypatch.setattr(Store, "apply", watched)
     cluster.heal()
     for step in range(int(ROUND_S) * 4):
-        simulation.submit(["n1", "n6"][step // len(KEYS) % 2], ReadRequest(KEYS[step % len(KEYS)], quorum="all"))
+        cluster.submit(["n1", "n6"][step // len(KEYS) % 2], ReadRequest(KEYS[step % len(KEYS)], quorum="all"))
         cluster.wait(0.25)
-    assert (cluster.ring_of_all(), cluster.node("n6").record.cluster_version) == ([*IDS, "n6"], version)
+    assert (ring_of_all(cluster), cluster.node("n6").record.cluster_version) == ([*IDS, "n6"], version)
     assert not any(map(record_is_compressed, entered))
-    assert not any(item.node.store.values.saved_bytes for item in simulation.nodes.values())
+    assert not any(item.node.store.values.saved_bytes for item in cluster.nodes.values())

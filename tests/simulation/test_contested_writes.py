@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
-from tests.support.simulation.synced_cluster import IDS
-from tests.support.simulation.update_scene import KEY, Scene, block, increment
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.replication import owners_of
+from tests.support.simulation.updates import KEY, KeyClient, block, increment
 from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
 from zephyr.protocol.operations import ReadRecord
 from zephyr.protocol.peer import Operation
@@ -21,23 +22,24 @@ from zephyr.store.record import pack_record, record_value, record_version
 TAKE = block([b"getdel", KEY])
 
 
-def race(scene, requests_of, count, spread_s=0.003, period_s=0.004):
+def race(client, requests_of, count, spread_s=0.003, period_s=0.004):
     """Send groups of requests through random nodes, each group at about one moment. Return (request, outcome)."""
-    simulation, results = scene.simulation, []
+    cluster = client.cluster
+    results = []
 
     def send(request):
-        results.append((request, scene.begin(simulation.rng.choice(sorted(simulation.nodes)), request)))
+        results.append((request, cluster.submit(cluster.rng.choice(sorted(cluster.nodes)), request)))
 
     for number in range(count):
         for request in requests_of(number):
-            at_s = simulation.now_s + number * period_s + simulation.rng.uniform(0, spread_s)
-            simulation.at(at_s, lambda request=request: send(request))
-    scene.wait(count * period_s + 2.1)
-    return [(request, scene.ended(result)) for request, result in results]
+            at_s = cluster.now_s + number * period_s + cluster.rng.uniform(0, spread_s)
+            cluster.at(at_s, lambda request=request: send(request))
+    cluster.wait(count * period_s + 2.1)
+    return [(request, cluster.outcome(result)) for request, result in results]
 
 
-def take_tokens(scene):
-    ended = race(scene, lambda number: [*(WriteRequest(KEY, b"%d%c" % (number, c)) for c in b"ab"), TAKE, TAKE], 200)
+def take_tokens(client):
+    ended = race(client, lambda number: [*(WriteRequest(KEY, b"%d%c" % (number, c)) for c in b"ab"), TAKE, TAKE], 200)
     taken = Counter(outcome.replies[0] for request, outcome in ended if request is TAKE and outcome.failure is None)
     del taken[None]
     assert len(taken) > 50
@@ -52,44 +54,45 @@ def has_promised(node):
 
 @pytest.mark.thorough
 def test_a_token_is_taken_once_and_no_request_fails():
-    take_tokens(Scene())
+    take_tokens(KeyClient())
 
 
 @pytest.mark.thorough
 def test_that_also_holds_with_clocks_that_differ_and_an_owner_that_is_dead():
-    scene = Scene()
-    scene.simulation.clock_offsets_ms.update({node_id: 2 * number for number, node_id in enumerate(IDS)})
-    scene.simulation.etcd_up = False  # The dead owner is not replaced.
-    scene.simulation.break_watches()
-    scene.simulation.crash(scene.third)
-    scene.wait(1.5)
-    take_tokens(scene)
+    client = KeyClient()
+    cluster = client.cluster
+    cluster.clock_offsets_ms.update({node_id: 2 * number for number, node_id in enumerate(IDS)})
+    cluster.switch_etcd(is_up=False)  # The dead owner is not replaced.
+    cluster.crash(client.third)
+    cluster.wait(1.5)
+    take_tokens(client)
 
 
 @pytest.mark.thorough
 def test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it():
-    scene = Scene()
+    client = KeyClient()
     for number in range(1, 100):
-        ended = race_once(scene, [WriteRequest(KEY, b"%d" % (1000 * number)), increment(), increment()])
+        ended = race_once(client, [WriteRequest(KEY, b"%d" % (1000 * number)), increment(), increment()])
         counted = [int(record_value(outcome.record)) for outcome in ended[1:]]
         expected = 1000 * number + sum(value > 1000 * number for value in counted)
-        assert int(record_value(scene.finish(scene.outsider, ReadRequest(KEY)).record)) == expected
+        assert int(record_value(client.cluster.ask(client.outsider, ReadRequest(KEY)).record)) == expected
 
 
-def race_once(scene, requests):
+def race_once(client, requests):
+    cluster = client.cluster
     results = []
-    for request in scene.simulation.rng.sample(requests, len(requests)):
-        results.append((requests.index(request), scene.begin(scene.simulation.rng.choice(IDS), request)))
-        scene.wait(scene.simulation.rng.uniform(0, 0.002))
-    scene.wait(0.1)
-    return [scene.ended(result) for _, result in sorted(results, key=lambda item: item[0])]
+    for request in cluster.rng.sample(requests, len(requests)):
+        results.append((requests.index(request), cluster.submit(cluster.rng.choice(IDS), request)))
+        cluster.wait(cluster.rng.uniform(0, 0.002))
+    cluster.wait(0.1)
+    return [cluster.outcome(result) for _, result in sorted(results, key=lambda item: item[0])]
 
 
-class SlowWrite(Scene):
-    """A scene in which the test decides when the outsider's write reaches each owner."""
+class DelayedWriteClient(KeyClient):
+    """Lets the test decide when the outsider's write reaches each owner."""
 
     def send(self, value, quorum=None, ttl_ms=None):
-        self.held_back, arrive = {}, self.simulation._arrive
+        self.held_back, arrive = {}, self.cluster._arrive
 
         def hold(caller, call, version):
             if (
@@ -101,201 +104,210 @@ class SlowWrite(Scene):
             else:
                 arrive(caller, call, version)
 
-        self.simulation._arrive = hold
-        self.result = self.begin(self.outsider, WriteRequest(KEY, value, ttl_ms=ttl_ms, quorum=quorum))
-        self.wait(0.01)
+        self.cluster._arrive = hold
+        self.result = self.cluster.submit(self.outsider, WriteRequest(KEY, value, ttl_ms=ttl_ms, quorum=quorum))
+        self.cluster.wait(0.01)
 
     def deliver(self, *owners):
         for owner in owners:
             self.held_back[owner]()
-        self.wait(0.01)
+        self.cluster.wait(0.01)
 
     def read(self, node_id):
-        return record_value(self.finish(node_id, ReadRequest(KEY)).record)
+        return record_value(self.cluster.ask(node_id, ReadRequest(KEY)).record)
 
     def promise(self, *owners):
         """Let the read of a round reach only these owners. Return the round's version."""
-        now = self.simulation.instant()
-        version = self.node(self.first).clock.stamp_update(now.unix_ms)
+        now = self.cluster.instant()
+        version = self.cluster.node(self.first).clock.stamp_update(now.unix_ms)
         for owner in owners:
-            replica = self.node(owner).coordinator.replica
+            replica = self.cluster.node(owner).coordinator.replica
             assert replica.serve_read(ReadRecord(KEY, version), replica.version, now).mark < version
         return version
 
     def succeeds(self):
-        self.until(lambda: self.result in self.simulation.outcomes)
-        return self.ended(self.result).failure is None
+        self.cluster.until(lambda: self.result in self.cluster.outcomes)
+        return self.cluster.outcome(self.result).failure is None
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("has_died", [False, True])
 def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
-    scene = SlowWrite()
-    scene.send(b"slow")
-    scene.deliver(scene.first)
-    scene.promise(scene.second, scene.third)  # Or the round's repair may get the write accepted there.
-    assert scene.finish(scene.first, TAKE).replies == [b"slow"]
-    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
+    client = DelayedWriteClient()
+    cluster = client.cluster
+    client.send(b"slow")
+    client.deliver(client.first)
+    client.promise(client.second, client.third)  # Or the round's repair may get the write accepted there.
+    assert cluster.ask(client.first, TAKE).replies == [b"slow"]
+    cluster.ask(client.first, WriteRequest(KEY, b"later"), wait_s=0.01)
     if has_died:
-        scene.simulation.crash(scene.first)
-        scene.wait(1)
-    scene.deliver(scene.second, scene.third)
-    assert scene.succeeds()
-    assert scene.read(scene.second) == b"later"
+        cluster.crash(client.first)
+        cluster.wait(1)
+    client.deliver(client.second, client.third)
+    assert client.succeeds()
+    assert client.read(client.second) == b"later"
 
 
 def test_a_write_that_an_update_has_found_expired_is_not_repeated():
-    scene = SlowWrite()
-    scene.finish(scene.first, WriteRequest(KEY, b"old", quorum="all"))
-    scene.send(b"slow", ttl_ms=15)
-    scene.deliver(scene.first)
-    assert scene.finish(scene.first, block([b"setnx", KEY, b"lock"])).replies == [1]
-    scene.deliver(scene.second, scene.third)
-    assert scene.succeeds()
-    assert scene.read(scene.second) == b"lock"
+    client = DelayedWriteClient()
+    client.cluster.ask(client.first, WriteRequest(KEY, b"old", quorum="all"))
+    client.send(b"slow", ttl_ms=15)
+    client.deliver(client.first)
+    assert client.cluster.ask(client.first, block([b"setnx", KEY, b"lock"])).replies == [1]
+    client.deliver(client.second, client.third)
+    assert client.succeeds()
+    assert client.read(client.second) == b"lock"
 
 
 @pytest.mark.slow
 def test_a_write_that_was_read_and_overwritten_is_not_repeated():
-    scene = SlowWrite()
-    scene.send(b"slow")
-    scene.deliver(scene.first)
-    assert scene.read(scene.first) == b"slow"
-    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
-    scene.deliver(scene.second, scene.third)
-    assert scene.succeeds()
-    assert scene.read(scene.second) == b"later"
+    client = DelayedWriteClient()
+    client.send(b"slow")
+    client.deliver(client.first)
+    assert client.read(client.first) == b"slow"
+    client.cluster.ask(client.first, WriteRequest(KEY, b"later"), wait_s=0.01)
+    client.deliver(client.second, client.third)
+    assert client.succeeds()
+    assert client.read(client.second) == b"later"
 
 
 @pytest.mark.slow
 def test_a_read_does_not_return_a_write_that_promises_keep_out():
-    scene = SlowWrite()
-    scene.send(b"slow")
-    assert scene.finish(scene.first, block([b"set", KEY, b"never", b"xx"])).replies == [None]
-    [free] = [owner for owner in scene.owners(KEY) if not has_promised(scene.node(owner))]
-    scene.deliver(free)
-    read = scene.begin(free, ReadRequest(KEY))
-    scene.wait(0.02)
-    scene.ask(scene.first, WriteRequest(KEY, b"other"), 0.1)
-    scene.deliver(*{*scene.owners(KEY)} - {free})
-    assert scene.succeeds()
-    assert (record_value(scene.ended(read).record), scene.read(free)) == (b"other", b"slow")
+    client = DelayedWriteClient()
+    cluster = client.cluster
+    client.send(b"slow")
+    assert cluster.ask(client.first, block([b"set", KEY, b"never", b"xx"])).replies == [None]
+    [free] = [owner for owner in owners_of(cluster, KEY) if not has_promised(cluster.node(owner))]
+    client.deliver(free)
+    read = cluster.submit(free, ReadRequest(KEY))
+    cluster.wait(0.02)
+    cluster.ask(client.first, WriteRequest(KEY, b"other"), wait_s=0.1)
+    client.deliver(*{*owners_of(cluster, KEY)} - {free})
+    assert client.succeeds()
+    assert (record_value(cluster.outcome(read).record), client.read(free)) == (b"other", b"slow")
 
 
 def test_a_write_to_all_owners_does_not_count_one_that_has_turned_it_down():
-    scene = SlowWrite()
-    scene.ask(scene.first, WriteRequest(KEY, b"stale"), 0.01)
-    scene.send(None, "all")
-    scene.promise(scene.third)
-    scene.deliver(scene.first, scene.second)
-    scene.held_back[scene.third]()
-    assert scene.succeeds()
-    assert scene.ask(scene.third, ReadRequest(KEY, "1")).record is None
+    client = DelayedWriteClient()
+    client.cluster.ask(client.first, WriteRequest(KEY, b"stale"), wait_s=0.01)
+    client.send(None, "all")
+    client.promise(client.third)
+    client.deliver(client.first, client.second)
+    client.held_back[client.third]()
+    assert client.succeeds()
+    assert client.cluster.ask(client.third, ReadRequest(KEY, "1"), wait_s=0.3).record is None
 
 
 @pytest.mark.thorough
 def test_a_write_to_all_owners_that_was_read_and_overwritten_is_not_repeated():
-    scene = SlowWrite()
-    scene.send(b"slow", "all")
-    scene.promise(scene.third)
-    scene.deliver(scene.first, scene.second)
-    assert scene.read(scene.first) == b"slow"
-    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
-    scene.deliver(scene.third)
-    assert scene.succeeds()
-    assert scene.read(scene.second) == b"later"
+    client = DelayedWriteClient()
+    client.send(b"slow", "all")
+    client.promise(client.third)
+    client.deliver(client.first, client.second)
+    assert client.read(client.first) == b"slow"
+    client.cluster.ask(client.first, WriteRequest(KEY, b"later"), wait_s=0.01)
+    client.deliver(client.third)
+    assert client.succeeds()
+    assert client.read(client.second) == b"later"
 
 
 @pytest.mark.thorough
 def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
-    scene = SlowWrite(read_quorum="1", write_quorum="all")
-    scene.send(b"1000")
-    scene.deliver(scene.second, scene.third)
-    counted = scene.begin(scene.first, increment())
-    scene.until(lambda: has_promised(scene.node(scene.first)))
-    scene.held_back[scene.first]()
-    assert scene.succeeds()
-    scene.wait(0.1)
-    assert (record_value(scene.ended(counted).record), scene.value()) == (b"1", 1000)
+    client = DelayedWriteClient(read_quorum="1", write_quorum="all")
+    cluster = client.cluster
+    client.send(b"1000")
+    client.deliver(client.second, client.third)
+    counted = cluster.submit(client.first, increment())
+    cluster.until(lambda: has_promised(cluster.node(client.first)))
+    client.held_back[client.first]()
+    assert client.succeeds()
+    cluster.wait(0.1)
+    assert (record_value(cluster.outcome(counted).record), client.value()) == (b"1", 1000)
 
 
 @pytest.mark.thorough
 def test_while_the_ring_changes_a_write_is_not_lost_to_a_round_that_reads_the_other_group():
-    scene = SlowWrite()
-    old = scene.node(scene.first).coordinator.replica.ring
-    new = build_ring([member for member in old.members if member.id != scene.first], 3, old.virtual_nodes)
-    [joiner] = {*new.owners(key_slot(KEY))} - {*scene.owners(KEY)}
-    scene.outsider = next(node_id for node_id in IDS if node_id not in (*scene.owners(KEY), joiner))
+    client = DelayedWriteClient()
+    cluster = client.cluster
+    old = cluster.node(client.first).coordinator.replica.ring
+    new = build_ring([member for member in old.members if member.id != client.first], 3, old.virtual_nodes)
+    [joiner] = {*new.owners(key_slot(KEY))} - {*owners_of(cluster, KEY)}
+    client.outsider = next(node_id for node_id in IDS if node_id not in (*owners_of(cluster, KEY), joiner))
     for node_id in IDS:
-        coordinator = scene.node(node_id).coordinator
+        coordinator = cluster.node(node_id).coordinator
         coordinator.use(old, coordinator.replica.version, new)
-    scene.send(b"slow")
-    blind = pack_record(scene.promise(scene.second, joiner), b"built on nothing")
-    scene.deliver(scene.first, scene.third, scene.second, joiner)
-    assert scene.succeeds()
-    for owner in (*scene.owners(KEY), joiner):
-        scene.node(owner).coordinator.replica.write(key_slot(KEY), KEY, blind, scene.simulation.instant())
-    assert scene.read(scene.second) == b"slow"
+    client.send(b"slow")
+    blind = pack_record(client.promise(client.second, joiner), b"built on nothing")
+    client.deliver(client.first, client.third, client.second, joiner)
+    assert client.succeeds()
+    for owner in (*owners_of(cluster, KEY), joiner):
+        cluster.node(owner).coordinator.replica.write(key_slot(KEY), KEY, blind, cluster.instant())
+    assert client.read(client.second) == b"slow"
 
 
 @pytest.mark.thorough
 def test_a_write_that_a_repair_has_brought_to_a_majority_is_not_repeated():
-    scene = SlowWrite()
-    scene.send(b"slow")
-    scene.deliver(scene.first)
-    record, now = scene.node(scene.first).store.stored(key_slot(KEY), KEY), scene.simulation.instant()
-    scene.node(scene.second).coordinator.replica.repair(KEY, record, now)  # As by a read of one owner that was hedged.
-    scene.node(scene.third).coordinator.replica.repair(KEY, record, now)
-    assert scene.read(scene.first) == b"slow"
-    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
-    scene.deliver(scene.second, scene.third)
-    assert scene.succeeds()
-    assert scene.read(scene.second) == b"later"
+    client = DelayedWriteClient()
+    cluster = client.cluster
+    client.send(b"slow")
+    client.deliver(client.first)
+    record, now = cluster.node(client.first).store.stored(key_slot(KEY), KEY), cluster.instant()
+    cluster.node(client.second).coordinator.replica.repair(
+        KEY, record, now
+    )  # As by a read of one owner that was hedged.
+    cluster.node(client.third).coordinator.replica.repair(KEY, record, now)
+    assert client.read(client.first) == b"slow"
+    cluster.ask(client.first, WriteRequest(KEY, b"later"), wait_s=0.01)
+    client.deliver(client.second, client.third)
+    assert client.succeeds()
+    assert client.read(client.second) == b"later"
 
 
 @pytest.mark.slow
 def test_a_write_from_a_slow_clock_replaces_an_earlier_one_that_a_silent_owner_shares():
-    scene = SlowWrite()
-    scene.simulation.clock_offsets_ms[scene.outsider] = -100
-    scene.simulation.tcp_stalled[scene.third] = True
-    assert scene.finish(scene.first, WriteRequest(KEY, b"earlier")).failure is None
-    scene.simulation.tcp_stalled = {scene.first: True}
-    assert scene.finish(scene.outsider, WriteRequest(KEY, b"later")).failure is None
-    assert scene.read(scene.second) == b"later"
+    client = DelayedWriteClient()
+    cluster = client.cluster
+    cluster.clock_offsets_ms[client.outsider] = -100
+    cluster.tcp_stalled[client.third] = True
+    assert cluster.ask(client.first, WriteRequest(KEY, b"earlier")).failure is None
+    cluster.tcp_stalled = {client.first: True}
+    assert cluster.ask(client.outsider, WriteRequest(KEY, b"later")).failure is None
+    assert client.read(client.second) == b"later"
 
 
 @pytest.mark.thorough
 def test_an_uncontested_write_needs_no_round():
-    scene = Scene()
+    client = KeyClient()
     for node_id in IDS * 4:
-        assert scene.finish(node_id, increment()).failure is None
-        assert scene.finish(node_id, WriteRequest(KEY, b"1")).failure is None
-    assert sum(scene.updates(node_id).proposer.update_count for node_id in IDS) == 20
+        assert client.cluster.ask(node_id, increment()).failure is None
+        assert client.cluster.ask(node_id, WriteRequest(KEY, b"1")).failure is None
+    assert sum(client.updates(node_id).proposer.update_count for node_id in IDS) == 20
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("prefix", [KEY, b"other"])
 @pytest.mark.parametrize("quorum", [None, "quorum"], ids=["short rounds", "long rounds"])
 def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix, quorum):
-    scene, results = Scene(), []
+    client, results = KeyClient(), []
+    cluster = client.cluster
 
     def count_at(sender):
-        results.append(scene.begin(sender, increment(quorum=quorum)))
+        results.append(cluster.submit(sender, increment(quorum=quorum)))
 
     for node_id in IDS * 2:
-        scene.finish(node_id, WriteRequest(KEY, b"1000000"))
+        cluster.ask(node_id, WriteRequest(KEY, b"1000000"))
         results.clear()
         for number in range(100):
-            at_s, sender = scene.simulation.now_s + number * 0.001, IDS[number % 5]
-            scene.simulation.at(at_s, lambda sender=sender: count_at(sender))
-        scene.wait(0.01)
-        version = scene.node(node_id).clock.stamp(scene.simulation.instant().unix_ms)
-        assert scene.finish(node_id, FlushRequest(prefix, version, 5.0)).failure is None
-        scene.wait(0.4)
-        assert [outcome for outcome in map(scene.ended, results) if outcome.failure] == []
-        counted = [int(record_value(scene.ended(result).record)) for result in results]
+            at_s, sender = cluster.now_s + number * 0.001, IDS[number % 5]
+            cluster.at(at_s, lambda sender=sender: count_at(sender))
+        cluster.wait(0.01)
+        version = cluster.node(node_id).clock.stamp(cluster.instant().unix_ms)
+        assert cluster.ask(node_id, FlushRequest(prefix, version, 5.0)).failure is None
+        cluster.wait(0.4)
+        assert [outcome for outcome in map(cluster.outcome, results) if outcome.failure] == []
+        counted = [int(record_value(cluster.outcome(result).record)) for result in results]
         assert len({*counted}) == 100
-        assert scene.value() == (1000100 if prefix != KEY else sum(value < 1000000 for value in counted))
+        assert client.value() == (1000100 if prefix != KEY else sum(value < 1000000 for value in counted))
 
 
 @pytest.mark.parametrize("lookup_every", [1000, 3 * GENERATION_VERSIONS_MAX])

@@ -5,8 +5,9 @@ from functools import partial
 
 import pytest
 
+from tests.support.simulation.cluster import IDS
 from tests.support.simulation.listed_keys import all_keys, through
-from tests.support.simulation.simulated_cluster import IDS, Cluster, ended
+from tests.support.simulation.membership import seeded_cluster
 from zephyr.api import keyspace
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection
@@ -26,7 +27,7 @@ NAMES = [b"name-%d" % number for number in range(20)]
 
 
 def run(cluster, requests, by="n1"):
-    outcomes = [ended(cluster, begun) for begun in [cluster.simulation.submit(by, request) for request in requests]]
+    outcomes = [cluster.finish(begun) for begun in [cluster.submit(by, request) for request in requests]]
     assert [outcome.detail for outcome in outcomes if outcome.failure] == []
     return outcomes
 
@@ -42,12 +43,12 @@ def filled(cluster) -> list[int]:
 
 
 def begin_flush(cluster, database, prefix=b"", by="n2"):
-    version = cluster.node(by).clock.stamp(cluster.simulation.instant().unix_ms)
-    return cluster.simulation.submit(by, FlushRequest(prefix, version, 5.0, database))
+    version = cluster.node(by).clock.stamp(cluster.instant().unix_ms)
+    return cluster.submit(by, FlushRequest(prefix, version, 5.0, database))
 
 
 def put_hash(cluster, key, owners):
-    now = cluster.simulation.instant()
+    now = cluster.instant()
     record = pack_record(cluster.node("n1").clock.stamp(now.unix_ms), b"x", extensions=type_extension(ValueType.HASH))
     for owner in owners:
         cluster.node(owner).coordinator.replica.repair(key, record, now)
@@ -71,7 +72,7 @@ def test_one_name_is_a_key_of_its_own_in_each_database(cluster):
 
 def test_hints_rebalancing_and_anti_entropy_keep_database_and_type(cluster):
     keys = [in_database(number, name) for number in (0, 1, 15) for name in NAMES]
-    cluster.simulation.cuts["n1", "n2"] = True
+    cluster.cuts["n1", "n2"] = True
     fill(cluster, (0, 1, 15), NAMES)
     cluster.wait(2.5)
     assert cluster.node("n1").hints.pending
@@ -81,12 +82,9 @@ def test_hints_rebalancing_and_anti_entropy_keep_database_and_type(cluster):
     assert sum(cluster.node(node_id).store.items for node_id in IDS) == 3 * len(keys)
     records = {key: put_hash(cluster, key, cluster.node("n1").live_owners(key_slot(key))[:1]) for key in keys}
     for node_id in IDS:
-        cluster.node(node_id).anti_entropy.hurry(
-            [item for item in IDS if item != node_id], cluster.simulation.instant()
-        )
+        cluster.node(node_id).anti_entropy.hurry([item for item in IDS if item != node_id], cluster.instant())
     for newcomers in ([], ["n6"]):
-        for node_id in newcomers:
-            cluster.simulation.start(node_id)
+        cluster.start_nodes(*newcomers)
         cluster.wait(6)
         for key, record in records.items():
             assert_on_all_owners(cluster, key, record)
@@ -96,19 +94,19 @@ def test_hints_rebalancing_and_anti_entropy_keep_database_and_type(cluster):
 
 @pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "no etcd"])
 def test_each_database_is_flushed_alone_and_never_meets_the_limit_on_prefixes(settings):
-    cluster = Cluster(**settings).started()
+    cluster = seeded_cluster(**settings)
     fill(cluster, ALL)
     for begun in [begin_flush(cluster, 0, b"%d:" % number) for number in range(FLUSHES_MAX)]:
-        assert ended(cluster, begun).failure is None
+        assert cluster.finish(begun).failure is None
     assert begin_flush(cluster, 0, b"one more").failure is Failure.OVERLOADED
     for begun in [begin_flush(cluster, number, by=IDS[number % 5]) for number in [*ALL[2:]] * 2]:
-        assert ended(cluster, begun).failure is None
+        assert cluster.finish(begun).failure is None
     assert filled(cluster) == [0, 1]
-    assert ended(cluster, begin_flush(cluster, 0)).failure is None
+    assert cluster.finish(begin_flush(cluster, 0)).failure is None
     assert filled(cluster) == [1]
     fill(cluster, ALL)
     assert filled(cluster) == [*ALL]
-    assert ended(cluster, begin_flush(cluster, ALL_DATABASES)).failure is None
+    assert cluster.finish(begin_flush(cluster, ALL_DATABASES)).failure is None
     assert filled(cluster) == []
     assert len(cluster.node("n5").record.admin_commands.flushes) == 1
 
@@ -145,8 +143,8 @@ async def test_the_newest_version_decides_the_type_and_dead_entries_are_not_coun
 
 async def test_the_primaries_share_the_keys_also_while_a_member_is_dead(cluster):
     fill(cluster, [1], NAMES)
-    cluster.etcd_fails()
-    cluster.simulation.crash("n5")
+    cluster.switch_etcd(is_up=False)
+    cluster.crash("n5")
     cluster.wait(1.5)
     firsts, found = [cluster.node("n1").live_owners(slot)[0] for slot in range(SLOTS)], []
     for node_id in IDS[:4]:
@@ -159,15 +157,14 @@ async def test_the_primaries_share_the_keys_also_while_a_member_is_dead(cluster)
 
 
 async def test_cluster_version_1_has_only_database_0_and_says_so():
-    cluster = Cluster()
-    cluster.simulation.version_max = 1
-    fill(cluster.started(), [0], NAMES)
+    cluster = seeded_cluster(version_max=1)
+    fill(cluster, [0], NAMES)
     node = through(cluster, "n1")
     for refused in (cluster.ask("n1", WriteRequest(in_database(1, b"name"), b"v")), begin_flush(cluster, 1)):
         assert "zephyr upgrade finish" in refused.detail
     with pytest.raises(RefusedError, match="zephyr upgrade finish"):
         await keyspace.count_keys(*node, Selection(1))
     assert await keyspace.count_keys(*node, Selection(0, value_type=ValueType.STRING)) == len(NAMES)
-    assert ended(cluster, begin_flush(cluster, ALL_DATABASES)).failure is None
+    assert cluster.finish(begin_flush(cluster, ALL_DATABASES)).failure is None
     assert b"database" not in cluster.node("n1").record.text
     assert await keyspace.count_keys(*node, Selection(0)) == 0

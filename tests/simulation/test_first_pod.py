@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.simulation.simulated_cluster import IDS, Cluster
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.membership import seeded_cluster
 
 pytestmark = pytest.mark.thorough
 
@@ -19,28 +20,27 @@ pytestmark = pytest.mark.thorough
     ],
 )
 def test_the_first_node_becomes_ready_when_all_others_are_gone(first, others, etcd):
-    cluster = Cluster().started()
-    simulation = cluster.simulation
+    cluster = seeded_cluster()
     if first == "was drained":
-        cluster.drain("n1")
+        cluster.drain("n1", by="n1")
     elif first == "had left":
-        simulation.leave("n1")
+        cluster.leave("n1")
     cluster.wait(15)
     if etcd != "stays":
-        cluster.etcd_fails()
+        cluster.switch_etcd(is_up=False)
     for node_id in IDS[1:]:
-        getattr(simulation, others)(node_id)
+        getattr(cluster, others)(node_id)
     host = "n1"
     if first != "survives":
-        if host in simulation.nodes:
-            simulation.crash(host)
+        if host in cluster.nodes:
+            cluster.crash(host)
         host = "n8"  # A new pod has another address.
-        simulation.start("n1", host)
+        cluster.start("n1", host)
     cluster.wait(5)
     if etcd == "returns empty":
-        simulation.etcd.wipe()
+        cluster.etcd.wipe()
     if etcd != "stays":
-        cluster.etcd_returns()
+        cluster.switch_etcd(is_up=True)
     cluster.wait(90)
     assert cluster.node(host).view.owners == ("n1",)
     assert cluster.node(host).readiness() == ()

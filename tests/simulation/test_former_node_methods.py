@@ -1,6 +1,6 @@
 """The data plane of `Node` as the architecture page of earlier releases describes it."""
 
-from tests.support.simulation.simulated_cluster import Cluster
+from tests.support.simulation.membership import empty_cluster
 from zephyr.protocol.events import CompleteRequest
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.requests import Pending
@@ -9,12 +9,11 @@ from zephyr.store.record import record_value
 
 
 def test_requests_run_through_the_former_methods():
-    cluster = Cluster()
-    for node_id in ("n1", "n2"):
-        cluster.simulation.start(node_id)
+    cluster = empty_cluster()
+    cluster.start_nodes("n1", "n2")
     cluster.wait(4)
     node, peer = map(cluster.node, cluster.node("n1").live_owners(key_slot(b"key")))
-    now = cluster.simulation.instant()
+    now = cluster.instant()
 
     def finish(pending):
         assert isinstance(pending, Pending)

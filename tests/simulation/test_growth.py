@@ -24,11 +24,10 @@ def settled(node_count: int) -> SlowNodes:
 def calls_per_datagram(node_count: int) -> float:
     """Return what a ping or an ack costs a node that depends on the members' confirmation."""
     simulation = settled(node_count)
-    simulation.etcd_up = False
-    simulation.break_watches()
+    simulation.switch_etcd(is_up=False)
     simulation.run_until(10)
     simulation.is_slow, costs = True, []
-    node, measured = simulation.nodes["n00"].node, simulation.nodes["n00"].node.handle
+    node, measured = simulation.node("n00"), simulation.node("n00").handle
 
     def handle(event, now):
         before = simulation.calls["n00"]
@@ -56,7 +55,7 @@ def test_slow_nodes_join_heal_and_serve_without_etcd_and_lose_no_lease():
 
 def watched(simulation: SlowNodes, node_id: str) -> list[tuple]:
     """Return a list that collects each event of a node, with its effects."""
-    node, seen = simulation.nodes[node_id].node, []
+    node, seen = simulation.node(node_id), []
     handle = node.handle
 
     def watching(event, now):
@@ -71,7 +70,7 @@ def watched(simulation: SlowNodes, node_id: str) -> list[tuple]:
 def test_a_node_that_joins_makes_few_views_and_push_pulls_however_many_members_it_meets():
     simulation = settled(24)
     simulation.start("new")
-    seen, cluster = watched(simulation, "new"), simulation.nodes["new"].node.reconciler
+    seen, cluster = watched(simulation, "new"), simulation.node("new").reconciler
     cluster.reconcile = Mock(wraps=cluster.reconcile)
     simulation.run_until(6.2)
     effects = [effect for _, effects in seen for effect in effects]
@@ -83,7 +82,7 @@ def test_a_node_that_joins_makes_few_views_and_push_pulls_however_many_members_i
 @pytest.mark.slow
 def test_no_slice_of_a_ring_runs_while_the_lease_is_being_renewed():
     simulation = settled(3)
-    node = simulation.nodes["n02"].node
+    node = simulation.node("n02")
     node.etcd.session.keep_alive.in_flight = True
     simulation.start("new")
     simulation.run_until(8)
@@ -96,7 +95,7 @@ def test_no_slice_of_a_ring_runs_while_the_lease_is_being_renewed():
 @pytest.mark.parametrize(("lag_s", "slowness"), [(0.04, 1), (0.12, 3), (30, 9)])
 def test_slowness_follows_the_lag_and_ends_with_it(lag_s, slowness):
     simulation = settled(1)
-    node = simulation.nodes["n00"].node
+    node = simulation.node("n00")
     node.handle(LoopLagged(lag_s), simulation.instant())
     assert node.swim.slowness == slowness
     node.handle(LoopLagged(0), simulation.instant())
@@ -122,8 +121,7 @@ def test_nodes_that_stop_and_start_together_do_not_keep_asking_each_other():
     count, simulation = 24, SlowNodes(1)
     simulation.settings = replace(simulation.settings, state_dir="state", shutdown_delay=5.0)
     ids = [f"n{number:02}" for number in range(count)]
-    for node_id in ids:
-        simulation.start(node_id)
+    simulation.start_nodes(*ids)
     simulation.run_until(10)
     simulation.is_slow = True
     simulation.tick_etcd(0.5, 100)
@@ -132,8 +130,7 @@ def test_nodes_that_stop_and_start_together_do_not_keep_asking_each_other():
     simulation.run_until(25)
     assert simulation.files.keys() == {*ids}
     stop_messages = simulation.messages.total()
-    for node_id in ids:
-        simulation.start(node_id)
+    simulation.start_nodes(*ids)
     simulation.run_until(40)
     assert not any(simulated.node.readiness() for simulated in simulation.nodes.values())
     assert stop_messages < 20 * count * count
@@ -146,14 +143,14 @@ def test_a_newcomer_is_added_however_long_a_view_would_pause(monkeypatch):
     simulation = settled(4)
     simulation.start("new")
     simulation.run_until(16)
-    assert "new" in simulation.nodes["n00"].node.record.ids
+    assert "new" in simulation.node("n00").record.ids
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lag_s", [0, 0.1])
 def test_only_a_node_that_lags_lets_its_slices_wait_for_any_call_to_etcd(lag_s):
     simulation = settled(3)
-    node = simulation.nodes["n02"].node
+    node = simulation.node("n02")
     node.etcd.mirror.check.in_flight = True
     node.swim._health.lag_s = lag_s
     simulation.start("new")
@@ -166,8 +163,7 @@ def test_a_state_file_is_not_checked_with_all_members_again_and_again_while_one_
     simulation = SlowNodes(1)
     simulation.settings = replace(simulation.settings, state_dir="state", shutdown_delay=1.0)
     ids = [f"n{number:02}" for number in range(13)]
-    for node_id in ids:
-        simulation.start(node_id)
+    simulation.start_nodes(*ids)
     simulation.run_until(6)
     for number in range(300):
         simulation.submit("n00", WriteRequest(b"%d" % number, b"v"))
@@ -175,9 +171,8 @@ def test_a_state_file_is_not_checked_with_all_members_again_and_again_while_one_
     for node_id in ids:
         simulation.leave(node_id)
     simulation.run_until(15)
-    for node_id in ids:
-        simulation.start(node_id)
-    simulation.nodes["n12"].node._yields_to_lease = lambda: True
+    simulation.start_nodes(*ids)
+    simulation.node("n12")._yields_to_lease = lambda: True
     simulation.run_until(17)
     seen = watched(simulation, "n00")
     simulation.run_until(19)

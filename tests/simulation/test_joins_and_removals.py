@@ -4,11 +4,26 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.simulation.simulated_cluster import IDS, MACHINE_SILENT_S, PROCESS_GONE_S, Cluster
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.membership import (
+    MACHINE_SILENT_S,
+    PROCESS_GONE_S,
+    authorities,
+    change_counts,
+    empty_cluster,
+    logged,
+    member_row,
+    read_all,
+    ring_of_all,
+    rings,
+    seeded_cluster,
+    write_all,
+)
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.simulator import Simulation
 from zephyr.etcd.lease import absent_max_s
 from zephyr.etcd.registration import encode_registration
-from zephyr.protocol.events import KeyChange, KeyValue, LeaveRequested
+from zephyr.protocol.events import EvictionRequested, KeyChange, KeyValue, LeaveRequested
 from zephyr.protocol.model import Member, ReadRequest, WriteRequest
 
 # --- registered ---------------------------------------------------------------------------------------
@@ -16,124 +31,128 @@ from zephyr.protocol.model import Member, ReadRequest, WriteRequest
 
 @pytest.mark.thorough
 def test_registered_and_alive_is_an_owner_and_all_agree(cluster):
+    changes_before = change_counts(cluster)
     cluster.wait(20)
-    assert set(cluster.authorities().values()) == {"both"}
+    assert set(authorities(cluster).values()) == {"both"}
     assert {row.verdict for node_id in IDS for row in cluster.node(node_id).view.members} == {"agree"}
-    assert cluster.no_ring_changed()
+    assert change_counts(cluster) == changes_before
 
 
 @pytest.mark.thorough
 def test_a_suspected_member_is_an_owner_and_is_sent_requests(cluster):
-    cluster.simulation.pause("n3", 6.0)
+    changes_before = change_counts(cluster)
+    cluster.pause("n3", 6.0)
     for _ in range(60):
         cluster.wait(0.1)
-        row = cluster.row("n1", "n3")
+        row = member_row(cluster, "n1", "n3")
         if row.gossip == "suspect":
             assert (row.in_ring, row.routable, row.verdict) == (True, True, "gossip-first")
             break
     else:
         pytest.fail("it was never suspected")
     cluster.wait(5)
-    assert cluster.row("n1", "n3").verdict == "agree"
-    assert cluster.no_ring_changed()
+    assert member_row(cluster, "n1", "n3").verdict == "agree"
+    assert change_counts(cluster) == changes_before
 
 
 @pytest.mark.thorough
 def test_a_registered_node_that_nobody_hears_is_not_added(cluster):
+    changes_before = change_counts(cluster)
     stranger = Member("n9", "n9:80", "n9:79", "n9:99", 1)
-    etcd, first = cluster.simulation.etcd, cluster.node("n1")
+    etcd, first = cluster.etcd, cluster.node("n1")
     etcd.revision += 1
     key, text = first.etcd.mirror.keyspace.member("n9"), encode_registration(stranger, (3, 16))
     etcd.pairs[key] = KeyValue(key, text, etcd.revision, 0)
     etcd._publish((KeyChange(key, text, etcd.revision, 0),))
     cluster.wait(SETTINGS.unknown_timeout + 3)
-    row = cluster.row("n1", "n9")
+    row = member_row(cluster, "n1", "n9")
     assert (row.gossip, row.etcd, row.in_ring) == ("unknown", "registered", False)
-    assert cluster.no_ring_changed()
+    assert change_counts(cluster) == changes_before
 
 
 @pytest.mark.thorough
 def test_a_dead_member_is_sent_nothing_and_leaves_the_ring(cluster):
-    cluster.simulation.crash("n2")
+    cluster.crash("n2")
     cluster.wait(PROCESS_GONE_S)
-    row = cluster.row("n4", "n2")
+    row = member_row(cluster, "n4", "n2")
     assert (row.gossip, row.etcd, row.in_ring, row.routable) == ("dead", "registered", True, False)
     cluster.wait(SETTINGS.evict_after + 0.5)
-    assert set(map(tuple, cluster.rings().values())) == {("n1", "n3", "n4", "n5")}
+    assert set(map(tuple, rings(cluster).values())) == {("n1", "n3", "n4", "n5")}
 
 
 @pytest.mark.thorough
 def test_a_member_that_leaves_without_reaching_etcd_is_removed_at_once(cluster):
-    cluster.cut_from_etcd("n2")
+    cluster.cut_etcd("n2")
     cluster.wait(3)
-    cluster.simulation.leave("n2")
+    cluster.leave("n2")
     cluster.wait(1)
-    assert cluster.rings()["n1"] == ["n1", "n3", "n4", "n5"]
+    assert rings(cluster)["n1"] == ["n1", "n3", "n4", "n5"]
 
 
 @pytest.mark.thorough
 def test_a_leaving_node_serves_until_its_shutdown_delay_is_over(cluster):
-    cluster.simulation.leave("n2")
+    cluster.leave("n2")
     cluster.wait(SETTINGS.shutdown_delay - 3.5)
     assert cluster.node("n2").readiness() == ("leaving the cluster",)
-    assert cluster.rings()["n2"] == ["n1", "n3", "n4", "n5"]
-    assert cluster.ask("n2", WriteRequest(b"key", b"value")).failure is None
-    assert not cluster.simulation.nodes["n2"].stopped
+    assert rings(cluster)["n2"] == ["n1", "n3", "n4", "n5"]
+    assert cluster.ask("n2", WriteRequest(b"key", b"value"), wait_s=3).failure is None
+    assert not cluster.nodes["n2"].stopped
     cluster.wait(2)
-    assert cluster.simulation.nodes["n2"].stopped == "left the cluster"
+    assert cluster.nodes["n2"].stopped == "left the cluster"
 
 
 @pytest.mark.thorough
 def test_a_node_that_hears_nobody_does_not_remove_the_next_generation_of_a_member_that_left(cluster):
-    cluster.simulation.leave("n2")
+    changes_before = change_counts(cluster)
+    cluster.leave("n2")
     cluster.wait(0.5)
-    assert cluster.rings()["n1"] == ["n1", "n3", "n4", "n5"]
+    assert rings(cluster)["n1"] == ["n1", "n3", "n4", "n5"]
     cluster.split("n1")
-    cluster.simulation.crash("n2")
-    cluster.simulation.start("n2")
+    cluster.crash("n2")
+    cluster.start("n2")
     cluster.wait(1)
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
-    assert cluster.change_counts()["n1"] == cluster.changes["n1"] + 2, "n2 left and joined again"
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
+    assert change_counts(cluster)["n1"] == changes_before["n1"] + 2, "n2 left and joined again"
 
 
 @pytest.mark.thorough
 def test_an_operator_removes_a_member_and_it_joins_again(cluster):
     assert cluster.node("n1").eviction_objection("n3") == ""
     assert cluster.node("n1").eviction_objection("n7") == "n7 is not in the ring"
-    cluster.evict("n3")
+    cluster.order("n1", EvictionRequested("n3"))
     cluster.wait(2)
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
     record = cluster.node("n1").record
-    assert cluster.log("n3 removed (copy)")
+    assert logged(cluster, "n3 removed (copy)")
     assert (record.why, record.step) == ("n3 joined", "settled")
     assert record.place("n3").since == record.place("n1").since, "it was back before its data was copied"
 
 
 @pytest.mark.thorough
 def test_nodes_that_start_together_are_added_in_one_change(cluster):
+    changes_before = change_counts(cluster)
     for node_id in ("n6", "n7", "n8"):
-        cluster.simulation.start(node_id)
+        cluster.start(node_id)
         cluster.wait(0.1)
     cluster.wait(2)
-    assert cluster.rings()["n1"] == [*IDS, "n6", "n7", "n8"]
-    assert cluster.change_counts()["n1"] == cluster.changes["n1"] + 1
+    assert rings(cluster)["n1"] == [*IDS, "n6", "n7", "n8"]
+    assert change_counts(cluster)["n1"] == changes_before["n1"] + 1
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("count", "left"), [(14, 8), (24, 13)])
 def test_many_members_that_die_together_are_removed_in_a_few_changes(count, left):
-    cluster = Cluster(gossip_profile="local")
+    cluster = empty_cluster(gossip_profile="local")
     ids = [f"m{number:03}" for number in range(count)]
-    for node_id in ids:
-        cluster.simulation.start(node_id)
+    cluster.start_nodes(*ids)
     cluster.wait(6)
-    assert len(cluster.rings()[ids[0]]) == len(ids)
+    assert len(rings(cluster)[ids[0]]) == len(ids)
     for node_id in ids[left:]:
-        cluster.simulation.crash(node_id)
-    changes = cluster.change_counts()[ids[0]]
+        cluster.crash(node_id)
+    changes = change_counts(cluster)[ids[0]]
     cluster.wait(SETTINGS.evict_after + 3)
-    assert cluster.rings()[ids[0]] == ids[:left]
-    assert cluster.change_counts()[ids[0]] <= changes + 4
+    assert rings(cluster)[ids[0]] == ids[:left]
+    assert change_counts(cluster)[ids[0]] <= changes + 4
 
 
 # --- not registered -----------------------------------------------------------------------------------
@@ -141,54 +160,56 @@ def test_many_members_that_die_together_are_removed_in_a_few_changes(count, left
 
 @pytest.mark.thorough
 def test_a_member_whose_registration_is_lost_registers_again_and_keeps_its_place(cluster):
-    cluster.simulation.etcd.delete(cluster.node("n1").etcd.mirror.keyspace.member("n3"))
+    changes_before = change_counts(cluster)
+    cluster.etcd.delete(cluster.node("n1").etcd.mirror.keyspace.member("n3"))
     cluster.wait(5)
-    assert set(cluster.authorities().values()) == {"both"}
-    assert cluster.no_ring_changed()
+    assert set(authorities(cluster).values()) == {"both"}
+    assert change_counts(cluster) == changes_before
 
 
 @pytest.mark.thorough
 def test_a_member_that_cannot_register_keeps_its_place(cluster):
-    cluster.cut_from_etcd("n3")
+    changes_before = change_counts(cluster)
+    cluster.cut_etcd("n3")
     cluster.wait(SETTINGS.lease_ttl + 3)
-    row = cluster.row("n1", "n3")
+    row = member_row(cluster, "n1", "n3")
     assert (row.gossip, row.etcd, row.in_ring, row.routable) == ("alive", "absent", True, True)
     assert row.verdict == "unregistered"
     assert cluster.node("n3").view.authority == "gossip"
     assert cluster.node("n3").readiness() == ()
-    assert cluster.ask("n3", WriteRequest(b"key", b"value")).failure is None
+    assert cluster.ask("n3", WriteRequest(b"key", b"value"), wait_s=3).failure is None
     cluster.heal()
     cluster.wait(5)
-    assert set(cluster.authorities().values()) == {"both"}
-    assert cluster.no_ring_changed()
+    assert set(authorities(cluster).values()) == {"both"}
+    assert change_counts(cluster) == changes_before
 
 
 @pytest.mark.thorough
 def test_a_node_cut_from_etcd_alone_learns_from_its_peers_that_a_member_was_removed(cluster):
-    cluster.cut_from_etcd("n3")
+    cluster.cut_etcd("n3")
     cluster.wait(10)
-    cluster.simulation.crash("n5")
+    cluster.crash("n5")
     cluster.wait(SETTINGS.evict_after + 2)
-    assert set(map(tuple, cluster.rings().values())) == {("n1", "n2", "n3", "n4")}
+    assert set(map(tuple, rings(cluster).values())) == {("n1", "n2", "n3", "n4")}
 
 
 @pytest.mark.thorough
 def test_a_minority_removes_a_majority_that_died_once_its_leases_have_ended(cluster):
     for node_id in IDS[2:]:
-        cluster.simulation.crash(node_id)
+        cluster.crash(node_id)
     cluster.wait(SETTINGS.evict_after + 1)
-    assert cluster.rings()["n1"] == IDS, "fewer than half are heard"
+    assert rings(cluster)["n1"] == IDS, "fewer than half are heard"
     cluster.wait(SETTINGS.lease_ttl)
-    assert cluster.rings() == dict.fromkeys(IDS[:2], IDS[:2])
-    assert cluster.ask("n1", WriteRequest(b"key", b"value")).failure is None
+    assert rings(cluster) == dict.fromkeys(IDS[:2], IDS[:2])
+    assert cluster.ask("n1", WriteRequest(b"key", b"value"), wait_s=3).failure is None
 
 
 @pytest.mark.thorough
 def test_a_removed_member_is_forgotten_in_time():
-    cluster = Cluster(dead_memory=30.0).started()
-    cluster.simulation.crash("n2")
+    cluster = seeded_cluster(dead_memory=30.0)
+    cluster.crash("n2")
     cluster.wait(SETTINGS.lease_ttl + 3)
-    row = cluster.row("n1", "n2")
+    row = member_row(cluster, "n1", "n2")
     assert (row.gossip, row.etcd, row.verdict, row.routable) == ("dead", "absent", "agree", False)
     cluster.wait(60)
     assert [item.member.id for item in cluster.node("n1").view.members] == ["n1", "n3", "n4", "n5"]
@@ -199,22 +220,20 @@ def test_a_removed_member_is_forgotten_in_time():
 
 @pytest.mark.thorough
 def test_a_restart_is_no_change_of_the_ring(cluster):
-    cluster.keys = [b"key-%d" % number for number in range(100)]
-    cluster.write_all(b"value")
+    keys = [b"key-%d" % number for number in range(100)]
+    write_all(cluster, b"value", keys)
     for node_id in IDS:
-        cluster.simulation.crash(node_id)
+        cluster.crash(node_id)
         cluster.wait(2)
-        cluster.simulation.start(node_id)
-        while cluster.node(node_id).readiness():
-            cluster.wait(0.1)
-    assert all(cluster.change_counts()[node_id] == 1 for node_id in IDS)
-    assert cluster.read_all("n2") == []
+        cluster.start(node_id)
+        cluster.until(lambda node_id=node_id: not cluster.node(node_id).readiness(), poll_s=0.1)
+    assert all(change_counts(cluster)[node_id] == 1 for node_id in IDS)
+    assert read_all(cluster, "n2", keys) == []
 
 
-def hear_only_each_other(cluster: Cluster, *ids: str) -> None:
+def hear_only_each_other(cluster: Simulation, *ids: str) -> None:
     """Let all gossip vanish between these nodes and the others, as it does where the gossip keys differ."""
-    simulation = cluster.simulation
-    send_packet, open_stream = simulation._send_packet, simulation._open_stream
+    send_packet, open_stream = cluster._send_packet, cluster._open_stream
 
     def send_packet_within(sender, receiver, messages, source):
         if (sender.host in ids) == (receiver in ids):
@@ -224,108 +243,103 @@ def hear_only_each_other(cluster: Cluster, *ids: str) -> None:
         if (sender.host in ids) == (effect.address.partition(":")[0] in ids):
             open_stream(sender, effect)
 
-    simulation._send_packet, simulation._open_stream = send_packet_within, open_stream_within
+    cluster._send_packet, cluster._open_stream = send_packet_within, open_stream_within
 
 
 @pytest.mark.thorough
 def test_a_restarted_node_that_gets_no_place_in_the_ring_is_not_ready():
-    cluster = Cluster()
-    for node_id in IDS[:3]:
-        cluster.simulation.start(node_id)
+    cluster = empty_cluster()
+    cluster.start_nodes(*IDS[:3])
     cluster.wait(4)
-    cluster.simulation.leave("n1")
+    cluster.leave("n1")
     cluster.wait(SETTINGS.drain_timeout)
     hear_only_each_other(cluster, "n1")
-    cluster.simulation.start("n1")
+    cluster.start("n1")
     cluster.wait(120)
-    assert cluster.ring_of_all() == ["n2", "n3"]
+    assert ring_of_all(cluster) == ["n2", "n3"]
     [reason] = cluster.node("n1").readiness()
     assert reason.startswith("gossip hears no member of the ring (n2, n3), so this node gets no place in it")
-    del cluster.simulation._send_packet, cluster.simulation._open_stream
+    del cluster._send_packet, cluster._open_stream
     cluster.wait(30)
-    assert cluster.ring_of_all() == IDS[:3]
+    assert ring_of_all(cluster) == IDS[:3]
     assert cluster.node("n1").readiness() == ()
 
 
 @pytest.mark.thorough
 def test_a_new_node_is_ready_when_it_is_in_the_ring_and_not_before(cluster):
-    cluster.simulation.start("n6")
-    while cluster.node("n6").readiness():
-        cluster.wait(0.01)
+    cluster.start("n6")
+    cluster.until(lambda: not cluster.node("n6").readiness(), poll_s=0.01)
     assert "n6" in cluster.node("n6").view.owners
 
 
 @pytest.mark.thorough
 def test_a_cluster_that_stopped_as_a_whole_is_back_when_its_nodes_are(cluster):
     for node_id in IDS:
-        cluster.simulation.crash(node_id)
+        cluster.crash(node_id)
     cluster.wait(5 * SETTINGS.lease_ttl)
-    for node_id in IDS:
-        cluster.simulation.start(node_id)
+    cluster.start_nodes(*IDS)
     cluster.wait(1.5)
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
     assert all(cluster.node(node_id).readiness() == () for node_id in IDS)
 
 
 @pytest.mark.thorough
 def test_a_node_that_restarts_keeps_members_that_are_cut_off_from_etcd(cluster):
-    cluster.simulation.settings = replace(cluster.simulation.settings, join=())
-    cluster.cut_from_etcd(*IDS[1:])
+    cluster.settings = replace(cluster.settings, join=())
+    cluster.cut_etcd(*IDS[1:])
     cluster.wait(2 * SETTINGS.lease_ttl)
-    cluster.simulation.crash("n1")
-    cluster.simulation.start("n1")
+    cluster.crash("n1")
+    cluster.start("n1")
     cluster.wait(3 * absent_max_s(SETTINGS))
-    assert cluster.ring_of_all() == IDS
+    assert ring_of_all(cluster) == IDS
 
 
 @pytest.mark.thorough
 def test_members_that_do_not_come_back_after_a_stop_are_removed(cluster):
     for node_id in IDS:
-        cluster.simulation.crash(node_id)
+        cluster.crash(node_id)
     cluster.wait(3 * SETTINGS.lease_ttl)
-    for node_id in IDS[:2]:
-        cluster.simulation.start(node_id)
+    cluster.start_nodes(*IDS[:2])
     cluster.wait(absent_max_s(SETTINGS) - 2)
-    assert cluster.rings()["n1"] == IDS
+    assert rings(cluster)["n1"] == IDS
     cluster.wait(4)
-    assert cluster.rings() == dict.fromkeys(IDS[:2], IDS[:2])
+    assert rings(cluster) == dict.fromkeys(IDS[:2], IDS[:2])
 
 
 @pytest.mark.thorough
 def test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left(cluster):
     for node_id in IDS:
-        cluster.simulation.crash(node_id)
+        cluster.crash(node_id)
     cluster.wait(3 * SETTINGS.lease_ttl)
     strangers = ["m1", "m2", "m3"]
-    cluster.simulation.settings = replace(cluster.simulation.settings, join=tuple(f"{item}:79" for item in strangers))
-    for node_id in strangers:
-        cluster.simulation.start(node_id)
+    cluster.settings = replace(cluster.settings, join=tuple(f"{item}:79" for item in strangers))
+    cluster.start_nodes(*strangers)
     cluster.wait(absent_max_s(SETTINGS) + 3)
-    assert cluster.rings() == dict.fromkeys(strangers, strangers)
+    assert rings(cluster) == dict.fromkeys(strangers, strangers)
     assert cluster.node("m2").readiness() == ()
 
 
 @pytest.mark.thorough
 def test_a_cluster_restarts_at_once_after_all_its_members_left(cluster):
     for node_id in IDS:
-        cluster.simulation.leave(node_id)
+        cluster.leave(node_id)
     cluster.wait(SETTINGS.shutdown_delay - 1)
-    assert cluster.ask("n3", ReadRequest(b"key")).failure is None, "the last members serve until they end"
+    assert cluster.ask("n3", ReadRequest(b"key"), wait_s=3).failure is None, "the last members serve until they end"
     cluster.wait(SETTINGS.drain_timeout)
-    assert all(cluster.simulation.nodes[node_id].stopped == "left the cluster" for node_id in IDS)
-    cluster.simulation.start("m1")
+    assert all(cluster.nodes[node_id].stopped == "left the cluster" for node_id in IDS)
+    cluster.start("m1")
     cluster.wait(3)
-    assert cluster.rings()["m1"] == ["m1"]
+    assert rings(cluster)["m1"] == ["m1"]
 
 
 @pytest.mark.thorough
 def test_replicas_change_when_every_member_wants_so(cluster):
-    cluster.simulation.settings = replace(cluster.simulation.settings, replicas=2)
+    cluster.settings = replace(cluster.settings, replicas=2)
     for node_id in IDS:
         assert cluster.node("n1").ring.replicas == 3
-        cluster.simulation.crash(node_id)
+        cluster.crash(node_id)
         cluster.wait(1)
-        cluster.simulation.start(node_id)
+        cluster.start(node_id)
         cluster.wait(3)
     assert {cluster.node(node_id).ring.replicas for node_id in IDS} == {2}
 
@@ -334,16 +348,15 @@ def test_replicas_change_when_every_member_wants_so(cluster):
 
 
 def test_of_two_nodes_the_other_serves_again_about_a_second_after_a_process_ended():
-    cluster = Cluster()
-    for node_id in IDS[:2]:
-        cluster.simulation.start(node_id)
+    cluster = empty_cluster()
+    cluster.start_nodes(*IDS[:2])
     cluster.wait(4)
-    cluster.write_all(b"value")
-    cluster.simulation.crash("n1")
+    write_all(cluster, b"value")
+    cluster.crash("n1")
     cluster.wait(1)
-    assert cluster.rings() == {"n2": ["n2"]}
+    assert rings(cluster) == {"n2": ["n2"]}
     assert cluster.ask("n2", WriteRequest(b"key", b"value")).failure is None
-    assert cluster.read_all("n2") == []
+    assert read_all(cluster, "n2") == []
 
 
 # --- without etcd -------------------------------------------------------------------------------------
@@ -351,43 +364,41 @@ def test_of_two_nodes_the_other_serves_again_about_a_second_after_a_process_ende
 
 @pytest.mark.thorough
 def test_without_etcd_the_first_node_of_an_ordered_start_becomes_ready_by_itself():
-    cluster = Cluster(etcd=())
-    cluster.simulation.start("n1")
+    cluster = empty_cluster(etcd=())
+    cluster.start("n1")
     cluster.wait(3)
     assert cluster.node("n1").readiness() == ()
     for node_id in IDS[1:]:
-        cluster.simulation.start(node_id)
+        cluster.start(node_id)
         cluster.wait(3)
         assert cluster.node(node_id).readiness() == ()
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
 def test_without_etcd_nodes_that_start_together_make_one_ring():
-    cluster = Cluster(etcd=())
-    for node_id in IDS:
-        cluster.simulation.start(node_id)
+    cluster = empty_cluster(etcd=())
+    cluster.start_nodes(*IDS)
     cluster.wait(4)
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
     assert len({cluster.node(node_id).view.version for node_id in IDS}) == 1
 
 
 @pytest.mark.thorough
 def test_without_etcd_the_dead_leave_and_both_sides_of_a_split_serve():
-    cluster = Cluster(etcd=())
-    for node_id in IDS:
-        cluster.simulation.start(node_id)
+    cluster = empty_cluster(etcd=())
+    cluster.start_nodes(*IDS)
     cluster.wait(4)
     cluster.split("n4", "n5")
     # Two members cannot give a suspicion all its confirmations, so it lasts 11 s instead of 4 s.
     cluster.wait(MACHINE_SILENT_S + 7 + 2 * SETTINGS.evict_after)
-    assert cluster.rings() == {**dict.fromkeys(IDS[:3], IDS[:3]), **dict.fromkeys(IDS[3:], IDS[3:])}
-    assert cluster.ask("n1", WriteRequest(b"one", b"value")).failure is None
-    assert cluster.ask("n4", WriteRequest(b"other", b"value")).failure is None
+    assert rings(cluster) == {**dict.fromkeys(IDS[:3], IDS[:3]), **dict.fromkeys(IDS[3:], IDS[3:])}
+    assert cluster.ask("n1", WriteRequest(b"one", b"value"), wait_s=3).failure is None
+    assert cluster.ask("n4", WriteRequest(b"other", b"value"), wait_s=3).failure is None
     cluster.heal()
     cluster.wait(15)
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
-    cluster.keys = [b"one", b"other"]
-    assert len(cluster.read_all("n3")) <= 1, "the writes of the smaller side may be lost"
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
+    keys = [b"one", b"other"]
+    assert len(read_all(cluster, "n3", keys)) <= 1, "the writes of the smaller side may be lost"
 
 
 # --- drained members ----------------------------------------------------------------------------------
@@ -395,103 +406,101 @@ def test_without_etcd_the_dead_leave_and_both_sides_of_a_split_serve():
 
 @pytest.mark.thorough
 def test_a_drained_member_hands_its_data_over_and_goes_on_to_coordinate(cluster):
-    cluster.write_all(b"new")
+    write_all(cluster, b"new")
     cluster.drain("n4", by="n2")
     cluster.wait(5)
-    assert cluster.ring_of_all() == ["n1", "n2", "n3", "n5"]
+    assert ring_of_all(cluster) == ["n1", "n2", "n3", "n5"]
     assert cluster.node("n4").is_drained
     assert cluster.node("n4").store.items == 0
     assert cluster.node("n4").readiness() == ()
-    assert cluster.read_all("n4") == []
-    assert "drained by an operator" in cluster.row("n1", "n4").reason
-    assert cluster.row("n1", "n4").verdict == "agree"
+    assert read_all(cluster, "n4") == []
+    assert "drained by an operator" in member_row(cluster, "n1", "n4").reason
+    assert member_row(cluster, "n1", "n4").verdict == "agree"
 
 
 @pytest.mark.thorough
 def test_a_drained_member_stays_out_when_it_restarts_until_an_operator_ends_that(cluster):
-    cluster.drain("n4")
+    cluster.drain("n4", by="n1")
     cluster.wait(5)
-    cluster.simulation.crash("n4")
+    cluster.crash("n4")
     cluster.wait(PROCESS_GONE_S)
-    cluster.simulation.start("n4")
+    cluster.start("n4")
     cluster.wait(20)
-    assert cluster.ring_of_all() == ["n1", "n2", "n3", "n5"]
+    assert ring_of_all(cluster) == ["n1", "n2", "n3", "n5"]
     cluster.drain("n4", by="n4", is_drained=False)
     cluster.wait(5)
-    assert cluster.ring_of_all() == IDS
+    assert ring_of_all(cluster) == IDS
 
 
 @pytest.mark.thorough
 def test_without_etcd_a_member_is_drained_too():
-    cluster = Cluster(etcd=())
-    for node_id in IDS:
-        cluster.simulation.start(node_id)
+    cluster = empty_cluster(etcd=())
+    cluster.start_nodes(*IDS)
     cluster.wait(6)
-    cluster.write_all(b"new")
-    cluster.drain("n4")
+    write_all(cluster, b"new")
+    cluster.drain("n4", by="n1")
     cluster.wait(8)
-    assert cluster.ring_of_all() == ["n1", "n2", "n3", "n5"]
+    assert ring_of_all(cluster) == ["n1", "n2", "n3", "n5"]
     assert cluster.node("n4").store.items == 0
-    assert cluster.read_all("n4") == []
+    assert read_all(cluster, "n4") == []
 
 
 @pytest.mark.thorough
 def test_the_last_member_that_owns_data_cannot_be_drained(cluster):
     for node_id in IDS[1:]:
-        cluster.drain(node_id)
+        cluster.drain(node_id, by="n1")
         cluster.wait(5)
-    assert cluster.ring_of_all() == ["n1"]
+    assert ring_of_all(cluster) == ["n1"]
     assert "the only member" in cluster.node("n2").drain_objection("n1", is_drained=True)
-    cluster.drain("n1")
+    cluster.drain("n1", by="n1")
     cluster.wait(5)
-    assert cluster.ring_of_all() == ["n1"]
+    assert ring_of_all(cluster) == ["n1"]
 
 
 @pytest.mark.thorough
 def test_a_drained_member_owns_data_again_when_nobody_else_is_left(cluster):
-    cluster.write_all(b"new")
-    cluster.drain("n5")
+    write_all(cluster, b"new")
+    cluster.drain("n5", by="n1")
     cluster.wait(5)
     for node_id in IDS[:4]:
-        cluster.simulation.crash(node_id)
+        cluster.crash(node_id)
     cluster.wait(60)
-    assert cluster.ring_of_all() == ["n5"]
-    cluster.simulation.start("n1")
+    assert ring_of_all(cluster) == ["n5"]
+    cluster.start("n1")
     cluster.wait(10)
-    assert cluster.ring_of_all() == ["n1"], "the order counts again"
+    assert ring_of_all(cluster) == ["n1"], "the order counts again"
 
 
 @pytest.mark.thorough
 def test_a_member_that_leaves_hands_its_data_to_a_drained_one_when_nobody_else_is_left(cluster):
-    cluster.write_all(b"new")
+    write_all(cluster, b"new")
     for node_id in IDS[1:]:
-        cluster.drain(node_id)
+        cluster.drain(node_id, by="n1")
     cluster.wait(8)
-    assert cluster.ring_of_all() == ["n1"]
-    cluster.simulation._handle(cluster.simulation.nodes["n1"], LeaveRequested(1.0))
+    assert ring_of_all(cluster) == ["n1"]
+    cluster.order("n1", LeaveRequested(1.0))
     cluster.wait(30)
     assert "n1" not in cluster.node("n2").view.owners
-    assert cluster.read_all("n2") == []
+    assert read_all(cluster, "n2") == []
 
 
 @pytest.mark.thorough
 def test_the_last_owner_may_die_while_the_others_are_being_drained(cluster):
-    cluster.write_all(b"new")
+    write_all(cluster, b"new")
     for node_id in IDS[1:]:
-        cluster.drain(node_id)
-    while cluster.node("n1").record.step != "switch":
-        cluster.wait(0.002)
-    cluster.simulation.crash("n1")
+        cluster.drain(node_id, by="n1")
+    cluster.until(lambda: cluster.node("n1").record.step == "switch", poll_s=0.002)
+    cluster.crash("n1")
     cluster.wait(SETTINGS.unknown_timeout + 20)
     assert cluster.node("n2").record.ids == tuple(IDS[1:])
-    assert cluster.read_all("n2") == []
+    assert read_all(cluster, "n2") == []
 
 
 @pytest.mark.thorough
 def test_a_new_node_joins_although_the_first_members_cannot_propose_it(cluster):
-    cluster.cut_from_etcd("n1", "n2")
+    cluster.cut_etcd("n1", "n2")
     cluster.wait(SETTINGS.lease_ttl)
-    cluster.simulation.start("n6")
+    cluster.start("n6")
     cluster.wait(10)
     assert cluster.node("n3").view.owners == (*IDS, "n6")
 
@@ -499,17 +508,17 @@ def test_a_new_node_joins_although_the_first_members_cannot_propose_it(cluster):
 @pytest.mark.thorough
 def test_a_change_ends_although_no_member_hears_all_others(cluster):
     for one, other in (("n1", "n2"), ("n3", "n4")):
-        cluster.simulation.cuts[one, other] = cluster.simulation.cuts[other, one] = True
-    cluster.simulation.crash("n5")
+        cluster.cut(one, other)
+    cluster.crash("n5")
     cluster.wait(SETTINGS.evict_after + 15)
-    assert cluster.ring_of_all() == IDS[:4]
+    assert ring_of_all(cluster) == IDS[:4]
     assert {cluster.node(node_id).record.step for node_id in IDS[:4]} == {"settled"}
 
 
 @pytest.mark.thorough
 def test_a_node_that_restarts_is_ready_soon_although_one_member_does_not_hear_it(cluster):
-    cluster.simulation.cuts["n1", "n2"] = cluster.simulation.cuts["n2", "n1"] = True
-    cluster.simulation.crash("n1")
-    cluster.simulation.start("n1")
+    cluster.cut("n1", "n2")
+    cluster.crash("n1")
+    cluster.start("n1")
     cluster.wait(10)
     assert not cluster.node("n1").readiness()

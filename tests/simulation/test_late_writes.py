@@ -6,8 +6,8 @@ from math import inf
 import pytest
 
 from tests.support.simulation.large_hash import block, hset
-from tests.support.simulation.slow_slices import MORE, Slow
-from tests.support.simulation.update_scene import KEY
+from tests.support.simulation.slow_slices import MORE, SlicedHashClient
+from tests.support.simulation.updates import KEY
 from zephyr.chaos.sim.late_scenarios import ABANDONED, BEFORE, LATER, LateCluster, LateRun
 from zephyr.protocol.model import Failure, FlushRequest, WriteRequest
 from zephyr.replication.paxos import late_writes, promises
@@ -141,8 +141,8 @@ def test_a_flush_removes_a_late_write_that_lands_before_its_mark():
     assert 0 < cluster.counts["refused"] < 40
 
 
-def dated(scene, request):
-    request.late_s, request.signature = scene.simulation.now_s + 2, OWN
+def dated(client, request):
+    request.late_s, request.signature = client.cluster.now_s + 2, OWN
     return request
 
 
@@ -150,28 +150,30 @@ def dated(scene, request):
 @pytest.mark.parametrize("role", ["first", "outsider"])
 @pytest.mark.parametrize("later", ["write", "deletion", "flush"])
 def test_a_long_command_and_those_behind_it_do_not_undo_what_has_passed_their_queue(monkeypatch, role, later):
-    scene = Slow(monkeypatch, slice_s=0.15)
-    node_id = getattr(scene, role)
-    held = [scene.begin(node_id, dated(scene, block(hset(MORE))))]
-    scene.wait(0.7)
+    client = SlicedHashClient(monkeypatch, slice_s=0.15)
+    cluster = client.cluster
+    node_id = getattr(client, role)
+    held = [cluster.submit(node_id, dated(client, block(hset(MORE))))]
+    cluster.wait(0.7)
     commands = ([b"del", KEY], [b"hset", KEY, b"f", b"old"], [b"expire", KEY, b"99"])
-    held += [scene.begin(node_id, dated(scene, block(words))) for words in commands]
-    scene.wait(2.1)
-    assert not any(result in scene.simulation.outcomes for result in held)
-    written = scene.finish(
-        scene.second, WriteRequest(b"-" if later == "flush" else KEY, b"new" if later == "write" else None)
+    held += [cluster.submit(node_id, dated(client, block(words))) for words in commands]
+    cluster.wait(2.1)
+    assert not any(result in cluster.outcomes for result in held)
+    written = cluster.ask(
+        client.second, WriteRequest(b"-" if later == "flush" else KEY, b"new" if later == "write" else None)
     )
     if later == "flush":
-        assert scene.finish(scene.second, FlushRequest(b"", written.version, 5)).failure is None
-    assert [*map(scene.end_of, held)] == [Failure.LATE] * len(held)
-    assert scene.run(scene.third, [b"get", KEY]) == [b"new" if later == "write" else None]
+        assert cluster.ask(client.second, FlushRequest(b"", written.version, 5)).failure is None
+    assert [*map(client.end_of, held)] == [Failure.LATE] * len(held)
+    assert client.run(client.third, [b"get", KEY]) == [b"new" if later == "write" else None]
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_a_pipeline_goes_on_after_its_own_long_command(monkeypatch, role):
-    scene = Slow(monkeypatch, slice_s=0.1)
-    long, behind = dated(scene, block(hset(MORE))), dated(scene, block([b"expire", KEY, b"99"]))
-    assert scene.end_of(scene.begin(getattr(scene, role), long)) == [len(MORE)]
-    assert scene.simulation.now_s > behind.late_s
-    assert scene.end_of(scene.begin(getattr(scene, role), behind)) == [1]
+    client = SlicedHashClient(monkeypatch, slice_s=0.1)
+    cluster = client.cluster
+    long, behind = dated(client, block(hset(MORE))), dated(client, block([b"expire", KEY, b"99"]))
+    assert client.end_of(cluster.submit(getattr(client, role), long)) == [len(MORE)]
+    assert cluster.now_s > behind.late_s
+    assert client.end_of(cluster.submit(getattr(client, role), behind)) == [1]

@@ -4,8 +4,9 @@ from itertools import count
 
 import pytest
 
+from tests.support.simulation.cluster import IDS
 from tests.support.simulation.listed_keys import all_keys, plant, through
-from tests.support.simulation.simulated_cluster import IDS, Cluster
+from tests.support.simulation.membership import seeded_cluster
 from zephyr.api import keyspace
 from zephyr.api.keyspace import EXACT_KEYS_MAX, Selection
 from zephyr.config import SLOTS
@@ -55,12 +56,6 @@ async def numeric_pages(cluster, database=0):
     return pages
 
 
-def at_version(version):
-    cluster = Cluster()
-    cluster.simulation.version_max = version
-    return cluster.started()
-
-
 async def test_pages_within_a_hash_tag_are_bounded_although_the_owners_differ(cluster):
     plant(cluster, TAGGED[:9000], 3, slice(2))
     plant(cluster, TAGGED[9000:], 3, slice(1, 3))
@@ -97,7 +92,7 @@ async def test_a_cursor_of_an_earlier_release_finishes_its_slot_in_the_order_of_
 
 @pytest.mark.parametrize("version", [1, 2])
 async def test_earlier_cluster_versions_get_only_cursors_that_their_releases_know(version):
-    cluster, names = at_version(version), TAGGED[:1500] + SPREAD[:300]
+    cluster, names = seeded_cluster(version_max=version), TAGGED[:1500] + SPREAD[:300]
     plant(cluster, names)
     node = Asking(cluster)
     assert await node.scan(ScanCursor(0, b"")) == sorted(names, key=lambda name: (key_slot(name), name))
@@ -133,7 +128,7 @@ async def test_flushed_keys_are_not_counted_before_the_sweep_has_passed(cluster)
     kept = [name for name in TAGGED + SPREAD if not name.startswith(flushed)]
     node, is_unswept = Asking(cluster), []
     page = node.page
-    version = cluster.node("n1").clock.stamp(cluster.simulation.instant().unix_ms)
+    version = cluster.node("n1").clock.stamp(cluster.instant().unix_ms)
 
     async def page_of_unswept_stores(caller, request):
         ends_unix_ms = (1 << 47) + len(node.pages)  # A new mark restarts the sweep.
@@ -149,13 +144,13 @@ async def test_flushed_keys_are_not_counted_before_the_sweep_has_passed(cluster)
 
 async def test_each_slot_is_counted_once_while_nodes_join_and_die(cluster):
     plant(cluster, SPREAD)
-    for change, members in ((lambda: cluster.simulation.start("n6"), 6), (lambda: cluster.simulation.crash("n3"), 5)):
+    for change, members in ((lambda: cluster.start("n6"), 6), (lambda: cluster.crash("n3"), 5)):
         change()
         steps = set()
         while (len(cluster.node("n1").record.ids), cluster.node("n1").record.step) != (members, "settled"):
             steps.add(cluster.node("n1").record.step)
             assert await Asking(cluster).count() == len(SPREAD)
-            assert cluster.simulation.now_s < 60
+            assert cluster.now_s < 60
             cluster.wait(0.1 if cluster.node("n1").record.step == "settled" else 0)
         assert "copy" in steps
     assert sorted(await all_keys(*through(cluster, "n6"), Selection(0))) == sorted(SPREAD)

@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 
 import pytest
 
-from tests.support.simulation.messaging_cluster import Cluster
+from tests.support.simulation.messages import TappedSimulation, messaging_cluster
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation
@@ -20,15 +20,16 @@ TURN_S = 0.005
 anywhere = pytest.mark.parametrize("publisher", ["n1", "n2"], ids=["from a peer", "from its own node"])
 
 
-class Busy(Cluster):
+class MeteredSimulation(TappedSimulation):
     """A turn that has used up its work takes `TURN_S`. Tests are counted and look only at the end of a pattern."""
 
-    def __init__(self, monkeypatch):
+    def __init__(self, seed, *, settings):
+        super().__init__(seed, settings=settings)
         self.work = Counter()
         self.got, self.dropped = defaultdict(list), {}
-        super().__init__()
         self.tell_subscribers = self._tell
 
+    def meter(self, monkeypatch):
         def counted_test(glob, name):
             self.work[self.turn()] += glob.test_work(len(name))
             glob._matcher = glob._matcher or True
@@ -38,7 +39,7 @@ class Busy(Cluster):
         monkeypatch.setattr(Glob, "matches", counted_test)
 
     def turn(self):
-        return self.nodes["n2"].node.context.scheduler.turn
+        return self.node("n2").context.scheduler.turn
 
     def _tell(self, effect):
         for subscriber in effect.subscribers:
@@ -55,7 +56,9 @@ class Busy(Cluster):
 
 @pytest.fixture
 def cluster(monkeypatch):
-    return Busy(monkeypatch)
+    cluster = messaging_cluster(kind=MeteredSimulation)
+    cluster.meter(monkeypatch)
+    return cluster
 
 
 def numbered(count, channel=LONG):
@@ -69,7 +72,7 @@ def texts(posts):
 @pytest.mark.slow
 def test_subscribing_builds_no_pattern(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY)
-    assert {glob._matcher for glob in cluster.nodes["n2"].node.hub.subscribers.patterns.globs.values()} == {None}
+    assert {glob._matcher for glob in cluster.node("n2").hub.subscribers.patterns.globs.values()} == {None}
 
 
 @pytest.mark.thorough
@@ -151,7 +154,7 @@ def test_a_loss_behind_a_slow_message_is_reported_after_it(cluster):
 def test_a_pattern_that_ends_during_a_message_does_not_get_it(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     request_id = cluster.submit("n2", PublishRequest(numbered(1)))
-    cluster.nodes["n2"].node.hub.subscribers.remove(1, PATTERN, b"*a")
+    cluster.node("n2").hub.subscribers.remove(1, PATTERN, b"*a")
     cluster.wait(1)
     assert (cluster.outcomes[request_id].replies, cluster.got) == ([0], {})
 

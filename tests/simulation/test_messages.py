@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.support.simulation.messaging_cluster import Cluster
+from tests.support.simulation.messages import messaging_cluster, publish, subscribe
 from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.pubsub import CHANNEL
@@ -20,33 +20,33 @@ RECEIVE = Inbox.receive
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return messaging_cluster()
 
 
 def test_without_subscribers_an_idle_node_sends_nothing_and_a_busy_one_asks_once_a_second(cluster):
     assert cluster.calls == 0
-    cluster.subscribe("n1")
-    cluster.nodes["n1"].node.hub.subscribers.remove(1, CHANNEL, b"news")
+    subscribe(cluster, "n1")
+    cluster.node("n1").hub.subscribers.remove(1, CHANNEL, b"news")
     cluster.wait(4)
     cluster.calls = 0
     cluster.wait(2)
     assert cluster.calls == 0
     for _ in range(290):
-        assert cluster.publish("n2", b"text") == 0
+        assert publish(cluster, "n2", b"text") == 0
         cluster.wait(0.01)
     assert cluster.calls == 3 * 2
     began_s = cluster.now_s
-    cluster.subscribe("n1")
+    subscribe(cluster, "n1")
     assert cluster.now_s < began_s + 0.05
-    assert (cluster.publish("n2", b"first"), cluster.heard) == (1, [b"first"])
+    assert (publish(cluster, "n2", b"first"), cluster.heard) == (1, [b"first"])
 
 
 @pytest.mark.slow
 def test_a_subscription_waits_for_a_publisher_that_sleeps_and_cannot_be_woken(cluster):
-    cluster.publish("n2", b"nobody")
+    publish(cluster, "n2", b"nobody")
     cluster.cut("n2", "n1")
-    cluster.subscribe("n1")
-    assert cluster.publish("n2", b"late") == 0
+    subscribe(cluster, "n1")
+    assert publish(cluster, "n2", b"late") == 0
     cluster.cuts.clear()
     cluster.wait(1)
     assert cluster.heard == [b"late"]
@@ -54,9 +54,9 @@ def test_a_subscription_waits_for_a_publisher_that_sleeps_and_cannot_be_woken(cl
 
 @pytest.mark.slow
 def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
-    cluster.subscribe("n1")
+    subscribe(cluster, "n1")
     cluster.cuts["n1", "n2"] = True
-    assert [cluster.publish("n2", text) for text in (b"a", b"b")] == [0, 0]
+    assert [publish(cluster, "n2", text) for text in (b"a", b"b")] == [0, 0]
     cluster.wait(1)
     cluster.cuts.clear()
     cluster.wait(6)
@@ -66,39 +66,39 @@ def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
 @pytest.mark.slow
 def test_a_third_node_reveals_the_last_message_of_a_node_that_is_out_of_reach(cluster):
     cluster.cut("n2", "n1")
-    cluster.subscribe("n1")
+    subscribe(cluster, "n1")
     cluster.wait(4)
-    assert cluster.subscribe("n1") is None
+    assert subscribe(cluster, "n1") is None
     cluster.wait(8)
     assert cluster.heard == ["n2 does not answer"]
-    assert cluster.publish("n2", b"last") == 0
+    assert publish(cluster, "n2", b"last") == 0
     cluster.wait(3)
     assert cluster.heard[1].endswith("has not arrived")
-    cluster.subscribe("n1")
+    subscribe(cluster, "n1")
     cluster.wait(6)
     cluster.cuts.clear()
     cluster.wait(1)
-    assert (cluster.publish("n2", b"next"), cluster.heard[2:]) == (1, [b"next"])
+    assert (publish(cluster, "n2", b"next"), cluster.heard[2:]) == (1, [b"next"])
 
 
 def test_a_node_that_is_cut_off_disconnects_its_subscribers_and_serves_no_new_ones(cluster):
-    cluster.subscribe("n1")
-    cluster.subscribe("n2")
+    subscribe(cluster, "n1")
+    subscribe(cluster, "n2")
     assert cluster.ask("n3", SubscriberCountRequest(CHANNEL, b"n*")).replies == {b"news": 2}
     cluster.tcp_stalled["n1"] = True
     assert cluster.ask("n3", SubscriberCountRequest(CHANNEL, None, (b"news",))).replies == {b"news": 1}
     cluster.wait(2.1)
     assert sorted(cluster.heard) == ["n1 does not answer", "this node cannot reach a majority of the members"]
-    assert (cluster.subscribe("n1"), cluster.publish("n1", b"")) == (Failure.UNAVAILABLE, Failure.UNKNOWN)
-    assert (cluster.subscribe("n2"), cluster.publish("n3", b"")) == (None, 1)
+    assert (subscribe(cluster, "n1"), publish(cluster, "n1", b"")) == (Failure.UNAVAILABLE, Failure.UNKNOWN)
+    assert (subscribe(cluster, "n2"), publish(cluster, "n3", b"")) == (None, 1)
 
 
 @pytest.mark.slow
 def test_messages_for_a_silent_node_have_a_bound_and_their_loss_is_noticed(cluster):
-    cluster.subscribe("n1")
+    subscribe(cluster, "n1")
     cluster.cuts["n2", "n1"] = True
     for _ in range(9):
-        assert cluster.publish("n2", bytes(1 << 20)) == 0
+        assert publish(cluster, "n2", bytes(1 << 20)) == 0
     cluster.cuts.clear()
     cluster.wait(0.6)
     assert cluster.heard == ["messages of n2 are lost"]
@@ -123,14 +123,14 @@ def test_many_subscribers_get_a_burst_over_several_turns(cluster):
 def test_a_node_without_a_ring_takes_no_subscriber_and_blames_no_version(cluster):
     cluster.cut_from_etcd["n4"] = True
     cluster.start("n4")
-    assert (cluster.subscribe("n4"), cluster.publish("n4", b"")) == (Failure.UNAVAILABLE, Failure.UNAVAILABLE)
-    assert cluster.nodes["n4"].node.hub.version_objection == ""
+    assert (subscribe(cluster, "n4"), publish(cluster, "n4", b"")) == (Failure.UNAVAILABLE, Failure.UNAVAILABLE)
+    assert cluster.node("n4").hub.version_objection == ""
 
 
 def test_an_older_cluster_gets_no_call():
-    cluster = Cluster(version_max=2)
+    cluster = messaging_cluster(version_max=2)
     assert "cluster version 3" in cluster.ask("n1", PublishRequest([(CHANNEL, b"news", b"")])).detail
-    assert cluster.subscribe("n1") is None
+    assert subscribe(cluster, "n1") is None
     cluster.crash("n3")
     cluster.wait(2)
     assert (cluster.ask("n2", SubscriberCountRequest(CHANNEL, b"*")).replies, cluster.calls, cluster.heard) == (

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.simulation.cause_runs import CausesRun
-from tests.support.simulation.update_scene import KEY, Scene, block
+from tests.support.simulation.updates import KEY, KeyClient, block
 from zephyr.protocol.model import (
     Condition,
     ExplainRequest,
@@ -32,29 +32,37 @@ def commands(*texts):
     return block(*[[KEY if word == b"k" else word for word in text.encode().split()] for text in texts])
 
 
-def write(scene, ttl_ms=None):
-    assert scene.ask(scene.outsider, WriteRequest(KEY, b"v", ttl_ms=ttl_ms, quorum="all"), SOON_S).failure is None
+def write(client, ttl_ms=None):
+    assert (
+        client.cluster.ask(client.outsider, WriteRequest(KEY, b"v", ttl_ms=ttl_ms, quorum="all"), wait_s=SOON_S).failure
+        is None
+    )
 
 
-def evict(scene, *owners):
+def evict(client, *owners):
+    cluster = client.cluster
     for owner in owners:
-        memory = scene.node(owner).store.memory
+        memory = cluster.node(owner).store.memory
         memory.limit_bytes = 0
-        scene.node(owner).store.expire(scene.simulation.instant().unix_ms, 100)
+        cluster.node(owner).store.expire(cluster.instant().unix_ms, 100)
         memory.limit_bytes = memory.bytes_max
-        scene.wait(0.002)
+        cluster.wait(0.002)
 
 
-def flush(scene):
-    version = scene.node(scene.outsider).clock.stamp(scene.simulation.instant().unix_ms)
-    assert scene.ask(scene.outsider, FlushRequest(KEY[:2], version, 5.0), 0.2).failure is None
+def flush(client):
+    cluster = client.cluster
+    version = cluster.node(client.outsider).clock.stamp(cluster.instant().unix_ms)
+    assert cluster.ask(client.outsider, FlushRequest(KEY[:2], version, 5.0), wait_s=0.2).failure is None
 
 
 ENDS = {
-    "expired": lambda scene: write(scene, ttl_ms=5),
-    "evicted": lambda scene: (write(scene), evict(scene, scene.first, scene.third, scene.second)),
-    "deleted": lambda scene: (write(scene), scene.ask(scene.outsider, WriteRequest(KEY, None), SOON_S)),
-    "flushed": lambda scene: (write(scene), flush(scene)),
+    "expired": lambda client: write(client, ttl_ms=5),
+    "evicted": lambda client: (write(client), evict(client, client.first, client.third, client.second)),
+    "deleted": lambda client: (
+        write(client),
+        client.cluster.ask(client.outsider, WriteRequest(KEY, None), wait_s=SOON_S),
+    ),
+    "flushed": lambda client: (write(client), flush(client)),
 }
 DELETIONS = [
     UpdateRequest(KEY, "delete"),
@@ -74,72 +82,78 @@ NO_DELETIONS = [
 
 
 @pytest.fixture(scope="module")
-def scene():
-    return Scene(redis="6379")
+def client():
+    return KeyClient(redis="6379")
 
 
-def explained(scene):
-    asked = scene.begin(scene.outsider, ExplainRequest(KEY))
-    scene.wait(SOON_S)
-    return scene.simulation.surveys[asked].miss
+def explained(client):
+    cluster = client.cluster
+    asked = cluster.submit(client.outsider, ExplainRequest(KEY))
+    cluster.wait(SOON_S)
+    return cluster.surveys[asked].miss
 
 
-def named(scene):
+def named(client):
     """Return the cause and the time on which reads and the explanation agree."""
-    asked = [(scene.outsider, None), (scene.first, None), (scene.third, "all")]
-    outcomes = [scene.ask(node_id, ReadRequest(KEY, quorum), SOON_S) for node_id, quorum in asked]
+    asked = [(client.outsider, None), (client.first, None), (client.third, "all")]
+    outcomes = [client.cluster.ask(node_id, ReadRequest(KEY, quorum), wait_s=SOON_S) for node_id, quorum in asked]
     assert {(outcome.failure, outcome.record) for outcome in outcomes} == {(None, None)}
     found = {(CAUSES[removal_cause(outcome.removal)], removal_unix_ms(outcome.removal)) for outcome in outcomes}
-    assert found == {explained(scene)[:2]}
+    assert found == {explained(client)[:2]}
     return found.pop()
 
 
 @pytest.mark.parametrize("cause", ENDS)
-def test_reads_and_the_explanation_name_the_cause_the_time_and_the_node(scene, cause):
-    before_ms = scene.simulation.instant().unix_ms
-    ENDS[cause](scene)
-    after_ms = scene.simulation.instant().unix_ms
-    found, unix_ms = named(scene)
-    assert found == cause == CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY, "1"), SOON_S).removal)]
+def test_reads_and_the_explanation_name_the_cause_the_time_and_the_node(client, cause):
+    cluster = client.cluster
+    before_ms = cluster.instant().unix_ms
+    ENDS[cause](client)
+    after_ms = cluster.instant().unix_ms
+    found, unix_ms = named(client)
+    assert (
+        found == cause == CAUSES[removal_cause(cluster.ask(client.third, ReadRequest(KEY, "1"), wait_s=SOON_S).removal)]
+    )
     assert before_ms <= unix_ms <= after_ms
-    assert explained(scene).node_id == {"evicted": scene.second, "deleted": scene.outsider}.get(cause, "")
+    assert explained(client).node_id == {"evicted": client.second, "deleted": client.outsider}.get(cause, "")
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("cause", ENDS)
-def test_only_an_update_that_deletes_changes_the_cause(scene, cause):
+def test_only_an_update_that_deletes_changes_the_cause(client, cause):
+    cluster = client.cluster
     for update in NO_DELETIONS:
-        ENDS[cause](scene)
-        before = named(scene)
-        scene.ask(scene.outsider, update, SOON_S)
-        assert named(scene) == before, update
-        assert explained(scene).node_id != scene.first
+        ENDS[cause](client)
+        before = named(client)
+        cluster.ask(client.outsider, update, wait_s=SOON_S)
+        assert named(client) == before, update
+        assert explained(client).node_id != client.first
     for update in DELETIONS:
-        ENDS[cause](scene)
-        before_ms = scene.simulation.instant().unix_ms
-        scene.ask(scene.outsider, update, SOON_S)
-        found, unix_ms = named(scene)
-        assert (found, unix_ms >= before_ms, explained(scene).node_id) == ("deleted", True, scene.first), update
+        ENDS[cause](client)
+        before_ms = cluster.instant().unix_ms
+        cluster.ask(client.outsider, update, wait_s=SOON_S)
+        found, unix_ms = named(client)
+        assert (found, unix_ms >= before_ms, explained(client).node_id) == ("deleted", True, client.first), update
 
 
-def test_a_value_lives_until_its_last_copy_goes(scene):
-    write(scene, ttl_ms=150)
-    evict(scene, scene.first, scene.second)
-    assert explained(scene) is None
-    scene.wait(0.1)
-    assert named(scene)[0] == "expired"
+def test_a_value_lives_until_its_last_copy_goes(client):
+    write(client, ttl_ms=150)
+    evict(client, client.first, client.second)
+    assert explained(client) is None
+    client.cluster.wait(0.1)
+    assert named(client)[0] == "expired"
 
 
 @pytest.mark.slow
 def test_no_miss_is_explained_if_too_few_owners_answer_for_a_read():
-    scene = Scene()
-    write(scene)
-    evict(scene, scene.third)
-    for owner in (scene.first, scene.second):
-        scene.simulation.tcp_stalled[owner] = True
-    asked = scene.begin(scene.third, ExplainRequest(KEY))
-    scene.wait(1.1)
-    explanation = scene.simulation.surveys[asked]
+    client = KeyClient()
+    cluster = client.cluster
+    write(client)
+    evict(client, client.third)
+    for owner in (client.first, client.second):
+        cluster.tcp_stalled[owner] = True
+    asked = cluster.submit(client.third, ExplainRequest(KEY))
+    cluster.wait(1.1)
+    explanation = cluster.surveys[asked]
     assert [row.state for row in explanation.replicas] == ["unreachable", "unreachable", "ghost"]
     assert explanation.miss is None
 
@@ -147,51 +161,54 @@ def test_no_miss_is_explained_if_too_few_owners_answer_for_a_read():
 @pytest.mark.thorough
 @pytest.mark.parametrize("cause", ["deleted", "flushed"])
 def test_after_a_death_the_explanation_keeps_a_cause_that_a_read_through_the_new_owner_has_lost(cause):
-    scene = Scene()
-    ENDS[cause](scene)
-    scene.simulation.crash(scene.third)
-    scene.wait(15.0)
-    (heir,) = {*scene.node(scene.first).ring.owners(SLOT)} - {scene.first, scene.second}
-    assert CAUSES[removal_cause(scene.ask(heir, ReadRequest(KEY), SOON_S).removal)] == "unknown"
-    assert explained(scene).cause == cause
+    client = KeyClient()
+    cluster = client.cluster
+    ENDS[cause](client)
+    cluster.crash(client.third)
+    cluster.wait(15.0)
+    (heir,) = {*cluster.node(client.first).ring.owners(SLOT)} - {client.first, client.second}
+    assert CAUSES[removal_cause(cluster.ask(heir, ReadRequest(KEY), wait_s=SOON_S).removal)] == "unknown"
+    assert explained(client).cause == cause
 
 
 @pytest.mark.thorough
 def test_nodes_send_no_removal_at_cluster_version_3():
-    scene = Scene(redis="6379", version_max=3)
-    node = scene.node(scene.first)
+    client = KeyClient(redis="6379", version_max=3)
+    cluster = client.cluster
+    node = cluster.node(client.first)
     for end in ENDS.values():
         for update in (None, commands("expire k 9"), commands("del k")):
-            end(scene) if update is None else scene.ask(scene.outsider, update, SOON_S)
-            asked = node.coordinator.replica.version, scene.simulation.instant()
+            end(client) if update is None else cluster.ask(client.outsider, update, wait_s=SOON_S)
+            asked = node.coordinator.replica.version, cluster.instant()
             found = node.coordinator.replica.serve_read(ReadRecord(KEY), *asked)
             assert (len(found.mark), record_value(found.entry) if found.entry else b"") == (VERSION_BYTES, b"")
             assert len(serve_explain(node.coordinator.context, Explain(KEY), *asked).encode()) == 6
-            assert explained(scene) == MissCause("unknown")
+            assert explained(client) == MissCause("unknown")
 
 
-def cause_after_a_forgotten_write(scene, cause):
+def cause_after_a_forgotten_write(client, cause):
     """One owner misses a write, which the others evict and forget."""
-    ENDS[cause](scene)
-    scene.simulation.tcp_stalled[scene.third] = True
-    assert scene.ask(scene.first, WriteRequest(KEY, b"later"), 2.5).failure is None
-    scene.simulation.tcp_stalled.clear()
-    evict(scene, scene.first, scene.second)
-    for owner in (scene.first, scene.second):
+    cluster = client.cluster
+    ENDS[cause](client)
+    cluster.tcp_stalled[client.third] = True
+    assert cluster.ask(client.first, WriteRequest(KEY, b"later"), wait_s=2.5).failure is None
+    cluster.tcp_stalled.clear()
+    evict(client, client.first, client.second)
+    for owner in (client.first, client.second):
         for number in range(100):
-            scene.node(owner).store.discard(0, b"%d" % number, bytes(15) + b"\2")
-        assert scene.node(owner).store.ghost(SLOT, KEY) is None
-    scene.ask(scene.third, ReadRequest(KEY, "all"), SOON_S)
-    return CAUSES[removal_cause(scene.ask(scene.third, ReadRequest(KEY), SOON_S).removal)]
+            cluster.node(owner).store.discard(0, b"%d" % number, bytes(15) + b"\2")
+        assert cluster.node(owner).store.ghost(SLOT, KEY) is None
+    cluster.ask(client.third, ReadRequest(KEY, "all"), wait_s=SOON_S)
+    return CAUSES[removal_cause(cluster.ask(client.third, ReadRequest(KEY), wait_s=SOON_S).removal)]
 
 
 @pytest.mark.thorough
 def test_an_owner_that_has_missed_a_forgotten_write_is_not_believed(monkeypatch):
     monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)
-    scene = Scene(memory=128 << 10)
-    assert [cause_after_a_forgotten_write(scene, cause) for cause in ENDS] == ["unknown"] * len(ENDS)
+    client = KeyClient(memory=128 << 10)
+    assert [cause_after_a_forgotten_write(client, cause) for cause in ENDS] == ["unknown"] * len(ENDS)
     monkeypatch.setattr(reads, "agreed_removal", lambda copies, newest, _need: agreed_removal(copies, newest, 1))
-    assert [cause_after_a_forgotten_write(scene, cause) for cause in ENDS] == [*ENDS]
+    assert [cause_after_a_forgotten_write(client, cause) for cause in ENDS] == [*ENDS]
 
 
 # --- random runs ----------------------------------------------------------------------------------------

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from tests.support.simulation.movable_keys import KINDS, Keys
-from tests.support.simulation.synced_cluster import IDS
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.movable_keys import KINDS, TypedKeysClient
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Failure, Outcome
 from zephyr.protocol.requests import Signal
@@ -26,7 +26,7 @@ class Command:
 
     def __init__(self, keys, old, new, *, may_replace=None, is_nx=False, node_id="n1"):
         self._keys, self._node_id, self.reply = keys, node_id, None
-        simulation, version = keys.simulation, keys.node(node_id).context.cluster_version.number
+        simulation, version = keys.cluster, keys.cluster.node(node_id).context.cluster_version.number
         self._move = move = KeyMove(old, new, simulation.settings, version, lambda: simulation.instant().unix_ms)
         rename = move.rename_if_absent if is_nx else move.rename
         self._steps = rename() if may_replace is None else move.copy(may_replace=may_replace)
@@ -34,7 +34,7 @@ class Command:
 
     def step(self, instead=None, *, is_applied=True):
         """Run the next request. The command may get another outcome than the real one."""
-        outcome = self._keys.finish(self._node_id, self.request) if is_applied else None
+        outcome = self._keys.cluster.ask(self._node_id, self.request) if is_applied else None
         self.request = None
         try:
             self.request = advance(self._steps, instead or outcome)
@@ -78,7 +78,7 @@ class Other:
 @pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_a_collector_gets_each_update_once_under_a_steady_stream(version, form):
-    keys = Keys(version, form)
+    keys = TypedKeysClient(version, form)
     for keys.kind in KINDS:
         old, new, collected = keys.fresh(), keys.fresh(), 0
         stop = keys.keep_adding(old)
@@ -91,7 +91,7 @@ def test_a_collector_gets_each_update_once_under_a_steady_stream(version, form):
 @pytest.mark.thorough
 @pytest.mark.parametrize("version", [3, 4])
 def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_that_gets_an_error(version):
-    keys = Keys(version, value_max=1024)
+    keys = TypedKeysClient(version, value_max=1024)
     old, new = keys.fresh(100), keys.fresh()
     stop = keys.keep_adding(old, 0.002)
     reply = Command(keys, old, new).finish()
@@ -106,7 +106,7 @@ def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_t
 @pytest.mark.slow
 def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(monkeypatch):
     monkeypatch.setitem(revisions.STORE_PARTS, "revisions", revisions.STORE_PARTS["revisions"]._replace(share=0))
-    keys = Keys(form="large")
+    keys = TypedKeysClient(form="large")
     old = keys.fresh(3)
     keys.run(old, "expire", "100")
     stop = keys.keep_adding(old)
@@ -121,7 +121,7 @@ def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(mo
 @pytest.mark.thorough
 @pytest.mark.parametrize(("passed", "reply"), [(ATTEMPTS_MAX - 1, 1), (ATTEMPTS_MAX, Failure.UNAVAILABLE)])
 def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
-    keys = Keys(3, "large")
+    keys = TypedKeysClient(3, "large")
     copy = Command(keys, keys.fresh(2), keys.fresh(), may_replace=True)
     for _ in range(passed):
         copy.step()
@@ -132,7 +132,7 @@ def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
 @pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename(version, form):
-    keys = Keys(version, form)
+    keys = TypedKeysClient(version, form)
 
     def results(*words):
         def start():
@@ -153,12 +153,12 @@ def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename
 @pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_a_key_that_expires_during_a_rename_ends_under_both_names_without_an_error(version, form):
-    keys = Keys(version, form)
+    keys = TypedKeysClient(version, form)
 
     def start():
         old, new = keys.fresh(2), keys.fresh()
         keys.run(old, "pexpire", "200")
-        return [Command(keys, old, new), Other(lambda: keys.wait(0.2))], old, new
+        return [Command(keys, old, new), Other(lambda: keys.cluster.wait(0.2))], old, new
 
     found = {(reply, keys.count(old), keys.count(new)) for (reply, _), old, new in in_each_order(start)}
     assert found == {("OK", 0, 0), (NO_SUCH_KEY, 0, 0)}
@@ -167,7 +167,7 @@ def test_a_key_that_expires_during_a_rename_ends_under_both_names_without_an_err
 @pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_no_failure_of_a_step_empties_both_keys_and_after_a_write_it_is_unknown(version, form):
-    keys, found = Keys(version, form), set()
+    keys, found = TypedKeysClient(version, form), set()
     for at, is_applied, is_busy in itertools.product(range(5), (False, True), (False, True)):
         old, new = keys.fresh(2), keys.fresh()
         rename = Command(keys, old, new)
@@ -199,7 +199,7 @@ TWO_RENAMES = {  # Their keys; the items of a, b and c; and the results that Red
     [pytest.param(*case, marks=[pytest.mark.thorough] * (case != (4, "packed"))) for case in VERSIONS_AND_FORMS[:3]],
 )
 def test_two_renames_in_any_order_end_as_in_redis_or_say_that_they_do_not_know(version, form, name):
-    (pairs, counts, possible), keys = TWO_RENAMES[name], Keys(version, form, replicas=1)
+    (pairs, counts, possible), keys = TWO_RENAMES[name], TypedKeysClient(version, form, replicas=1)
 
     def start():
         names = dict(zip("abc", map(keys.fresh, counts), strict=True))
@@ -212,8 +212,8 @@ def test_two_renames_in_any_order_end_as_in_redis_or_say_that_they_do_not_know(v
 
 
 def evict(keys, key):
-    keys.wait(0.01)
-    for simulated in keys.simulation.nodes.values():
+    keys.cluster.wait(0.01)
+    for simulated in keys.cluster.nodes.values():
         simulated.node.store.lose(key_slot(key), key)
 
 
@@ -221,7 +221,7 @@ def evict(keys, key):
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS[:2])
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_an_eviction_of_the_old_key_at_any_step_never_empties_a_new_key_that_was_written(version, form, is_changed):
-    keys = Keys(version, form)
+    keys = TypedKeysClient(version, form)
 
     def start():
         old, new = keys.fresh(2), keys.fresh()
@@ -233,27 +233,27 @@ def test_an_eviction_of_the_old_key_at_any_step_never_empties_a_new_key_that_was
 
 @pytest.mark.parametrize("is_copy", [False, True], ids=["rename", "copy"])
 def test_two_keys_with_one_body_count_it_once_at_each_owner_until_one_changes(is_copy):
-    keys = Keys(5, memory=4 << 20, replicas=len(IDS))
-    stores = [simulated.node.store for simulated in keys.simulation.nodes.values()]
+    keys = TypedKeysClient(5, memory=4 << 20, replicas=len(IDS))
+    stores = [simulated.node.store for simulated in keys.cluster.nodes.values()]
     old, new, others = keys.fresh(), keys.fresh(), [keys.fresh() for _ in range(15)]
     for number in range(10):
         keys.run(old, "hset", str(number), "x" * 100_000)
-    keys.wait(LOG_MS / 1000 + 2)
+    keys.cluster.wait(LOG_MS / 1000 + 2)
     for key in others:
         keys.run(key, "set", "x" * 100_000)
-    keys.wait(0.1)
+    keys.cluster.wait(0.1)
     before = [store.bytes_used for store in stores]
     assert min(before) + 1_000_000 > stores[0].bytes_max
     command = Command(keys, old, new, may_replace=True if is_copy else None)
     while command.request is not None:
         command.step()
-        keys.wait(0.05)
+        keys.cluster.wait(0.05)
         assert max(store.bytes_used - used for store, used in zip(stores, before, strict=True)) < 10_000
     assert (keys.count(old), keys.count(new), sum(store.evictions for store in stores)) == (10 * is_copy, 10, 0)
     for key in others:
         keys.run(key, "del")
     keys.add(new)
-    keys.wait(4)
+    keys.cluster.wait(4)
     for store in stores:
         store.check_invariants()
         assert store.bytes_used // 1_000_000 == 1 + is_copy
@@ -287,7 +287,7 @@ def value_of(keys, key):
 @pytest.mark.thorough
 @EACH_FORM
 def test_amid_any_two_writers_renamenx_ends_as_in_redis_or_leaves_the_old_key_and_what_they_wrote(form):
-    keys, replies = Keys(6, form, replicas=1), set()
+    keys, replies = TypedKeysClient(6, form, replicas=1), set()
 
     def write(key, step, done):
         keys.run(key, step[0], *[step[2].decode()] * (step[0] != "del"))
@@ -319,7 +319,7 @@ def test_amid_any_two_writers_renamenx_ends_as_in_redis_or_leaves_the_old_key_an
 @EACH_FORM
 @pytest.mark.parametrize("changes", [ATTEMPTS_MAX - 1, ATTEMPTS_MAX])
 def test_renamenx_follows_a_changing_key_only_so_often_and_then_leaves_both(form, changes):
-    keys = Keys(6, form)
+    keys = TypedKeysClient(6, form)
     for keys.kind in KINDS:
         old, new = keys.fresh(1), keys.fresh()
         command = renamenx(keys, old, new)
@@ -339,7 +339,7 @@ def test_renamenx_follows_a_changing_key_only_so_often_and_then_leaves_both(form
 def test_beside_another_rename_in_any_order_renamenx_loses_nothing_and_doubles_nothing_silently(
     form, is_rival_nx, rival
 ):
-    keys = Keys(6, form, replicas=1)
+    keys = TypedKeysClient(6, form, replicas=1)
 
     def start():
         names = dict(zip("abcd", map(keys.fresh, (2, 0, 0, 1)), strict=True))
@@ -368,11 +368,11 @@ def test_beside_another_rename_in_any_order_renamenx_loses_nothing_and_doubles_n
     ],
 )
 def test_renamenx_tells_an_eviction_of_the_old_key_from_its_expiry_and_follows_a_new_ttl(form, events, expected):
-    keys = Keys(6, form)
+    keys = TypedKeysClient(6, form)
     actions = {
         "evict": partial(evict, keys),
         "add": keys.add,
-        "wait": lambda _key: keys.wait(0.3),
+        "wait": lambda _key: keys.cluster.wait(0.3),
         "persist": lambda key: keys.run(key, "persist"),
     }
 
@@ -391,7 +391,7 @@ def test_renamenx_tells_an_eviction_of_the_old_key_from_its_expiry_and_follows_a
 @pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_whichever_step_of_renamenx_fails_one_key_has_all_updates(version, form):
-    keys, found = Keys(version, form), set()
+    keys, found = TypedKeysClient(version, form), set()
     for at, is_applied in itertools.product(range(9), (False, True)):
         old, new, total = keys.fresh(2), keys.fresh(), 2
         command = renamenx(keys, old, new)

@@ -16,7 +16,8 @@ from tests.simulation import (
     test_ring_changes,
     test_stale_owners,
 )
-from tests.support.simulation.simulated_cluster import Cluster
+from tests.support.simulation.membership import seeded_cluster
+from zephyr.chaos.sim.simulator import Simulation
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.membership import additions, admin_commands, reconciler
 from zephyr.membership.founding import RingFounder
@@ -39,9 +40,9 @@ from zephyr.store.flush_marks import FlushMarks
 from zephyr.store.record import VERSION_ZERO
 
 
-def started(scenario: Callable[[Cluster], None]) -> Callable[[], None]:
+def started(scenario: Callable[[Simulation], None]) -> Callable[[], None]:
     """Run a scenario on a fresh cluster."""
-    return lambda: scenario(Cluster().started())
+    return lambda: scenario(seeded_cluster())
 
 
 def seeded(scenario: Callable[[int], None]) -> Callable[[], None]:
@@ -213,7 +214,7 @@ MUTANTS = {
     ),
     "a record that etcd lost is not written again": Mutant(
         EtcdMembership, "ring_version", b"\xff" * 16,
-        lambda: test_outages.test_a_wiped_etcd_gets_the_ring_back(Cluster().started(), is_away=False),
+        lambda: test_outages.test_a_wiped_etcd_gets_the_ring_back(seeded_cluster(), is_away=False),
     ),
     "a deserted ring is never replaced": Mutant(
         RingFounder, "take_over", lambda *_: None,

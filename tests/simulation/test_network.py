@@ -81,7 +81,7 @@ class World:
         return process
 
     def run(self, for_s: float) -> None:
-        self.network.run_until(self.network.now_s + for_s)
+        self.network.wait(for_s)
 
     def told(self, number: int = 0) -> list[tuple]:
         """Return the events of a process since the last call, without the times."""

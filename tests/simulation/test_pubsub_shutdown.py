@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.simulation.messaging_cluster import Cluster
+from tests.support.simulation.messages import TappedSimulation, messaging_cluster, publish, subscribe
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, PublishRequest
 from zephyr.protocol.pubsub import CHANNEL
@@ -25,7 +25,7 @@ def publish_until(cluster, node_id, condition):
     while not condition():
         began_s = cluster.now_s
         texts.append(b"%f" % began_s)
-        assert cluster.publish(node_id, texts[-1]) == 1
+        assert publish(cluster, node_id, texts[-1]) == 1
         assert cluster.now_s < min(began_s + 0.1, 60)
         cluster.wait(0.02)
     return texts
@@ -48,42 +48,42 @@ def restart(cluster, node_ids, publisher, down_s):
 @WAYS
 @pytest.mark.parametrize("etcd", [{}, {"etcd": (), "join": ("n1:79",)}], ids=["etcd", "no etcd"])
 def test_a_subscriber_stays_while_another_node_restarts(state_dir, etcd):
-    cluster = Cluster(state_dir=state_dir, **etcd)
-    cluster.subscribe("n1")
+    cluster = messaging_cluster(state_dir=state_dir, **etcd)
+    subscribe(cluster, "n1")
     assert restart(cluster, ["n3"], "n2", down_s=0.2) == cluster.heard
 
 
 def test_a_subscriber_stays_while_a_machine_with_two_processes_restarts():
-    class Machines(Cluster):
+    class Machines(TappedSimulation):
         def settings_of(self, node_id):
             machine = f"m{(int(node_id[1]) + 1) // 2}"
             return replace(super().settings_of(node_id), machine=machine, zone=machine)
 
-    cluster = Machines(nodes=6, state_dir="state")
-    cluster.subscribe("n1")
+    cluster = messaging_cluster(6, Machines, state_dir="state")
+    subscribe(cluster, "n1")
     assert restart(cluster, ["n5", "n6"], "n3", down_s=4) == cluster.heard
     assert not any("handing-off" in line for line in cluster.log)
 
 
 def test_a_subscriber_stays_when_the_majority_needs_a_new_member_that_has_yet_to_answer():
-    cluster = Cluster(nodes=1)
-    cluster.subscribe("n1")
-    cluster.drops = lambda _caller, _effect: len(cluster.nodes["n1"].node.view.owners) == 1
+    cluster = messaging_cluster(1)
+    subscribe(cluster, "n1")
+    cluster.drops = lambda _caller, _effect: len(cluster.node("n1").view.owners) == 1
     cluster.start("n2")
     cluster.wait(4)
-    assert (cluster.publish("n2", b"joined"), cluster.heard) == (1, [b"joined"])
-    assert cluster.nodes["n1"].node.view.owners == ("n1", "n2")
+    assert (publish(cluster, "n2", b"joined"), cluster.heard) == (1, [b"joined"])
+    assert cluster.node("n1").view.owners == ("n1", "n2")
 
 
 @WAYS
 def test_publishers_neither_fail_nor_wait_while_a_node_with_subscribers_stops(state_dir):
-    cluster = Cluster(state_dir=state_dir)
-    cluster.subscribe("n3")
+    cluster = messaging_cluster(state_dir=state_dir)
+    subscribe(cluster, "n3")
     cluster.leave("n3")
     counts = []
     while cluster.now_s < 7:
         began_s = cluster.now_s
-        counts.append(cluster.publish("n1", b"text"))
+        counts.append(publish(cluster, "n1", b"text"))
         assert cluster.now_s < began_s + 0.1
         cluster.wait(0.005)
     assert {*counts} == {0, 1}
@@ -91,12 +91,12 @@ def test_publishers_neither_fail_nor_wait_while_a_node_with_subscribers_stops(st
 
 
 def test_subscribers_stay_at_nodes_that_hold_while_a_majority_runs():
-    cluster = Cluster(state_dir="state")
-    cluster.subscribe("n1")
-    cluster._handle(cluster.nodes["n1"], StopRequested(hold=True))
+    cluster = messaging_cluster(state_dir="state")
+    subscribe(cluster, "n1")
+    cluster.order("n1", StopRequested(hold=True))
     cluster.wait(4)
     assert sorted(cluster.files) == ["n1", "n2", "n3"]
-    assert cluster.publish("n3", b"held") == 1
+    assert publish(cluster, "n3", b"held") == 1
     cluster.leave("n3")
     cluster.wait(4)
     assert cluster.nodes["n3"].stopped
@@ -109,19 +109,19 @@ def test_subscribers_stay_at_nodes_that_hold_while_a_majority_runs():
 @WAYS
 @pytest.mark.parametrize(("version", "then"), [(4, []), (3, [lost("n3")])])
 def test_a_node_waits_for_the_message_of_a_write_that_has_begun_and_refuses_new_ones(state_dir, version, then):
-    cluster = Cluster(version, state_dir=state_dir)
-    hub = cluster.nodes["n3"].node.hub
-    cluster.subscribe("n1")
+    cluster = messaging_cluster(version_max=version, state_dir=state_dir)
+    hub = cluster.node("n3").hub
+    subscribe(cluster, "n1")
     assert hub.owe() == ""
     cluster.leave("n3")
     cluster.wait(LAST_CALL_S - 0.05)
-    assert cluster.publish("n3", b"last call") == 1
+    assert publish(cluster, "n3", b"last call") == 1
     cluster.wait(1.5)
-    assert (hub.owe(), cluster.publish("n3", b"late")) == (STOPPING, Failure.UNAVAILABLE)
+    assert (hub.owe(), publish(cluster, "n3", b"late")) == (STOPPING, Failure.UNAVAILABLE)
     assert cluster.ask("n3", OWED).replies == [1]
     hub.settle()
     cluster.wait(0.1)
-    assert (cluster.ask("n3", OWED).detail, cluster.subscribe("n3")) == (STOPPING, Failure.UNAVAILABLE)
+    assert (cluster.ask("n3", OWED).detail, subscribe(cluster, "n3")) == (STOPPING, Failure.UNAVAILABLE)
     cluster.wait(3.5)
     assert cluster.nodes["n3"].stopped
     assert cluster.heard == [b"last call", b"owed", *then]
@@ -129,9 +129,9 @@ def test_a_node_waits_for_the_message_of_a_write_that_has_begun_and_refuses_new_
 
 @WAYS
 def test_a_node_whose_write_never_ends_stops_without_a_farewell(state_dir):
-    cluster = Cluster(state_dir=state_dir)
-    cluster.subscribe("n1")
-    cluster.nodes["n3"].node.hub.owe()
+    cluster = messaging_cluster(state_dir=state_dir)
+    subscribe(cluster, "n1")
+    cluster.node("n3").hub.owe()
     cluster.leave("n3")
     cluster.wait(5)
     assert cluster.nodes["n3"].stopped
@@ -139,13 +139,13 @@ def test_a_node_whose_write_never_ends_stops_without_a_farewell(state_dir):
 
 
 def test_a_node_waits_for_a_slow_peer_to_take_its_messages():
-    cluster = Cluster(state_dir="state")
-    cluster.subscribe("n1")
-    cluster.publish("n3", b"first")
+    cluster = messaging_cluster(state_dir="state")
+    subscribe(cluster, "n1")
+    publish(cluster, "n3", b"first")
     cluster.leave("n3")
     cluster.wait(LAST_CALL_S - 0.1)
     cluster.cuts["n3", "n1"] = True
-    cluster.publish("n3", b"slow")
+    publish(cluster, "n3", b"slow")
     cluster.wait(0.7)
     cluster.cuts.clear()
     cluster.wait(4)
@@ -154,11 +154,10 @@ def test_a_node_waits_for_a_slow_peer_to_take_its_messages():
 
 
 def test_a_peer_that_is_out_of_reach_delays_a_stop_only_briefly_and_disconnects_its_subscribers():
-    cluster = Cluster()
-    cluster.subscribe("n1")
+    cluster = messaging_cluster()
+    subscribe(cluster, "n1")
     cluster.leave("n3")
-    while cluster.nodes["n3"].node.record.owner_place("n3") is not None:
-        cluster.wait(0.001)
+    cluster.until(lambda: cluster.node("n3").record.owner_place("n3") is None, poll_s=0.001)
     cluster.tcp_stalled["n3"] = True
     cluster.wait(3)
     assert cluster.nodes["n3"].stopped
@@ -167,19 +166,18 @@ def test_a_peer_that_is_out_of_reach_delays_a_stop_only_briefly_and_disconnects_
 
 def cut_off_from_n2():
     """Return a cluster whose subscriber at n1 can learn of n2's messages only from n3, which is about to restart."""
-    cluster = Cluster(state_dir="state")
-    cluster.subscribe("n1")
+    cluster = messaging_cluster(state_dir="state")
+    subscribe(cluster, "n1")
     cluster.drops = lambda caller, effect: (caller, effect.node_id) == ("n1", "n2")
     cluster.wait(3.5)
-    assert (cluster.subscribe("n1"), cluster.heard.pop()) == (None, "n2 does not answer")
+    assert (subscribe(cluster, "n1"), cluster.heard.pop()) == (None, "n2 does not answer")
     cluster.wait(1)
     cluster.leave("n3")
     return cluster
 
 
 def return_at_once(cluster):
-    while not cluster.nodes["n3"].stopped:
-        cluster.wait(0.01)
+    cluster.until(lambda: cluster.nodes["n3"].stopped, poll_s=0.01)
     cluster.crash("n3")
     cluster.start("n3")
 
@@ -188,8 +186,7 @@ def return_at_once(cluster):
 def test_a_third_node_that_restarts_takes_no_knowledge_with_it(stage, is_confirmed):
     cluster = cut_off_from_n2()
     cluster.drops = lambda caller, effect: caller == "n1" or (caller, effect.node_id) == ("n2", "n1")
-    while cluster.nodes["n3"].node.hub.shutdown.stage is not stage:
-        cluster.wait(0.0001)
+    cluster.until(lambda: cluster.node("n3").hub.shutdown.stage is stage, poll_s=0.0001)
     cluster.pause("n1", 0.7)  # So n3 stays until n2 no longer waits for n1.
     result = cluster.submit("n2", PublishRequest([(CHANNEL, b"news", b"unseen")]))
     return_at_once(cluster)
@@ -204,4 +201,4 @@ def test_a_node_that_has_just_returned_tells_no_publisher_that_nobody_subscribes
     cluster.drops = lambda caller, _effect: caller == "n1"
     return_at_once(cluster)
     cluster.wait(0.6)
-    assert [cluster.publish("n2", text) for text in (b"a", b"b")] == [1, 1]
+    assert [publish(cluster, "n2", text) for text in (b"a", b"b")] == [1, 1]

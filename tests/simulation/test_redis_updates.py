@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.simulation.update_scene import KEY, Scene, block, increment
+from tests.support.simulation.replication import owners_of
+from tests.support.simulation.updates import KEY, KeyClient, block, increment
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.redis.requests import request_for
 from zephyr.redis.types import strings
@@ -16,45 +17,46 @@ SCRIPT = [b"eval", b"return redis.call('incr', KEYS[1])", b"1", KEY]
 
 @pytest.mark.slow
 def test_commands_scripts_and_http_updates_count_together():
-    scene = Scene(redis="6379")
-    outcomes = scene.together(scene.outsider, increment(), block([b"incr", KEY], [b"hlen", KEY]), block(SCRIPT))
+    client = KeyClient(redis="6379")
+    outcomes = client.together(client.outsider, increment(), block([b"incr", KEY], [b"hlen", KEY]), block(SCRIPT))
     assert outcomes[1].replies[1].text.startswith("WRONGTYPE")
-    assert scene.value() == 3
+    assert client.value() == 3
 
 
 @pytest.mark.slow
 def test_a_hash_longer_than_a_frames_arrays_travels_and_stays_a_hash_after_a_patch():
-    scene, words = Scene(), [b"%d" % number for number in range(10_000)]
-    outcome = scene.ask(scene.outsider, block([b"hset", KEY, *words], [b"hkeys", KEY]))
+    client, words = KeyClient(), [b"%d" % number for number in range(10_000)]
+    cluster = client.cluster
+    outcome = cluster.ask(client.outsider, block([b"hset", KEY, *words], [b"hkeys", KEY]), wait_s=0.3)
     assert outcome.replies == [5000, words[::2]]
-    assert scene.ask(scene.outsider, UpdateRequest(KEY, "expire", ttl_ms=9000)).failure is None
-    assert record_type(scene.ask(scene.outsider, ReadRequest(KEY)).record) is ValueType.HASH
+    assert cluster.ask(client.outsider, UpdateRequest(KEY, "expire", ttl_ms=9000), wait_s=0.3).failure is None
+    assert record_type(cluster.ask(client.outsider, ReadRequest(KEY), wait_s=0.3).record) is ValueType.HASH
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("runner", ["third", "outsider"])
 def test_owners_without_scripts_are_passed_over(runner):
-    scene = Scene(redis="6379")
-    for node_id in {*scene.owners(KEY)} - {getattr(scene, runner)}:
-        scene.updates(node_id).context.updater._scripts = None
-    assert scene.ask(scene.outsider, block(SCRIPT), 2).replies == [1]
-    assert scene.updates(getattr(scene, runner)).proposer.update_count == 1
-    assert scene.unfit() == []
+    client = KeyClient(redis="6379")
+    for node_id in {*owners_of(client.cluster, KEY)} - {getattr(client, runner)}:
+        client.updates(node_id).context.updater._scripts = None
+    assert client.cluster.ask(client.outsider, block(SCRIPT), wait_s=2).replies == [1]
+    assert client.updates(getattr(client, runner)).proposer.update_count == 1
+    assert client.unfit() == []
 
 
 @pytest.mark.slow
 def test_a_node_without_lua_declines_the_scripts_of_its_peers(monkeypatch):
     monkeypatch.setattr("zephyr.config.HAS_LUA", False)
-    scene = Scene(redis="6379")
-    assert scene.ask(scene.outsider, block(SCRIPT), 2).failure is Failure.UNAVAILABLE
-    assert scene.ask(scene.outsider, block([b"incr", KEY])).replies == [1]
+    client = KeyClient(redis="6379")
+    assert client.cluster.ask(client.outsider, block(SCRIPT), wait_s=2).failure is Failure.UNAVAILABLE
+    assert client.cluster.ask(client.outsider, block([b"incr", KEY]), wait_s=0.3).replies == [1]
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("settings", [{}, {"redis": "6379", "redis_scripts": "off"}])
 def test_scripts_need_the_listener_and_their_setting(settings):
-    scene = Scene(**settings)
-    outcome = scene.ask(scene.first, block(SCRIPT))
+    client = KeyClient(**settings)
+    outcome = client.cluster.ask(client.first, block(SCRIPT), wait_s=0.3)
     assert outcome.failure is Failure.UNAVAILABLE
     assert "--redis-scripts" in outcome.detail
 
@@ -66,27 +68,28 @@ def test_scripts_need_the_listener_and_their_setting(settings):
      (http, "_increment", increment())],
 )  # fmt: skip
 def test_an_update_that_meets_a_bug_fails_alone_and_is_logged(module, name, update, monkeypatch):
-    scene = Scene(redis="6379")
+    client = KeyClient(redis="6379")
     monkeypatch.setattr(module, name, lambda *_: {}[b"a secret"])
     append = block([b"append", KEY, b"1"])
-    _, failed, _ = scene.together(scene.first, append, update, append, wait_s=0.5)
+    _, failed, _ = client.together(client.first, append, update, append, wait_s=0.5)
     text = failed.detail or failed.replies.text
     assert "internal error (KeyError" in text
     assert "secret" not in text
-    assert scene.value() == 11
-    assert any("update-failed" in line for line in scene.simulation.log)
+    assert client.value() == 11
+    assert any("update-failed" in line for line in client.cluster.log)
     monkeypatch.undo()
-    assert scene.ask(scene.first, block(SCRIPT)).replies == [12]
+    assert client.cluster.ask(client.first, block(SCRIPT), wait_s=0.3).replies == [12]
 
 
 @pytest.mark.slow
 def test_a_busy_key_does_not_shorten_the_ttls_of_others():
-    scene = Scene()
+    client = KeyClient()
+    cluster = client.cluster
     lock = request_for(b"lock", [[b"set", b"lock", b"mine", b"nx", b"px", b"100"]], 100)
-    assert scene.finish(scene.outsider, lock).replies == ["OK"]
-    scene.wait(0.06)
-    for node_id in scene.simulation.nodes:
-        writes.outbid(scene.node(node_id).coordinator.context, RETRIES_MAX, scene.simulation.instant())
-    assert scene.finish(scene.outsider, lock).replies == [None]
-    scene.wait(0.04)
-    assert scene.finish(scene.outsider, lock).replies == ["OK"]
+    assert cluster.ask(client.outsider, lock).replies == ["OK"]
+    cluster.wait(0.06)
+    for node_id in cluster.nodes:
+        writes.outbid(cluster.node(node_id).coordinator.context, RETRIES_MAX, cluster.instant())
+    assert cluster.ask(client.outsider, lock).replies == [None]
+    cluster.wait(0.04)
+    assert cluster.ask(client.outsider, lock).replies == ["OK"]

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.simulation.update_scene import KEY, Scene, block
+from tests.support.simulation.replication import owners_of
+from tests.support.simulation.updates import KEY, KeyClient, block
 from zephyr.protocol.model import Condition, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot
@@ -18,56 +19,62 @@ OTHERS = [block([b"set", KEY, b"new", b"xx"]), UpdateRequest(KEY, "delete", (Con
 
 
 @pytest.fixture(scope="module")
-def scene():
-    return Scene(redis="6379")
+def client():
+    return KeyClient(redis="6379")
 
 
-def leave_one_copy(scene):
-    record = pack_record(scene.ask(scene.outsider, WriteRequest(KEY, b"old", quorum="all")).version, b"old")
-    for owner in (scene.first, scene.second):
-        scene.node(owner).store._expire(key_slot(KEY), KEY, record)
+def leave_one_copy(client):
+    record = pack_record(
+        client.cluster.ask(client.outsider, WriteRequest(KEY, b"old", quorum="all"), wait_s=0.3).version, b"old"
+    )
+    for owner in (client.first, client.second):
+        client.cluster.node(owner).store._expire(key_slot(KEY), KEY, record)
     return record
 
 
-def is_gone_after(scene, update):
+def is_gone_after(client, update):
     """Run an update while the third owner does not answer, and then read from all owners."""
-    scene.simulation.tcp_stalled[scene.third] = True
-    outcome = scene.ask(scene.first, update, 0.6)
-    scene.simulation.tcp_stalled.clear()
+    cluster = client.cluster
+    cluster.tcp_stalled[client.third] = True
+    outcome = cluster.ask(client.first, update, wait_s=0.6)
+    cluster.tcp_stalled.clear()
     assert not outcome.existed
-    return scene.ask(scene.outsider, ReadRequest(KEY, "all")).record is None
+    return cluster.ask(client.outsider, ReadRequest(KEY, "all"), wait_s=0.3).record is None
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("update", REMOVALS + OTHERS)
-def test_an_update_that_finds_only_ghosts_makes_the_miss_final(scene, update):
-    leave_one_copy(scene)
-    assert is_gone_after(scene, update)
+def test_an_update_that_finds_only_ghosts_makes_the_miss_final(client, update):
+    leave_one_copy(client)
+    assert is_gone_after(client, update)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("update", REMOVALS)
-def test_a_removal_cleans_up_after_a_write_that_reached_one_owner(scene, update):
-    scene.ask(scene.outsider, WriteRequest(KEY, None, quorum="all"))
-    third, now = scene.node(scene.third), scene.simulation.instant()
+def test_a_removal_cleans_up_after_a_write_that_reached_one_owner(client, update):
+    cluster = client.cluster
+    cluster.ask(client.outsider, WriteRequest(KEY, None, quorum="all"), wait_s=0.3)
+    third, now = cluster.node(client.third), cluster.instant()
     assert third.coordinator.replica.repair(KEY, pack_record(third.clock.stamp(now.unix_ms), b"old"), now)
-    scene.wait(0.01)
-    assert is_gone_after(scene, update)
+    cluster.wait(0.01)
+    assert is_gone_after(client, update)
 
 
 @pytest.mark.slow
 def test_an_update_that_changes_nothing_writes_nothing_otherwise():
-    scene = Scene()
-    assert scene.ask(scene.outsider, OTHERS[0]).replies == [None]
-    assert not any(scene.node(owner).store.tombstones for owner in scene.owners(KEY))
+    client = KeyClient()
+    cluster = client.cluster
+    assert cluster.ask(client.outsider, OTHERS[0], wait_s=0.3).replies == [None]
+    assert not any(cluster.node(owner).store.tombstones for owner in owners_of(cluster, KEY))
 
 
-def test_a_read_that_finds_ghosts_gets_the_last_copy_unless_its_owner_is_silent(scene):
-    for node_id in scene.simulation.nodes:
-        record = leave_one_copy(scene)
-        assert scene.ask(node_id, ReadRequest(KEY), 0.02).record == record
-    leave_one_copy(scene)
-    scene.simulation.tcp_stalled[scene.third] = True
-    outcomes = [scene.ask(scene.first, ReadRequest(KEY), wait_s) for wait_s in (SEARCH_S + 0.15, 0.2)]
-    scene.simulation.tcp_stalled.clear()
+def test_a_read_that_finds_ghosts_gets_the_last_copy_unless_its_owner_is_silent(client):
+    cluster = client.cluster
+    for node_id in cluster.nodes:
+        record = leave_one_copy(client)
+        assert cluster.ask(node_id, ReadRequest(KEY), wait_s=0.02).record == record
+    leave_one_copy(client)
+    cluster.tcp_stalled[client.third] = True
+    outcomes = [cluster.ask(client.first, ReadRequest(KEY), wait_s=wait_s) for wait_s in (SEARCH_S + 0.15, 0.2)]
+    cluster.tcp_stalled.clear()
     assert [(outcome.failure, outcome.record) for outcome in outcomes] == [(None, None)] * 2

@@ -5,7 +5,21 @@ from math import inf
 
 import pytest
 
-from tests.support.simulation.restarting_cluster import KEY, OTHER, Restarts
+from tests.support.simulation.restarts import (
+    KEY,
+    OTHER,
+    forget_deletions,
+    is_in_sync,
+    read,
+    restore_reports,
+    saving_cluster,
+    start_and_sync,
+    state_losses,
+    stop_all,
+    stop_and_save,
+    write,
+    write_without,
+)
 from zephyr.chaos.sim import simulator
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
@@ -23,27 +37,27 @@ from zephyr.store.record import record_value
 
 @pytest.mark.slow
 def test_a_node_keeps_what_is_unchanged_with_its_time_of_use():
-    cluster = Restarts()
-    cluster.write(OTHER, b"used", quorum="all")
+    cluster = saving_cluster()
+    write(cluster, OTHER, b"used", quorum="all")
     used_ms = cluster.node("n3").store.uses.last_ms(OTHER)
-    cluster.stop("n3")
-    cluster.write(KEY, b"new")
-    cluster.start("n3")
+    stop_and_save(cluster, "n3")
+    write(cluster, KEY, b"new")
+    start_and_sync(cluster, "n3")
     store = cluster.node("n3").store
-    assert cluster.reports() == ["1 values kept, 1 outdated, 0 not confirmed"]
+    assert restore_reports(cluster) == ["1 values kept, 1 outdated, 0 not confirmed"]
     assert [record_value(store.stored(key_slot(key), key)) for key in (KEY, OTHER)] == [b"new", b"used"]
     assert store.uses.last_ms(OTHER) == used_ms > 0
     assert store.memory.restored_bytes == 0
 
 
 def deleted_and_forgotten_meanwhile():
-    cluster = Restarts()
-    cluster.stop("n3")
-    cluster.forget_deletions("n2")
-    cluster.write(KEY, None, "n2")
-    cluster.forget_deletions("n2")
-    cluster.start("n3")
-    return cluster.read(KEY), cluster.read(OTHER)
+    cluster = saving_cluster()
+    stop_and_save(cluster, "n3")
+    forget_deletions(cluster, "n2")
+    write(cluster, KEY, None, "n2")
+    forget_deletions(cluster, "n2")
+    start_and_sync(cluster, "n3")
+    return read(cluster, KEY), read(cluster, OTHER)
 
 
 @pytest.mark.slow
@@ -59,54 +73,54 @@ def test_it_would_not_if_the_highest_version_won(monkeypatch):
 
 @pytest.mark.thorough
 def test_no_hint_brings_back_what_was_written_deleted_and_forgotten_meanwhile():
-    cluster = Restarts()
-    cluster.stop("n3")
-    cluster.write(KEY, b"new", "n1")
-    cluster.forget_deletions("n2")
-    cluster.write(KEY, None, "n2")
-    cluster.forget_deletions("n2")
-    cluster.start("n3")
-    assert cluster.read(KEY) is None
+    cluster = saving_cluster()
+    stop_and_save(cluster, "n3")
+    write(cluster, KEY, b"new", "n1")
+    forget_deletions(cluster, "n2")
+    write(cluster, KEY, None, "n2")
+    forget_deletions(cluster, "n2")
+    start_and_sync(cluster, "n3")
+    assert read(cluster, KEY) is None
 
 
 @pytest.mark.thorough
 def test_a_write_that_only_the_saved_node_has_survives():
-    cluster = Restarts()
-    record = cluster.write(b"elsewhere", b"new").version + b"\0new"
-    cluster.simulation.leave("n3")
-    cluster.node("n3").store.apply(key_slot(KEY), KEY, record, cluster.simulation.instant().unix_ms)
-    cluster.stop("n3")
-    cluster.start("n3")
-    assert cluster.read(KEY) == b"new"
+    cluster = saving_cluster()
+    record = write(cluster, b"elsewhere", b"new").version + b"\0new"
+    cluster.leave("n3")
+    cluster.node("n3").store.apply(key_slot(KEY), KEY, record, cluster.instant().unix_ms)
+    stop_and_save(cluster, "n3")
+    start_and_sync(cluster, "n3")
+    assert read(cluster, KEY) == b"new"
 
 
 @pytest.mark.thorough
 def test_a_flush_holds_that_came_meanwhile():
-    cluster = Restarts()
-    cluster.stop("n3")
-    assert cluster.ask(FlushRequest(KEY, cluster.write(b"stamp", None).version, 10.0)).failure is None
-    cluster.start("n3")
+    cluster = saving_cluster()
+    stop_and_save(cluster, "n3")
+    assert cluster.ask("n1", FlushRequest(KEY, write(cluster, b"stamp", None).version, 10.0)).failure is None
+    start_and_sync(cluster, "n3")
     assert cluster.node("n3").store.stored(key_slot(KEY), KEY) is None
-    assert cluster.read(OTHER) == b"old"
+    assert read(cluster, OTHER) == b"old"
 
 
 def test_a_file_that_is_too_old_is_dropped():
-    cluster = Restarts(1, tombstone_grace=5.0)
-    cluster.stop_all()
+    cluster = saving_cluster(1, tombstone_grace=5.0)
+    stop_all(cluster)
     cluster.wait(6)
-    cluster.start("n1")
-    assert cluster.read(KEY) is None
-    assert "--tombstone-grace" in cluster.reports()[0]
+    start_and_sync(cluster, "n1")
+    assert read(cluster, KEY) is None
+    assert "--tombstone-grace" in restore_reports(cluster)[0]
 
 
 @pytest.mark.thorough
 def test_so_is_one_whose_node_has_a_clock_that_was_set_back():
-    cluster = Restarts(1)
-    cluster.stop_all()
-    cluster.simulation.clock_offsets_ms["n1"] = -30_000
-    cluster.start("n1")
-    assert cluster.read(KEY) is None
-    assert "set back" in cluster.reports()[0]
+    cluster = saving_cluster(1)
+    stop_all(cluster)
+    cluster.clock_offsets_ms["n1"] = -30_000
+    start_and_sync(cluster, "n1")
+    assert read(cluster, KEY) is None
+    assert "set back" in restore_reports(cluster)[0]
 
 
 # --- all nodes ----------------------------------------------------------------------------------------
@@ -115,70 +129,69 @@ def test_so_is_one_whose_node_has_a_clock_that_was_set_back():
 @pytest.mark.thorough
 @pytest.mark.parametrize(("count", "replicas"), [(1, 3), (2, 2), (3, 1), (4, 3)])
 def test_a_full_stop_loses_nothing_but_what_expires(count, replicas):
-    cluster = Restarts(count, replicas=replicas)
-    cluster.write(OTHER, b"brief", ttl_ms=3000)
-    cluster.stop_all()
+    cluster = saving_cluster(count, replicas=replicas)
+    write(cluster, OTHER, b"brief", ttl_ms=3000)
+    stop_all(cluster)
     cluster.wait(3)
-    cluster.start(*cluster.ids)
-    assert (cluster.read(KEY), cluster.read(OTHER)) == (b"old", None)
-    assert not any(cluster.node(node_id).store.memory.restored_bytes for node_id in cluster.ids)
+    start_and_sync(cluster, *cluster.hosts)
+    assert (read(cluster, KEY), read(cluster, OTHER)) == (b"old", None)
+    assert not any(cluster.node(node_id).store.memory.restored_bytes for node_id in cluster.hosts)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("lost", "value"), [(["n1"], b"old"), (["n1", "n2"], None)])
 def test_a_value_needs_a_majority_of_the_files(lost, value):
-    cluster = Restarts()
-    cluster.stop_all()
+    cluster = saving_cluster()
+    stop_all(cluster)
     for node_id in lost:
-        del cluster.simulation.files[node_id]
-    cluster.start(*cluster.ids)
-    assert cluster.read(KEY) == value
+        del cluster.files[node_id]
+    start_and_sync(cluster, *cluster.hosts)
+    assert read(cluster, KEY) == value
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("value", [b"new", None])
 def test_a_write_that_one_file_has_beats_the_older_value_of_the_majority(value):
-    cluster = Restarts()
-    cluster.write_without(["n2", "n3"], value, quorum="1")
-    cluster.stop_all()
-    cluster.start(*cluster.ids)
-    assert cluster.read(KEY) == value
+    cluster = saving_cluster()
+    write_without(cluster, ["n2", "n3"], value, quorum="1")
+    stop_all(cluster)
+    start_and_sync(cluster, *cluster.hosts)
+    assert read(cluster, KEY) == value
 
 
 @pytest.mark.thorough
 def test_a_deletion_holds_that_one_file_has_missed_and_the_others_have_forgotten():
-    cluster = Restarts()
-    cluster.write_without(["n3"], None)
-    cluster.forget_deletions()
-    cluster.stop_all()
-    cluster.start(*cluster.ids)
-    assert (cluster.read(KEY), cluster.read(OTHER)) == (None, b"old")
+    cluster = saving_cluster()
+    write_without(cluster, ["n3"], None)
+    forget_deletions(cluster)
+    stop_all(cluster)
+    start_and_sync(cluster, *cluster.hosts)
+    assert (read(cluster, KEY), read(cluster, OTHER)) == (None, b"old")
 
 
 @pytest.mark.thorough
 def test_files_of_an_earlier_stop_do_not_count():
-    cluster = Restarts()
-    cluster.stop_all()
-    earlier = dict(cluster.simulation.files)
-    cluster.start(*cluster.ids)
-    cluster.write(KEY, None, quorum="all")
-    cluster.forget_deletions()
-    cluster.stop_all()
-    cluster.simulation.files.update(n1=earlier["n1"], n2=earlier["n2"])
-    cluster.start(*cluster.ids)
-    assert cluster.read(KEY) is None
+    cluster = saving_cluster()
+    stop_all(cluster)
+    earlier = dict(cluster.files)
+    start_and_sync(cluster, *cluster.hosts)
+    write(cluster, KEY, None, quorum="all")
+    forget_deletions(cluster)
+    stop_all(cluster)
+    cluster.files.update(n1=earlier["n1"], n2=earlier["n2"])
+    start_and_sync(cluster, *cluster.hosts)
+    assert read(cluster, KEY) is None
 
 
 def deleted_and_forgotten_before_the_last_node_starts():
-    cluster = Restarts()
-    cluster.stop_all()
-    for node_id in "n1", "n2":
-        cluster.simulation.start(node_id)
+    cluster = saving_cluster()
+    stop_all(cluster)
+    cluster.start_nodes("n1", "n2")
     cluster.wait(3)
-    cluster.write(KEY, None)
-    cluster.forget_deletions()
-    cluster.start("n3")
-    return cluster.read(KEY), cluster.read(OTHER)
+    write(cluster, KEY, None)
+    forget_deletions(cluster)
+    start_and_sync(cluster, "n3")
+    return read(cluster, KEY), read(cluster, OTHER)
 
 
 @pytest.mark.thorough
@@ -193,30 +206,30 @@ def test_it_would_not_if_writes_were_not_noted_in_the_versions_of_the_file(monke
 
 
 def test_a_sole_owner_answers_no_read_before_it_has_stored_its_file(monkeypatch):
-    cluster = Restarts(1)
-    cluster.stop_all()
+    cluster = saving_cluster(1)
+    stop_all(cluster)
     monkeypatch.setattr(restore.Restore, "poll", lambda *_: [])
     monkeypatch.setattr(restore.Restore, "deadline", lambda _: inf)
-    cluster.simulation.start("n1")
+    cluster.start("n1")
     cluster.until(lambda: cluster.node("n1").restore.is_checking)
-    assert cluster.ask(ReadRequest(KEY)).failure is Failure.UNAVAILABLE
+    assert cluster.ask("n1", ReadRequest(KEY)).failure is Failure.UNAVAILABLE
     node = cluster.node("n1")
     assert node.readiness() == ("checking the state file: 1 pages are left",)
-    assert node.status(cluster.simulation.instant()).repair.pending_slots == SLOTS
+    assert node.status(cluster.instant()).repair.pending_slots == SLOTS
     monkeypatch.undo()
-    assert cluster.read(KEY) == b"old"
+    assert read(cluster, KEY) == b"old"
 
 
 def test_less_memory_costs_entries_and_is_never_exceeded():
-    cluster = Restarts(1, memory=8 << 20)
+    cluster = saving_cluster(1, memory=8 << 20)
     for number in range(60):
-        cluster.write(b"large/%d" % number, incompressible(50_000))
-    cluster.stop_all()
-    cluster.simulation.settings = replace(cluster.simulation.settings, memory=2 << 20)
-    cluster.simulation.start("n1")
+        write(cluster, b"large/%d" % number, incompressible(50_000))
+    stop_all(cluster)
+    cluster.settings = replace(cluster.settings, memory=2 << 20)
+    cluster.start("n1")
     store = cluster.node("n1").store
     assert store.bytes_max // 2 < store.bytes_used <= store.bytes_max
-    cluster.until(cluster.is_in_sync)
+    cluster.until(lambda: is_in_sync(cluster))
     store.check_invariants()
     assert 20 < store.items < 40
 
@@ -249,15 +262,15 @@ def test_random_runs_are_red_if_files_are_served_unchecked_or_not_at_all(monkeyp
 
 @pytest.mark.slow
 def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch):
-    cluster = Restarts()
-    cluster.stop("n3")
+    cluster = saving_cluster()
+    stop_and_save(cluster, "n3")
     monkeypatch.setattr(simulator, "SPEND_S", 8.0)
-    cluster.simulation.start("n3")
+    cluster.start("n3")
     cluster.wait(3)
-    assert cluster.ask(WriteRequest(KEY, None, quorum="all")).failure is not None
-    assert "n3" in cluster.simulation.files
-    cluster.until(lambda: "n3" not in cluster.simulation.files and cluster.is_in_sync())
-    cluster.write(KEY, None, quorum="all")
+    assert cluster.ask("n1", WriteRequest(KEY, None, quorum="all")).failure is not None
+    assert "n3" in cluster.files
+    cluster.until(lambda: "n3" not in cluster.files and is_in_sync(cluster))
+    write(cluster, KEY, None, quorum="all")
 
 
 # --- what a node says about its file ------------------------------------------------------------------
@@ -275,31 +288,31 @@ def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch)
     ids=["whole", "short", "damaged", "foreign"],
 )
 def test_the_status_says_what_loading_has_lost(change, words):
-    cluster = Restarts()
-    cluster.stop("n3")
-    cluster.simulation.files["n3"] = change(cluster.simulation.files["n3"])
-    cluster.start("n3")
-    assert [words in loss for loss in cluster.losses("n3")] == [True] * bool(words)
-    assert cluster.losses("n1") == ()
+    cluster = saving_cluster()
+    stop_and_save(cluster, "n3")
+    cluster.files["n3"] = change(cluster.files["n3"])
+    start_and_sync(cluster, "n3")
+    assert [words in loss for loss in state_losses(cluster, "n3")] == [True] * bool(words)
+    assert state_losses(cluster, "n1") == ()
 
 
 def test_the_status_says_why_a_file_was_dropped():
-    cluster = Restarts()
-    cluster.stop("n3")
-    cluster.simulation.clock_offsets_ms["n3"] = -100_000
-    cluster.simulation.start("n3")
+    cluster = saving_cluster()
+    stop_and_save(cluster, "n3")
+    cluster.clock_offsets_ms["n3"] = -100_000
+    cluster.start("n3")
     cluster.wait(1)
-    [loss] = cluster.losses("n3")
+    [loss] = state_losses(cluster, "n3")
     assert "in the future" in loss
 
 
 @pytest.mark.thorough
 def test_the_status_counts_the_values_that_too_few_owners_confirm():
-    cluster = Restarts()
-    cluster.stop_all()
-    del cluster.simulation.files["n2"], cluster.simulation.files["n3"]
-    cluster.start(*cluster.ids)
-    assert cluster.losses("n1") == ("2 values were dropped, because too few owners confirmed them",)
+    cluster = saving_cluster()
+    stop_all(cluster)
+    del cluster.files["n2"], cluster.files["n3"]
+    start_and_sync(cluster, *cluster.hosts)
+    assert state_losses(cluster, "n1") == ("2 values were dropped, because too few owners confirmed them",)
 
 
 @pytest.mark.thorough
@@ -310,13 +323,13 @@ def test_a_forced_stop_includes_a_member_without_a_state_folder(monkeypatch):
         return replace(settings_of(simulation, node_id), state_dir="" if node_id == "n2" else "state")
 
     monkeypatch.setattr(Simulation, "settings_of", without_folder)
-    cluster = Restarts()
+    cluster = saving_cluster()
     assert cluster.node("n1").stop_objection()
     assert not cluster.node("n1").stop_objection(force=True)
-    cluster.simulation._handle(cluster.simulation.nodes["n1"], StopRequested(force=True))
-    cluster.until(lambda: not any(map(cluster.simulation.is_running, cluster.ids)))
-    for node_id in cluster.ids:
-        cluster.simulation.crash(node_id)
-    assert sorted(cluster.simulation.files) == ["n1", "n3"]
-    cluster.start(*cluster.ids)
-    assert cluster.read(KEY) == b"old"
+    cluster.order("n1", StopRequested(force=True))
+    cluster.until(lambda: not any(map(cluster.is_running, cluster.hosts)))
+    for node_id in cluster.hosts:
+        cluster.crash(node_id)
+    assert sorted(cluster.files) == ["n1", "n3"]
+    start_and_sync(cluster, *cluster.hosts)
+    assert read(cluster, KEY) == b"old"

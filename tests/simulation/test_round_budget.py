@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from tests.support.simulation.update_scene import Scene, keys_of
+from tests.support.simulation.updates import KeyClient, keys_of
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis.draft import WORK_MAX
@@ -19,16 +19,15 @@ def script(key, text):
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replicas, monkeypatch):
-    scene, runs = Scene.__new__(Scene), []
-    super(Scene, scene).__init__(redis="6379", replicas=replicas)
+    client, runs = KeyClient(redis="6379", replicas=replicas), []
 
     def run(_scripts, key, words):
-        runs.append((words[1], scene.simulation.now_s))
+        runs.append((words[1], client.cluster.now_s))
         key.meter.work += WORK_MAX // 2 if words[1] == b"slow" else 0
 
     monkeypatch.setattr(Scripts, "running", run)
-    *slow, quick = keys_of(scene, "n1", 21)
-    outcomes = scene.together("n1", *[script(key, b"slow") for key in slow], script(quick, b"quick"), wait_s=1)
+    *slow, quick = keys_of(client, "n1", 21)
+    outcomes = client.together("n1", *[script(key, b"slow") for key in slow], script(quick, b"quick"), wait_s=1)
     assert [outcome.failure for outcome in outcomes] == [None] * 21
     assert [text for text, _ in runs].index(b"quick") <= 2
     moments = [at_s for text, at_s in runs if text == b"slow"]
@@ -37,13 +36,15 @@ def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replic
 
 @pytest.mark.thorough
 def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
-    scene = Scene(memory=256 << 20)
-    keys, waits, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).proposer.waits, []
+    client = KeyClient(memory=256 << 20)
+    keys, waits, peaks = keys_of(client, client.first, 30), client.updates(client.first).proposer.waits, []
     for key in keys:
-        assert scene.ask(scene.first, WriteRequest(key, incompressible(1_000_000)), 0.05).failure is None
+        assert (
+            client.cluster.ask(client.first, WriteRequest(key, incompressible(1_000_000)), wait_s=0.05).failure is None
+        )
     release = waits.release
     monkeypatch.setattr(waits, "release", lambda size: (peaks.append(waits.proposals.used_bytes), release(size)))
-    outcomes = scene.together(scene.first, *[UpdateRequest(key, "expire", ttl_ms=600_000) for key in keys], wait_s=1)
+    outcomes = client.together(client.first, *[UpdateRequest(key, "expire", ttl_ms=600_000) for key in keys], wait_s=1)
     assert [outcome.failure for outcome in outcomes] == [None] * 30
-    assert 2_000_000 < max(peaks) < scene.node(scene.first).ledger.accounts["peers"].bytes_max / 2
+    assert 2_000_000 < max(peaks) < client.cluster.node(client.first).ledger.accounts["peers"].bytes_max / 2
     assert waits.proposals.used_bytes == 0

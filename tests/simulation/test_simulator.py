@@ -1,9 +1,9 @@
 """Node under the simulator: named scenarios, many random seeds, and the same log for the same seed."""
 
-from dataclasses import replace
-
 import pytest
 
+from tests.support.simulation.cluster import start_cluster
+from tests.support.simulation.membership import ask_slowly
 from zephyr.chaos.sim.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.membership.proposals import STEP_ASK_S
@@ -16,17 +16,13 @@ IDS = ["n1", "n2", "n3", "n4", "n5"]
 
 def cluster(seed: int = 1, **changes: object) -> Simulation:
     """Five nodes, registered, with equal rings."""
-    simulation = Simulation(seed, settings=replace(SETTINGS, **changes))
-    simulation.tick_etcd(0.5, 300)
-    for node_id in IDS:
-        simulation.start(node_id)
-    simulation.run_until(3)
+    simulation = start_cluster(5, seed=seed, wait_s=3, **changes)
     assert_equal_rings(simulation, IDS)
     return simulation
 
 
 def owners(simulation: Simulation, node_id: str) -> list[str]:
-    return list(simulation.nodes[node_id].node.view.owners)
+    return list(simulation.node(node_id).view.owners)
 
 
 def assert_equal_rings(simulation: Simulation, expected: list[str]) -> None:
@@ -35,23 +31,15 @@ def assert_equal_rings(simulation: Simulation, expected: list[str]) -> None:
     assert len({item.node.view.version for item in simulation.nodes.values()}) == 1
 
 
-def outcome(simulation: Simulation, node_id: str, request: ReadRequest | WriteRequest) -> Outcome:
-    result = simulation.submit(node_id, request)
-    if isinstance(result, Outcome):
-        return result
-    simulation.run_until(simulation.now_s + 3)
-    return simulation.outcomes[result]
-
-
 @pytest.mark.thorough
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_a_value_written_through_any_node_is_read_through_every_node(replicas):
     simulation = cluster(replicas=replicas)
     for writer in IDS:
         key = f"by-{writer}".encode()
-        assert outcome(simulation, writer, WriteRequest(key, writer.encode())).failure is None
+        assert ask_slowly(simulation, writer, WriteRequest(key, writer.encode())).failure is None
         for reader in IDS:
-            assert outcome(simulation, reader, ReadRequest(key)).record.endswith(writer.encode())
+            assert ask_slowly(simulation, reader, ReadRequest(key)).record.endswith(writer.encode())
 
 
 @pytest.mark.thorough
@@ -61,7 +49,7 @@ def test_a_killed_node_leaves_every_ring_when_a_majority_has_evicted_it():
     simulation.crash("n2")
     simulation.run_until(killed_s + 4.0)
     assert owners(simulation, "n1") == IDS
-    assert not simulation.nodes["n1"].node.view.members[1].routable
+    assert not simulation.node("n1").view.members[1].routable
     simulation.run_until(killed_s + 4.0 + 1.5)
     assert_equal_rings(simulation, ["n1", "n3", "n4", "n5"])
 
@@ -78,24 +66,17 @@ def test_without_a_majority_a_killed_node_leaves_when_its_lease_ends_and_not_bef
     assert_equal_rings(simulation, ["n1", "n5"])
 
 
-def split(simulation: Simulation, minority: list[str]) -> None:
-    for one in minority:
-        for other in IDS:
-            if other not in minority:
-                simulation.cuts[one, other] = simulation.cuts[other, one] = True
-
-
 @pytest.mark.thorough
 def test_a_split_with_etcd_on_both_sides_is_no_duel_of_evictions():
     simulation = cluster(evict_after=2.0)
-    before = simulation.nodes["n1"].node.ring_change_count
-    split(simulation, ["n4", "n5"])
-    simulation.run_until(simulation.now_s + 40)
+    before = simulation.node("n1").ring_change_count
+    simulation.split("n4", "n5")
+    simulation.wait(40)
     assert_equal_rings(simulation, ["n1", "n2", "n3"])
     simulation.cuts.clear()
-    simulation.run_until(simulation.now_s + 30)
+    simulation.wait(30)
     assert_equal_rings(simulation, IDS)
-    assert simulation.nodes["n1"].node.ring_change_count - before <= 4, "each leaves once and returns once"
+    assert simulation.node("n1").ring_change_count - before <= 4, "each leaves once and returns once"
 
 
 @pytest.mark.thorough
@@ -103,30 +84,30 @@ def test_with_three_replicas_one_killed_node_fails_no_request():
     simulation = cluster()
     keys = [b"key-%d" % number for number in range(50)]
     for key in keys:
-        assert outcome(simulation, "n1", WriteRequest(key, b"v")).failure is None
+        assert ask_slowly(simulation, "n1", WriteRequest(key, b"v")).failure is None
     simulation.crash("n2")
     for key in keys:
-        assert outcome(simulation, "n3", ReadRequest(key)).record is not None
-        assert outcome(simulation, "n3", WriteRequest(key, b"w")).failure is None
+        assert ask_slowly(simulation, "n3", ReadRequest(key)).record is not None
+        assert ask_slowly(simulation, "n3", WriteRequest(key, b"w")).failure is None
 
 
 @pytest.mark.thorough
 def test_a_restarted_node_takes_its_id_over_and_keeps_its_place():
     simulation = cluster()
-    before = simulation.nodes["n1"].node.view.version
+    before = simulation.node("n1").view.version
     simulation.crash("n2")
     simulation.start("n2")
-    simulation.run_until(simulation.now_s + 3)
+    simulation.wait(3)
     assert_equal_rings(simulation, IDS)
-    assert simulation.nodes["n1"].node.view.version == before
+    assert simulation.node("n1").view.version == before
 
 
 @pytest.mark.thorough
 def test_a_calm_cluster_publishes_no_new_view():
     simulation = cluster()
-    simulation.run_until(simulation.now_s + 5)
+    simulation.wait(5)
     views = {node_id: item.node.view for node_id, item in simulation.nodes.items()}
-    simulation.run_until(simulation.now_s + 60)
+    simulation.wait(60)
     assert all(item.node.view is views[node_id] for node_id, item in simulation.nodes.items())
 
 
@@ -134,34 +115,31 @@ def test_a_calm_cluster_publishes_no_new_view():
 def test_an_etcd_outage_changes_no_ring_and_fails_no_request():
     simulation = cluster()
     changes = [item.node.ring_change_count for item in simulation.nodes.values()]
-    simulation.etcd_up = False
-    simulation.break_watches()
+    simulation.switch_etcd(is_up=False)
     for _ in range(10):
-        simulation.run_until(simulation.now_s + 3)
-        assert outcome(simulation, "n1", WriteRequest(b"during", b"v")).failure is None
-        assert outcome(simulation, "n4", ReadRequest(b"during")).record is not None
-    assert simulation.nodes["n1"].node.view.etcd.state == "unreachable"
-    assert not simulation.nodes["n1"].node.readiness(), "an etcd that is lost later makes no node unready"
-    simulation.etcd_up = True
-    simulation.etcd.restart(simulation.now_s)
-    simulation.run_until(simulation.now_s + 5)
+        simulation.wait(3)
+        assert ask_slowly(simulation, "n1", WriteRequest(b"during", b"v")).failure is None
+        assert ask_slowly(simulation, "n4", ReadRequest(b"during")).record is not None
+    assert simulation.node("n1").view.etcd.state == "unreachable"
+    assert not simulation.node("n1").readiness(), "an etcd that is lost later makes no node unready"
+    simulation.switch_etcd(is_up=True)
+    simulation.wait(5)
     assert_equal_rings(simulation, IDS)
     assert changes == [item.node.ring_change_count for item in simulation.nodes.values()]
-    assert simulation.nodes["n1"].node.view.etcd.state == "connected"
+    assert simulation.node("n1").view.etcd.state == "connected"
 
 
 @pytest.mark.thorough
 def test_a_wiped_etcd_changes_no_ring_and_has_all_members_back_within_five_seconds():
     simulation = cluster()
     changes = [item.node.ring_change_count for item in simulation.nodes.values()]
-    simulation.etcd_up = False
-    simulation.break_watches()
+    simulation.switch_etcd(is_up=False)
     simulation.etcd.wipe()
     simulation.etcd_up = True
-    simulation.run_until(simulation.now_s + 5)
+    simulation.wait(5)
     members = [key for key in simulation.etcd.pairs if b"/members/" in key]
     assert len(members) == len(IDS)
-    simulation.run_until(simulation.now_s + 1)
+    simulation.wait(1)
     assert_equal_rings(simulation, IDS)
     assert changes == [item.node.ring_change_count for item in simulation.nodes.values()]
 
@@ -170,7 +148,7 @@ def test_a_wiped_etcd_changes_no_ring_and_has_all_members_back_within_five_secon
 def test_a_wipe_that_the_watch_cannot_see_is_found_by_the_check():
     simulation = cluster()
     simulation.etcd.revision, simulation.etcd.pairs, simulation.etcd.leases = 1, {}, {}
-    simulation.run_until(simulation.now_s + SETTINGS.lease_ttl / 3 + 5)
+    simulation.wait(SETTINGS.lease_ttl / 3 + 5)
     assert sum("note etcd-wiped" in line for line in simulation.log) >= len(IDS)
     assert_equal_rings(simulation, IDS)
 
@@ -180,12 +158,11 @@ def test_when_all_leases_end_while_etcd_is_cut_off_no_ring_changes():
     simulation = cluster()
     changes = {node_id: item.node.ring_change_count for node_id, item in simulation.nodes.items()}
     simulation.tick_etcd(0.5, simulation.now_s + 60)
-    simulation.cut_from_etcd = dict.fromkeys(IDS, True)
-    simulation.break_watches()
-    simulation.run_until(simulation.now_s + SETTINGS.lease_ttl + 5)
+    simulation.cut_etcd(*IDS)
+    simulation.wait(SETTINGS.lease_ttl + 5)
     assert not simulation.etcd.leases
     simulation.cut_from_etcd = {}
-    simulation.run_until(simulation.now_s + 10)
+    simulation.wait(10)
     assert_equal_rings(simulation, IDS)
     assert {node_id: item.node.ring_change_count for node_id, item in simulation.nodes.items()} == changes
 
@@ -194,11 +171,10 @@ def test_when_all_leases_end_while_etcd_is_cut_off_no_ring_changes():
 def test_a_member_that_is_dead_is_not_waited_for_after_a_wipe():
     simulation = cluster()
     simulation.crash("n5")
-    simulation.etcd_up = False
-    simulation.break_watches()
+    simulation.switch_etcd(is_up=False)
     simulation.etcd.wipe()
     simulation.etcd_up = True
-    simulation.run_until(simulation.now_s + SETTINGS.evict_after + 2)
+    simulation.wait(SETTINGS.evict_after + 2)
     assert_equal_rings(simulation, ["n1", "n2", "n3", "n4"])
 
 
@@ -207,23 +183,23 @@ def test_without_etcd_at_the_start_a_node_says_so_and_is_not_ready():
     simulation.etcd_up = False
     simulation.start("n1")
     simulation.run_until(10)
-    [reason] = simulation.nodes["n1"].node.readiness()
+    [reason] = simulation.node("n1").readiness()
     assert "etcd cannot be reached" in reason
     assert sum("note etcd-unreachable" in line for line in simulation.log) == 1, "said once, not at every try"
     simulation.etcd_up = True
     simulation.run_until(15)
-    assert not simulation.nodes["n1"].node.readiness()
+    assert not simulation.node("n1").readiness()
 
 
 @pytest.mark.thorough
 def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
     simulation = cluster()
-    simulation._handle(simulation.nodes["n3"], LeaveRequested(0))
-    simulation.run_until(simulation.now_s + 0.1)
+    simulation.order("n3", LeaveRequested(0))
+    simulation.wait(0.1)
     for node_id in ("n1", "n2", "n4", "n5"):
         assert owners(simulation, node_id) == ["n1", "n2", "n4", "n5"]
     # Each step may need a second question. The node sees the answers to its farewell at its next look.
-    simulation.run_until(simulation.now_s + 2 * STEP_ASK_S + HAND_OVER_LOOK_S + LEAVE_LINGER_S)
+    simulation.wait(2 * STEP_ASK_S + HAND_OVER_LOOK_S + LEAVE_LINGER_S)
     assert simulation.nodes["n3"].stopped == "left the cluster"
 
 
@@ -231,21 +207,21 @@ def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
 def test_a_request_through_a_node_with_an_older_ring_waits_for_the_newer_one():
     simulation = cluster(replicas=1)
     simulation.nodes["n1"].etcd_line_s = simulation.now_s + 2.6  # Its watch is late, and it does not compare.
-    simulation.nodes["n1"].node.etcd.mirror.check.due_s = float("inf")
-    exchange = simulation.nodes["n1"].node.exchange
+    simulation.node("n1").etcd.mirror.check.due_s = float("inf")
+    exchange = simulation.node("n1").exchange
     exchange.ask = lambda _node_id: None  # Nor does it ask its peers.
     simulation.start("n6")
-    simulation.run_until(simulation.now_s + 2)
+    simulation.wait(2)
     keys = [b"key-%d" % number for number in range(40)]
     for key in keys:
         assert isinstance(simulation.submit("n2", WriteRequest(key, b"v")), Outcome | tuple)
-    simulation.run_until(simulation.now_s + 0.5)
+    simulation.wait(0.5)
     assert owners(simulation, "n1") == IDS
     assert owners(simulation, "n2") == [*IDS, "n6"]
     del exchange.ask
     read = [simulation.submit("n1", ReadRequest(key)) for key in keys]
-    simulation.run_until(simulation.now_s + 3)
-    outcomes = [item if isinstance(item, Outcome) else simulation.outcomes[item] for item in read]
+    simulation.wait(3)
+    outcomes = [simulation.outcome(item) for item in read]
     assert sum(item.node.coordinator.replica.other_ring_count for item in simulation.nodes.values()) > 0
     assert [item.detail for item in outcomes if item.failure is not None] == []
 
@@ -253,15 +229,15 @@ def test_a_request_through_a_node_with_an_older_ring_waits_for_the_newer_one():
 def test_a_silent_peer_costs_its_requests_a_timeout_and_no_more():
     simulation = cluster(replicas=1)
     for node_id in IDS:
-        simulation.cuts[node_id, "n2"] = simulation.cuts["n2", node_id] = True
+        simulation.cut(node_id, "n2")
     started_s = simulation.now_s
     requests = [simulation.submit("n1", WriteRequest(b"key-%d" % number, b"v")) for number in range(100)]
     simulation.run_until(started_s + SETTINGS.request_timeout + 0.1)
-    outcomes = [item if isinstance(item, Outcome) else simulation.outcomes[item] for item in requests]
+    outcomes = [simulation.outcome(item) for item in requests]
     failed = [item for item in outcomes if item.failure is not None]
     assert 0 < len(failed) < 50
     assert all(item.failure.value == "outcome-unknown" for item in failed)
-    assert simulation.nodes["n1"].node.coordinator.requests.unanswered_count == 0
+    assert simulation.node("n1").coordinator.requests.unanswered_count == 0
 
 
 @pytest.mark.thorough

@@ -2,93 +2,101 @@
 
 import pytest
 
-from tests.support.simulation.simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.membership import (
+    KEYS,
+    MACHINE_SILENT_S,
+    SEEDS,
+    member_row,
+    rings,
+    seeded_cluster,
+    stale_reads,
+    write_all,
+)
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
-from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.protocol.events import EvictionRequested
+from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 
 @pytest.mark.thorough
 def test_a_node_that_was_paused_serves_nothing_before_its_ring_is_confirmed():
-    cluster = Cluster().started()
-    cluster.write_all(b"old")
-    cluster.simulation.pause("n3", 30.0)
-    resumes_s = cluster.simulation.nodes["n3"].resumes_s
+    cluster = seeded_cluster()
+    write_all(cluster, b"old")
+    cluster.pause("n3", 30.0)
+    resumes_s = cluster.nodes["n3"].resumes_s
     cluster.wait(20)
-    assert cluster.rings()["n1"] == ["n1", "n2", "n4", "n5"]
-    cluster.write_all(b"new")
+    assert rings(cluster)["n1"] == ["n1", "n2", "n4", "n5"]
+    write_all(cluster, b"new")
     # Its own clients ask at the very moment it goes on, before anything else reached it.
-    cluster.simulation.run_until(resumes_s - 1e-6)
+    cluster.run_until(resumes_s - 1e-6)
     assert any("n3" in cluster.node("n3").ring.owners(key_slot(key)) for key in KEYS)
-    assert cluster.stale_reads("n3", 3.0) == 0
+    assert stale_reads(cluster, "n3", 3.0) == 0
     cluster.wait(10)
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
 @pytest.mark.thorough
 def test_a_node_that_was_paused_compares_with_etcd_before_it_trusts_its_lease():
-    cluster = Cluster(lease_ttl=17.0).started()
-    cluster.write_all(b"old")
-    while cluster.node("n3").etcd.verified_sent_s < cluster.simulation.now_s - 0.1:
-        cluster.wait(0.05)
-    cluster.simulation.pause("n3", 8.7)  # For more than half of its lease, which lives on.
-    resumes_s = cluster.simulation.nodes["n3"].resumes_s
-    cluster.simulation.nodes["n3"].etcd_line_s = resumes_s + 2.0  # Its watch is late.
-    while cluster.row("n1", "n3").gossip != "dead":
-        cluster.wait(0.05)
-    cluster.evict("n3")  # An operator does not wait for `--evict-after`.
+    cluster = seeded_cluster(lease_ttl=17.0)
+    write_all(cluster, b"old")
+    cluster.until(lambda: cluster.node("n3").etcd.verified_sent_s >= cluster.now_s - 0.1, poll_s=0.05)
+    cluster.pause("n3", 8.7)  # For more than half of its lease, which lives on.
+    resumes_s = cluster.nodes["n3"].resumes_s
+    cluster.nodes["n3"].etcd_line_s = resumes_s + 2.0  # Its watch is late.
+    cluster.until(lambda: member_row(cluster, "n1", "n3").gossip == "dead", poll_s=0.05)
+    cluster.order("n1", EvictionRequested("n3"))  # An operator does not wait for `--evict-after`.
     cluster.wait(1)
-    assert cluster.rings()["n1"] == ["n1", "n2", "n4", "n5"]
+    assert rings(cluster)["n1"] == ["n1", "n2", "n4", "n5"]
     assert cluster.node("n1").record.step == "settled"
-    cluster.write_all(b"new")
-    assert cluster.simulation.now_s < resumes_s
-    cluster.simulation.run_until(resumes_s)
-    assert cluster.stale_reads("n3", 3.0) == 0
+    write_all(cluster, b"new")
+    assert cluster.now_s < resumes_s
+    cluster.run_until(resumes_s)
+    assert stale_reads(cluster, "n3", 3.0) == 0
     cluster.wait(2)
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
-def remove_while_cut_off(cluster: Cluster) -> None:
+def remove_while_cut_off(cluster: Simulation) -> None:
     """Cut n3 off until the others remove it, and then write new values. n3 has the old ones."""
-    cluster.write_all(b"old")
+    write_all(cluster, b"old")
     cluster.split("n3")
-    cluster.cut_from_etcd("n3")
+    cluster.cut_etcd("n3")
     cluster.wait(MACHINE_SILENT_S + SETTINGS.evict_after)
-    assert cluster.rings()["n1"] == ["n1", "n2", "n4", "n5"]
-    cluster.write_all(b"new")
+    assert rings(cluster)["n1"] == ["n1", "n2", "n4", "n5"]
+    write_all(cluster, b"new")
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old(seed):
-    cluster = Cluster(seed).started()
+    cluster = seeded_cluster(seed=seed)
     remove_while_cut_off(cluster)
     cluster.heal()
-    assert cluster.stale_reads("n3", 6.0) == 0
-    assert cluster.rings() == dict.fromkeys(IDS, IDS)
+    assert stale_reads(cluster, "n3", 6.0) == 0
+    assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
 @pytest.mark.thorough
 def test_a_long_lease_confirms_no_node_that_is_cut_off():
-    cluster = Cluster(lease_ttl=25.0).started()
+    cluster = seeded_cluster(lease_ttl=25.0)
     remove_while_cut_off(cluster)
-    assert cluster.stale_reads("n3", 1.0) == 0
+    assert stale_reads(cluster, "n3", 1.0) == 0
 
 
 @pytest.mark.thorough
 def test_a_node_that_missed_its_own_removal_and_return_refetches_its_data():
-    cluster = Cluster(lease_ttl=60.0).started()  # It stays registered.
+    cluster = seeded_cluster(lease_ttl=60.0)  # It stays registered.
     remove_while_cut_off(cluster)
     node = cluster.node("n3")
     node.exchange.ask = lambda _node_id: None
-    cluster.simulation.cuts.clear()
-    while "n3" not in cluster.rings()["n1"]:
-        cluster.wait(0.1)
+    cluster.cuts.clear()
+    cluster.until(lambda: "n3" in rings(cluster)["n1"], poll_s=0.1)
     assert node.view.number == 1, "it has seen neither change"
     cluster.heal()
-    while node.view.number == 1:
-        cluster.wait(0.001)
-    assert cluster.stale_reads("n3", 3.0) == 0
+    cluster.until(lambda: node.view.number != 1, poll_s=0.001)
+    assert stale_reads(cluster, "n3", 3.0) == 0
     assert node.record.step == "settled"
 
 
@@ -96,18 +104,17 @@ def test_a_node_that_missed_its_own_removal_and_return_refetches_its_data():
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_write_that_one_owner_missed_survives_when_the_other_two_are_replaced_at_once(seed):
     ids = [*IDS, "n6", "n7", "n8"]
-    cluster = Cluster(seed).started()
-    cluster.keys = [b"key-%d" % number for number in range(100)]
+    cluster = seeded_cluster(seed=seed)
+    keys = [b"key-%d" % number for number in range(100)]
     for other in IDS[:2] + IDS[3:]:  # It is heard, and no record reaches it.
-        cluster.simulation.cuts[other, "n3"] = True
-    cluster.write_all(b"new")
-    for node_id in ids[5:]:
-        cluster.simulation.start(node_id)
+        cluster.cuts[other, "n3"] = True
+    write_all(cluster, b"new", keys)
+    cluster.start_nodes(*ids[5:])
     cluster.wait(2)
-    assert set(map(tuple, cluster.rings().values())) >= {tuple(ids)}
-    asked = [cluster.simulation.submit("n6", ReadRequest(key)) for key in cluster.keys]
+    assert set(map(tuple, rings(cluster).values())) >= {tuple(ids)}
+    asked = [cluster.submit("n6", ReadRequest(key)) for key in keys]
     cluster.wait(3)
-    outcomes = [item if isinstance(item, Outcome) else cluster.simulation.outcomes[item] for item in asked]
+    outcomes = [cluster.outcome(item) for item in asked]
     found = [outcome.record is not None for outcome in outcomes if outcome.failure is None]
     assert found == [True] * len(found)
     assert len(found) > 80
@@ -115,19 +122,19 @@ def test_a_write_that_one_owner_missed_survives_when_the_other_two_are_replaced_
 
 @pytest.mark.thorough
 def test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one(cluster):
-    cluster.keys = [b"key-%d" % number for number in range(200)]
+    keys = [b"key-%d" % number for number in range(200)]
     exchange = cluster.node("n1").exchange
     exchange.ask = lambda _node_id: None
-    cluster.cut_from_etcd("n1")
-    cluster.simulation.start("n6")
+    cluster.cut_etcd("n1")
+    cluster.start("n6")
     cluster.wait(4)
-    assert (cluster.rings()["n1"], cluster.rings()["n2"]) == (IDS, [*IDS, "n6"])
+    assert (rings(cluster)["n1"], rings(cluster)["n2"]) == (IDS, [*IDS, "n6"])
     del exchange.ask
-    cluster.write_all(b"value")
+    write_all(cluster, b"value", keys)
     newcomer = cluster.node("n6")
-    for key in cluster.keys:
+    for key in keys:
         slot = key_slot(key)
-        held = newcomer.store.peek(slot, key, cluster.simulation.instant("n6").unix_ms)
+        held = newcomer.store.peek(slot, key, cluster.instant("n6").unix_ms)
         assert (held is not None) == ("n6" in newcomer.ring.owners(slot))
 
 
@@ -135,22 +142,20 @@ def test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one(cluster):
 def test_a_write_that_waited_until_its_node_was_an_owner_again_goes_to_the_owners_of_the_new_ring(cluster):
     node = cluster.node("n3")
     node.exchange.ask = lambda _node_id: None
-    cluster.cut_from_etcd("n3")
-    cluster.evict("n3")
-    cluster.simulation.start("n6")
+    cluster.cut_etcd("n3")
+    cluster.order("n1", EvictionRequested("n3"))
+    cluster.start("n6")
     cluster.wait(6)
-    assert (cluster.rings()["n3"], cluster.rings()["n1"]) == (IDS, [*IDS, "n6"])
+    assert (rings(cluster)["n3"], rings(cluster)["n1"]) == (IDS, [*IDS, "n6"])
     cluster.heal()
     asked = {}
     while node.view.number == 1:
         for _ in range(20):
             key = b"new-%d" % len(asked)
-            asked[key] = cluster.simulation.submit("n3", WriteRequest(key, b"value"))
+            asked[key] = cluster.submit("n3", WriteRequest(key, b"value"))
         cluster.wait(0.05)
     cluster.wait(3)
-    outcomes = {
-        key: item if isinstance(item, Outcome) else cluster.simulation.outcomes[item] for key, item in asked.items()
-    }
+    outcomes = {key: cluster.outcome(item) for key, item in asked.items()}
     written = [key for key, outcome in outcomes.items() if outcome.failure is None]
     assert len(written) > 20
     newcomer = cluster.node("n6")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.simulation.messaging_cluster import Cluster
+from tests.support.simulation.messages import TappedSimulation, messaging_cluster
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import ReadRequest, TrackRequest, WriteRequest
 from zephyr.protocol.peer import Operation
@@ -12,7 +12,7 @@ SETTLED_S = 5.0
 """After this time, no single gap concerns a read."""
 
 
-class Tracked(Cluster):
+class TrackedSimulation(TappedSimulation):
     """A cluster with one tracking client, at n1."""
 
     questions = 0
@@ -22,7 +22,7 @@ class Tracked(Cluster):
         super()._send(caller, effect)
 
     def track(self):
-        self.tracker = self.nodes["n1"].node.tracker
+        self.tracker = self.node("n1").tracker
         self.reader = self.tracker.open(bool)
         return self.ask("n1", TrackRequest())
 
@@ -45,7 +45,7 @@ class Tracked(Cluster):
 
 
 def warm(nodes, before=lambda _cluster: None):
-    cluster = Tracked(nodes=nodes)
+    cluster = messaging_cluster(nodes, TrackedSimulation)
     before(cluster)
     cluster.write("n2", *KEYS)
     assert cluster.track().failure is None
@@ -56,7 +56,9 @@ def warm(nodes, before=lambda _cluster: None):
 
 
 def test_without_tracking_clients_no_node_asks_or_keeps_a_journal():
-    cluster = Tracked()
+    cluster = messaging_cluster(
+        kind=TrackedSimulation,
+    )
     cluster.write("n2", *KEYS)
     assert cluster.questions == 0
     cluster.track()
@@ -101,7 +103,12 @@ def test_everything_goes_when_the_node_does_not_hear_as_many_members_as_a_write_
 
 @pytest.mark.slow
 def test_a_key_that_is_hot_only_in_a_near_cache_is_not_evicted():
-    cluster, filler = Tracked(), incompressible(50_000)
+    cluster, filler = (
+        messaging_cluster(
+            kind=TrackedSimulation,
+        ),
+        incompressible(50_000),
+    )
     cluster.write("n2", b"hot", b"cold")
     cluster.track()
     cluster.wait(0.5)
@@ -115,7 +122,7 @@ def test_a_key_that_is_hot_only_in_a_near_cache_is_not_evicted():
 
 
 def test_an_older_cluster_refuses_and_gets_no_question():
-    cluster = Tracked(version_max=4)
+    cluster = messaging_cluster(kind=TrackedSimulation, version_max=4)
     assert "cluster version 5" in cluster.track().detail
     cluster.wait(1)
     assert cluster.questions == 0

@@ -67,7 +67,7 @@ class WatchedSimulation(RecordedSimulation):
 
     def start(self, node_id, host=""):
         super().start(node_id, host)
-        memory = self.nodes[node_id].node.store.memory
+        memory = self.node(node_id).store.memory
         memory.on_evicted = lambda key: self.evictions[key].append((self.now_s, node_id))
 
 
@@ -122,7 +122,7 @@ class CausesRun(RandomFaults):
             deletions = WriteRequest(key, None), _command(key, b"del"), _command(key, b"getdel")
             self._change(node_id, rng.choice(deletions), [key], "deleted")
         elif dice < 0.25:
-            version = self.simulation.nodes[node_id].node.clock.stamp(self.simulation.instant(node_id).unix_ms)
+            version = self.simulation.node(node_id).clock.stamp(self.simulation.instant(node_id).unix_ms)
             covered = [other for other in KEYS if other.startswith(key[:2])]
             self._change(node_id, FlushRequest(key[:2], version, 5.0), covered, "flushed")
         elif dice < 0.32:  # These end no value, but leave a tombstone if they find none.

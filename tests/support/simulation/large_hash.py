@@ -1,10 +1,8 @@
-"""A simulated cluster with one large hash, and the commands that change it."""
+"""A client with one large hash, and the commands that change it."""
 
-from tests.support.simulation.update_scene import KEY, Scene
+from tests.support.simulation.replication import owners_of
+from tests.support.simulation.updates import KEY, KeyClient
 from zephyr.config import Settings
-from zephyr.protocol.model import (
-    Outcome,
-)
 from zephyr.redis.dumps import reference_in
 from zephyr.redis.requests import replies_for, request_for, update_for
 from zephyr.ring.slots import key_slot
@@ -32,27 +30,22 @@ def held(node, key=KEY):
     return found and found.items(0, found.count)
 
 
-class Large(Scene):
-    """A cluster with one large hash at all its owners."""
+class LargeHashClient(KeyClient):
+    """Has written one large hash to all its owners."""
 
     def __init__(self, **changes):
         super().__init__(redis="6379", **changes)
         self.fields = dict(FIELDS)
         assert self.run(self.outsider, hset(FIELDS)) == [len(FIELDS)]
         assert self.run(self.first, hset({b"field-0": FIELDS[b"field-0"]})) == [0]  # This head has not all fields.
-        self.wait(0.1)
-        for owner in self.owners(KEY):
-            self.node(owner).store.bodies.holdings[KEY].log.clear()  # As after a minute.
-
-    def finish(self, node_id, request):
-        result = self.begin(node_id, request)
-        self.until(lambda: isinstance(result, Outcome) or result in self.simulation.outcomes)
-        return self.ended(result)
+        self.cluster.wait(0.1)
+        for owner in owners_of(self.cluster, KEY):
+            self.cluster.node(owner).store.bodies.holdings[KEY].log.clear()  # As after a minute.
 
     def run(self, node_id, *commands, **options):
         request = block(*commands, **options)
-        outcome = self.finish(node_id, request)
-        return outcome.failure or replies_for(request, commands, outcome, self.simulation.instant().unix_ms, VALUE_MAX)
+        outcome = self.cluster.ask(node_id, request)
+        return outcome.failure or replies_for(request, commands, outcome, self.cluster.instant().unix_ms, VALUE_MAX)
 
     def change(self, count, by=""):
         for _ in range(count):
@@ -61,16 +54,16 @@ class Large(Scene):
             assert self.run(by or self.first, [b"hset", KEY, field, b"value"]) == [1]
 
     def fetcher(self, node_id):
-        return self.node(node_id).coordinator.body_fetcher
+        return self.cluster.node(node_id).coordinator.body_fetcher
 
     def assert_replicated(self, key=KEY):
-        for node_id in self.node(next(iter(self.simulation.nodes))).ring.owners(key_slot(key)):
-            assert held(self.node(node_id), key) == self.fields
-            self.node(node_id).store.check_invariants()
+        for node_id in self.cluster.node(next(iter(self.cluster.nodes))).ring.owners(key_slot(key)):
+            assert held(self.cluster.node(node_id), key) == self.fields
+            self.cluster.node(node_id).store.check_invariants()
 
     def drop(self, *operations, to=()):
         """Let these calls vanish, to some nodes or to all."""
-        passes = type(self.simulation)._passes.__get__(self.simulation)
-        self.simulation._passes = lambda sender, target, *more: (
+        passes = type(self.cluster)._passes.__get__(self.cluster)
+        self.cluster._passes = lambda sender, target, *more: (
             not (more and more[0] in operations and (not to or target in to)) and passes(sender, target, *more)
         )

@@ -12,10 +12,9 @@ def through(cluster, node_id):
     """Return the command layer and the caller that `zephyr.api.keyspace` needs."""
 
     async def page(_caller, request):
-        asked = cluster.simulation.submit(node_id, request)
-        while asked not in cluster.simulation.surveys:
-            cluster.wait(0.005)
-        return cluster.simulation.surveys[asked]
+        asked = cluster.submit(node_id, request)
+        cluster.until(lambda: asked in cluster.surveys, poll_s=0.005)
+        return cluster.surveys[asked]
 
     return SimpleNamespace(page=page), SimpleNamespace(is_closed=False)
 
@@ -32,7 +31,7 @@ async def all_keys(commands, caller, selection):
 
 def plant(cluster, names, database=0, owners=slice(None), **fields):
     """Put records straight into the stores of their owners."""
-    unix_ms, first = cluster.simulation.instant().unix_ms, cluster.node("n1")
+    unix_ms, first = cluster.instant().unix_ms, cluster.node("n1")
     for name in names:
         record = pack_record(first.clock.stamp(unix_ms), b"", **fields)
         for owner in first.ring.owners(key_slot(name))[owners]:

@@ -1,10 +1,10 @@
-"""A simulated cluster with keys of each type, for `RENAME` and `COPY`."""
+"""A client with keys of each type, for `RENAME` and `COPY`."""
 
 import itertools
 
-from tests.support.simulation.synced_cluster import IDS, Cluster
+from tests.support.simulation.cluster import IDS
+from tests.support.simulation.replication import synced_cluster
 from zephyr.protocol.keys import key_name
-from zephyr.protocol.model import Outcome
 from zephyr.redis.requests import replies_for, request_for
 
 KINDS = {  # The command that adds an item, and the one that counts the items.
@@ -17,29 +17,23 @@ KINDS = {  # The command that adds an item, and the one that counts the items.
 FORMS = {"packed": {}, "large": {"packed_max": 1}}
 
 
-class Keys(Cluster):
-    """A cluster whose keys hold items of one kind."""
+class TypedKeysClient:
+    """Writes keys with items of one kind, in a cluster that it starts."""
 
     def __init__(self, version=4, form="packed", kind="hash", **changes):
-        super().__init__(version_max=version, redis="6379", **FORMS[form], **changes)
+        self.cluster = synced_cluster(version_max=version, redis="6379", **FORMS[form], **changes)
         self.kind, self._numbers = kind, itertools.count()
-        assert self.node("n1").context.cluster_version.number == version
-
-    def finish(self, node_id, request):
-        result = self.begin(node_id, request)
-        while not (isinstance(result, Outcome) or result in self.simulation.outcomes):
-            self.wait(0.001)
-        return self.ended(result)
+        assert self.cluster.node("n1").context.cluster_version.number == version
 
     def _request(self, key, name, *words):
         block = [[name.encode(), key_name(key), *[word.encode() for word in words]]]
-        return request_for(key, block, self.simulation.settings.value_max), block
+        return request_for(key, block, self.cluster.settings.value_max), block
 
     def run(self, key, *words):
         request, block = self._request(key, *words)
-        outcome = self.finish("n2", request)
+        outcome = self.cluster.ask("n2", request)
         assert outcome.failure is None
-        return replies_for(request, block, outcome, self.simulation.instant().unix_ms, 1 << 20)[0]
+        return replies_for(request, block, outcome, self.cluster.instant().unix_ms, 1 << 20)[0]
 
     def fresh(self, count=0):
         key = b"key-%d" % next(self._numbers)
@@ -62,15 +56,15 @@ class Keys(Cluster):
 
         def send():
             if running:
-                sent.append(self.begin(IDS[len(sent) % len(IDS)], self._request(key, *self._addition())[0]))
-                self.simulation.at(self.simulation.now_s + period_s, send)
+                sent.append(self.cluster.submit(IDS[len(sent) % len(IDS)], self._request(key, *self._addition())[0]))
+                self.cluster.at(self.cluster.now_s + period_s, send)
 
         def stop():
             running.clear()
-            self.wait(0.2)
-            assert not any(self.ended(result).failure for result in sent)
+            self.cluster.wait(0.2)
+            assert not any(self.cluster.outcome(result).failure for result in sent)
             return len(sent)
 
         send()
-        self.wait(0.05)
+        self.cluster.wait(0.05)
         return stop
