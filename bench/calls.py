@@ -16,6 +16,9 @@ from types import FrameType
 
 import zephyr
 from zephyr import cli
+from zephyr.chaos.redis_codec import (
+    encode_command,
+)
 from zephyr.installation import IS_COMPILED
 from zephyr.local.etcd import free_port
 
@@ -34,9 +37,9 @@ def _note(frame: FrameType, event: str, _argument: object) -> None:
 
 
 def _files_of(client: socket.socket, command: str) -> list[str]:
-    words = command.encode().split()
+    request = encode_command(command.encode().split())
     _files.clear()
-    client.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
+    client.sendall(request)
     reply = client.recv(1024)
     time.sleep(SETTLE_S)
     return [] if reply.startswith(b"-") else [*_files]

@@ -23,9 +23,12 @@ from bench.filled import REPLICAS, Filled
 from bench.keys import key_of
 from bench.load import CONNECTIONS, Resp, Sent
 from bench.redis_client import Client, fill
-from bench.resp_setups import encoded, in_lockstep
+from bench.resp_setups import in_lockstep
 from bench.rows import OPTIONS, ROWS, Goal, Measured, NotMeasurableError, Row, median
 from bench.servers import Nodes, Redis, Server, System, stop_servers
+from zephyr.chaos.redis_codec import (
+    encode_command,
+)
 from zephyr.chaos.values import json_like
 
 MODULES = ("argparse", "calendar", "csv", "difflib", "fractions", "gzip", "json", "queue", "shutil", "smtplib", "uuid")
@@ -112,7 +115,7 @@ class _Traffic(Resp):
 
     def send(self, servers: Sequence[Server]) -> Sent:
         commands = itertools.cycle([
-            encoded([b"SET", key_of(number), value] if self.command == "SET" else [b"GET", key_of(number)])
+            encode_command([b"SET", key_of(number), value] if self.command == "SET" else [b"GET", key_of(number)])
             for number, value in zip(range(KEYS), itertools.cycle(self.values()))
         ])  # fmt: skip
         ports = itertools.islice(itertools.cycle([server.redis_port for server in servers]), CONNECTIONS)

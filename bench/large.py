@@ -16,9 +16,12 @@ from bench.compare import Side, compare
 from bench.filled import REPLICAS, Filled, cluster, progress
 from bench.load import ROUND_S, Resp, Sent
 from bench.redis_client import Client
-from bench.resp_setups import encoded, in_lockstep
+from bench.resp_setups import in_lockstep
 from bench.rows import Measured, NotMeasurableError, row
 from bench.servers import RESPONSE_MAX_S, Nodes, Server
+from zephyr.chaos.redis_codec import (
+    encode_command,
+)
 
 FEW, MANY, LIFE = 100, 100_000, 200_000
 BATCH = 500
@@ -78,7 +81,7 @@ class OnMembers(Resp):
 
     def send(self, servers: Sequence[Server]) -> Sent:
         """Send one round."""
-        commands = [itertools.cycle([*map(encoded, self._commands(random.Random()))]) for _ in servers]
+        commands = [itertools.cycle([*map(encode_command, self._commands(random.Random()))]) for _ in servers]
         return in_lockstep([*zip([("127.0.0.1", server.redis_port) for server in servers], commands, strict=True)])
 
 
@@ -116,7 +119,7 @@ def _slowest_ping_ms(servers: Sequence[Server], work: Callable[[], object]) -> f
 def _drain(server: Server, *words: bytes) -> None:
     """Read a long reply without parsing it, which would keep the threads of this process from their PINGs."""
     with socket.create_connection(("127.0.0.1", server.redis_port), RESPONSE_MAX_S) as client:
-        client.sendall(encoded(words) + encoded([b"QUIT"]))
+        client.sendall(encode_command(words) + encode_command([b"QUIT"]))
         size_bytes = sum(map(len, iter(lambda: client.recv(1 << 20), b"")))
     if size_bytes < 100 * LIFE:
         raise NotMeasurableError(f"the reply to {words[0].decode()} has only {size_bytes} bytes")

@@ -158,7 +158,7 @@ def _traffic(nodes: list[Server]) -> Iterator[Counter[str]]:
     def send() -> None:
         while not ended.wait(REQUEST_PAUSE_S):
             key = key_of(rng.randrange(KEYS))
-            words, right = rng.choice([((b"GET", key), VALUE), ((b"SET", key, VALUE), b"OK")])
+            words, right = rng.choice([((b"GET", key), VALUE), ((b"SET", key, VALUE), "OK")])
             try:
                 reply = ask(rng.choice(nodes[:WAVE]), *words)
             except (NotMeasurableError, OSError) as error:

@@ -11,11 +11,16 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 from bench.keys import key_of
 from bench.rows import NotMeasurableError
 from bench.servers import RESPONSE_MAX_S, Server
+from zephyr.chaos.redis_codec import (
+    ReplyTypes,
+    encode_command,
+    read_reply,
+)
 
 VALUE = os.urandom(300)
 """Random, because redis-server compresses each value for a snapshot or a replica."""
@@ -24,6 +29,13 @@ FILL_BYTES_MAX = 512 << 10
 """Limits of one MSET."""
 FILL_TRIES = 10
 READ_PAUSE_S = 0.005
+
+
+def _raise_error(text: str) -> NoReturn:
+    raise NotMeasurableError(text)
+
+
+_REPLY_TYPES = ReplyTypes(error=_raise_error)
 
 
 class Client:
@@ -42,19 +54,11 @@ class Client:
 
     def __call__(self, *words: bytes) -> Any:
         """Return the reply to a command. Raises NotMeasurableError if it is an error."""
-        self._socket.sendall(b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(w), w) for w in words]))
-        return self._reply()
-
-    def _reply(self) -> Any:
-        line = self._file.readline()
-        kind, rest = line[:1], line[1:-2]
-        if kind in (b"", b"-"):
-            raise NotMeasurableError(rest.decode(errors="replace") or "the server has closed the connection")
-        if kind in b"+:":
-            return int(rest) if kind == b":" else rest
-        if kind == b"*":
-            return [self._reply() for _ in range(int(rest))]
-        return None if int(rest) < 0 else self._file.read(int(rest) + 2)[:-2]
+        self._socket.sendall(encode_command(words))
+        try:
+            return read_reply(self._file, _REPLY_TYPES)
+        except EOFError:
+            raise NotMeasurableError("the server has closed the connection") from None
 
     def write(self, numbers: range, value: bytes = VALUE) -> None:
         """Give these keys a value."""

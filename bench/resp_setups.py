@@ -18,6 +18,9 @@ import redis
 
 from bench.load import ROUND_S, Resp, Sent, on_load_core
 from bench.servers import RESPONSE_MAX_S, Nodes, Server
+from zephyr.chaos.redis_codec import (
+    encode_command,
+)
 from zephyr.local.etcd import free_port
 from zephyr.local.process import launch
 from zephyr.ring.slots import key_slot
@@ -48,11 +51,6 @@ def _relayed_ports(nodes: DistantNodes) -> list[tuple[int, int]]:
     return pairs
 
 
-def encoded(words: Sequence[bytes]) -> bytes:
-    """Return a command as a client sends it."""
-    return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
-
-
 def _benchmark_key(traffic: Resp, number: int) -> bytes:
     return b"%b:%012d" % (b"counter" if traffic.command == "INCR" else b"key", number)
 
@@ -60,7 +58,7 @@ def _benchmark_key(traffic: Resp, number: int) -> bytes:
 def benchmark_command(traffic: Resp, number: int) -> bytes:
     """Return the command for a key, as redis-benchmark would send it."""
     value = [b"v" * ((traffic.data.bytes_min + traffic.data.bytes_max) // 2)] if traffic.command == "SET" else []
-    return encoded([traffic.command.encode(), _benchmark_key(traffic, number), *value])
+    return encode_command([traffic.command.encode(), _benchmark_key(traffic, number), *value])
 
 
 def _gets_error(client: socket.socket) -> bool:

@@ -14,6 +14,12 @@ from zephyr.chaos.checks.key_model import NOT_A_NUMBER, OK, WRONG_TYPE, is_numbe
 from zephyr.chaos.drivers import REQUEST_MAX_S, Ports
 from zephyr.chaos.drivers.http import OPEN
 from zephyr.chaos.mixed.redis_words import commands_of, step_reply
+from zephyr.chaos.redis_codec import (
+    ReplyTypes,
+    decode_reply,
+    encode_pipeline,
+    receive_frame,
+)
 from zephyr.client import ClientError, UnreachableError
 from zephyr.client.messages import Response
 from zephyr.client.operations import key_path
@@ -26,6 +32,8 @@ _UNKNOWN = "outcome unknown"
 _REFUSED = re.compile(
     r"TRYAGAIN |EXECABORT |ERR (unavailable|overloaded|conflict|clock skew|deadline passed|not ready|cannot flush): "
 )
+_REPLY_TYPES = ReplyTypes(error=Error)
+"""`step_reply` takes errors in the type that simulated nodes return."""
 _HTTP_REPLIES: dict[str, StepReply] = {"wrong-type": WRONG_TYPE, "not-a-number": NOT_A_NUMBER}
 
 
@@ -77,8 +85,8 @@ class Connections:
                     host, _, port = self._nodes[node_id].redis.rpartition(":")
                     self._streams[node_id] = await asyncio.open_connection(host, int(port))
                 reader, writer = self._streams[node_id]
-                writer.write(b"".join(map(_encoded, commands)))
-                replies = [await _read_reply(reader) for _ in commands]
+                writer.write(encode_pipeline(commands))
+                replies = [decode_reply(await receive_frame(reader), _REPLY_TYPES) for _ in commands]
         except (OSError, EOFError) as error:
             stream = self._streams.pop(node_id, None)
             if stream is not None:
@@ -131,23 +139,3 @@ def _redis_answered(call: Call, last: object, *, is_transaction: bool) -> Call:
         if isinstance(reply, Error) and (_UNKNOWN in reply.text or _REFUSED.match(reply.text)):
             return _failed(call, "info" if _UNKNOWN in reply.text else "fail", reply.text)
     return call._replace(replies=tuple(map(step_reply, call.steps, replies)))
-
-
-def _encoded(words: list[bytes]) -> bytes:
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
-
-
-async def _read_reply(reader: asyncio.StreamReader) -> object:
-    """Read one reply in RESP2. Raises EOFError or OSError."""
-    line = await reader.readuntil(b"\r\n")
-    kind, text = line[:1], line[1:-2].decode(errors="replace")
-    if kind in b"+-":
-        return text if kind == b"+" else Error(text)
-    number = int(text)
-    if kind == b":":
-        return number
-    if number < 0:
-        return None
-    if kind == b"$":
-        return (await reader.readexactly(number + 2))[:-2]
-    return [await _read_reply(reader) for _ in range(number)]

@@ -28,7 +28,10 @@ from tools.sweep.limits import bulk_cases
 from tools.sweep.nodes import COUNT, Node, Nodes
 from tools.sweep.selection import large_cases
 from tools.sweep.shapes import FLAGS
-from tools.sweep.wire import WAIT_MAX_S, Wire, Words, packed
+from tools.sweep.wire import WAIT_MAX_S, Wire, Words
+from zephyr.chaos.redis_codec import (
+    encode_pipeline,
+)
 from zephyr.chaos.values import incompressible
 
 CLIENTS = 4
@@ -79,7 +82,7 @@ def _sent(commands: Sequence[Words], form: Form, key: bytes) -> bytes:
         commands = [[b"EVAL", _CALL, b"1", key, *words] for words in commands]
     if form is Form.MULTI:
         commands = [[b"MULTI"], *commands, [b"EXEC"]]
-    return packed(commands) * (2 if form is Form.PIPELINE else 1)
+    return encode_pipeline(commands) * (2 if form is Form.PIPELINE else 1)
 
 
 def _first_error(node: Node, data: bytes) -> str:
@@ -161,7 +164,7 @@ class Crowd:
     def _insist(self, commands: Sequence[Words]) -> None:
         """Repeat commands that prepare a case, because a node may just have died. Raises TimeoutError."""
         deadline_s = time.monotonic() + WAIT_MAX_S
-        while error := _first_error(self._nodes.all[0], packed(commands)):
+        while error := _first_error(self._nodes.all[0], encode_pipeline(commands)):
             if time.monotonic() > deadline_s:
                 raise TimeoutError(f"{commands[-1][0].decode()} failed before a case: {error}")
             time.sleep(0.2)
@@ -205,7 +208,7 @@ class Crowd:
         while not is_over.wait(0.1):
             with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
                 wires = [stack.enter_context(Wire(node.port, 3)) for node in self._nodes.all]
-                data = packed([[b"SUBSCRIBE", b"news"], [b"PUBLISH", b"news", _FILLER]])
+                data = encode_pipeline([[b"SUBSCRIBE", b"news"], [b"PUBLISH", b"news", _FILLER]])
                 while not is_over.wait(0.1) and not any(wire.first_error(data) for wire in wires):
                     pass
 

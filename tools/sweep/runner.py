@@ -16,7 +16,10 @@ from tools.sweep.nodes import Nodes
 from tools.sweep.shapes import FLAGS, OF_THE_CONNECTION, SHAPES, key_type
 from tools.sweep.small import SCRIPT
 from tools.sweep.verdicts import Result, short
-from tools.sweep.wire import CLOSED, Error, Wire, Words, words_of
+from tools.sweep.wire import CLOSED, Wire, Words, words_of
+from zephyr.chaos.redis_codec import (
+    ErrorReply,
+)
 
 SCRIPT_S = 0.1
 """A script's own time, which comes on top of a turn."""
@@ -53,7 +56,7 @@ class _SetUpError(Exception):
 
 def _must(wire: Wire, commands: Iterable[Words]) -> None:
     for words in commands:
-        if type(reply := wire.pipeline([words])[0]) is Error:
+        if type(reply := wire.pipeline([words])[0]) is ErrorReply:
             raise _SetUpError(f"before it, {short(words)} got {short(reply)}")
 
 

@@ -12,7 +12,10 @@ from tools.sweep.case import Case, Expected, Form, Limit
 from tools.sweep.data import KEY, SMALL
 from tools.sweep.extremes import BLOCK_BYTES_MAX, LUA_WORDS_MAX
 from tools.sweep.shapes import BY_ENCODING, KEYS, OF_THE_CONNECTION, SHAPES, UNORDERED, VARYING, key_type
-from tools.sweep.wire import CLOSED, SILENT, Error, Words, errors_in
+from tools.sweep.wire import CLOSED, SILENT, Words, errors_in
+from zephyr.chaos.redis_codec import (
+    ErrorReply,
+)
 from zephyr.redis.commands import COMMANDS
 
 _FAILURE = re.compile(r"internal error|outcome unknown|unavailable|overloaded|deadline passed|^TRYAGAIN|^CLUSTERDOWN")
@@ -44,9 +47,9 @@ class Result:
     is_prelude_closed: bool
 
     @property
-    def error(self) -> Error | None:
+    def error(self) -> ErrorReply | None:
         """The first reply that is an error."""
-        return next((reply for reply in self.replies if type(reply) is Error), None)
+        return next((reply for reply in self.replies if type(reply) is ErrorReply), None)
 
 
 def _weight(value: Any) -> tuple[int, int]:
@@ -82,9 +85,9 @@ def broken_promises(case: Case, count: int, result: Result) -> Iterator[str]:
     last = result.replies[count - 1]
     if case.expected is Expected.SUCCESS and result.error is not None:
         yield f"is within the limits, but got {short(result.error)}"
-    if case.expected is Expected.REFUSAL and (type(last) is not Error or _MISTAKE.search(last)):
+    if case.expected is Expected.REFUSAL and (type(last) is not ErrorReply or _MISTAKE.search(last)):
         yield f"is above a limit, but got {short(last)}"
-    if (case.expected is Expected.REFUSAL or count == 1) and type(last) is Error and result.after != result.before:
+    if (case.expected is Expected.REFUSAL or count == 1) and type(last) is ErrorReply and result.after != result.before:
         yield f"got {short(last)}, but changed {short(result.before)} to {short(result.after)}"
     if case.last_reply is not None and last != case.last_reply:
         yield f"got {short(last)} instead of {case.last_reply}"
@@ -92,7 +95,7 @@ def broken_promises(case: Case, count: int, result: Result) -> Iterator[str]:
 
 def _may_refuse(case: Case, commands: Sequence[Words], first: Result, other: Result) -> bool:
     """Return whether the limits of a transaction or a script allow it to refuse all commands."""
-    if other.form is Form.PIPELINE or not all(type(reply) is Error for reply in other.replies):
+    if other.form is Form.PIPELINE or not all(type(reply) is ErrorReply for reply in other.replies):
         return False
     if other.form is Form.MULTI and first.error is not None and str(other.error).startswith("EXECABORT"):
         return True
@@ -111,7 +114,7 @@ def _agree(name: str, one: Any, two: Any, form: Form, protocol: int) -> bool:
     """Compare two replies to a command. Lua has its own errors, only doubles, and only the types of RESP2."""
     if one == two:
         return True
-    if Error in (type(one), type(two)):
+    if ErrorReply in (type(one), type(two)):
         # The speed of the machine decides whether a script that exceeds another limit runs out of time first.
         return type(one) is type(two) and (form is not Form.PIPELINE or _SCRIPT_TIME in f"{one} {two}")
     if form is Form.SCRIPT and (protocol == 3 or (type(one) is int and abs(one) >> 53)):

@@ -8,21 +8,22 @@ import socket
 from collections.abc import Iterator, Sequence
 from typing import Any, Self, TypeAlias
 
+from zephyr.chaos.redis_codec import (
+    ErrorReply,
+    ReplyTypes,
+    encode_pipeline,
+    read_reply,
+)
+
 Words: TypeAlias = list[bytes]
 WAIT_MAX_S = 120.0
 """Only a hang reaches it: it is twice the nodes' `--request-timeout`."""
 _END = b"the end of the replies"
 _ERROR = re.compile(rb"\r\n-([A-Z][^\r]*)\r")
+_REPLY_TYPES = ReplyTypes(map=list)
 
-
-class Error(str):
-    """An error reply."""
-
-    __slots__ = ()
-
-
-CLOSED = Error("the node has closed the connection")
-SILENT = Error(f"no reply within {WAIT_MAX_S:g} s")
+CLOSED = ErrorReply("the node has closed the connection")
+SILENT = ErrorReply(f"no reply within {WAIT_MAX_S:g} s")
 
 
 def words_of(*items: bytes | str | int) -> Words:
@@ -30,19 +31,11 @@ def words_of(*items: bytes | str | int) -> Words:
     return [word for item in items for word in ([item] if isinstance(item, bytes) else str(item).encode().split())]
 
 
-def packed(commands: Sequence[Words]) -> bytes:
-    """Return commands as a client sends them."""
-    pieces = []
-    for words in commands:
-        pieces += [b"*%d\r\n" % len(words), *[b"$%d\r\n%b\r\n" % (len(word), word) for word in words]]
-    return b"".join(pieces)
-
-
-def errors_in(reply: Any) -> Iterator[Error]:
+def errors_in(reply: Any) -> Iterator[ErrorReply]:
     """Yield the errors of a reply, at any depth."""
-    if type(reply) is Error:
+    if type(reply) is ErrorReply:
         yield reply
-    elif type(reply) is list and not {Error, list}.isdisjoint(map(type, reply)):
+    elif type(reply) is list and not {ErrorReply, list}.isdisjoint(map(type, reply)):
         for item in reply:
             yield from errors_in(item)
 
@@ -71,14 +64,14 @@ class Wire:
     def pipeline(self, commands: Sequence[Words]) -> list[Any]:
         """Send all commands, and then read one reply for each."""
         with contextlib.suppress(OSError):  # The replies show it.
-            self._socket.sendall(packed(commands))
+            self._socket.sendall(encode_pipeline(commands))
         return [self._next() for _ in commands]
 
     def first_error(self, data: bytes) -> str:
         """Send packed commands, and skim their replies without keeping them. Return the first error, if any."""
         tail, found = b"\r\n", None
         try:
-            self._socket.sendall(data + packed([[b"ECHO", _END]]))
+            self._socket.sendall(data + encode_pipeline([[b"ECHO", _END]]))
             while _END not in tail:
                 if not (piece := self._socket.recv(1 << 20)):
                     return CLOSED
@@ -97,26 +90,11 @@ class Wire:
 
     def _next(self) -> Any:
         try:
-            reply = self._read()
+            reply = read_reply(self._file, _REPLY_TYPES)
             while type(reply) is str and reply[:1].isdigit():  # A line for a monitor.
-                reply = self._read()
+                reply = read_reply(self._file, _REPLY_TYPES)
         except TimeoutError:
             return SILENT
         except (OSError, EOFError):
             return CLOSED
         return reply
-
-    def _read(self) -> Any:
-        line = self._file.readline()
-        if not line.endswith(b"\r\n"):
-            raise EOFError
-        kind, text = line[:1], line[1:-2]
-        if kind == b"_" or (kind in b"$*" and text == b"-1"):
-            return None
-        if kind in b"$=":
-            return self._file.read(int(text) + 2)[:-2]
-        if kind in b"*>~%":
-            return [self._read() for _ in range(int(text) * (2 if kind == b"%" else 1))]
-        if kind in b"+-":
-            return (str if kind == b"+" else Error)(text.decode(errors="replace"))
-        return int(text) if kind == b":" else text
