@@ -27,12 +27,15 @@ import sys
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Self, TypeAlias
 
 from bench.rows import NotMeasurableError
+from zephyr.chaos.drivers import DriverError
+from zephyr.chaos.drivers.namespaces import NODES_MAX, Network, can_make_networks
+from zephyr.text.address_settings import DEFAULT_PORTS
 
 State: TypeAlias = Literal["alive", "suspect", "dead", "left"]
 
@@ -67,8 +70,8 @@ class Place:
     gossip_port: int
     peer_port: int
     control_port: int
-    namespace: str = ""
-    """Empty: the node runs in the namespace of the benchmark."""
+    launcher: tuple[str, ...] = ()
+    """The words that enter its namespace. Without them, it runs in that of the benchmark."""
 
     @property
     def gossip(self) -> str:
@@ -272,9 +275,7 @@ class Cluster:
 
     def _start(self, name: str) -> None:
         place = self.places[name]
-        command = self.system.command(place, list(self.places.values()))
-        if place.namespace:
-            command = ["ip", "netns", "exec", place.namespace, *command]
+        command = [*place.launcher, *self.system.command(place, list(self.places.values()))]
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ZEPHYR_")}
         process = subprocess.Popen(
             command, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
@@ -307,7 +308,7 @@ class Cluster:
         if not isinstance(self.system, Zephyr):
             return
         for place in self.places.values():
-            if not place.namespace:
+            if not place.launcher:
                 self._watch(functools.partial(self._poll_views, place))
 
     def _poll_views(self, place: Place) -> None:
@@ -447,75 +448,34 @@ def _hold_port(stack: contextlib.ExitStack, rng: random.Random) -> int:
     raise NotMeasurableError(f"no port from {PORTS.start} to {PORTS.stop} is free")
 
 
-class Network:
-    """A network namespace for each node, and one for the router between them.
-
-    The router drops the packets of a silent node. If the sender dropped them itself, its `sendto` would fail, and it
-    would notice.
-    """
-
-    GOSSIP_PORT, PEER_PORT, CONTROL_PORT = 7946, 7846, 8080
-
-    def __init__(self, count: int) -> None:
-        """Choose the names and addresses. `__enter__` makes the network."""
-        self._router = f"zephyr-bench-{os.getpid()}-r"
-        self.places = [
-            Place(
-                node_name(number), f"10.213.{number + 1}.2", self.GOSSIP_PORT, self.PEER_PORT, self.CONTROL_PORT,
-                f"zephyr-bench-{os.getpid()}-{number + 1}",
-            )
-            for number in range(count)
-        ]  # fmt: skip
-
-    def __enter__(self) -> Self:
-        """Make the network. Raises NotMeasurableError without the tools or the rights."""
-        if os.geteuid() != 0 or not all(shutil.which(tool) for tool in ("ip", "iptables-restore", "sysctl")):
-            raise NotMeasurableError("network namespaces need root, iproute2, iptables and sysctl")
-        try:
-            self._make()
-        except BaseException:
-            self.close()
-            raise
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        """Remove the network."""
-        self.close()
-
-    def _make(self) -> None:
-        router = self._router
-        _run(["ip", "netns", "add", router])
-        _run(["ip", "netns", "exec", router, "sysctl", "-qw", "net.ipv4.ip_forward=1"])
-        for number, place in enumerate(self.places, 1):
-            node, gateway = place.namespace, f"10.213.{number}.1"
-            _run(["ip", "netns", "add", node])
-            _run(["ip", "link", "add", "eth0", "netns", node, "type", "veth", "peer", f"v{number}", "netns", router])
-            _run(["ip", "-n", router, "address", "add", f"{gateway}/24", "dev", f"v{number}"])
-            _run(["ip", "-n", router, "link", "set", f"v{number}", "up"])
-            _run(["ip", "-n", node, "address", "add", f"{place.host}/24", "dev", "eth0"])
-            for link in ("lo", "eth0"):
-                _run(["ip", "-n", node, "link", "set", link, "up"])
-            _run(["ip", "-n", node, "route", "add", "default", "via", gateway])
-
-    def silence(self, place: Place) -> float:
-        """Drop all packets of a node in both directions at the same moment. Return the time."""
-        rules = f"*filter\n-A FORWARD -s {place.host} -j DROP\n-A FORWARD -d {place.host} -j DROP\nCOMMIT\n"
-        at_s = time.monotonic()
-        _run(["ip", "netns", "exec", self._router, "iptables-restore", "--noflush"], text=rules)
-        return at_s
-
-    def close(self) -> None:
-        """Remove the namespaces with their contents."""
-        for namespace in [place.namespace for place in self.places] + [self._router]:
-            with contextlib.suppress(NotMeasurableError):  # `_make` may not have created it.
-                _run(["ip", "netns", "delete", namespace])
+@contextlib.contextmanager
+def private_network(count: int) -> Iterator[Network]:
+    """Yield a network with a namespace for each node. Raises NotMeasurableError without the tools or the rights."""
+    if not can_make_networks():
+        raise NotMeasurableError("network namespaces need root, iproute2, iptables and sysctl")
+    if count > NODES_MAX:
+        raise NotMeasurableError(f"a network has at most {NODES_MAX} nodes")
+    try:
+        with Network(count) as network:
+            yield network
+    except DriverError as error:
+        raise NotMeasurableError(str(error)) from None
 
 
-def _run(command: Iterable[str], *, text: str | None = None, timeout_s: float = COMMAND_MAX_S) -> None:
+def network_places(network: Network) -> list[Place]:
+    """Return a place in each namespace, with the default ports."""
+    gossip, peer, control = (DEFAULT_PORTS[name] for name in ("gossip", "peer", "http"))
+    return [
+        Place(node_name(number), network.host(number), gossip, peer, control, network.launcher(number))
+        for number in range(len(network.namespaces))
+    ]
+
+
+def _run(command: Iterable[str], *, timeout_s: float) -> None:
     """Run a command to its end. Raises NotMeasurableError with its output."""
     command = list(command)
     try:
-        done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=timeout_s, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise NotMeasurableError(str(error)) from None
     if done.returncode:

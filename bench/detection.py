@@ -31,9 +31,10 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from bench.clusters import SYSTEMS, Change, Cluster, Network, Place, loopback_places, wait_until
+from bench.clusters import SYSTEMS, Change, Cluster, Place, loopback_places, network_places, private_network, wait_until
 from bench.idle import measure_idle
 from bench.rows import Measured, NotMeasurableError, row
+from zephyr.chaos.drivers.namespaces import Network
 
 Mode: TypeAlias = Literal["kill", "silent", "stop"]
 
@@ -131,8 +132,8 @@ def repeat(system: str, mode: Mode, nodes: int, rng: random.Random, *, views: bo
     """
     if mode != "silent":
         return _repeat_in(loopback_places(nodes, rng), None, system, mode, rng, views=views)
-    with Network(nodes) as network:
-        return _repeat_in(network.places, network, system, mode, rng, views=views)
+    with private_network(nodes) as network:
+        return _repeat_in(network_places(network), network, system, mode, rng, views=views)
 
 
 def _repeat_in(
@@ -147,7 +148,11 @@ def _repeat_in(
         victim = rng.choice(cluster.names)
         if mode == "stop":
             return _after_stop(cluster, victim, converged_s)
-        at_s = cluster.kill(victim) if network is None else network.silence(cluster.places[victim])
+        if network is None:
+            at_s = cluster.kill(victim)
+        else:
+            at_s = time.monotonic()
+            network.silence(cluster.names.index(victim))
         return _after_death(cluster, victim, converged_s, at_s)
 
 

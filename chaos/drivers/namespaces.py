@@ -12,6 +12,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Collection
+from typing import Self
 
 from zephyr.chaos.drivers import DriverError, commands_spared
 from zephyr.local.etcd import EmbeddedEtcd
@@ -49,6 +50,18 @@ class Network:
         self.namespaces = [f"{self._name}-{number + 1}" for number in range(count)]
         self._prefix = ""
 
+    def __enter__(self) -> Self:
+        """Make the network. Raises DriverError, and then leaves nothing behind."""
+        try:
+            self.make()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
     @property
     def here(self) -> str:
         """Address of the host's end, where nodes reach etcd."""
@@ -57,6 +70,10 @@ class Network:
     def host(self, number: int) -> str:
         """Return the address of a node. Numbers begin at 0."""
         return f"{self._prefix}.{4 * number + 6}"
+
+    def launcher(self, number: int) -> tuple[str, ...]:
+        """Return the words that run a command in a node's namespace."""
+        return ("ip", "netns", "exec", self.namespaces[number])
 
     def make(self) -> None:
         """Make the whole network. Raises DriverError; `close` then removes the part that exists."""
@@ -88,9 +105,9 @@ class Network:
                 return prefix
         raise DriverError(f"all {SUBNETS} blocks of addresses 10.214.x.0/24 are in use")
 
-    def inside(self, *command: str) -> None:
+    def inside(self, *command: str, stdin: str | None = None) -> None:
         """Run a command in the router's namespace."""
-        run("ip", "netns", "exec", self._router, *command)
+        run("ip", "netns", "exec", self._router, *command, stdin=stdin)
 
     def drop(self, *match: str) -> None:
         """Drop the forwarded packets that match these options of iptables."""
@@ -113,6 +130,12 @@ class Network:
             for receiver in receivers:
                 self.drop("-s", self.host(sender), "-d", self.host(receiver))
 
+    def silence(self, number: int) -> None:
+        """Drop all packets of a node, in both directions from the same moment on."""
+        host = self.host(number)
+        rules = f"*filter\n-A FORWARD -s {host} -j DROP\n-A FORWARD -d {host} -j DROP\nCOMMIT\n"
+        self.inside("iptables-restore", "--noflush", stdin=rules)
+
     def cut_from_here(self, number: int, port: int) -> None:
         """Drop everything between a node and a TCP port of the host's end."""
         self.drop("-p", "tcp", "-s", self.host(number), "--dport", str(port))
@@ -131,17 +154,17 @@ class Network:
             _tried(*command)  # A failure is fine, because `make` may not have created it.
 
 
-def run(*command: str) -> None:
+def run(*command: str, stdin: str | None = None) -> None:
     """Run a command to its end. Raises DriverError with its error output."""
-    done = _tried(*command)
+    done = _tried(*command, stdin=stdin)
     if done.returncode != 0:
         raise DriverError(f"{' '.join(command)}: {' '.join(done.stderr.split())}")
 
 
-def _tried(*command: str) -> subprocess.CompletedProcess[str]:
+def _tried(*command: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
     # The command has its own session, so Ctrl-C does not reach it. These commands also undo the changes after Ctrl-C.
     with commands_spared():
-        return subprocess.run(command, check=False, capture_output=True, text=True, start_new_session=True)  # noqa: S603  # ours
+        return subprocess.run(command, input=stdin, check=False, capture_output=True, text=True, start_new_session=True)  # noqa: S603  # ours
 
 
 class ReachableEtcd(EmbeddedEtcd):
