@@ -18,14 +18,14 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from bench.builds import program_of
 from bench.clusters import free_ports
 from bench.filled import Results, progress
 from bench.keys import key_of
 from bench.redis_client import VALUE, ask, fill, timed
 from bench.rows import OPTIONS, ROWS, Goal, Measured, NotMeasurableError, Row
-from bench.servers import Server, cpu_s
+from bench.servers import NodeServer, Server, cpu_s
 from zephyr.errors import ZephyrError
+from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import EmbeddedEtcd
 
 WAVE = 8
@@ -52,7 +52,8 @@ class Members:
         """By the number of nodes."""
         self._etcd = etcd
         self._runner = runner
-        self._ports = iter(free_ports(4 * OPTIONS.members, random.Random()))
+        self._cluster = LocalCluster([], "--memory", "256MiB", "--log-format", "json", etcd=etcd)
+        self._ports = free_ports(4 * OPTIONS.members, random.Random())
         self._counted: Counter[Server] = Counter()
         """The lines of each log that `false_alarms` has read."""
 
@@ -67,15 +68,12 @@ class Members:
             progress(f"{count} nodes: healthy after {took_s:.0f} s and {cost_s:.2f} s of CPU time; idle {share:.1%}")
 
     def _add_wave(self) -> None:
+        flags = ["--redis", "127.0.0.1:{redis}", "--state-dir", "{folder}/state"]
+        flags += ["--shutdown-delay", f"{SHUTDOWN_DELAY_S}s"]
         for _ in range(WAVE):
-            http, redis, peer, gossip = (next(self._ports) for _ in range(4))
-            command = [
-                *program_of("installed"), "node", "--id", f"n{len(self.nodes) + 1}", "--etcd", self._etcd.endpoint,
-                "--http", "127.0.0.1:{http}", "--redis", "127.0.0.1:{redis}", "--peer", f"127.0.0.1:{peer}",
-                "--gossip", f"127.0.0.1:{gossip}", "--memory", "256MiB", "--state-dir", "{folder}/state",
-                "--shutdown-delay", f"{SHUTDOWN_DELAY_S}s", "--log-format", "json",
-            ]  # fmt: skip
-            self.nodes.append(Server(command, is_pinned=False, ports=(http, redis)))
+            node = NodeServer(len(self.nodes) + 1, "installed", flags, is_pinned=False, next_port=self._ports.pop)
+            node.join(self._cluster)
+            self.nodes.append(node)
         self.wait_healthy()
 
     def kill_last(self) -> None:

@@ -10,6 +10,7 @@ its process with `--memory`.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import http.client
 import json
@@ -17,7 +18,6 @@ import os
 import random
 import subprocess
 import sys
-import tempfile
 import time
 from base64 import b64encode
 from pathlib import Path
@@ -26,11 +26,9 @@ from bench.builds import Code
 from bench.keys import key_of, value_of
 from bench.redis_client import fill
 from bench.rows import RELEASE, ROUNDS, Measured, NotMeasurableError, median, rounded, row
-from bench.servers import START_MAX_S, Nodes, cores, running, stop_servers
+from bench.servers import Nodes, cores, running, stop_servers
 from bench.store import UNIX_MS, make_store
 from zephyr.chaos.values import incompressible
-from zephyr.local.etcd import free_port
-from zephyr.local.process import NodeProcess
 from zephyr.node.expiry import EXPIRY_SLICE_KEYS
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -269,40 +267,18 @@ def _overfill(connection: http.client.HTTPConnection, count: int, value_bytes: i
             raise NotMeasurableError(f"a batch was answered with status {answer.status}")
 
 
-def _wait_ready(port: int) -> None:
-    give_up_s = time.monotonic() + START_MAX_S
-    while time.monotonic() < give_up_s:
-        connection = http.client.HTTPConnection("127.0.0.1", port)
-        try:
-            connection.request("GET", "/readyz")
-            if connection.getresponse().status == http.client.OK:
-                return
-        except OSError:
-            pass
-        finally:
-            connection.close()
-        time.sleep(0.1)
-    raise NotMeasurableError("the node did not start")
-
-
 def _node_growth(memory_mib: int, value_bytes: int) -> Measured:
-    http_port, *ports = (free_port() for _ in range(3))
-    peer, gossip = (f"127.0.0.1:{port}" for port in ports)
     memory_bytes = memory_mib << 20
-    with tempfile.TemporaryDirectory(prefix="zephyr-bench-") as directory:
-        node = NodeProcess("a", f"127.0.0.1:{http_port}", peer, gossip, Path(directory) / "log")
-        node.start("--etcd", "none", "--replicas", "1", "--memory", f"{memory_mib}MiB")
-        try:
-            assert node.process is not None
-            _wait_ready(http_port)
-            empty_bytes = _rss_bytes(node.process.pid)
-            connection = http.client.HTTPConnection("127.0.0.1", http_port)
+    stop_servers()
+    try:
+        [node] = running(Nodes(memory=f"{memory_mib}MiB", is_pinned=False))
+        empty_bytes = node.memory_bytes()
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.http_port)) as connection:
             _overfill(connection, OVERFILL * memory_bytes // (value_bytes + ENTRY_BYTES), value_bytes)
-            grown_bytes = _rss_bytes(node.process.pid) - empty_bytes
-            connection.request("GET", "/info")
-            info = json.load(connection.getresponse())
-        finally:
-            node.kill()
+            grown_bytes = node.memory_bytes() - empty_bytes
+        info = node.page("/info")
+    finally:
+        stop_servers()
     details = {name: info[name] for name in ("items", "bytes", "tombstones", "ghosts")} | {"empty_bytes": empty_bytes}
     return Measured(
         grown_bytes / memory_bytes, f"{grown_bytes / (1 << 20):.0f} MiB", f"{memory_mib} MiB", details=details

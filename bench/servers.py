@@ -13,6 +13,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,8 +23,10 @@ from bench.builds import Code, program_of
 from bench.clusters import process_cpu_s
 from bench.rows import NotMeasurableError
 from tools import releases
+from zephyr.errors import ZephyrError
+from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import free_port
-from zephyr.local.process import launch
+from zephyr.local.process import NodeProcess, launch
 
 START_MAX_S = 90.0
 POLL_S = 0.05
@@ -45,29 +48,27 @@ def require(program: str, package: str) -> str:
     return path
 
 
-class Server:
-    """One process. In its command, `{http}` and `{redis}` stand for its ports, and `{folder}` for one of its own."""
+class Server(ABC):
+    """One process. In its arguments, `{http}` and `{redis}` stand for its ports, and `{folder}` for one of its own."""
 
-    def __init__(
-        self, command: Sequence[str], headers: Sequence[tuple[str, str]] = (), *, is_pinned: bool = True,
-        ports: tuple[int, int] | None = None,
-    ) -> None:  # fmt: skip
-        self.http_port, self.redis_port = ports or (free_port(), free_port())
-        self.headers = dict(headers)
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, arguments: Sequence[str], next_port: Callable[[], int], *, is_pinned: bool) -> None:
+        self.http_port = next_port()
+        self.redis_port = next_port()
+        self.headers: dict[str, str] = {}
         """Headers that every request needs, such as credentials."""
         self.filled: set[object] = set()
         """The data sets that were written through this server."""
         self._directory = tempfile.TemporaryDirectory(prefix="zephyr-bench-")
         self._log = Path(self._directory.name, "log")
-        self._command = [require("taskset", "util-linux"), "-c", str(cores()[0])] if is_pinned else []
+        self._launcher = [require("taskset", "util-linux"), "-c", str(cores()[0])] if is_pinned else []
         places = {"http": self.http_port, "redis": self.redis_port, "folder": self._directory.name}
-        self._command += [word.format_map(places) for word in command]
-        self.start()
+        self._arguments = [word.format_map(places) for word in arguments]
 
+    @abstractmethod
     def start(self) -> None:
         """Start the process, or a new one after it has ended."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
-        self.process = launch(self._command, environment, self._log)
 
     def request(self, method: str, path: str, body: bytes | None = None, timeout_s: float = RESPONSE_MAX_S) -> bytes:
         """Send a request on a new connection, and return the body. Raises NotMeasurableError unless it succeeds."""
@@ -121,6 +122,52 @@ class Server:
         self._directory.cleanup()
 
 
+class BaselineServer(Server):
+    """A program to compare with. It starts at once."""
+
+    def __init__(self, command: Sequence[str], *, is_pinned: bool = True) -> None:
+        super().__init__(command, free_port, is_pinned=is_pinned)
+        self.start()
+
+    def start(self) -> None:
+        """Run the command."""
+        self.process = launch([*self._launcher, *self._arguments], dict(os.environ), self._log)
+
+
+class NodeServer(Server):
+    """A ZephyrCache node. It starts when it joins a cluster."""
+
+    _cluster: LocalCluster
+
+    def __init__(
+        self, number: int, code: Code, flags: Sequence[str], *, is_pinned: bool,
+        next_port: Callable[[], int] = free_port,
+    ) -> None:  # fmt: skip
+        """Numbers begin at 1."""
+        program = program_of(code)
+        super().__init__(flags, next_port, is_pinned=is_pinned)
+        address, peer, gossip = (f"127.0.0.1:{port}" for port in (self.http_port, next_port(), next_port()))
+        self.node = NodeProcess(f"n{number}", address, peer, gossip, self._log, program=(*self._launcher, *program))
+
+    def join(self, cluster: LocalCluster) -> None:
+        """Start as a node of this cluster."""
+        self._cluster = cluster
+        self.headers = cluster.headers
+        cluster.nodes.append(self.node)
+        self.start()
+
+    def start(self) -> None:
+        """Start the node with the cluster's flags and its own."""
+        self._cluster.start(self.node, *self._arguments)
+        assert self.node.process is not None
+        self.process = self.node.process
+
+    def stop(self) -> None:
+        """Kill the node, and take it out of its cluster."""
+        self.node.kill()
+        super().stop()
+
+
 def cpu_s(servers: Sequence[Server]) -> float:
     """Return the CPU time that these servers have used, in user space and in the kernel."""
     return sum(process_cpu_s(server.process.pid) for server in servers)
@@ -131,14 +178,11 @@ def _listens(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def _wait_healthy(nodes: Sequence[Server]) -> None:
-    def is_healthy() -> bool:
-        if not all(node.page("/info")["ready"] for node in reversed(nodes)):
-            return False
-        health = nodes[0].page("/cluster/health")
-        return bool(health["healthy"] and health["ring"]["owners"] == len(nodes))
-
-    nodes[0].wait(is_healthy)
+def _wait_healthy(cluster: LocalCluster) -> None:
+    try:
+        cluster.block_on(cluster.wait_healthy(cluster.nodes[0]))
+    except ZephyrError as error:
+        raise NotMeasurableError(f"{error}: {cluster.nodes[0].log_tail()[-500:]}") from None
 
 
 @dataclass(frozen=True)
@@ -150,7 +194,7 @@ class Nodes:
     departed: int = 0
     """Further nodes that join and leave before the measurement."""
     code: Code = "installed"
-    etcd: str = "none"
+    etcd: str = ""
     memory: str = "256MiB"
     has_keyring: bool = False
     has_tokens: bool = False
@@ -170,26 +214,25 @@ class Nodes:
 
     def start(self, servers: list[Server]) -> None:
         """Add the nodes to `servers`, and wait until the cluster is healthy."""
-        program = program_of(self.code)
-        seeds = [f"127.0.0.1:{free_port()}" for _ in range(self.count + self.departed)]
-        locks = ["--gossip-keyring", _file_with(_SECRET).name] if self.has_keyring else []
-        locks += ["--tokens", _file_with(f"bench write {_SECRET}").name] if self.has_tokens else []
-        token = [("Authorization", f"Bearer {_SECRET}")] if self.has_tokens else []
-        for number, gossip in enumerate(seeds, 1):
-            command = [
-                *program, "node", "--id", f"n{number}", "--cluster", f"bench-{seeds[0].rpartition(':')[2]}",
-                "--http", "127.0.0.1:{http}", "--peer", f"127.0.0.1:{free_port()}", "--gossip", gossip,
-                "--etcd", self.etcd, "--join", ",".join(seeds) if len(seeds) > 1 else "none", "--shutdown-delay", "0s",
-                "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *locks, *self.arguments,
-                *self.own_arguments(number),
-            ]  # fmt: skip
-            servers.append(Server(command, [*self.headers, *token], is_pinned=self.is_pinned))
-        _wait_healthy(servers)
+        members = [
+            NodeServer(number, self.code, [*self.arguments, *self.own_arguments(number)], is_pinned=self.is_pinned)
+            for number in range(1, self.count + self.departed + 1)
+        ]
+        flags = ["--replicas", str(min(self.replicas, self.count)), "--memory", self.memory]
+        flags += ["--gossip-keyring", _file_with(_SECRET).name] if self.has_keyring else []
+        flags += ["--tokens", _file_with(f"bench write {_SECRET}").name] if self.has_tokens else []
+        seeds = [member.node for member in members] if len(members) > 1 else []
+        name = f"bench-{members[0].http_port}"
+        cluster = LocalCluster([], *flags, name=name, endpoints=self.etcd, seeds=seeds, start_max_s=START_MAX_S)
+        cluster.headers = dict(self.headers) | ({"Authorization": f"Bearer {_SECRET}"} if self.has_tokens else {})
+        for member in members:
+            member.join(cluster)
+            servers.append(member)
+        _wait_healthy(cluster)
         for _ in range(self.departed):
-            servers[-1].process.terminate()
-            servers[-1].process.wait(START_MAX_S)
+            cluster.running[-1].terminate(START_MAX_S)
             servers.pop().stop()
-            _wait_healthy(servers)
+            _wait_healthy(cluster)
 
 
 @functools.cache
@@ -210,7 +253,7 @@ class Go:
         built = subprocess.run(command, capture_output=True, text=True, check=False)
         if built.returncode:
             raise NotMeasurableError(f"go build: {built.stderr[-300:]}")
-        servers.append(server := Server([str(program), "{http}"]))
+        servers.append(server := BaselineServer([str(program), "{http}"]))
         server.wait(lambda: _listens(server.http_port))
 
 
@@ -223,7 +266,7 @@ class Redis:
     def start(self, servers: list[Server]) -> None:
         """Add its process to `servers`."""
         program = require(self.program, self.program)
-        servers.append(server := Server([program, "--bind", "127.0.0.1", "--port", "{redis}", "--save", ""]))
+        servers.append(server := BaselineServer([program, "--bind", "127.0.0.1", "--port", "{redis}", "--save", ""]))
         server.wait(lambda: _listens(server.redis_port))
 
 

@@ -17,7 +17,7 @@ from bench.filled import REPLICAS, SHUTDOWN_DELAY_S, Filled, Results, cluster, c
 from bench.keys import key_of
 from bench.redis_client import VALUE, Client, Reads, ask, fill, info, reading, timed
 from bench.rows import OPTIONS, ROUNDS, ROWS, Goal, Measured, NotMeasurableError, Row, median, rounded
-from bench.servers import START_MAX_S, Server, require
+from bench.servers import START_MAX_S, BaselineServer, Server, require
 
 NODES = 4
 READING_S = 8
@@ -42,7 +42,9 @@ class _Redis:
 
     def _start(self, *arguments: str) -> Server:
         command = [require("redis-server", "redis-server"), "--bind", "127.0.0.1", "--port", "{redis}", "--save", ""]
-        server = Server([*command, "--dir", "{folder}", "--repl-diskless-sync-delay", "0", *arguments], is_pinned=False)
+        server = BaselineServer(
+            [*command, "--dir", "{folder}", "--repl-diskless-sync-delay", "0", *arguments], is_pinned=False
+        )
         self._stack.callback(server.stop)
         server.wait(lambda: info(server, "loading") == "0")
         return server

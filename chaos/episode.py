@@ -28,7 +28,8 @@ from zephyr.chaos.live.convergence import (
     measure_etcd,
     measure_node,
 )
-from zephyr.chaos.live.watch import LOOK_S, Look, NotReachedError, Watch, watching
+from zephyr.chaos.live.watch import LOOK_S, Look, Watch, watching
+from zephyr.local.polling import NotReachedError
 from zephyr.protocol.model import NodeId
 
 LOAD_PAUSE_S = 0.1

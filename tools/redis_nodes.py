@@ -6,49 +6,28 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from pathlib import Path
 
-import aiohttp
-
-from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, on_loopback
-from zephyr.local.etcd import EmbeddedEtcd, free_port
-from zephyr.local.process import NodeProcess
+from zephyr.local.cluster import LocalCluster
+from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.process import NodeProcess, loopback_nodes
 
 
 @contextlib.contextmanager
 def redis_nodes(
-    logs: Path, *arguments: str, first_port: int = 0, own: Iterable[str] = ()
+    logs: Path, *arguments: str, first_port: int = 0, sentinel_ports: Iterable[int] = ()
 ) -> Iterator[dict[int, NodeProcess]]:
-    """Run etcd and three nodes, and yield the nodes by Redis port once they share a ring. `own` has a flag for each."""
-    ports = (first_port or free_port(), free_port(), free_port())
-    nodes = {port: on_loopback(number, logs) for number, port in enumerate(ports)}
-    etcd, flags = EmbeddedEtcd(), iter(own)
-
-    async def start() -> None:
-        await etcd.start()
-        for port, node in nodes.items():
-            name = f"redis-{os.getpid()}"
-            node.start(
-                "--etcd",
-                etcd.endpoint,
-                "--cluster",
-                name,
-                "--redis",
-                f"127.0.0.1:{port}",
-                *arguments,
-                *islice(flags, 1),
-            )
-        async with aiohttp.ClientSession() as session:
-            cluster = Cluster(session, [*nodes.values()], etcd, [])
-            await cluster.wait_ready()
-            await cluster.wait_rings([node.id for node in cluster.nodes], START_MAX_S)
-
+    """Run etcd and three nodes, and yield the nodes by Redis port once they share a ring."""
+    nodes = loopback_nodes(3, logs, has_redis=True)
+    if first_port:
+        nodes[0].redis = f"127.0.0.1:{first_port}"
+    for node, port in zip(nodes, sentinel_ports, strict=False):
+        node.redis_sentinel = f"127.0.0.1:{port}"
+    cluster = LocalCluster(nodes, *arguments, name=f"redis-{os.getpid()}", etcd=EmbeddedEtcd())
     with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
         try:
-            runner.run(start())
-            yield nodes
+            runner.run(cluster.open())
+            runner.run(cluster.disconnect())
+            yield {node.redis_port: node for node in nodes}
         finally:
-            for node in nodes.values():
-                node.kill()
-            runner.run(etcd.close())
+            runner.run(cluster.close())

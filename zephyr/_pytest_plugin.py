@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from collections.abc import Iterator
 from importlib import import_module
 from importlib.util import find_spec
@@ -16,32 +15,21 @@ from importlib.util import find_spec
 import pytest
 
 START_MAX_S = 120.0
-POLL_S = 0.05
 TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="session")
 def _zephyr_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    from zephyr.client import Client, ClientError
-    from zephyr.local.etcd import free_port
-    from zephyr.local.process import NodeProcess
+    from zephyr.errors import ZephyrError
+    from zephyr.local.cluster import LocalCluster
+    from zephyr.local.process import on_loopback
 
-    http, peer, gossip = (f"127.0.0.1:{free_port()}" for _ in range(3))
-    node = NodeProcess("n1", http, peer, gossip, tmp_path_factory.mktemp("zephyr") / "node.log")
-    node.start("--etcd", "none", "--cluster", f"pytest-{os.getpid()}")
+    node = on_loopback(0, tmp_path_factory.mktemp("zephyr"))
     try:
-        give_up_s = time.monotonic() + START_MAX_S
-        with Client(http, token="", retries=0) as cache:
-            while True:
-                with contextlib.suppress(ClientError):
-                    if cache.request("GET", "/readyz").status == 200:
-                        break
-                if node.ended or time.monotonic() > give_up_s:
-                    pytest.fail(f"the ZephyrCache node did not start:\n{node.log.read_text()}", pytrace=False)
-                time.sleep(POLL_S)
-        yield f"http://{http}"
-    finally:
-        node.kill()
+        with LocalCluster([node], name=f"pytest-{os.getpid()}", seeds=(), start_max_s=START_MAX_S):
+            yield f"http://{node.http}"
+    except ZephyrError:
+        pytest.fail(f"the ZephyrCache node did not start:\n{node.log.read_text()}", pytrace=False)
 
 
 @pytest.fixture

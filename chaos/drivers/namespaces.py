@@ -176,3 +176,8 @@ class ReachableEtcd(EmbeddedEtcd):
         self.port = int(self.endpoint.rpartition(":")[2])
         self.network_endpoint = f"{network.here}:{self.port}"
         self._arguments = ("--listen-client-urls", f"http://{self.endpoint},http://{self.network_endpoint}")
+
+    @property
+    def node_endpoint(self) -> str:
+        """`host:port` at the host's end of the network."""
+        return self.network_endpoint

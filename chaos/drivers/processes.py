@@ -1,40 +1,27 @@
 """The driver of processes: real nodes and a real etcd on this machine, on loopback or in a private network.
 
-`Cluster` has the processes and a client for them. The end-to-end tests use it directly. `ProcessDriver` implements
-`Driver` with it. The processes exit when this process exits.
+`ProcessDriver` implements `Driver` with a `LocalCluster`. The processes exit when this process exits.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import signal
-import ssl
 import sys
 import tempfile
-import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
-
-import aiohttp
-from yarl import URL
 
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, Ports
 from zephyr.chaos.drivers.http import ask, is_ready, page_of
 from zephyr.chaos.drivers.namespaces import NODES_MAX, Network, ReachableEtcd, can_make_networks
-from zephyr.chaos.live.watch import NotReachedError
-from zephyr.local.etcd import EmbeddedEtcd, free_port
-from zephyr.local.process import NodeProcess
+from zephyr.local.cluster import LocalCluster
+from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.process import NodeProcess, on_loopback
 from zephyr.protocol.model import NodeId
 
-START_MAX_S = 60.0
-"""Longest wait until processes are ready. Their imports take a second, or 20 s if disk and cores are busy."""
-POLL_S = 0.05
-LOG_TAIL_CHARS = 3000
 NAMESPACED_HTTP, NAMESPACED_PEER, NAMESPACED_GOSSIP = 8080, 7846, 7946
 NAMESPACED_REDIS = 6379
 LOOPBACK_FAULTS = frozenset({Fault.KILL, Fault.STOP, Fault.KILL_ETCD, Fault.WIPE_ETCD, Fault.ADD})
@@ -46,96 +33,12 @@ ADDED_MAX = 8
 NETWORK_FAULTS = frozenset({Fault.DISCONNECT, Fault.CUT, Fault.CUT_ONE_WAY, Fault.BLOCK_UDP, Fault.CUT_FROM_ETCD})
 
 
-async def until(condition: Callable[[], Awaitable[Any]], timeout_s: float, what: str) -> float:
-    """Wait for a condition. Return the seconds that it took. Raises NotReachedError."""
-    began_s = time.monotonic()
-    while not await condition():
-        if time.monotonic() - began_s >= timeout_s:
-            raise NotReachedError(f"not within {timeout_s:g} s: {what}")
-        await asyncio.sleep(POLL_S)
-    return time.monotonic() - began_s
-
-
-def on_loopback(number: int, logs: Path) -> NodeProcess:
-    """Return a node with its own ports on loopback. Numbers begin at 0."""
-    http, peer, gossip = (f"127.0.0.1:{free_port()}" for _ in range(3))
-    return NodeProcess(f"n{number + 1}", http, peer, gossip, log=logs / f"n{number + 1}.log")
-
-
 def namespaced(network: Network, number: int, logs: Path) -> NodeProcess:
     """Return a node in its own namespace. Numbers begin at 0."""
     ports = (NAMESPACED_HTTP, NAMESPACED_PEER, NAMESPACED_GOSSIP)
     http, peer, gossip = (f"{network.host(number)}:{port}" for port in ports)
-    program = ("ip", "netns", "exec", network.namespaces[number], sys.executable, "-m", "zephyr")
+    program = (*network.launcher(number), sys.executable, "-m", "zephyr")
     return NodeProcess(f"n{number + 1}", http, peer, gossip, log=logs / f"n{number + 1}.log", program=program)
-
-
-@dataclass
-class Cluster:
-    """Node processes with their etcd and a client."""
-
-    session: aiohttp.ClientSession
-    nodes: list[NodeProcess]
-    etcd: EmbeddedEtcd | None
-    arguments: list[str] = field(default_factory=list)
-    """Arguments of each node's command line, after its id and its addresses."""
-    tls: ssl.SSLContext | None = None
-    """With it, requests use https."""
-
-    def start(self, node: NodeProcess) -> None:
-        """Start one of the nodes."""
-        node.start(*self.arguments)
-
-    def send(
-        self, node: NodeProcess, method: str, path: str, **options: Any
-    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        """Begin a request with aiohttp's options. The path is sent as it is."""
-        url = URL(f"{'https' if self.tls else 'http'}://{node.http}{path}", encoded=True)
-        return self.session.request(method, url, ssl=self.tls or True, **options)
-
-    async def request(self, node: NodeProcess, method: str, path: str, data: bytes | None = None) -> tuple[int, bytes]:
-        """Return (status, body). Raises aiohttp.ClientError when there is no answer."""
-        async with self.send(node, method, path, data=data) as response:
-            return response.status, await response.read()
-
-    async def json(self, node: NodeProcess, path: str) -> Any:
-        """Return a JSON page. Raises aiohttp.ClientError when there is none, as while a node is starting."""
-        async with self.send(node, "GET", path, raise_for_status=True) as response:
-            return await response.json()
-
-    async def is_ready(self, node: NodeProcess) -> bool:
-        """Return whether a node reports that it is ready."""
-        try:
-            return (await self.request(node, "GET", "/readyz"))[0] == 200
-        except aiohttp.ClientError:
-            return False
-
-    async def wait_ready(self, *nodes: NodeProcess) -> None:
-        """Wait until these nodes are ready, or all nodes."""
-        for node in nodes or self.nodes:
-            await until(lambda node=node: self.is_ready(node), START_MAX_S, f"{node.id} is ready")  # type: ignore[misc]
-
-    async def rings(self) -> dict[str, tuple[str, ...]]:
-        """Return the owners in the ring of each running node."""
-        views = {node.id: await self.json(node, "/debug/views") for node in self.nodes if node.process}
-        return {node_id: tuple(view["ring"]["owners"]) for node_id, view in views.items()}
-
-    async def wait_rings(self, expected: list[str], timeout_s: float) -> float:
-        """Wait until every running node has exactly these owners, and all digests are equal."""
-
-        async def equal() -> bool:
-            try:
-                views = [await self.json(node, "/debug/views") for node in self.nodes if node.process]
-            except aiohttp.ClientError:  # A node that was just started does not listen yet.
-                return False
-            digests = {view["ring"]["digest"] for view in views}
-            return len(digests) == 1 and all(view["ring"]["owners"] == expected for view in views)
-
-        return await until(equal, timeout_s, f"owners {expected} on all nodes")
-
-    def logs(self) -> str:
-        """Return the ends of all logs."""
-        return "\n".join(f"--- {node.id}\n{node.log.read_text()[-LOG_TAIL_CHARS:]}" for node in self.nodes)
 
 
 class ProcessDriver(Driver):
@@ -160,7 +63,7 @@ class ProcessDriver(Driver):
         self._adds = Fault.ADD in needs
         self._network: Network | None = None
         self._directory: Path | None = None
-        self._cluster: Cluster | None = None
+        self._cluster: LocalCluster | None = None
 
     async def open(self) -> str:
         """Start etcd, then all nodes. Wait until they are ready and have the same ring."""
@@ -171,20 +74,12 @@ class ProcessDriver(Driver):
             self._network = Network(len(self.node_ids) + spare)
             self._network.make()
         self._directory = Path(tempfile.mkdtemp(prefix="zephyr-chaos-"))
-        timeout = aiohttp.ClientTimeout(total=REQUEST_MAX_S)
-        self._cluster = Cluster(aiohttp.ClientSession(timeout=timeout), [], None)
-        cluster = self._cluster
-        cluster.etcd = EmbeddedEtcd() if self._network is None else ReachableEtcd(self._network)
-        await cluster.etcd.start()
-        etcd = cluster.etcd
-        endpoint = etcd.network_endpoint if isinstance(etcd, ReachableEtcd) else etcd.endpoint
-        # Clusters on one machine may reuse ports. The unique name keeps their gossip apart.
-        cluster.arguments = ["--etcd", endpoint, "--cluster", f"chaos-{os.getpid()}", *self._flags]
-        for number in range(len(self.node_ids)):
-            cluster.nodes.append(self._node(number))
-            cluster.start(cluster.nodes[number])
-        await cluster.wait_ready()
-        await cluster.wait_rings(sorted(self.node_ids), START_MAX_S)
+        nodes = [self._node(number) for number in range(len(self.node_ids))]
+        etcd = EmbeddedEtcd() if self._network is None else ReachableEtcd(self._network)
+        self._cluster = LocalCluster(
+            nodes, *self._flags, name=f"chaos-{os.getpid()}", etcd=etcd, request_max_s=REQUEST_MAX_S
+        )
+        await self._cluster.open()
         where = "on loopback" if self._network is None else "each in a network namespace"
         return f"{len(self.node_ids)} node processes {where}, and etcd"
 
@@ -193,27 +88,21 @@ class ProcessDriver(Driver):
         if self._network is None:
             if number >= LOOPBACK_NODES_MAX:
                 raise DriverError(f"there are ports for {LOOPBACK_NODES_MAX} nodes on loopback")
-            node = on_loopback(number, self._directory)
-        else:
-            node = namespaced(self._network, number, self._directory)
+            return on_loopback(number, self._directory, has_redis=self._has_redis)
+        node = namespaced(self._network, number, self._directory)
         if self._has_redis:
-            node.redis = f"{node.http.rpartition(':')[0]}:{NAMESPACED_REDIS if self._network else free_port()}"
+            node.redis = f"{self._network.host(number)}:{NAMESPACED_REDIS}"
         return node
 
     async def close(self, *, is_failed: bool) -> str:
         """Kill all processes, and remove the network. Keep the logs only after a failure."""
         if self._cluster is not None:
-            for node in self._cluster.nodes:
-                if node.process is not None:
-                    node.kill()
-            if self._cluster.etcd is not None:
-                await self._cluster.etcd.close()
-            await self._cluster.session.close()
+            await self._cluster.close()
         if self._network is not None:
             self._network.close()
         if self._directory is None:
             return ""
-        if is_failed and self._cluster is not None and self._cluster.nodes:
+        if is_failed and any(self._directory.iterdir()):
             return f"the nodes' logs: {self._directory}"
         shutil.rmtree(self._directory, ignore_errors=True)
         return ""
@@ -315,7 +204,7 @@ class ProcessDriver(Driver):
         return {node.id: Ports(node.http, node.redis) for node in self._running.nodes}
 
     @property
-    def _running(self) -> Cluster:
+    def _running(self) -> LocalCluster:
         assert self._cluster is not None, "the driver is not open"
         return self._cluster
 

@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from zephyr.errors import ZephyrError
+from zephyr.local.polling import NotReachedError
 from zephyr.protocol.model import NodeId
 
 LOOK_S = 0.03
@@ -19,10 +19,6 @@ LOOK_S = 0.03
 
 See = Callable[[NodeId], Awaitable[Any | None]]
 """Returns a node's page `/debug/views`, or None when the node does not answer."""
-
-
-class NotReachedError(ZephyrError):
-    """An expected state did not come in time. The text has the state that was seen instead."""
 
 
 class Look(NamedTuple):

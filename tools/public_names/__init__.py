@@ -11,9 +11,9 @@ import tempfile
 from pathlib import Path
 
 from tools import releases
-from zephyr.chaos.drivers.processes import on_loopback
+from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import EmbeddedEtcd, free_port
-from zephyr.local.process import launch
+from zephyr.local.process import NodeProcess, free_address, launch, loopback_nodes, on_loopback
 
 LIST = releases.ROOT / "tests/compat/public_names.txt"
 HEADER = "# Each public name, after the first release that had it. `make names` adds new ones.\n"
@@ -63,22 +63,21 @@ async def collect(revision: str | None = None) -> set[str]:
     python = releases.python(revision) if revision else (sys.executable,)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
     redis_port = free_port()
-    etcd = EmbeddedEtcd()
-    await etcd.start()
     with tempfile.TemporaryDirectory() as logs:
-        nodes, pids = [on_loopback(number, Path(logs)) for number in range(3)], []
+        nodes = loopback_nodes(3, Path(logs))
+        for node in nodes:
+            node.program = (*python, "-m", "zephyr")
+            node.shutdown_delay = ""
+        if revision not in WITHOUT_REDIS:
+            nodes[0].redis = f"127.0.0.1:{redis_port}"
+        cluster = LocalCluster(nodes, name=f"names-{os.getpid()}", etcd=EmbeddedEtcd())
         try:
-            for node in nodes:
-                flags = ["--id", node.id, "--http", node.http, "--peer", node.peer, "--gossip", node.gossip]
-                flags += ["--etcd", etcd.endpoint, "--cluster", f"names-{os.getpid()}"]
-                if node is nodes[0] and revision not in WITHOUT_REDIS:
-                    flags += ["--redis", f"127.0.0.1:{redis_port}"]
-                node.process = launch([*python, "-m", "zephyr", "node", *flags], environment, node.log)
-                pids.append(str(node.process.pid))
-            command = [*python, str(PROBE), pids[-1], str(redis_port), *(node.http for node in nodes)]
+            await cluster.start_etcd()
+            cluster.start_all()
+            victim = nodes[-1].process
+            assert victim is not None
+            command = [*python, str(PROBE), str(victim.pid), str(redis_port), *(node.http for node in nodes)]
             output = await asyncio.to_thread(subprocess.check_output, command, env=environment, text=True)
         finally:
-            for node in nodes:
-                node.kill()
-            await etcd.close()
+            await cluster.close()
     return set(output.splitlines())

@@ -18,8 +18,8 @@ from urllib.parse import quote
 from tools.sweep.data import KEY, MIB
 from tools.sweep.timed_node import TICK_S, shared_seconds
 from tools.sweep.wire import WAIT_MAX_S
-from zephyr.chaos.drivers.processes import on_loopback
-from zephyr.local.etcd import free_port
+from zephyr.local.cluster import LocalCluster
+from zephyr.local.process import on_loopback
 
 COUNT = 4
 """Three own the key of a case, and one does not."""
@@ -47,9 +47,9 @@ class Node:
     """One process."""
 
     def __init__(self, number: int, folder: Path, *, is_timed: bool) -> None:
-        self.process = on_loopback(number, folder)
+        self.process = on_loopback(number, folder, has_redis=True)
         self.process.log.write_bytes(b"")
-        self.port = free_port()
+        self.port = self.process.redis_port
         self._log_bytes = 0
         self._container = ""
         meter = folder / f"{self.process.id}.turn"
@@ -153,21 +153,21 @@ class Nodes:
         self._image = image
         self._flags = flags
         self._folder = folder
+        self._cluster = LocalCluster([])
         self.is_timed = is_timed
         self.all: list[Node] = []
         """The owners of `KEY` in their order, and then the other node."""
 
     def start(self) -> None:
-        """Start new nodes, and wait until they are a healthy cluster. Raises TimeoutError."""
+        """Start new nodes, and wait until they are a healthy cluster. Raises ZephyrError."""
         self.stop()
         self.all = [Node(number, self._folder, is_timed=self.is_timed) for number in range(COUNT)]
+        flags = ("--memory", str(self.memory_bytes), "--log-format", "json", *self._flags)
+        processes = [node.process for node in self.all]
+        self._cluster = LocalCluster(processes, *flags, name=f"sweep-{os.getpid()}", start_max_s=WAIT_MAX_S)
         for node in self.all:
             self.launch(node)
-        deadline_s = time.monotonic() + WAIT_MAX_S
-        while not all(node.is_ready(COUNT) for node in self.all):
-            if time.monotonic() > deadline_s or any(node.process.ended for node in self.all):
-                raise TimeoutError(f"the nodes did not start: {self.all[0].process.log.read_text()[-1000:]}")
-            time.sleep(0.1)
+        self._cluster.block_on(self._cluster.wait_healthy())
         owners = json.loads(self.all[0].page(f"/debug/ring?key={quote(KEY)}"))["owners"]
         self.all.sort(key=lambda node: [*owners, node.process.id].index(node.process.id))
         for node in self.all:
@@ -179,11 +179,7 @@ class Nodes:
         """Start a node of this cluster."""
         if self._image:
             node.contain(self._image, formula_bytes(self.memory_bytes))
-        node.process.start(
-            "--etcd", "none", "--join", ",".join(other.process.gossip for other in self.all),
-            "--cluster", f"sweep-{os.getpid()}", "--redis", f"127.0.0.1:{node.port}",
-            "--memory", str(self.memory_bytes), "--log-format", "json", *self._flags,
-        )  # fmt: skip
+        self._cluster.start(node.process)
 
     def stop(self) -> None:
         """Kill the nodes."""

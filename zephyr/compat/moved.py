@@ -87,6 +87,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "chaos.claims_scenarios": ("chaos.sim.claims_scenarios",),
     "chaos.cluster_scenarios": ("chaos.sim.cluster_scenarios",),
     "chaos.convergence": ("chaos.live.convergence",),
+    "chaos.drivers.processes": ("local.cluster", "local.polling"),
     "chaos.etcd_model": ("chaos.sim.etcd_model",),
     "chaos.explore._large": ("chaos.explore.large",),
     "chaos.faults": ("chaos.sim.faults",),

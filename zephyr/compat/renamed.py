@@ -59,6 +59,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "api.resp.wire.pushes": {"Backlogs": "PushBuffers", "Pushes": "PushBuffer"},
     "api.scan": {"Scan": "ClientScan"},
     "api.tls": {"Certificate": "TlsCertificate"},
+    "chaos.drivers.processes": {"Cluster": "LocalCluster"},
     "cli": {"Commands": "RootCommand"},
     "cli.copy_reports": {"Report": "KeysReport"},
     "cli.group": {"Commands": "RootCommand"},

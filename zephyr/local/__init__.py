@@ -1,4 +1,4 @@
-"""Clusters of child processes on this machine, for the demo, chaos runs and tests.
+"""Clusters of child processes on this machine, for the demo, chaos runs, benchmarks and tests.
 
-Start with `demo`, which builds a cluster from `process` (a node) and `etcd`.
+Start with `cluster`, which builds one from `process` (a node) and `etcd`.
 """

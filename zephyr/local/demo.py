@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import json
 import math
 import random
 import secrets
@@ -20,7 +19,7 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -28,7 +27,9 @@ from urllib.parse import quote
 
 from zephyr.client import AsyncClient, ClientError
 from zephyr.errors import ZephyrError
+from zephyr.local.cluster import START_MAX_S, LocalCluster
 from zephyr.local.etcd import EmbeddedEtcd, find_etcd, free_port
+from zephyr.local.polling import NotReachedError
 from zephyr.local.process import NodeProcess
 from zephyr.system.cgroup import default_memory_bytes
 from zephyr.text.address_settings import DEFAULT_PORTS, REDIS_LISTENERS, REDIS_PORT
@@ -37,8 +38,6 @@ PEER_PORT_OFFSET = -234
 """Added to a node's HTTP port: 8080 gives 7846."""
 GOSSIP_PORT_OFFSET = -134
 """Added to a node's HTTP port: 8080 gives 7946."""
-START_MAX_S = 60.0
-"""Longest wait until all nodes are ready. On a small machine, the imports of nodes that start together take seconds."""
 HEAL_MAX_S = 30.0
 """Longest wait until a killed node has left every ring: 10 s for its lease, and the rest for a busy machine."""
 STOP_MAX_S = 5.0
@@ -47,7 +46,6 @@ SAVE_MAX_S = 60.0
 """Replaces `STOP_MAX_S` for nodes with state folders. It exceeds their `--drain-timeout`."""
 TOUR_MAX_S = 180.0
 """Longest tour. A longer one has failed."""
-POLL_S = 0.05
 WATCH_S = 0.2
 KEYS = 1000
 VALUE_BYTES_MAX = 1024
@@ -58,7 +56,6 @@ LOAD_PAUSE_S = 0.01
 """Pause of a task between two requests. It makes a light load of a few hundred requests a second."""
 REQUEST_MAX_S = 5.0
 """Longest wait for a response. It is longer than a node's own deadline of 2 s."""
-LOG_TAIL_BYTES = 2000
 
 Show = Callable[[Sequence[str], Sequence[Sequence[Any]]], None]
 """Prints a table from its columns and its rows."""
@@ -155,6 +152,15 @@ def check_ports(plan: DemoOptions) -> None:
         raise ZephyrError(f"ports are taken: {', '.join(taken)}; choose another --base-port")
 
 
+@contextlib.contextmanager
+def _timeout_means(problem: str, waited_s: float) -> Iterator[None]:
+    """Report a wait that has timed out in the words of the tour."""
+    try:
+        yield
+    except NotReachedError:
+        raise ZephyrError(f"{problem} after {waited_s:.0f} s") from None
+
+
 class Demo:
     """Starts the demo cluster, plays the tour against it, and stops it."""
 
@@ -165,12 +171,15 @@ class Demo:
         self.seed = secrets.randbits(32) if plan.seed is None else plan.seed
         self.random = random.Random(self.seed)  # noqa: S311  # keys, values and choices of a demonstration
         self.report = DemoReport()
-        self.etcd: EmbeddedEtcd | None = None
         self.directory = Path()
-        self.nodes: list[NodeProcess] = []
-        self.arguments: list[str] = []
+        self.cluster = LocalCluster([])
         self.clients: dict[str, AsyncClient] = {}
         self.written: dict[bytes, bytes] = {}
+
+    @property
+    def nodes(self) -> list[NodeProcess]:
+        """The nodes of the cluster."""
+        return self.cluster.nodes
 
     async def run(self) -> DemoReport:
         """Run from start to stop. Return the report, which has the failures."""
@@ -217,7 +226,7 @@ class Demo:
         """Start etcd, then all nodes. The stack stops them in reverse order. Raises ZephyrError."""
         began_s = time.monotonic()
         plan = self.plan
-        self.nodes = [
+        nodes = [
             NodeProcess(
                 f"n{number}",
                 *addresses(plan, number),
@@ -228,31 +237,28 @@ class Demo:
             )
             for number in range(1, plan.nodes + 1)
         ]
+        flags = ["--allowed-hosts", "localhost", "--memory", f"{default_memory_bytes(nodes=plan.nodes) >> 20}MiB"]
+        flags += ["--state-dir", plan.state_dir] if plan.state_dir else []
+        etcd = None
         if plan.with_etcd:
-            data = self.directory / "etcd"
-            data.mkdir()
-            self.etcd = EmbeddedEtcd(data=data)
-            stack.push_async_callback(self.etcd.close)
+            (data := self.directory / "etcd").mkdir()
+            etcd = EmbeddedEtcd(data=data)
             self.say("Starting etcd ...")
-            try:
-                await self.etcd.start()
-            except ZephyrError as error:
-                raise ZephyrError(f"{error} (the demo needs etcd 3.4.10 or later; --no-etcd runs without it)") from None
-            self.arguments = ["--etcd", self.etcd.endpoint]
-        else:
-            seeds = ",".join(node.gossip for node in self.nodes)
-            self.arguments = ["--etcd", "none", "--join", seeds]
-        self.arguments += ["--cluster", plan.cluster, "--allowed-hosts", "localhost"]
-        self.arguments += ["--memory", f"{default_memory_bytes(nodes=plan.nodes) >> 20}MiB"]
-        self.arguments += ["--state-dir", plan.state_dir] if plan.state_dir else []
+        self.cluster = LocalCluster(nodes, *flags, name=plan.cluster, etcd=etcd, request_max_s=REQUEST_MAX_S)
+        stack.push_async_callback(self.cluster.close)
+        try:
+            await self.cluster.start_etcd()
+        except ZephyrError as error:
+            raise ZephyrError(f"{error} (the demo needs etcd 3.4.10 or later; --no-etcd runs without it)") from None
         stack.push_async_callback(self._stop)
         self.say(f"Starting {plan.nodes} nodes ...")
+        self.cluster.start_all()
         for node in self.nodes:
-            node.start(*self.arguments)
             # Without retries, the tour counts every failure.
             client = AsyncClient(node.http, token="", timeout=REQUEST_MAX_S, retries=0, max_wait=0)
             self.clients[node.id] = await stack.enter_async_context(client)
-        await self._wait(self._all_serve(self.nodes, self.nodes), START_MAX_S, "not all nodes were ready")
+        with _timeout_means("not all nodes were ready", START_MAX_S):
+            await self.cluster.wait_formed()
         self.report.nodes = [
             {
                 "id": node.id,
@@ -274,7 +280,7 @@ class Demo:
 
     async def _stop(self) -> None:
         """Send SIGTERM to the nodes, and kill those that still run after `STOP_MAX_S`."""
-        running = [node for node in self.nodes if node.process is not None]
+        running = self.cluster.running
         for node in running:
             assert node.process is not None
             node.process.terminate()
@@ -302,7 +308,7 @@ class Demo:
                     code, node.process = node.process.returncode, None
                     how = f"was killed by signal {-code}" if code < 0 else f"has exited with code {code}"
                     self.say(f"{node.id} {how}. To start it again, run this in another terminal:")
-                    self.say(f"  {shlex.join(node.command(*self.arguments))}")
+                    self.say(f"  {shlex.join(node.command(*self.cluster.arguments))}")
             await asyncio.sleep(WATCH_S)
 
     # --- the tour -----------------------------------------------------------------------------------------
@@ -392,7 +398,8 @@ class Demo:
             measures["killed"] = victim.id
             began_s = time.monotonic()
             measures["out_of_every_ring_s"] = None
-            await self._wait(self._rings_are(survivors, owners), HEAL_MAX_S, f"{victim.id} had not left every ring")
+            with _timeout_means(f"{victim.id} had not left every ring", HEAL_MAX_S):
+                await self.cluster.wait_rings(owners, HEAL_MAX_S)
             measures["out_of_every_ring_s"] = round(time.monotonic() - began_s, 2)
 
     @contextlib.asynccontextmanager
@@ -435,56 +442,13 @@ class Demo:
         """Start the killed node again, and wait until it is ready and in every ring."""
         self.say(f"Starting {victim.id} again ...")
         began_s = time.monotonic()
-        victim.start(*self.arguments)
+        self.cluster.start(victim)
         self.report.measures["back_in_every_ring_s"] = None
-        await self._wait(self._all_serve([victim], self.nodes), START_MAX_S, f"{victim.id} was not back in every ring")
+        with _timeout_means(f"{victim.id} was not back in every ring", START_MAX_S):
+            await self.cluster.wait_formed()
         self.report.measures["back_in_every_ring_s"] = round(time.monotonic() - began_s, 2)
 
     # --- asking nodes -------------------------------------------------------------------------------------
-
-    async def _wait(self, condition: Callable[[], Awaitable[bool]], longest_s: float, otherwise: str) -> None:
-        """Wait for a condition. Raises ZephyrError when it takes too long, or when a node exits by itself."""
-        deadline_s = time.monotonic() + longest_s
-        while not await condition():
-            for node in self.nodes:
-                if node.process is not None and node.ended:
-                    code = node.process.returncode
-                    raise ZephyrError(
-                        f"{node.id} exited unexpectedly with code {code}; its last line was: {self._last_line(node)}"
-                    )
-            if time.monotonic() > deadline_s:
-                raise ZephyrError(f"{otherwise} after {longest_s:.0f} s")
-            await asyncio.sleep(POLL_S)
-
-    def _last_line(self, node: NodeProcess) -> str:
-        lines = node.log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace").strip().splitlines()
-        return lines[-1] if lines else "nothing"
-
-    def _all_serve(
-        self, starting: Sequence[NodeProcess], everyone: Sequence[NodeProcess]
-    ) -> Callable[[], Awaitable[bool]]:
-        """Return the condition that the starting nodes are ready and every node has all nodes in its ring."""
-        owners = sorted(node.id for node in everyone)
-
-        async def all_serve() -> bool:
-            for node in starting:
-                if (await self._get(node, "/readyz"))[0] != 200:
-                    return False
-            return await self._rings_are(everyone, owners)()
-
-        return all_serve
-
-    def _rings_are(self, nodes: Sequence[NodeProcess], owners: list[str]) -> Callable[[], Awaitable[bool]]:
-        """Return the condition that the rings of all these nodes have exactly these owners."""
-
-        async def agree() -> bool:
-            return all([await self._owners(node) == owners for node in nodes])
-
-        return agree
-
-    async def _owners(self, node: NodeProcess) -> list[str] | None:
-        status, body = await self._get(node, "/debug/views")
-        return sorted(json.loads(body)["ring"]["owners"]) if status == 200 else None
 
     async def _write(self, node: NodeProcess, key: bytes, value: bytes) -> bool:
         return (await self._request(node, "PUT", key, value))[0] in (201, 204)
@@ -492,15 +456,9 @@ class Demo:
     async def _request(
         self, node: NodeProcess, method: str, key: bytes, value: bytes | None = None
     ) -> tuple[int, bytes]:
-        return await self._send(node, method, f"/kv/{quote(key, safe='')}", value)
-
-    async def _get(self, node: NodeProcess, path: str) -> tuple[int, bytes]:
-        return await self._send(node, "GET", path, None)
-
-    async def _send(self, node: NodeProcess, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         """Return status and body. The status is 0 when the node does not answer."""
         try:
-            response = await self.clients[node.id].request(method, path, body)
+            response = await self.clients[node.id].request(method, f"/kv/{quote(key, safe='')}", value)
         except ClientError as error:
             return error.status or 0, b""
         return response.status, response.body

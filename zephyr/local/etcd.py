@@ -137,6 +137,11 @@ class EmbeddedEtcd:
         return f"{self.host}:{self._port}"
 
     @property
+    def node_endpoint(self) -> str:
+        """`host:port` at which nodes reach it."""
+        return self.endpoint
+
+    @property
     def member(self) -> str:
         """`name=url`, as `--initial-cluster` lists members."""
         return f"{self._name}=http://127.0.0.1:{self._peer_port}"

@@ -1,7 +1,4 @@
-"""Runs `zephyr node` as a child process: starts it, sends it signals, and stops it.
-
-The demonstration and the chaos drivers build their clusters from these processes.
-"""
+"""Runs `zephyr node` as a child process: starts it, sends it signals, and stops it."""
 
 from __future__ import annotations
 
@@ -14,8 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
+from zephyr.errors import ZephyrError
+from zephyr.local.etcd import free_port
 from zephyr.protocol.model import NodeId
 from zephyr.system.children import die_with_parent
+
+LOG_TAIL_BYTES = 3000
 
 
 def launch(command: Sequence[str], environment: dict[str, str], log: Path) -> subprocess.Popen[bytes]:
@@ -45,14 +46,16 @@ class NodeProcess:
     """The same for cluster clients."""
     redis_sentinel: str = ""
     """The same for Sentinel's clients."""
+    shutdown_delay: str = "0s"
+    """No load balancer uses this node, so it needs none. Empty leaves out the flag, which the first release lacks."""
     launch: ClassVar[Any] = staticmethod(launch)
     """Starts a process. Tests replace it by one that starts sooner (`tests/support/processes/forks.py`)."""
 
     def command(self, *arguments: str) -> list[str]:
         """Return the command line that starts the node."""
         command = [*self.program, "node", "--id", self.id, "--http", self.http, "--peer", self.peer]
-        # No load balancer uses this node, so its shutdown needs no delay.
-        command += ["--gossip", self.gossip, "--shutdown-delay", "0s"]
+        command += ["--gossip", self.gossip]
+        command += ["--shutdown-delay", self.shutdown_delay] if self.shutdown_delay else []
         command += ["--redis-cluster-port", self.redis_cluster] if self.redis_cluster else []
         command += ["--redis-sentinel-port", self.redis_sentinel] if self.redis_sentinel else []
         command += ["--redis", self.redis, *arguments] if self.redis else arguments
@@ -68,6 +71,21 @@ class NodeProcess:
     def ended(self) -> bool:
         """Whether the process has exited by itself."""
         return self.process is not None and self.process.poll() is not None
+
+    @property
+    def redis_port(self) -> int:
+        """The port of `redis`."""
+        return int(self.redis.rpartition(":")[2])
+
+    def log_tail(self) -> str:
+        """Return the end of the log, which is empty before the first start."""
+        return self.log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace") if self.log.exists() else ""
+
+    def raise_if_ended(self) -> None:
+        """Raise ZephyrError, with the last line of the log, if the process has exited by itself."""
+        if self.process is not None and (code := self.process.poll()) is not None:
+            last_line = self.log_tail().strip().rpartition("\n")[2] or "nothing"
+            raise ZephyrError(f"{self.id} exited unexpectedly with code {code}; its last line was: {last_line}")
 
     def kill(self) -> None:
         """Kill the process as `kill -9` and `docker kill` do. Do nothing when it does not run."""
@@ -88,3 +106,20 @@ class NodeProcess:
         """Send the process a signal."""
         assert self.process is not None
         self.process.send_signal(number)
+
+
+def free_address() -> str:
+    """Return a loopback address with a free port."""
+    return f"127.0.0.1:{free_port()}"
+
+
+def on_loopback(number: int, logs: Path, *, has_redis: bool = False) -> NodeProcess:
+    """Return a node with its own ports on loopback. Numbers begin at 0."""
+    http, peer, gossip = (free_address() for _ in range(3))
+    redis = free_address() if has_redis else ""
+    return NodeProcess(f"n{number + 1}", http, peer, gossip, log=logs / f"n{number + 1}.log", redis=redis)
+
+
+def loopback_nodes(count: int, logs: Path, *, has_redis: bool = False) -> list[NodeProcess]:
+    """Return the nodes n1, n2 and so on, which are not started."""
+    return [on_loopback(number, logs, has_redis=has_redis) for number in range(count)]
