@@ -16,9 +16,7 @@ from types import FrameType
 
 import zephyr
 from zephyr import cli
-from zephyr.chaos.redis_codec import (
-    encode_command,
-)
+from zephyr.chaos.redis_codec import encode_command
 from zephyr.installation import IS_COMPILED
 from zephyr.local.etcd import free_port
 

@@ -26,9 +26,7 @@ from bench.redis_client import Client, fill
 from bench.resp_setups import in_lockstep
 from bench.rows import OPTIONS, ROWS, Goal, Measured, NotMeasurableError, Row, median
 from bench.servers import Nodes, Redis, Server, System, stop_servers
-from zephyr.chaos.redis_codec import (
-    encode_command,
-)
+from zephyr.chaos.redis_codec import encode_command
 from zephyr.chaos.values import json_like
 
 MODULES = ("argparse", "calendar", "csv", "difflib", "fractions", "gzip", "json", "queue", "shutil", "smtplib", "uuid")

@@ -19,9 +19,7 @@ from bench.redis_client import Client
 from bench.resp_setups import in_lockstep
 from bench.rows import Measured, NotMeasurableError, row
 from bench.servers import RESPONSE_MAX_S, Nodes, Server
-from zephyr.chaos.redis_codec import (
-    encode_command,
-)
+from zephyr.chaos.redis_codec import encode_command
 
 FEW, MANY, LIFE = 100, 100_000, 200_000
 BATCH = 500

@@ -53,8 +53,8 @@ DELETED_SHARE, DEADLINE_SHARE = 0.05, 0.15
 """Shares of all operations: deletions of keys written before, and values with a time to live of 5 s to 10 minutes."""
 
 
-def _rss_bytes(process: int | str = "self") -> int:
-    return int(Path(f"/proc/{process}/statm").read_text(encoding="ascii").split()[1]) * PAGE_BYTES
+def _rss_bytes() -> int:
+    return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * PAGE_BYTES
 
 
 def _dict_rss(key_bytes: int, value_bytes: int) -> dict[str, float]:

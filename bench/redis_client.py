@@ -16,11 +16,7 @@ from typing import Any, NoReturn, Self
 from bench.keys import key_of
 from bench.rows import NotMeasurableError
 from bench.servers import RESPONSE_MAX_S, Server
-from zephyr.chaos.redis_codec import (
-    ReplyTypes,
-    encode_command,
-    read_reply,
-)
+from zephyr.chaos.redis_codec import ReplyTypes, encode_command, read_reply
 
 VALUE = os.urandom(300)
 """Random, because redis-server compresses each value for a snapshot or a replica."""

@@ -18,9 +18,7 @@ import redis
 
 from bench.load import ROUND_S, Resp, Sent, on_load_core
 from bench.servers import RESPONSE_MAX_S, Nodes, Server
-from zephyr.chaos.redis_codec import (
-    encode_command,
-)
+from zephyr.chaos.redis_codec import encode_command
 from zephyr.local.etcd import free_port
 from zephyr.local.process import launch
 from zephyr.ring.slots import key_slot

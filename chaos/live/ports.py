@@ -14,12 +14,7 @@ from zephyr.chaos.checks.key_model import NOT_A_NUMBER, OK, WRONG_TYPE, is_numbe
 from zephyr.chaos.drivers import REQUEST_MAX_S, Ports
 from zephyr.chaos.drivers.http import OPEN
 from zephyr.chaos.mixed.redis_words import commands_of, step_reply
-from zephyr.chaos.redis_codec import (
-    ReplyTypes,
-    decode_reply,
-    encode_pipeline,
-    receive_frame,
-)
+from zephyr.chaos.redis_codec import ReplyTypes, decode_reply, encode_pipeline, receive_frame
 from zephyr.client import ClientError, UnreachableError
 from zephyr.client.messages import Response
 from zephyr.client.operations import key_path

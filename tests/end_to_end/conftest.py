@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
 import os
 import random
 import shutil
@@ -16,11 +15,13 @@ import aiohttp
 import pytest
 
 from tests.support.processes.real_prometheus import Prometheus
-from tests.support.waiting import WAIT_MAX_S, block_until
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
-from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, NodeProcess, namespaced, on_loopback
+from zephyr.chaos.drivers.processes import namespaced
 from zephyr.client import Client
-from zephyr.local.etcd import EmbeddedEtcd, free_port
+from zephyr.local.cluster import LocalCluster
+from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.process import NodeProcess, loopback_nodes, on_loopback
 
 CLUSTER = f"test-{os.getpid()}"
 """Clusters of other test processes run on this machine, and ports are used again: gossip must not mix them up."""
@@ -38,13 +39,11 @@ def new_node(tmp_path: Path) -> Callable[[int], NodeProcess]:
 def lone_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """Start a node without etcd or peers, ready to be asked, which serves all tests of a module."""
     node = on_loopback(0, tmp_path_factory.mktemp("lone"))
-    node.start("--etcd", "none", "--cluster", CLUSTER)
     try:
-        block_until(lambda: is_ready_now(node), "the node is ready")
-        yield node
+        with LocalCluster([node], name=CLUSTER, seeds=()):
+            yield node
     finally:
-        print(node.log.read_text()[-3000:])  # noqa: T201  # shown when a test fails
-        node.kill()
+        print(node.log_tail())  # noqa: T201  # shown when a test fails
 
 
 @pytest.fixture
@@ -53,18 +52,6 @@ def cache(lone_node: NodeProcess) -> Iterator[Client]:
     with Client(lone_node.http, timeout=WAIT_MAX_S) as client:
         client.flush("")
         yield client
-
-
-def is_ready_now(node: NodeProcess) -> bool:
-    """Ask once, and wait for nothing else."""
-    connection = http.client.HTTPConnection(node.http, timeout=WAIT_MAX_S)
-    try:
-        connection.request("GET", "/readyz")
-        return connection.getresponse().status == 200
-    except OSError:
-        return False
-    finally:
-        connection.close()
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -85,20 +72,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def make_network() -> Iterator[Callable[[int], Network]]:
     """Return a function that makes a network for so many nodes. Its tests have the marker `networks`."""
     with contextlib.ExitStack() as stack:
-
-        def make(count: int) -> Network:
-            network = Network(count)
-            stack.callback(network.close)
-            network.make()
-            return network
-
-        yield make
+        yield lambda count: stack.enter_context(Network(count))
 
 
 class Load:
     """A light load through some nodes, which counts the failed requests."""
 
-    def __init__(self, cluster: Cluster, nodes: Sequence[NodeProcess]) -> None:
+    def __init__(self, cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> None:
         self.cluster = cluster
         self.nodes = nodes
         self.done = 0
@@ -124,7 +104,7 @@ def under_load() -> Callable[..., Awaitable[tuple[Any, Load]]]:
     """Return a function that runs `work` beside a load, and returns its result and the load."""
 
     async def under_load(
-        cluster: Cluster, nodes: Sequence[NodeProcess], work: Callable[[], Awaitable[Any]]
+        cluster: LocalCluster, nodes: Sequence[NodeProcess], work: Callable[[], Awaitable[Any]]
     ) -> tuple[Any, Load]:
         load, stop = Load(cluster, nodes), asyncio.Event()
         async with asyncio.TaskGroup() as group:
@@ -141,7 +121,6 @@ def under_load() -> Callable[..., Awaitable[tuple[Any, Load]]]:
 @pytest.fixture
 async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
     """Return a function that starts a cluster; all of it is gone after the test."""
-    clusters: list[Cluster] = []
     async with contextlib.AsyncExitStack() as stack:
 
         async def start(
@@ -153,42 +132,27 @@ async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
             network: Network | None = None,
             program: tuple[str, ...] = (),
             redis: bool = False,
-        ) -> Cluster:
-            session = await stack.enter_async_context(aiohttp.ClientSession())
-            embedded = etcd if isinstance(etcd, EmbeddedEtcd) else None
-            if etcd is True:
-                embedded = EmbeddedEtcd() if network is None else ReachableEtcd(network)
-                await embedded.start()
-                stack.push_async_callback(embedded.close)
-            if isinstance(embedded, ReachableEtcd):
-                endpoints = embedded.network_endpoint
-            nodes = [
-                on_loopback(number, tmp_path) if network is None else namespaced(network, number, tmp_path)
-                for number in range(count)
-            ]
-            where = ["--etcd", endpoints or embedded.endpoint] if embedded else ["--etcd", "none"]
-            if not embedded:
-                where += ["--join", ",".join(node.gossip for node in nodes)]
-            where += ["--cluster", CLUSTER]
-            cluster = Cluster(session, nodes, embedded, [*where, *arguments])
-            clusters.append(cluster)
+        ) -> LocalCluster:
+            if network is None:
+                nodes = loopback_nodes(count, tmp_path, has_redis=redis)
+            else:
+                nodes = [namespaced(network, number, tmp_path) for number in range(count)]
             for node in nodes:
                 node.program = program or node.program
-                node.redis = f"127.0.0.1:{free_port()}" if redis else ""
-                cluster.start(node)
+            embedded = etcd or None
+            if etcd is True:
+                embedded = EmbeddedEtcd() if network is None else ReachableEtcd(network)
+            cluster = LocalCluster(nodes, *arguments, name=CLUSTER, etcd=embedded, endpoints=endpoints)
+            stack.push_async_callback(cluster.close)
+            stack.callback(lambda: print(cluster.logs()))  # noqa: T201  # shown when the test fails
+            if etcd is True:
+                await cluster.start_etcd()
+            cluster.start_all()
             if wait:
-                await cluster.wait_ready()
-                await cluster.wait_rings(sorted(node.id for node in nodes), START_MAX_S)
+                await cluster.wait_formed()
             return cluster
 
-        try:
-            yield start
-        finally:
-            for cluster in clusters:
-                print(cluster.logs())  # noqa: T201  # shown when the test fails
-                for node in cluster.nodes:
-                    if node.process:
-                        node.kill()
+        yield start
 
 
 @pytest.fixture

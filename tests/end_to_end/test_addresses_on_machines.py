@@ -18,8 +18,9 @@ import aiohttp
 import pytest
 
 from zephyr.chaos.drivers.namespaces import Network, run
-from zephyr.chaos.drivers.processes import START_MAX_S, until
+from zephyr.local.cluster import START_MAX_S
 from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.polling import until
 from zephyr.system.children import die_with_parent
 
 pytestmark = [pytest.mark.networks, pytest.mark.thorough]
@@ -50,7 +51,7 @@ class Machines:
         assert command, "the manual has no command for a node"
         text = command[1].replace("\\\n", " ").replace("--id n1", f"--id n{number + 1}")
         text = re.sub(r"--etcd \S+", f"--etcd {self.etcd}", text)
-        inside = ["ip", "netns", "exec", self.network.namespaces[number], sys.executable, "-m", "zephyr"]
+        inside = [*self.network.launcher(number), sys.executable, "-m", "zephyr"]
         with (self.logs / f"n{number + 1}.log").open("ab") as log:
             return subprocess.Popen(
                 [*inside, *shlex.split(text)], stdout=log, stderr=log, cwd=self.logs / "secrets/node",

@@ -15,9 +15,10 @@ import pytest
 
 from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S
-from zephyr.chaos.drivers import Fault, processes
+from zephyr.chaos.drivers import Fault
 from zephyr.chaos.drivers.namespaces import can_make_networks
 from zephyr.chaos.drivers.processes import ProcessDriver
+from zephyr.local import polling
 
 NODES = 3
 EVICT_AFTER_S = 5.0
@@ -158,7 +159,7 @@ async def test_processes_have_every_fault_of_the_network_and_heal():
                 page = await driver.page(node_id)
                 return page is not None and (page["authority"], page["ring"]["owners"]) == (authority, owners)
 
-            await processes.until(is_so, WAIT_MAX_S, f"{node_id} has {authority} and {owners}")
+            await polling.until(is_so, WAIT_MAX_S, f"{node_id} has {authority} and {owners}")
 
         everybody = ["n1", "n2", "n3"]
         await driver.block_udp(["n1"])

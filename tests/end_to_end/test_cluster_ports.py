@@ -217,7 +217,7 @@ async def test_a_capture_of_a_locked_node_shows_no_key_value_or_status(make_netw
 
     async def captured():
         """Use both nodes, and return the secrets that pass the interface of the second."""
-        command = "ip", "netns", "exec", network.namespaces[1], sys.executable, "-c", CAPTURE
+        command = *network.launcher(1), sys.executable, "-c", CAPTURE
         pipe = asyncio.subprocess.PIPE
         capture = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
         try:

@@ -14,7 +14,6 @@ from tools import releases
 from zephyr.client import Client
 from zephyr.client.copy import comparison
 from zephyr.client.operations import key_path
-from zephyr.local.process import launch
 
 
 @pytest.fixture
@@ -157,8 +156,9 @@ async def test_every_key_of_the_first_release_arrives(start_cluster, new_node, t
     old = await start_cluster(0, wait=False)
     old.nodes += map(new_node, range(3))
     for node in old.nodes:
-        flags = ["--id", node.id, "--http", node.http, "--peer", node.peer, "--gossip", node.gossip, *old.arguments]
-        node.process = launch([*releases.program(releases.FIRST), "node", *flags], {}, node.log)
+        node.program = releases.program(releases.FIRST)
+        node.shutdown_delay = ""
+    old.start_all()
     await old.wait_ready()
     old.nodes.append(newcomer := new_node(3))
     old.start(newcomer)

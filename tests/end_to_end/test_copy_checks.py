@@ -8,12 +8,9 @@ import pytest
 
 from tests.support.cli.scripted_node import refused
 from tests.support.processes import copy_servers
-from tests.support.processes.copy_servers import ADDERS, TTL_S, add, client, dump, fill, user_url
-from tests.support.waiting import block_until
-from zephyr.chaos.drivers.processes import on_loopback
+from tests.support.processes.copy_servers import ADDERS, TTL_S, add, client, dump, fill, redis_node, user_url
 from zephyr.cli import copy_reports
 from zephyr.client.copy import comparison, redis_source
-from zephyr.local.etcd import free_port
 
 pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
 ports, old, back, ours = copy_servers.ports, copy_servers.old, copy_servers.back, copy_servers.ours
@@ -222,19 +219,14 @@ def test_a_dry_run_tells_subscribers_that_there_are_no_keyspace_events(old, ours
 
 @pytest.mark.thorough
 def test_a_dry_run_fails_if_the_source_runs_scripts_and_the_target_does_not(old, copy, tmp_path):
-    port, node = free_port(), on_loopback(0, tmp_path)
-    node.start("--etcd", "none", "--cluster", f"plain-{port}", "--redis", str(port), "--redis-scripts", "off")
-    try:
-        block_until(lambda: node.log.exists() and "in-sync" in node.log.read_text())
+    with redis_node(tmp_path, "--redis-scripts", "off") as node:
         with client(old) as source:
             source.config_resetstat()
             assert copy(old, node.http, "--dry-run")[0] == 0
             source.evalsha(source.script_load("return 1"), 0)
-        for url in (node.http, port):
+        for url in (node.http, node.redis_port):
             code, out, _ = copy(old, url, "--dry-run")
             assert (code, b"EVALSHA (1 call), SCRIPT LOAD (1 call)\n  the target runs no" in out) == (1, True)
-    finally:
-        node.kill()
 
 
 @pytest.mark.slow
@@ -254,10 +246,8 @@ def test_redis_as_a_target_has_limits_too(old, back, ours, copy):
 
 @pytest.mark.thorough
 def test_a_dry_run_predicts_the_copy_at_each_limit(old, copy, tmp_path):
-    port, node, value_max, collection_max = free_port(), on_loopback(0, tmp_path), 20_000, 100_000
-    limits = ("--value-max", str(value_max), "--collection-max", str(collection_max))
-    node.start("--etcd", "none", "--cluster", f"limits-{port}", "--redis", str(port), *limits)
-    try:
+    value_max, collection_max = 20_000, 100_000
+    with redis_node(tmp_path, "--value-max", str(value_max), "--collection-max", str(collection_max)) as node:
         with client(old) as source, client(old, 16) as beyond:
             beyond.set("beyond", 1)
             source.mset({"": 1, "k" * 1024: 1, "k" * 1025: 1})
@@ -269,8 +259,7 @@ def test_a_dry_run_predicts_the_copy_at_each_limit(old, copy, tmp_path):
                 source.rpush(f"list {name}", *[bytes(98)] * (199 + more))
                 for kind, count in (("hash", 700), ("set", 700), ("zset", 330)):
                     add(source, kind, f"{kind} {name}", range(count * (1 + 2 * more)), size=100)
-        block_until(lambda: node.log.exists() and "in-sync" in node.log.read_text())
-        for url in (node.http, port):
+        for url in (node.http, node.redis_port):
             predicted = json.loads(copy(old, url, "--dry-run", "-o", "json")[1])
             assert (predicted["supported"], predicted["unsupported"]) == (9, 11)
             assert copy(old, url, "--overwrite")[1].startswith(
@@ -278,5 +267,3 @@ def test_a_dry_run_predicts_the_copy_at_each_limit(old, copy, tmp_path):
             )
             left = {(row["database"], unquote_to_bytes(row["key"])) for row in predicted["keys"]}
             assert set(verify(copy, old, url)[1]) == left
-    finally:
-        node.kill()

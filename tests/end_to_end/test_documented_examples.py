@@ -12,7 +12,6 @@ import runpy
 import shutil
 import subprocess
 import sys
-import time
 import urllib.request
 from pathlib import Path
 
@@ -20,7 +19,8 @@ import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
 from tests.support.waiting import WAIT_MAX_S
-from zephyr.chaos.drivers.processes import START_MAX_S, on_loopback
+from zephyr.local.cluster import LocalCluster
+from zephyr.local.process import loopback_nodes
 
 ROOT = Path(__file__).parents[2]
 SHELL_EXAMPLES = [
@@ -54,30 +54,11 @@ def section(document, title):
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     """Start three nodes, which find each other by gossip."""
-    folder = tmp_path_factory.mktemp("documented")
-    nodes = [on_loopback(number, folder) for number in range(3)]
-    seeds = ",".join(node.gossip for node in nodes)
-    try:
-        for node in nodes:
-            node.start("--etcd", "none", "--join", seeds, "--cluster", f"documented-{os.getpid()}")
-        give_up_s = time.monotonic() + START_MAX_S
-        while not all(map(is_ready, nodes)):
-            assert time.monotonic() < give_up_s, "".join(node.log.read_text() for node in nodes)
-            time.sleep(0.05)
+    nodes = loopback_nodes(3, tmp_path_factory.mktemp("documented"))
+    with LocalCluster(nodes, name=f"documented-{os.getpid()}"):
         # Some examples read the value that the first example of their page wrote.
         urllib.request.urlopen(urllib.request.Request(f"http://{nodes[0].http}/kv/greeting", b"hello", method="PUT"))
         yield nodes
-    finally:
-        for node in nodes:
-            node.kill()
-
-
-def is_ready(node):
-    try:
-        with urllib.request.urlopen(f"http://{node.http}/readyz", timeout=WAIT_MAX_S) as answer:
-            return answer.status == 200
-    except OSError:
-        return False
 
 
 def on_these(nodes, text):

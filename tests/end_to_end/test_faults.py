@@ -8,10 +8,10 @@ import time
 import pytest
 
 from tests.support.waiting import WAIT_MAX_S
-from zephyr.chaos.drivers.processes import START_MAX_S
 from zephyr.errors import EXIT_FAULT
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
+from zephyr.local.cluster import START_MAX_S
 from zephyr.protocol.gossip import Ping
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft

@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,7 +16,10 @@ import pytest
 
 from tests.support.processes.forks import run_zephyr
 from tests.support.waiting import WAIT_MAX_S, until
+from zephyr.chaos.drivers.namespaces import Network
+from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import free_port
+from zephyr.local.process import loopback_nodes
 
 PAUSE_S = 3.0
 STALLING_NODE = """
@@ -214,33 +216,17 @@ def test_a_node_with_an_unusable_setting_says_so_in_one_line_and_exits_with_64(t
     assert ended.stderr.count("\n") == 1
 
 
-@contextlib.contextmanager
-def network_namespace() -> Iterator[list[str]]:
-    """Make a network namespace with nothing but loopback; yields the words that run a command in it."""
-    name = f"zephyr-{os.getpid()}"
-    subprocess.run(["ip", "netns", "add", name], check=True)
-    inside = ["ip", "netns", "exec", name]
-    try:
-        subprocess.run([*inside, "ip", "link", "set", "lo", "up"], check=True)
-        yield inside
-    finally:
-        subprocess.run(["ip", "netns", "delete", name], check=True)
-
-
 @pytest.mark.chaos
 def test_a_peer_port_that_refuses_while_udp_answers_kills_nobody(tmp_path: Path):
-    with network_namespace() as inside, contextlib.ExitStack() as stack:
-        logs = []
-        for number in (1, 2, 3):
-            log = tmp_path / f"n{number}.log"
-            logs.append(log)
-            command = [*inside, sys.executable, "-m", "zephyr", "node", "--id", f"n{number}", "--etcd", "none"]
-            command += ["--http", f"127.0.0.1:808{number}", "--peer", f"127.0.0.1:784{number}"]
-            command += ["--gossip", f"127.0.0.1:794{number}", "--join", "127.0.0.1:7941,127.0.0.1:7942,127.0.0.1:7943"]
-            with log.open("wb") as file:
-                process = subprocess.Popen([*command, "--log-format", "json"], stdout=file, stderr=file)
-            stack.callback(process.wait)
-            stack.callback(process.kill)
+    with Network(1) as network, contextlib.ExitStack() as stack:
+        inside = network.launcher(0)
+        cluster = LocalCluster(loopback_nodes(3, tmp_path), "--log-format", "json")
+        stack.callback(cluster.kill_all)
+        for node in cluster.nodes:  # They share the loopback device of one namespace.
+            node.program = (*inside, *node.program)
+        cluster.nodes[2].peer = "127.0.0.1:7843"
+        cluster.start_all()
+        logs = [node.log for node in cluster.nodes]
         deadline_s = time.monotonic() + WAIT_MAX_S
         while not all(log.read_text().count('"peer-connected"') >= 2 for log in logs):
             assert time.monotonic() < deadline_s, [log.read_text() for log in logs]

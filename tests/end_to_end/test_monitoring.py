@@ -19,8 +19,9 @@ import aiohttp
 import pytest
 
 from tests.support.processes.real_prometheus import FOLDER, Prometheus
-from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, until
 from zephyr.chaos.values import incompressible
+from zephyr.local.cluster import START_MAX_S, LocalCluster
+from zephyr.local.polling import until
 from zephyr.local.process import NodeProcess
 from zephyr.telemetry.metrics import CATALOGUE
 
@@ -50,7 +51,7 @@ RIGHTLY_EMPTY = {
 }
 
 
-async def use(cluster: Cluster, serving: list[NodeProcess], stop: asyncio.Event) -> None:
+async def use(cluster: LocalCluster, serving: list[NodeProcess], stop: asyncio.Event) -> None:
     """Send every kind of request, with more data than fits, until `stop` is set."""
     rng = random.Random(1)
     requests = (
@@ -81,7 +82,7 @@ async def ask_all(prometheus: Prometheus) -> dict[str, list[dict[str, Any]]]:
 
 
 async def live(
-    cluster: Cluster, serving: list[NodeProcess], added: NodeProcess, prometheus: Prometheus
+    cluster: LocalCluster, serving: list[NodeProcess], added: NodeProcess, prometheus: Prometheus
 ) -> dict[str, float]:
     """Kill a node, add one, restart one, and take etcd away. Return when each was, in seconds since the start.
 

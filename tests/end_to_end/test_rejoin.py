@@ -6,8 +6,8 @@ import time
 import pytest
 
 from tests.support.waiting import WAIT_MAX_S, until
-from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.local.etcd import free_port
+from zephyr.local.process import on_loopback
 from zephyr.membership.additions import JOIN_WAIT_MAX_S
 
 KEYS = 2000

@@ -15,8 +15,10 @@ import pytest
 
 from tests.support.waiting import WAIT_MAX_S, block_until
 from tools.sweep.nodes import PATIENT, Node
-from tools.sweep.wire import Wire, packed, words_of
+from tools.sweep.wire import Wire, words_of
+from zephyr.chaos.redis_codec import encode_command
 from zephyr.chaos.values import incompressible
+from zephyr.local.cluster import LocalCluster
 
 pytestmark = pytest.mark.slow
 
@@ -33,10 +35,10 @@ def pairs(names, value):
 
 
 TRANSFERS = {
-    "MGET of 400 pages": lambda: (packed([[b"MGET", *PAGES]]), packed([[PAGE] * 400])),
-    "MGET of 12 values": lambda: (packed([[b"MGET", *[b"value"] * 12]]), packed([[VALUE] * 12])),
-    "SET of 512 KiB": lambda: (packed([words_of("SET upload", bytes(524_000), "EX 600")]), b"+OK\r\n"),
-    "MSET of 100 pages": lambda: (packed([[b"MSET", *pairs(PAGES[:100], PAGE)]]), b"+OK\r\n"),
+    "MGET of 400 pages": lambda: (encode_command([b"MGET", *PAGES]), encode_command([PAGE] * 400)),
+    "MGET of 12 values": lambda: (encode_command([b"MGET", *[b"value"] * 12]), encode_command([VALUE] * 12)),
+    "SET of 512 KiB": lambda: (encode_command(words_of("SET upload", bytes(524_000), "EX 600")), b"+OK\r\n"),
+    "MSET of 100 pages": lambda: (encode_command([b"MSET", *pairs(PAGES[:100], PAGE)]), b"+OK\r\n"),
     "PUT of 512 KiB": lambda: (PUT % (512 << 10) + bytes(512 << 10), b"HTTP/1.1 20"),
 }
 """Each makes a request, and the beginning of its response."""
@@ -45,10 +47,8 @@ TRANSFERS = {
 @pytest.fixture(scope="module", params=["empty", "full"])
 def node(request, tmp_path_factory):
     node = Node(0, tmp_path_factory.mktemp("slow"), is_timed=False)
-    flags = "--etcd", "none", "--memory", "192MiB", "--log-format", "json", *PATIENT
-    node.process.start("--redis", f"127.0.0.1:{node.port}", *flags)
-    try:
-        block_until(lambda: node.is_ready(1), "the node is ready")
+    with LocalCluster([node.process], "--memory", "192MiB", "--log-format", "json", *PATIENT, seeds=()) as cluster:
+        cluster.block_on(cluster.wait_healthy())
         with Wire(node.port) as wire:
             for number in range(4000 if request.param == "full" else 0):
                 wire("SET", number, incompressible(50_000))
@@ -56,8 +56,6 @@ def node(request, tmp_path_factory):
                 wire.pipeline([[b"SET", name, value] for name in names])
         assert bool(evictions(node)) == (request.param == "full")
         yield node
-    finally:
-        node.kill()
 
 
 def evictions(node):

@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import os
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -13,45 +12,25 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tests.support.processes import lone_process
+from tests.support.processes.three_nodes import redis_cluster, wait_newest_version
 from tests.support.waiting import WAIT_MAX_S, block_until
-from zephyr.chaos.drivers.processes import on_loopback
-from zephyr.local.etcd import free_port
-from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 pytestmark = pytest.mark.thorough
 PAUSE_S = 1 / 50
 SCRIPT = "redis.call('incr', KEYS[1]); redis.call('publish', 'news', ARGV[1])"
-READY = ("zephyr_ring_members 3", "zephyr_ready 1", f"zephyr_cluster_version {CLUSTER_VERSION_MAX}")
 
 
-class Nodes(list):
-    """Three nodes without etcd."""
-
-    def __init__(self, folder, saves):
-        super().__init__(on_loopback(number, folder) for number in range(3))
-        self._flags = ["--etcd", "none", "--join", ",".join(node.gossip for node in self)]
-        self._flags += ["--cluster", f"subscribers-{os.getpid()}", "--drain-timeout", "30s", "--request-timeout", "30s"]
-        self._flags += ["--state-dir", str(folder)] if saves else []
-        for node in self:
-            node.redis = f"127.0.0.1:{free_port()}"
-
-    def start(self, *nodes):
-        for node in nodes:
-            node.start(*self._flags)
-        for node, line in itertools.product(self, READY):
-            block_until(lambda node=node, line=line: f"\n{line}" in lone_process.get(node.http, "/metrics")[1], line)
+@pytest.fixture
+def cluster(tmp_path, saves):
+    flags = ["--state-dir", str(tmp_path)] if saves else []
+    with redis_cluster(tmp_path, "--drain-timeout", "30s", *flags) as cluster:
+        cluster.block_on(wait_newest_version(cluster))
+        yield cluster
 
 
-@contextlib.contextmanager
-def running(folder, *, saves=False):
-    nodes = Nodes(folder, saves)
-    try:
-        nodes.start(*nodes)
-        yield nodes
-    finally:
-        for node in nodes:
-            node.kill()
+@pytest.fixture
+def saves():
+    return False
 
 
 def client_of(node, retries=0):
@@ -75,8 +54,9 @@ def publish(node, confirmed, is_over):
 
 
 @pytest.mark.parametrize("saves", [False, True], ids=["handing off", "saving"])
-def test_a_subscriber_gets_every_confirmed_message_through_a_rolling_restart_of_the_other_nodes(tmp_path, saves):
-    with running(tmp_path, saves=saves) as nodes, client_of(nodes[0]).pubsub() as pubsub, ThreadPoolExecutor() as pool:
+def test_a_subscriber_gets_every_confirmed_message_through_a_rolling_restart_of_the_other_nodes(cluster, saves):
+    nodes = cluster.nodes
+    with client_of(nodes[0]).pubsub() as pubsub, ThreadPoolExecutor() as pool:
         pubsub.subscribe("news")
         assert pubsub.get_message(timeout=WAIT_MAX_S)["type"] == "subscribe"
         confirmed, is_over = {node.id: [] for node in nodes}, threading.Event()
@@ -90,7 +70,8 @@ def test_a_subscriber_gets_every_confirmed_message_through_a_rolling_restart_of_
             for node in nodes[1:]:
                 wait_for_messages(node)
                 assert node.terminate() == 0
-                nodes.start(node)
+                node.restart()
+                cluster.block_on(wait_newest_version(cluster))
                 wait_for_messages(node)
         finally:
             is_over.set()
@@ -115,7 +96,8 @@ class LocalCache(dict):
         return super().pop(key, default)
 
 
-def test_the_example_of_the_manual_clears_its_cache_when_redis_py_subscribes_again_without_an_error(tmp_path):
+def test_the_example_of_the_manual_clears_its_cache_when_redis_py_subscribes_again_without_an_error(cluster):
+    nodes = cluster.nodes
     manual = (Path(__file__).parents[2] / "docs/redis.md").read_text()
     pauses, cache = [], LocalCache({b"before": 1})
     example = {"redis": redis, "time": type("Time", (), {"sleep": pauses.append})}
@@ -126,7 +108,7 @@ def test_the_example_of_the_manual_clears_its_cache_when_redis_py_subscribes_aga
             example["keep_fresh"](client, cache)
 
     # The subscriber's own node counts it for certain. Another one waits only half a second for that count.
-    with running(tmp_path) as nodes, client_of(nodes[0], retries=10) as client, client_of(nodes[0]) as publisher:
+    with client_of(nodes[0], retries=10) as client, client_of(nodes[0]) as publisher:
         thread = threading.Thread(target=follow, args=[client], daemon=True)
         thread.start()
         block_until(lambda: not cache)

@@ -11,9 +11,10 @@ from tools.sweep.selection import large_cases
 from tools.sweep.shapes import BY_ENCODING, FLAGS, OF_THE_CONNECTION, SHAPES, UNORDERED, VARYING
 from tools.sweep.small import WORDS
 from tools.sweep.verdicts import Result, broken_promises, differences, failures
-from tools.sweep.wire import CLOSED, Error
+from tools.sweep.wire import CLOSED
+from zephyr.chaos.redis_codec import ErrorReply
 
-TOO_MUCH = Error("ERR too much work for one atomic step; nothing was changed")
+TOO_MUCH = ErrorReply("ERR too much work for one atomic step; nothing was changed")
 INCR = [[b"incr", KEY]]
 
 
@@ -43,7 +44,7 @@ def test_each_limit_in_the_manual_has_cases():
     assert {case.limit for case in large_cases()} >= set(Limit)
 
 
-@pytest.mark.parametrize("reply", [Error("ERR internal error"), [1, [Error("ERR outcome unknown")]], CLOSED])
+@pytest.mark.parametrize("reply", [ErrorReply("ERR internal error"), [1, [ErrorReply("ERR outcome unknown")]], CLOSED])
 def test_a_failure_is_wrong_whatever_is_expected(reply):
     assert len([*failures(case(), result(reply))]) == 1
 
@@ -53,7 +54,7 @@ def test_a_failure_is_wrong_whatever_is_expected(reply):
     [
         (Expected.SUCCESS, result(TOO_MUCH)),
         (Expected.REFUSAL, result(1)),
-        (Expected.REFUSAL, result(Error("ERR syntax error"))),
+        (Expected.REFUSAL, result(ErrorReply("ERR syntax error"))),
         (Expected.REFUSAL, result(TOO_MUCH, after="changed")),
     ],
 )
@@ -68,7 +69,7 @@ def test_another_reply_or_state_in_a_further_form_is_found(form):
 
 
 def test_a_script_that_is_refused_anyway_may_run_out_of_time_first():
-    slow = Error("ERR the script exceeded 1000000 instructions or 0.1 s of CPU time; nothing was changed")
-    pairs = [(TOO_MUCH, slow), (slow, TOO_MUCH), (1, slow), (TOO_MUCH, Error("ERR another"))]
+    slow = ErrorReply("ERR the script exceeded 1000000 instructions or 0.1 s of CPU time; nothing was changed")
+    pairs = [(TOO_MUCH, slow), (slow, TOO_MUCH), (1, slow), (TOO_MUCH, ErrorReply("ERR another"))]
     found = [[*differences(case(), INCR, 2, result(one), result(two, Form.PIPELINE))] for one, two in pairs]
     assert [*map(len, found)] == [0, 0, 1, 1]

@@ -22,7 +22,7 @@ REFUSED = ("read lock", "fair lock", "fenced lock", "expiring permits", "map cac
 
 def test_locks_stay_held_and_exclusive_through_a_kill(tmp_path, figure):
     sentinels = [free_port() for _ in range(3)]
-    with redis_nodes(tmp_path, own=[f"--redis-sentinel-port=127.0.0.1:{port}" for port in sentinels]) as nodes:
+    with redis_nodes(tmp_path, sentinel_ports=sentinels) as nodes:
         time.sleep(2)  # The sentinels hear which nodes are ready.
         with redis.Redis(port=sentinels[0], protocol=2) as sentinel:
             master = int(sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.contexts import pin_cluster_version
 from tests.support.processes.lone_process import get
-from tests.support.processes.three_nodes import cluster_flags, three_nodes
+from tests.support.processes.three_nodes import three_nodes
 from tests.support.resp.slot_maps import NAMES, agreed_map, ask, node_with, row
 from tests.support.resp.wire import connected, serving
 from tests.support.waiting import NEVER, until
@@ -182,7 +182,7 @@ async def test_a_client_that_got_its_map_while_a_node_was_away_lists_all_keys_af
         for port in (last, second):
             if port == second:
                 nodes[port].terminate()
-            nodes[port].start(*flags, *cluster_flags(nodes), "--redis", str(port))
+            nodes[port].restart()
             await agreed_map([first], 3)
             await until(lambda port=port: get(nodes[port].http, "/readyz")[0] == 200)
             old = [*await agreed_map(nodes, 3)][:2]  # A restart changes the cluster port.

@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from tests.support.processes import lone_process
-from tests.support.processes.three_nodes import cluster_flags, three_nodes
+from tests.support.processes.three_nodes import three_nodes
 from tests.support.resp.cluster_port import CLUSTER_PORT, ask, owners_at
 from tests.support.resp.wire import connected, serving
 from tests.support.waiting import until
@@ -59,7 +59,7 @@ async def test_an_idle_cluster_client_scans_the_slots_of_a_node_that_has_returne
     replies = []
     async with connected(one) as to_one, connected(two) as to_two:
         await to_one("PING"), await to_two("PING")
-        nodes[last].start(*CLUSTER_PORT, *cluster_flags(nodes), "--redis", str(last))
+        nodes[last].restart()
 
         async def is_listed_by_two():
             if len({*await owners_at(one)} & {*await owners_at(two)}) < 3:

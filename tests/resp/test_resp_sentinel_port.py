@@ -8,39 +8,37 @@ import pytest
 
 from tests.support.clients.client_secrets import SECRETS, ClientSecrets
 from tests.support.processes import lone_process
-from tests.support.processes.three_nodes import cluster_flags
+from tests.support.processes.three_nodes import redis_cluster
 from tests.support.resp.wire import connected, serving
-from tests.support.waiting import block_until, until
+from tests.support.waiting import until
 from tools import releases
 from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.cluster.sentinel_balancer import chosen
 from zephyr.api.resp.run.table import TABLE
-from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.config import parse_address
 from zephyr.local.etcd import free_port
+from zephyr.local.process import free_address
 
 HOSTS = [f"127.0.1.{number}" for number in range(1, 31)]
 ASK = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"
 
 
-class Site(contextlib.ExitStack):
+class Site(contextlib.AsyncExitStack):
     """Nodes without etcd. The first ones have a Sentinel port."""
 
     def __init__(self, folder, count, sentinel_count):
         super().__init__()
-        self.nodes = {node.id: node for node in (on_loopback(number, folder) for number in range(count))}
-        for number, node in enumerate(self.nodes.values()):
-            node.redis = f"127.0.0.1:{free_port()}"
-            node.redis_sentinel = f"127.0.0.1:{free_port()}" if number < sentinel_count else ""
-            self.callback(node.kill)
+        self.cluster = redis_cluster(folder, count=count)
+        self.push_async_callback(self.cluster.close)
+        self.nodes = {node.id: node for node in self.cluster.nodes}
+        for node in self.cluster.nodes[:sentinel_count]:
+            node.redis_sentinel = free_address()
         self.sentinels = [name for name, node in self.nodes.items() if node.redis_sentinel]
 
-    def start(self, *names):
+    async def start(self, *names):
         for name in names:
-            self.nodes[name].start(*cluster_flags(self.nodes))
-        for line in (f"zephyr_ring_members {len(self.nodes)}", "zephyr_ready 1"):
-            for node in self.nodes.values():
-                block_until(lambda at=node.http, line=line: f"\n{line}" in lone_process.get(at, "/metrics")[1], line)
+            self.cluster.start(self.nodes[name])
+        await self.cluster.wait_formed()
 
     def connect(self, name, host="127.0.0.1"):
         return connected(parse_address(self.nodes[name].redis_sentinel)[1], source=host)
@@ -75,8 +73,8 @@ async def unread(subscriber):
 @pytest.mark.thorough
 async def test_thirty_clients_spread_over_four_nodes_and_a_restart_moves_only_those_of_its_node(tmp_path):
     async with contextlib.AsyncExitStack() as stack:
-        site = stack.enter_context(Site(tmp_path, 4, 4))
-        site.start(*site.nodes)
+        site = await stack.enter_async_context(Site(tmp_path, 4, 4))
+        await site.start(*site.nodes)
         before = await site.until_spread_over(*site.nodes)
         assert max(Counter(before.values()).values()) <= len(HOSTS) / 2
         subscribers = {
@@ -100,7 +98,7 @@ async def test_thirty_clients_spread_over_four_nodes_and_a_restart_moves_only_th
         assert (await at_redis.read())[2] == b"mymaster %b %b" % (site.place("n2"), site.place("n3"))
 
         assert site.nodes["n2"].process.wait() == 0
-        site.start("n2")
+        await site.start("n2")
         assert await site.until_spread_over(*site.nodes) == before
         for host in HOSTS:
             back = [b"mymaster %b %b" % (site.place(after[host]), site.place("n2"))] if host in moved else []
@@ -109,11 +107,10 @@ async def test_thirty_clients_spread_over_four_nodes_and_a_restart_moves_only_th
 
 @pytest.mark.thorough
 async def test_nodes_without_the_port_and_of_release_0_3_are_masters_but_no_sentinels(tmp_path):
-    with Site(tmp_path, 3, 2) as site:
+    async with Site(tmp_path, 3, 2) as site:
         site.nodes["n3"].program = releases.program(releases.BY_CLUSTER_VERSION[3])
-        site.nodes["n3"].start(*cluster_flags(site.nodes))
-        block_until(lambda: "\nzephyr_ready 1" in lone_process.get(site.nodes["n3"].http, "/metrics")[1])
-        site.start("n1", "n2")
+        await site.start("n3")
+        await site.start("n1", "n2")
         await site.until_spread_over(*site.nodes)
         async with site.connect("n1") as sentinel:
             [other] = await sentinel("SENTINEL SENTINELS mymaster")

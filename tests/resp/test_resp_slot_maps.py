@@ -4,7 +4,7 @@ from itertools import combinations, pairwise
 
 import pytest
 
-from tests.support.processes.three_nodes import cluster_flags, three_nodes
+from tests.support.processes.three_nodes import three_nodes
 from tests.support.resp.slot_maps import NAMES, agreed_map, ask, node_with, row
 from tests.support.resp.wire import connected, serving
 from tests.support.waiting import NEVER, until
@@ -100,7 +100,7 @@ async def test_real_nodes_follow_a_compact_map_and_list_one_that_restarts(tmp_pa
         assert [shard[b"nodes"][0][b"port"] for shard in shards] == [one, two]
         assert b"cluster_known_nodes:3\r\ncluster_size:2\r\n" in info
         await assert_each_answers_for_its_range(ranges, has_changed=True)
-        nodes[last].start(*flags, *cluster_flags(nodes), "--redis", str(last))
+        nodes[last].restart()
         await agreed_map([first, second], 3)
         assert b"fail" not in await ask(one, "CLUSTER NODES")
 

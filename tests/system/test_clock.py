@@ -16,8 +16,8 @@ SLEPT_S = 100_000
 IN_NAMESPACE = ("unshare", "--time", "--boottime", str(SLEPT_S))
 PROGRAM = "import time; from zephyr.runtime.runtime import now; print(now().monotonic_s - time.monotonic())"
 READS_A_CLOCK = {"monotonic", "monotonic_ns", "clock_gettime", "perf_counter"}
-OTHER_PROGRAMS = {"clock.py", "demo.py", "_pytest_plugin.py"}
-"""The clock itself; and the demonstration and the fixture, which only watch nodes."""
+OTHER_PROGRAMS = {"clock.py", "demo.py"}
+"""The clock itself; and the demonstration, which only watches nodes."""
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from pathlib import Path
 from tools import releases
 from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import EmbeddedEtcd, free_port
-from zephyr.local.process import NodeProcess, free_address, launch, loopback_nodes, on_loopback
+from zephyr.local.process import loopback_nodes
 
 LIST = releases.ROOT / "tests/compat/public_names.txt"
 HEADER = "# Each public name, after the first release that had it. `make names` adds new ones.\n"
@@ -74,9 +74,7 @@ async def collect(revision: str | None = None) -> set[str]:
         try:
             await cluster.start_etcd()
             cluster.start_all()
-            victim = nodes[-1].process
-            assert victim is not None
-            command = [*python, str(PROBE), str(victim.pid), str(redis_port), *(node.http for node in nodes)]
+            command = [*python, str(PROBE), str(nodes[-1].pid), str(redis_port), *(node.http for node in nodes)]
             output = await asyncio.to_thread(subprocess.check_output, command, env=environment, text=True)
         finally:
             await cluster.close()

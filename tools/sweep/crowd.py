@@ -29,9 +29,7 @@ from tools.sweep.nodes import COUNT, Node, Nodes
 from tools.sweep.selection import large_cases
 from tools.sweep.shapes import FLAGS
 from tools.sweep.wire import WAIT_MAX_S, Wire, Words
-from zephyr.chaos.redis_codec import (
-    encode_pipeline,
-)
+from zephyr.chaos.redis_codec import encode_pipeline
 from zephyr.chaos.values import incompressible
 
 CLIENTS = 4

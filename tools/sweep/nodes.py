@@ -76,8 +76,7 @@ class Node:
     def _pid(self) -> int:
         if self._container:
             return int(_docker("inspect", "--format", "{{.State.Pid}}", self._container) or 0)
-        assert self.process.process is not None
-        return self.process.process.pid
+        return self.process.pid
 
     def _status_bytes(self, name: str) -> int:
         return int(Path(f"/proc/{self._pid}/status").read_text().partition(f"{name}:")[2].split()[0]) << 10

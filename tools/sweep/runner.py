@@ -17,9 +17,7 @@ from tools.sweep.shapes import FLAGS, OF_THE_CONNECTION, SHAPES, key_type
 from tools.sweep.small import SCRIPT
 from tools.sweep.verdicts import Result, short
 from tools.sweep.wire import CLOSED, Wire, Words, words_of
-from zephyr.chaos.redis_codec import (
-    ErrorReply,
-)
+from zephyr.chaos.redis_codec import ErrorReply
 
 SCRIPT_S = 0.1
 """A script's own time, which comes on top of a turn."""

@@ -13,9 +13,7 @@ from tools.sweep.data import KEY, SMALL
 from tools.sweep.extremes import BLOCK_BYTES_MAX, LUA_WORDS_MAX
 from tools.sweep.shapes import BY_ENCODING, KEYS, OF_THE_CONNECTION, SHAPES, UNORDERED, VARYING, key_type
 from tools.sweep.wire import CLOSED, SILENT, Words, errors_in
-from zephyr.chaos.redis_codec import (
-    ErrorReply,
-)
+from zephyr.chaos.redis_codec import ErrorReply
 from zephyr.redis.commands import COMMANDS
 
 _FAILURE = re.compile(r"internal error|outcome unknown|unavailable|overloaded|deadline passed|^TRYAGAIN|^CLUSTERDOWN")

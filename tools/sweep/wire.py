@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import re
 import socket
 from collections.abc import Iterator, Sequence
 from typing import Any, Self, TypeAlias
 
-from zephyr.chaos.redis_codec import (
-    ErrorReply,
-    ReplyTypes,
-    encode_pipeline,
-    read_reply,
-)
+from zephyr.chaos.redis_codec import ErrorReply, ReplyTypes, encode_pipeline, read_reply
 
 Words: TypeAlias = list[bytes]
 WAIT_MAX_S = 120.0
@@ -46,7 +42,7 @@ class Wire:
     def __init__(self, port: int, protocol: int = 2) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), WAIT_MAX_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._file = self._socket.makefile("rb", 1 << 18)
+        self._file = io.BufferedReader(self._socket.makefile("rb", 0), 1 << 18)
         if protocol != 2:
             self("HELLO", protocol)
 

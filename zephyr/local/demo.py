@@ -263,7 +263,7 @@ class Demo:
             {
                 "id": node.id,
                 "url": f"http://{node.http}",
-                "pid": node.process and node.process.pid,
+                "pid": node.pid,
                 "redis": f"redis://{node.redis}",
             }
             for node in self.nodes

@@ -48,6 +48,8 @@ class NodeProcess:
     """The same for Sentinel's clients."""
     shutdown_delay: str = "0s"
     """No load balancer uses this node, so it needs none. Empty leaves out the flag, which the first release lacks."""
+    arguments: tuple[str, ...] = ()
+    """Those of the latest start."""
     launch: ClassVar[Any] = staticmethod(launch)
     """Starts a process. Tests replace it by one that starts sooner (`tests/support/processes/forks.py`)."""
 
@@ -65,7 +67,18 @@ class NodeProcess:
         """Start the process. A second start uses the same addresses."""
         # The shell's ZEPHYR_ variables are left out, because they may belong to another cluster.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
+        self.arguments = arguments
         self.process = self.launch(self.command(*arguments), environment, self.log)
+
+    def restart(self) -> None:
+        """Start the process again after it has ended, with the same arguments."""
+        self.start(*self.arguments)
+
+    @property
+    def pid(self) -> int:
+        """The id of the process, which must have been started."""
+        assert self.process is not None
+        return self.process.pid
 
     @property
     def ended(self) -> bool:

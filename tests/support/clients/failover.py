@@ -27,14 +27,14 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-import aiohttp
 import pytest
 import redis
 
 from tests.support.waiting import WAIT_MAX_S, until
 from tools.releases import ROOT
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
-from zephyr.chaos.drivers.processes import Cluster, namespaced
+from zephyr.chaos.drivers.processes import namespaced
+from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import free_port
 from zephyr.system.children import die_with_parent
 
@@ -53,7 +53,7 @@ class Site:
         self.folder, self.network, self.cluster, self.stack = folder, network, cluster, stack
         self.ports = {"--redis": REDIS_PORT, "--redis-cluster-port": CLUSTER_PORT, **ports}
         self.plan = json.dumps({"lanes": LANES, "counters": COUNTERS, "pause_ms": pause_ms})
-        self.nodes = [namespaced(network, number, folder) for number in range(4)]
+        self.nodes = cluster.nodes
         self.applications = {}
         """Library -> its application."""
         self.clients = {}
@@ -67,13 +67,12 @@ class Site:
     async def start(self, *numbers, flags=()):
         for number in numbers:
             ports = [f"{flag}={self.network.host(number)}:{port}" for flag, port in self.ports.items()]
-            self.nodes[number].start(*self.cluster.arguments, *ports, *flags)
+            self.cluster.start(self.nodes[number], *ports, *flags)
         await self.settle()
 
     async def settle(self):
-        self.cluster.nodes = [node for node in self.nodes if node.process]
-        await self.cluster.wait_rings([node.id for node in self.cluster.nodes], WAIT_MAX_S)
-        await self.cluster.wait_ready()
+        await self.cluster.wait_rings([node.id for node in self.cluster.running], WAIT_MAX_S)
+        await self.cluster.wait_ready(*self.cluster.running)
 
     async def stop(self, number):
         assert await asyncio.to_thread(self.nodes[number].terminate) == 0
@@ -246,17 +245,12 @@ async def open_site(folder, *flags, pause_ms, ports=None):
     if not can_make_networks():
         pytest.skip("NETWORK NAMESPACES NEED root, iproute2, iptables and sysctl: this test did not run")
     async with contextlib.AsyncExitStack() as stack:
-        network = stack.enter_context(contextlib.closing(Network(4)))
-        network.make()
-        etcd = ReachableEtcd(network)
-        stack.push_async_callback(etcd.close)
-        await etcd.start()
-        session = await stack.enter_async_context(aiohttp.ClientSession())
-        arguments = ["--etcd", etcd.network_endpoint, "--shutdown-delay", "2s", "--redis-open", *flags]
-        cluster = Cluster(session, [], etcd, arguments)
+        network = stack.enter_context(Network(4))
+        nodes = [namespaced(network, number, folder) for number in range(4)]
+        cluster = LocalCluster(nodes, "--shutdown-delay", "2s", "--redis-open", *flags, etcd=ReachableEtcd(network))
+        stack.push_async_callback(cluster.close)
+        await cluster.start_etcd()
         site = Site(folder, network, cluster, stack, ports=ports or {}, pause_ms=pause_ms)
-        for node in site.nodes:
-            stack.callback(node.kill)
         await site.start(0, 1, 2)
         with redis.Redis(network.host(2), REDIS_PORT) as client:
             client.mset({f"page:{number}": number for number in range(PAGES)})

@@ -10,9 +10,10 @@ import redis
 from tests.support.cli.scripted_node import run
 from tests.support.clients.client_secrets import ANY_SECRET
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until
-from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.client.copy import comparison, redis_source, redis_target
+from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import free_port
+from zephyr.local.process import on_loopback
 
 ADDERS = {"hash": "HSET", "set": "SADD", "zset": "ZADD", "list": "RPUSH"}
 TTL_S = 1000
@@ -39,16 +40,20 @@ def redis_server(folder, *arguments):
             process.kill()
 
 
+@contextlib.contextmanager
+def redis_node(folder, *flags):
+    node = on_loopback(0, folder, has_redis=True)
+    with LocalCluster([node], *flags, name=f"copy-{node.redis_port}", seeds=()):
+        block_until(lambda: "in-sync" in node.log.read_text())
+        yield node
+
+
 @pytest.fixture(scope="module")
 def ports(tmp_path_factory):
-    folder, port = tmp_path_factory.mktemp("copy"), free_port()
-    node = on_loopback(0, folder)
-    node.start("--etcd", "none", "--cluster", f"copy-{port}", "--redis", str(port))
-    with contextlib.ExitStack() as stack:
-        stack.callback(node.kill)
+    folder = tmp_path_factory.mktemp("copy")
+    with redis_node(folder) as node, contextlib.ExitStack() as stack:
         servers = [stack.enter_context(redis_server(folder, "--databases", 20)) for _ in range(2)]
-        block_until(lambda: "in-sync" in node.log.read_text())
-        yield *servers, port, node.http
+        yield *servers, node.redis_port, node.http
 
 
 @pytest.fixture

@@ -11,8 +11,9 @@ from typing import Any
 
 import aiohttp
 
-from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, until
+from zephyr.local.cluster import START_MAX_S, LocalCluster
 from zephyr.local.etcd import free_port
+from zephyr.local.polling import until
 
 FOLDER = Path(__file__).parents[3] / "deploy/monitoring"
 SPEED = 40
@@ -71,7 +72,7 @@ class Prometheus:
             self._process.wait()
             print((self.folder / "log").read_text()[-3000:])  # noqa: T201  # shown when the test fails
 
-    def watch(self, cluster: Cluster) -> None:
+    def watch(self, cluster: LocalCluster) -> None:
         """Name the nodes, as an operator does in deploy/monitoring/nodes."""
         path = self.folder / "nodes/nodes.json"
         path.write_text(json.dumps([{"targets": [node.http for node in cluster.nodes]}]))

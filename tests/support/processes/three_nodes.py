@@ -1,32 +1,34 @@
-"""Three real nodes without etcd, by their Redis ports."""
+"""Real nodes without etcd, for the tests of the Redis port."""
 
 import contextlib
 import os
 
-from tests.support.processes import lone_process
-from tests.support.waiting import block_until
-from zephyr.chaos.drivers.processes import on_loopback
-from zephyr.local.etcd import free_port
+from tests.support.waiting import WAIT_MAX_S
+from zephyr.local.cluster import LocalCluster
+from zephyr.local.process import loopback_nodes
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 
-def cluster_flags(nodes):
-    seeds = ",".join(node.gossip for node in nodes.values())
-    return ["--etcd", "none", "--join", seeds, "--cluster", f"resp-{os.getpid()}", "--request-timeout", "30s"]
+def redis_cluster(folder, *flags, count=3):
+    """Return a cluster that is not started yet."""
+    nodes = loopback_nodes(count, folder, has_redis=True)
+    return LocalCluster(nodes, *flags, "--request-timeout", "30s", name=f"resp-{os.getpid()}")
+
+
+async def wait_newest_version(cluster):
+    """Wait until the cluster has formed, and each node offers all commands."""
+
+    async def is_newest():
+        pages = [(await cluster.request(node, "GET", "/metrics"))[1] for node in cluster.nodes]
+        return all(b"\nzephyr_cluster_version %d" % CLUSTER_VERSION_MAX in page for page in pages)
+
+    await cluster.wait_formed()
+    await cluster.until(is_newest, WAIT_MAX_S, "the newest cluster version")
 
 
 @contextlib.contextmanager
 def three_nodes(folder, *flags):
-    nodes = {free_port(): on_loopback(number, folder) for number in range(3)}
-    try:
-        for port, node in nodes.items():
-            node.start(*flags, *cluster_flags(nodes), "--redis", str(port))
-        for node in nodes.values():
-            for line in ("zephyr_ring_members 3", "zephyr_ready 1", f"zephyr_cluster_version {CLUSTER_VERSION_MAX}"):
-                block_until(
-                    lambda node=node, line=line: f"\n{line}" in lone_process.get(node.http, "/metrics")[1], line
-                )
-        yield nodes
-    finally:
-        for node in nodes.values():
-            node.kill()
+    """Yield ready nodes by their Redis ports."""
+    with redis_cluster(folder, *flags) as cluster:
+        cluster.block_on(wait_newest_version(cluster))
+        yield {node.redis_port: node for node in cluster.nodes}

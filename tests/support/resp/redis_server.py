@@ -6,7 +6,6 @@ To record them anew: `ZEPHYRCACHE_RECORD=1 python -m pytest tests/redis_commands
 import contextlib
 import functools
 import gzip
-import io
 import json
 import shutil
 import socket
@@ -17,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.waiting import block_until
+from zephyr.chaos.redis_codec import ReplyTypes, decode_reply, encode_command, read_frame
 from zephyr.redis.replies import Error
 
 RECORDING = Path(__file__).parents[2] / "redis_commands/redis_replies.json.gz"
@@ -34,21 +34,7 @@ class Server:
 
 
 def parsed(reply):
-    return _parse(io.BytesIO(reply))
-
-
-def _parse(stream):
-    kind, line = stream.read(1), stream.readline()[:-2]
-    if kind in b"*~":
-        return [_parse(stream) for _ in range(int(line))]
-    return {
-        b"_": lambda: None,
-        b":": lambda: int(line),
-        b"+": line.decode,
-        b"-": lambda: Error(line.decode()),
-        b"$": lambda: stream.read(int(line) + 2)[:-2],
-        b"%": lambda: {_parse(stream): _parse(stream) for _ in range(int(line))},
-    }[kind]()
+    return decode_reply(reply, ReplyTypes(error=Error))
 
 
 class _Connection:
@@ -59,18 +45,9 @@ class _Connection:
         if protocol != self._protocol:
             self._protocol = protocol
             self.bytes_of(protocol, b"hello", b"%d" % protocol)
-        self._stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
+        self._stream.write(encode_command(words))
         self._stream.flush()
-        return self._read()
-
-    def _read(self):
-        line = self._stream.readline()
-        kind = line[:1]
-        if kind not in b"$=*~%" or (count := int(line[1:])) < 0:
-            return line
-        if kind in b"$=":
-            return line + self._stream.read(count + 2)
-        return line + b"".join([self._read() for _ in range(2 * count if kind == b"%" else count)])
+        return read_frame(self._stream)
 
 
 @contextlib.contextmanager

@@ -10,6 +10,7 @@ from tests.support.api.http_server import PATIENT, a_lonely_node, now
 from tests.support.waiting import NEVER_S, WAIT_MAX_S
 from zephyr.api.resp.server import RedisApi
 from zephyr.api.server import HttpApi
+from zephyr.chaos.redis_codec import ReplyTypes, decode_reply, encode_command, receive_frame
 from zephyr.config import Settings, parse_address
 from zephyr.protocol.events import CompleteQuery, CompleteRequest, Effect, TimerFired
 from zephyr.protocol.model import Outcome
@@ -17,12 +18,13 @@ from zephyr.resources.ledger import MemoryLedger
 from zephyr.runtime.driver import NodeDriver
 from zephyr.telemetry.metrics import Metrics
 
+AS_SENT = ReplyTypes(set=tuple, keeps_lines=True)
+
 
 def packed(command):
     """Encode a list of words, or a text of words."""
     words = command.split() if isinstance(command, str) else command
-    words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+    return encode_command([word if isinstance(word, bytes) else str(word).encode() for word in words])
 
 
 class Wire:
@@ -39,19 +41,7 @@ class Wire:
             return await self._read() if count is None else [await self._read() for _ in range(count)]
 
     async def _read(self):
-        line = (await self.reader.readuntil(b"\r\n"))[:-2].decode(errors="replace")
-        if line[0] in "+-_," or line in ("$-1", "*-1"):
-            return line
-        kind, number = line[0], int(line[1:])
-        if kind in "$=":
-            return (await self.reader.readexactly(number + 2))[:-2]
-        if kind == "%":
-            return {await self._read(): await self._read() for _ in range(number)}
-        return (
-            number
-            if kind == ":"
-            else {"*": list, ">": list, "~": tuple}[kind]([await self._read() for _ in range(number)])
-        )
+        return decode_reply(await receive_frame(self.reader), AS_SENT)
 
     async def __call__(self, *commands):
         """Return the reply to one command, or the replies to a pipeline."""
