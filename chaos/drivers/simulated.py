@@ -18,6 +18,7 @@ from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault
 from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import Settings
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, WriteRequest
 
 NODES_MAX = 50
@@ -170,7 +171,7 @@ class SimulatedDriver(Driver):
         simulated = self._running(node_id)
         if simulated is None:
             return None
-        return views_page(simulated.node, 0.0, Instant(0.0, EPOCH_UNIX_MS), self.simulation.instant(node_id))
+        return views_page(NodeView(simulated.node), 0.0, Instant(0.0, EPOCH_UNIX_MS), self.simulation.instant(node_id))
 
     async def is_ready(self, node_id: NodeId) -> bool:
         """Return whether the node reports that it is ready."""

@@ -132,7 +132,7 @@ async def test_no_other_path_leads_to_a_file():
 @on_both_loops
 async def test_the_page_is_there_before_the_node_is():
     async with serving() as served:
-        served.api.pages.node = None
+        served.api.commands.node = None
         client = await served.connect()
         assert (await client.ask("GET", "/debug")).status == 200
         assert (await client.ask("GET", "/debug/page/main.js")).status == 200

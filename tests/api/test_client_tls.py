@@ -13,18 +13,15 @@ from datetime import UTC, datetime
 import pytest
 import trustme
 
-from tests.support.api.http_server import PATIENT, now, reloading, serving, stored, until
+from tests.support.api.http_server import PATIENT, an_api, reloading, serving, stored, until
 from tests.support.clients.client_secrets import ClientSecrets
 from tests.support.steady_loops import SteadyUvloop
 from zephyr.api import tls
 from zephyr.api.admission.queues import InFlightLimit
-from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.etcd.tls import EtcdCertificates
-from zephyr.resources.ledger import MemoryLedger
 from zephyr.runtime.client_security import ClientSecurity
-from zephyr.telemetry.metrics import Metrics
 
 PROBE = b"GET /healthz HTTP/1.1\r\nHost: h\r\n\r\n"
 
@@ -229,7 +226,7 @@ async def test_a_certificate_of_the_chain_that_expires_first_counts_but_stops_no
     expiry = datetime(2001, 1, 1, tzinfo=UTC)
     expired = files.ca.issue_cert("intermediate", not_after=expiry).cert_chain_pems[0].bytes()
     settings = Settings(**files.tls_settings, etcd_cert=str(files.cert), etcd_key=str(files.key))
-    api = HttpApi(settings, backend=None, dispatch=id, now=now, metrics=Metrics(), ledger=MemoryLedger(settings))
+    api = an_api(settings, None)
     security = ClientSecurity(settings, api)
     watch = asyncio.create_task(security.watch())
     files.cert.write_bytes(files.cert.read_bytes() + expired)

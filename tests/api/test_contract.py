@@ -10,9 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.api.http_server import TappedNode, now
+from tests.support.api.http_server import TappedNode, an_api, now
 from zephyr.api import errors
-from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
 from zephyr.api.http.headers import parse_conditions, parse_content_type
@@ -23,12 +22,10 @@ from zephyr.api.http.responses import ResponseBuilder, entity_tag, http_date
 from zephyr.api.http.targets import KV_METHODS, RequestTarget, key_text, parse_key, parse_target
 from zephyr.api.limits import TTL_MS_MAX
 from zephyr.config import Settings
+from zephyr.node.view import NodeView
 from zephyr.protocol.limits import TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.resources.ledger import MemoryLedger
 from zephyr.store.record import HybridLogicalClock, pack_record
-from zephyr.system.pauses import Pauses
-from zephyr.telemetry.metrics import Metrics
 
 REQUESTS = KeyRequestBuilder(Settings(id="n1", replicas=3, value_max=1000))
 RESPONSES = ResponseBuilder(Settings(id="n1"))
@@ -648,8 +645,8 @@ def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, valu
     node = TappedNode()
     node.decide = lambda _request: Outcome()
     settings = Settings(id="n1", value_max=64 << 20)
-    commands = CommandLayer(settings, node, now, Metrics(), Pauses(), ledger=MemoryLedger(settings))
-    commands.node = node.started()
+    commands = an_api(settings, node).commands
+    commands.node = NodeView(node.started())
     commands.submit(commands.admission.new_caller(commands.access.anonymous), write, now(), print)
     assert write.timeout_s == timeout_s
 

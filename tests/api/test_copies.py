@@ -26,8 +26,7 @@ def a_node(*rings, dead=(), step="settled", lacking=(), is_checking=False):
     rows = [a_row(name, "", gossip="dead" if name in dead else "alive") for name in IDS]
     return SimpleNamespace(
         settings=SimpleNamespace(id="n1"), view=SimpleNamespace(members=rows, version=VERSION),
-        record=SimpleNamespace(step=step), restore=SimpleNamespace(is_checking=is_checking),
-        rebalancing=SimpleNamespace(rings=rings, lacking=lambda: lacking),
+        record=SimpleNamespace(step=step), is_checking_state=is_checking, rings=rings, lacking_slots=lambda: lacking,
     )  # fmt: skip
 
 

@@ -27,6 +27,7 @@ from zephyr.api.admin.events import ENTRIES_MAX, EventStreamCursor
 from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.node import Node
 from zephyr.node.timeline import TIMELINE_MAX
+from zephyr.node.view import NodeView
 from zephyr.protocol.events import DatagramReceived, DrainRequested, EvictionRequested, Started
 from zephyr.protocol.gossip import Dead, Packet, Suspect
 from zephyr.protocol.model import Instant, Member, TimelineEntry
@@ -79,7 +80,7 @@ async def next_events(client: Client, count: int) -> list[Event]:
 
 def test_a_new_follower_receives_the_view_and_then_each_event():
     node = a_lonely_node()
-    follower = EventStreamCursor(node, None)
+    follower = EventStreamCursor(NodeView(node), None)
     view = {"authority": "gossip", "digest": node.view.version.hex()[-12:], "disagreements": 0}
     assert parsed(follower.take()) == [Event("view", view, None)]
     assert follower.take() == b""
@@ -96,22 +97,22 @@ def test_a_new_follower_receives_the_view_and_then_each_event():
 def test_a_follower_goes_on_after_the_last_event_that_it_has_seen():
     node = a_lonely_node()
     noted(node, "one", "two", "three")
-    events = parsed(EventStreamCursor(node, node.timeline.end - 3).take())
+    events = parsed(EventStreamCursor(NodeView(node), node.timeline.end - 3).take())
     assert [event.data.get("detail") for event in events] == ["two", "three", None]
-    assert [event.kind for event in parsed(EventStreamCursor(node, node.timeline.end - 1).take())] == ["view"]
+    assert [event.kind for event in parsed(EventStreamCursor(NodeView(node), node.timeline.end - 1).take())] == ["view"]
 
 
 @pytest.mark.parametrize("shift", [-1, -(10**6), 10**6])
 def test_a_number_of_another_generation_brings_all_that_is_kept(shift):
     node = a_lonely_node()
     last_id = (node.timeline.first if shift < 0 else node.timeline.end) + shift
-    events = parsed(EventStreamCursor(node, last_id).take())
+    events = parsed(EventStreamCursor(NodeView(node), last_id).take())
     assert [event.kind for event in events] == [*(entry.kind for entry in node.timeline), "view"]
 
 
 def test_a_slow_follower_receives_the_number_of_lost_events_and_then_the_later_ones():
     node = a_lonely_node()
-    follower = EventStreamCursor(node, None)
+    follower = EventStreamCursor(NodeView(node), None)
     follower.take()
     noted(node, *map(str, range(TIMELINE_MAX + 7)))
     events = parsed(follower.take())
@@ -124,7 +125,7 @@ def test_a_slow_follower_receives_the_number_of_lost_events_and_then_the_later_o
 
 def test_a_view_that_changed_twice_between_reads_is_sent_once():
     node = a_lonely_node()
-    follower = EventStreamCursor(node, None)
+    follower = EventStreamCursor(NodeView(node), None)
     follower.take()
     node._rings.view = changed(node.view, authority="both")
     node._rings.view = changed(node.view, authority="etcd")
@@ -454,7 +455,7 @@ def test_an_eviction_can_only_be_requested_with_post():
 def test_before_the_node_is_there_nothing_is_asked_of_it():
     async def run() -> None:
         async with serving() as served:
-            served.api.pages.node = None
+            served.api.commands.node = None
             client = await served.connect()
             for method, target in (
                 ("GET", "/debug/events"),

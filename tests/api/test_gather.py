@@ -23,9 +23,11 @@ from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
 from zephyr.api.http import openapi
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import MemberView
 from zephyr.protocol.operations import PageText, bad_request
 
+NO_LINKS = SimpleNamespace(reaches=lambda _member: False)
 VIEWS = {"node": "n2", "authority": "both", "ring": {"digest": "00", "owners": ["n2"]}, "members": []}
 SHORT_S = 0.4
 
@@ -149,7 +151,7 @@ async def test_many_pages_cost_the_peers_no_more_than_one():
 
 @needs_ipv6
 async def test_a_member_with_an_ipv6_address_is_asked_too():
-    peer, gatherer = Peer(answered(VIEWS), answered({})), gather.StatusCollector("n1")
+    peer, gatherer = Peer(answered(VIEWS), answered({})), gather.StatusCollector("n1", NO_LINKS)
     async with listening(peer, host="::1"):
         said, *_ = await gatherer._ask(a_row("n2", peer.address))
         await gatherer.close()
@@ -165,12 +167,13 @@ async def test_a_cancelled_request_does_not_cancel_the_answer_for_the_others():
             await super().talk(reader, writer)
 
     peer = Waiting(answered(VIEWS), answered({}))
-    gatherer = gather.StatusCollector("n1")
+    gatherer = gather.StatusCollector("n1", NO_LINKS)
     async with listening(peer):
         node = a_node(a_row("n2", peer.address))
         own = {"views": gather._taken({"node": "n1", "now_unix_ms": 1}, openapi.VIEWS), "info": {}}
         asking = [
-            asyncio.create_task(gatherer.cluster(node.view, own.copy, ReplicaCounter(lambda: node))) for _ in range(2)
+            asyncio.create_task(gatherer.cluster(node.view, own.copy, ReplicaCounter(lambda: NodeView(node))))
+            for _ in range(2)
         ]
         async with asyncio.timeout(DEADLINE_S):
             while not peer.tasks:  # noqa: ASYNC110  # it has no event for that
@@ -192,11 +195,10 @@ async def test_peers_tell_their_history_and_the_slots_that_they_lack_unless_they
         page = (known | pages if member.id == "n2" else known).get(path)
         return bad_request("it has no such page") if page is None else PageText(json.dumps(page).encode())
 
-    gatherer = gather.StatusCollector("n1")
-    gatherer.links = SimpleNamespace(reaches=lambda _member: True, read=read)
+    gatherer = gather.StatusCollector("n1", SimpleNamespace(reaches=lambda _member: True, read=read))
     node = a_node(a_row("n2", ""), a_row("n3", ""))
     own = {"views": gather._taken({"node": "n1", "now_unix_ms": 1}, openapi.VIEWS), "info": {}}
-    _, new, old = (await gatherer.cluster(node.view, own.copy, ReplicaCounter(lambda: node))).nodes
+    _, new, old = (await gatherer.cluster(node.view, own.copy, ReplicaCounter(lambda: NodeView(node)))).nodes
     assert (new["lacking"], old["lacking"], old["answered"], old["reason"]) == (lacking, None, True, "")
     history = strict(await gatherer.history(node.view, lambda: {"id": "n1", "steps": []}))
     assert {said["id"]: [step["requests"] for step in said["steps"]] for said in history["nodes"]} == {
@@ -447,8 +449,7 @@ async def test_answers_that_arrive_together_are_read_one_in_a_turn_and_that_wait
     async def read(*_):
         return PageText(b"{}")
 
-    gatherer = gather.StatusCollector("n1")
-    gatherer.links = SimpleNamespace(reaches=bool, read=read)
+    gatherer = gather.StatusCollector("n1", SimpleNamespace(reaches=bool, read=read))
     reads = [asyncio.create_task(gatherer._read(gather._QueriedMember(a_member()), "/info")) for _ in range(5)]
     while (before := sum(task.done() for task in reads)) < len(reads):
         await asyncio.sleep(0)

@@ -22,6 +22,7 @@ from tests.support.api.http_server import (
     Client,
     Served,
     TappedNode,
+    an_api,
     now,
     on_both_loops,
     serving,
@@ -31,12 +32,10 @@ from tests.support.api.http_server import (
 from tests.support.steady_loops import SteadyAsyncio, SteadyUvloop
 from tests.support.waiting import NEVER_S
 from zephyr.api.http.connection import CONTINUE
-from zephyr.api.server import HttpApi, HttpLimits
+from zephyr.api.server import HttpLimits
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.protocol.model import Failure, Instant, Outcome
-from zephyr.resources.ledger import MemoryLedger
-from zephyr.telemetry.metrics import Metrics
 
 
 @on_both_loops
@@ -602,13 +601,11 @@ def test_random_misbehaviour_leaves_nothing_behind(seed, loop_factory, caplog):
 
 @on_both_loops
 async def test_before_the_node_is_there_only_the_process_answers():
-    node, metrics = TappedNode(), Metrics()
+    node = TappedNode()
     config = Settings(id="n1", http="127.0.0.1:0")
-    api = HttpApi(
-        config, backend=node, dispatch=node.dispatched.append, now=now, metrics=metrics, ledger=MemoryLedger(config)
-    )
+    api = an_api(config, node)
     await api.bind()
-    served = Served(api, node, metrics)
+    served = Served(api, node, api.commands.metrics)
     try:
         client = await served.connect()
         assert (await client.ask("GET", "/livez")).status == 200
@@ -644,9 +641,7 @@ async def test_before_the_node_is_there_only_the_process_answers():
 async def test_a_taken_port_is_one_line():
     async with serving() as served:
         config = Settings(id="n2", http=served.api.bound_address)
-        second = HttpApi(
-            config, backend=served.node, dispatch=print, now=now, metrics=Metrics(), ledger=MemoryLedger(config)
-        )
+        second = an_api(config, served.node)
         with pytest.raises(ConfigError) as caught:
             await second.bind()
         assert str(caught.value) == f"--http: {served.api.bound_address} is taken by another program"

@@ -10,7 +10,7 @@ from unittest.mock import create_autospec
 import pytest
 import schemathesis
 
-from tests.support.api.http_server import a_lonely_node, serving
+from tests.support.api.http_server import a_lonely_node, an_api, serving
 from zephyr.api import errors
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.backend import Backend
@@ -21,8 +21,6 @@ from zephyr.api.server import HttpApi
 from zephyr.compat import routes as old_routes
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant
-from zephyr.resources.ledger import MemoryLedger
-from zephyr.telemetry.metrics import Metrics
 
 DOCUMENT = openapi.document(Settings(id="n1"))
 OPERATIONS = {
@@ -78,14 +76,7 @@ def test_every_path_is_described_and_no_other(free_standing_api):
 def free_standing_api() -> HttpApi:
     backend = create_autospec(Backend, instance=True)
     settings = Settings(id="n1")
-    return HttpApi(
-        settings,
-        backend=backend,
-        dispatch=print,
-        now=lambda: Instant(0.0, 0),
-        metrics=Metrics(),
-        ledger=MemoryLedger(settings),
-    )
+    return an_api(settings, backend, clock=lambda: Instant(0.0, 0))
 
 
 def test_every_problem_is_described_where_it_may_happen():

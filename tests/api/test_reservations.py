@@ -8,6 +8,7 @@ from tests.support.api.member_rows import a_node, a_row
 from tests.support.waiting import until
 from zephyr.api.admin import reservations
 from zephyr.api.admin.reservations import DiskReservationResult, DiskReservations
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import UNSENT
 from zephyr.protocol.operations import PageText, Refusal, bad_request
 
@@ -37,6 +38,10 @@ class Links:
         return self._answer
 
 
+def reservations_of(node, disk, links):
+    return DiskReservations(lambda: NodeView(node), disk, links)
+
+
 def test_only_members_that_own_data_and_run_are_asked():
     node = a_node(
         a_row("away", "", gossip="left", verdict="restarting"),
@@ -46,7 +51,7 @@ def test_only_members_that_own_data_and_run_are_asked():
         a_row("slow", "", gossip="suspect"),
         a_row("drained", "", in_ring=False),
     )
-    assert [member.id for member in DiskReservations(node, Disk(), None).members()] == ["n1", "back", "slow"]
+    assert [member.id for member in reservations_of(node, Disk(), None).members()] == ["n1", "back", "slow"]
 
 
 @pytest.mark.parametrize(
@@ -65,11 +70,11 @@ def test_only_members_that_own_data_and_run_are_asked():
 )
 async def test_only_a_clear_answer_or_an_old_release_is_no_obstacle(answer, outcome):
     row = a_row("n2", "")
-    assert await DiskReservations(a_node(row), Disk(), Links(answer)).reserve_at([row.member]) == {"n2": outcome}
+    assert await reservations_of(a_node(row), Disk(), Links(answer)).reserve_at([row.member]) == {"n2": outcome}
 
 
 async def test_the_room_is_kept_until_the_last_order_is_given_up():
-    room = DiskReservations(a_node(), disk := Disk(), None)
+    room = reservations_of(a_node(), disk := Disk(), None)
     for verb, by in (("reserve", "n2"), ("reserve", "n3"), ("release", "n2"), ("release", "n4")):
         await room.serve(verb, by)
         assert disk.reserved_bytes
@@ -79,7 +84,7 @@ async def test_the_room_is_kept_until_the_last_order_is_given_up():
 
 async def test_the_room_is_given_back_if_no_stop_follows(monkeypatch):
     monkeypatch.setattr(reservations, "KEPT_S", 0.01)
-    room = DiskReservations(a_node(), disk := Disk(), None)
+    room = reservations_of(a_node(), disk := Disk(), None)
     await room.serve("reserve", "n2")
     assert disk.reserved_bytes
     await until(lambda: not disk.reserved_bytes)
@@ -87,7 +92,7 @@ async def test_the_room_is_given_back_if_no_stop_follows(monkeypatch):
 
 async def test_a_release_does_not_overtake_a_slow_reservation(monkeypatch):
     monkeypatch.setattr(reservations, "RESERVE_MAX_S", 0.01)
-    room = DiskReservations(a_node(), disk := Disk(), None)
+    room = reservations_of(a_node(), disk := Disk(), None)
     disk.answers.clear()
     assert (await room.reserve_at(room.members()))["n1"].obstacle
     release = asyncio.create_task(room.serve("release", "n1"))

@@ -28,7 +28,7 @@ async def test_the_answer_comes_when_the_record_has_the_full_stop(query, hold):
         )
 
     async with serving(real_node=node) as served:
-        served.api.pages.dispatch = dispatch
+        served.node.dispatch = dispatch
         answer = await (await served.connect()).ask("POST", f"/cluster/stop{query}", b"")
     assert (answer.status, json.loads(answer.body)) == (202, {"members": ["n1"], "hold": hold, "warnings": []})
 

@@ -7,12 +7,11 @@ import atexit
 import functools
 import re
 
-from tests.support.api.http_server import TappedNode, now
+from tests.support.api.http_server import TappedNode, an_api
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import FlushRequest
-from zephyr.resources.ledger import MemoryLedger
-from zephyr.telemetry.metrics import Metrics
 
 HEAD = re.compile(rb"HTTP/1\.1 \d{3} [\w' -]*(?=\r\n).*?(?=\r\n\r\n)", re.DOTALL)
 """Finds the responses of a pipeline, which share their writes."""
@@ -72,10 +71,8 @@ def server() -> tuple[asyncio.AbstractEventLoop, HttpApi, TappedNode]:
     loop, backend = asyncio.new_event_loop(), TappedNode()
     atexit.register(loop.close)
     settings = Settings(id="n1")
-    api = HttpApi(
-        settings, backend=backend, dispatch=lambda _: None, now=now, metrics=Metrics(), ledger=MemoryLedger(settings)
-    )
-    api.serve(backend.started())
+    api = an_api(settings, backend)
+    api.serve(NodeView(backend.started()))
     loop.run_until_complete(api.pages.start())
     return loop, api, backend
 
@@ -86,7 +83,7 @@ async def converse(api: HttpApi, backend: TappedNode, data: bytes) -> bool:
     # Forget earlier inputs, so that a finding can be reproduced from its own file.
     if any(isinstance(request, FlushRequest) for request in backend.asked):
         backend.__init__()  # A node remembers flushes.
-        api.serve(backend.started())
+        api.serve(NodeView(backend.started()))
     backend.forget()
     statuses = await exchange(api, data)
     await exchange(api, data[: len(data) // 2], data[len(data) // 2 :])

@@ -155,7 +155,7 @@ def token_file(data: bytes) -> bool:
 TOKEN_SEEDS = [b"\xef\xbb\xbf# tokens\r\napp write 0123456789abcdef # new\n\n'ann';Admin;fedcba9876543210;"]
 ACCESS = AccessControl(is_locked=True)
 ACCESS.load(parse_tokens(TOKEN_SEEDS[0]))
-ADMISSION = AdmissionController(config.Settings(), MemoryLedger(config.Settings()), Pauses(), Counter())
+ADMISSION = AdmissionController(config.Settings(), MemoryLedger(config.Settings()), Pauses(), Counter(), lambda: False)
 GUARD = RequestGuard(config.Settings(allowed_hosts=("*.test",)), ACCESS)
 CREDENTIAL_SEEDS = [b"a.test:80\nBearer 0123456789abcdef", b"[::1]\nBasic " + base64.b64encode(b"u:0123456789abcdef")]
 

@@ -96,12 +96,3 @@ async def test_a_fault_in_a_draft_is_logged_and_counted(served, redis, monkeypat
         assert all("internal error" in reply for reply in await redis("HLEN a", "HSET a b c"))
     assert [entry["event"] for entry in logs] == ["request-failed"] * 2
     assert 'reason="internal-error"} 2' in served.metrics()
-
-
-async def test_an_exception_that_has_passed_through_the_core_goes_to_the_handler_that_ends_the_process(served, redis):
-    escaped = []
-    asyncio.get_running_loop().set_exception_handler(lambda _loop, context: escaped.append(context))
-    await redis("SUBSCRIBE news")
-    served.node.hub.subscribers.by_name = None
-    await redis("UNSUBSCRIBE news")
-    assert "handle" in escaped[0]

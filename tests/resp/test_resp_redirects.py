@@ -28,7 +28,7 @@ class World:
             self.nodes[name] = node = SimpleNamespace(
                 member=self.member(name),
                 settings=Settings(redis_cluster_port="1"),
-                calls=SimpleNamespace(has=bool),
+                has=bool,
                 record=None,
                 placement_generation=0,
                 live_owners=lambda _slot: (),

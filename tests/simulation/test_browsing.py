@@ -14,6 +14,7 @@ from zephyr.api.admin.browser import KeyBrowser
 from zephyr.api.errors import RefusedError
 from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
+from zephyr.node.view import NodeView
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX
 from zephyr.protocol.model import FlushRequest, InspectRequest, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation
@@ -36,7 +37,7 @@ class Browsing:
 
     def __init__(self, cluster, node_id="n1"):
         self.cluster, self.node_id, self.asked = cluster, node_id, []
-        self._browser = KeyBrowser(self, cluster.instant, lambda: cluster.node(node_id))
+        self._browser = KeyBrowser(self, cluster.instant, lambda: NodeView(cluster.node(node_id)))
 
     def submit(self, request, _now, done):
         self.asked.append(request)

@@ -2,21 +2,30 @@
 
 import asyncio
 import sys
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from tests.support.store.small_cache import Cache
 from zephyr.config import Settings
+from zephyr.node.view import NodeView
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import least_total_bytes
 from zephyr.resources.policy import reserves_work
 from zephyr.resources.request_policy import request_bytes_max, take
 from zephyr.ring.slots import key_slot
 from zephyr.runtime import memory_guard
+from zephyr.runtime.driver import NodeDriver
 from zephyr.store.record import HybridLogicalClock, pack_record
 
 MIB = 1 << 20
+
+
+def guard_of(settings, store, ledger, processes):
+    driver = NodeDriver()
+    node = driver._node = SimpleNamespace(store=store)  # `attach` would need an event loop.
+    return memory_guard.MemoryGuard(settings, NodeView(node), driver, ledger, processes)
 
 
 class Process:
@@ -28,7 +37,7 @@ class Process:
         monkeypatch.setattr(memory_guard, "monotonic_s", lambda: self.now_s)
         monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: self.private_bytes)
         self.store, self.ledger = Cache().store, MemoryLedger(settings)
-        self.guard = memory_guard.MemoryGuard(settings, self.store, self.ledger, processes)
+        self.guard = guard_of(settings, self.store, self.ledger, processes)
 
     def is_lowered_at(self, private_mib):
         self.private_bytes, self.now_s = private_mib * MIB, self.now_s + 0.4
@@ -113,7 +122,7 @@ async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkey
     monkeypatch.setattr(memory_guard, "CALM_PERIOD_S", 0)
     monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: 1 << 20)
     monkeypatch.setattr(memory_guard.heap, "trim", lambda: trimmed_at.append(store.memory.restored_bytes >> 20))
-    guard = asyncio.create_task(memory_guard.MemoryGuard(Settings(), store, MemoryLedger(Settings()), 1).run())
+    guard = asyncio.create_task(guard_of(Settings(), store, MemoryLedger(Settings()), 1).run())
     for mebibytes in 0, 40, 30, 20, 10, 0, 0:
         store.memory.restored_bytes = mebibytes << 20
         await asyncio.sleep(0)

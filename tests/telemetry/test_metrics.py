@@ -20,6 +20,7 @@ from zephyr.chaos.values import incompressible
 from zephyr.config import Settings
 from zephyr.gossip.endpoint import GossipCounters
 from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.peer.host import PeerCounters
 from zephyr.protocol.events import Started, TimerFired
 from zephyr.protocol.model import Authority, Instant, Member, WriteRequest
@@ -32,6 +33,10 @@ NOW = Instant(1000.0, 1_700_000_000_000)
 START_S = 5
 """Longer than a new cluster waits for others."""
 OPENMETRICS = "application/openmetrics-text; version=1.0.0"
+
+
+def new_metrics() -> Metrics:
+    return Metrics(lambda: NOW, MemoryLedger(Settings()))
 
 
 def samples(metrics: Metrics) -> dict[str, float]:
@@ -61,7 +66,7 @@ def a_node(**values: Any) -> Node:
 
 
 def test_requests_are_counted_by_operation_and_code():
-    metrics = Metrics()
+    metrics = new_metrics()
     for operation, status in ((GET, 200), (GET, 200), (GET, 404), (PUT, 201), (DELETE, 204)):
         metrics.requests.observe(operation, status, 0.001)
     found = {name: value for name, value in samples(metrics).items() if name.startswith("zephyr_requests_total")}
@@ -74,7 +79,7 @@ def test_requests_are_counted_by_operation_and_code():
 
 
 def test_a_raised_memory_limit_ends_its_alert_and_its_notice(monkeypatch):
-    metrics = Metrics()
+    metrics = new_metrics()
     for second, limit_bytes, count in ((0, 1 << 20, 1), (CAUSES_KEPT_S, 1 << 40, 0)):
         monkeypatch.setattr("zephyr.telemetry.metrics.process_limit_bytes", lambda limit=limit_bytes: limit)
         metrics.now = lambda second=second: Instant(second, NOW.unix_ms)
@@ -83,7 +88,7 @@ def test_a_raised_memory_limit_ends_its_alert_and_its_notice(monkeypatch):
 
 
 def test_failures_are_shown_before_they_occur():
-    found = samples(Metrics())
+    found = samples(new_metrics())
     assert [found[f'zephyr_requests_total{{code="{code}",op="get"}}'] for code in (500, 503, 504)] == [0, 0, 0]
 
 
@@ -92,7 +97,7 @@ def test_failures_are_shown_before_they_occur():
     [(0.0, None, "5e-05"), (0.00005, None, "5e-05"), (0.0003, "0.00025", "0.0005"), (10.1, "10.0", "+Inf")],
 )
 def test_a_duration_falls_into_the_bucket_whose_bound_it_does_not_exceed(duration_s, below, at_or_above):
-    metrics = Metrics()
+    metrics = new_metrics()
     metrics.requests.observe(GET, 200, duration_s)
     found = samples(metrics)
     name = 'zephyr_request_duration_seconds_bucket{{le="{}",op="get"}}'
@@ -103,7 +108,7 @@ def test_a_duration_falls_into_the_bucket_whose_bound_it_does_not_exceed(duratio
 
 @given(st.lists(st.floats(min_value=0, max_value=1e6), min_size=1, max_size=50))
 def test_the_histogram_is_what_counting_naively_gives(durations_s):
-    metrics = Metrics()
+    metrics = new_metrics()
     for duration_s in durations_s:
         metrics.requests.observe(PUT, 204, duration_s)
     found = samples(metrics)
@@ -116,7 +121,7 @@ def test_the_histogram_is_what_counting_naively_gives(durations_s):
 
 
 def test_every_operation_has_its_own_name_and_numbers():
-    metrics = Metrics()
+    metrics = new_metrics()
     for operation, _ in enumerate(OPERATIONS):
         for _ in range(operation + 1):
             metrics.requests.observe(operation, 200, 0.001)
@@ -130,7 +135,7 @@ def test_every_operation_has_its_own_name_and_numbers():
 
 
 def test_the_lag_shown_is_the_worst_of_the_last_ones():
-    metrics = Metrics()
+    metrics = new_metrics()
     assert metrics.event_loop_lag_s is None
     metrics.observe_event_loop_lag(0.5)
     metrics.observe_event_loop_lag(0.001)
@@ -141,14 +146,14 @@ def test_the_lag_shown_is_the_worst_of_the_last_ones():
 
 
 def test_unknown_values_are_left_out():
-    found = samples(Metrics())
+    found = samples(new_metrics())
     for unknown in ("store", "ring", "authority", "peer", "event_loop", "etcd", "connections{", "connections "):
         assert not any(name.startswith(f"zephyr_{unknown}") for name in found), unknown
     assert found["zephyr_hits_total"] == found["zephyr_misses_total"] == 0
 
 
 def test_connections_and_what_adapters_count_are_read_when_asked():
-    metrics = Metrics()
+    metrics = new_metrics()
     results = {"ok": 3, "lost": 1}
     metrics.sources.append(lambda: {"zephyr_peer_requests": results})
     metrics.connections = lambda: 7
@@ -163,7 +168,7 @@ def test_connections_and_what_adapters_count_are_read_when_asked():
 
 
 def test_each_counter_of_the_peer_protocol_has_its_own_series():
-    metrics, counters = Metrics(), PeerCounters()
+    metrics, counters = new_metrics(), PeerCounters()
     counters.served["ok"], counters.connections["up"], counters.bytes["sent"] = 5, 2, 99
     counters.wire_errors["shape"] += 1
     metrics.sources.append(counters.metrics)
@@ -178,8 +183,8 @@ def test_each_counter_of_the_peer_protocol_has_its_own_series():
 
 
 def test_the_store_is_read_when_asked():
-    metrics, node = Metrics(), a_node()
-    metrics.node, metrics.now = node, lambda: NOW
+    metrics, node = new_metrics(), a_node()
+    metrics.node = NodeView(node)
     assert samples(metrics)["zephyr_store_items"] == 0
     node.submit(WriteRequest(b"kept", b"value"), NOW)
     node.submit(WriteRequest(b"gone", b"value"), NOW)
@@ -197,8 +202,8 @@ def test_the_store_is_read_when_asked():
 
 
 def test_evictions_are_counted():
-    metrics, node = Metrics(), a_node(memory=2 << 20)
-    metrics.node, metrics.now = node, lambda: NOW
+    metrics, node = new_metrics(), a_node(memory=2 << 20)
+    metrics.node = NodeView(node)
     for number in range(40):
         node.submit(WriteRequest(b"%d" % number, incompressible(100_000)), NOW)
     found = samples(metrics)
@@ -207,8 +212,8 @@ def test_evictions_are_counted():
 
 
 def test_members_that_keep_their_places_are_counted():
-    metrics, node = Metrics(), a_node()
-    metrics.node, metrics.now = node, lambda: NOW
+    metrics, node = new_metrics(), a_node()
+    metrics.node = NodeView(node)
     assert samples(metrics)["zephyr_ring_absent_members"] == 0
     [row] = node.view.members
     node._rings.view = structs.replace(node.view, members=(row, structs.replace(row, verdict="restarting")))
@@ -216,8 +221,8 @@ def test_members_that_keep_their_places_are_counted():
 
 
 def test_the_ring_and_the_one_authority_are_shown():
-    metrics, node = Metrics(), a_node()
-    metrics.node, metrics.now = node, lambda: NOW
+    metrics, node = new_metrics(), a_node()
+    metrics.node = NodeView(node)
     found = samples(metrics)
     assert found["zephyr_ring_members"] == 1
     assert found["zephyr_ring_changes_total"] == node.ring_change_count == 1
@@ -228,15 +233,15 @@ def test_the_ring_and_the_one_authority_are_shown():
 
 
 def test_without_etcd_no_lease_is_shown():
-    metrics = Metrics()
-    metrics.node, metrics.now = a_node(), lambda: NOW
+    metrics = new_metrics()
+    metrics.node = NodeView(a_node())
     assert "zephyr_etcd_lease_ttl_seconds" not in samples(metrics)
 
 
 def test_the_lease_shown_is_the_time_left_and_never_below_zero():
     settings = Settings(id="n1")
-    metrics, node = Metrics(), Node(settings, a_node().member, random.Random(1), NOW, MemoryLedger(settings))
-    metrics.node, metrics.now = node, lambda: NOW
+    metrics, node = new_metrics(), Node(settings, a_node().member, random.Random(1), NOW, MemoryLedger(settings))
+    metrics.node = NodeView(node)
     assert node.etcd is not None
     for deadline_s, shown in ((NOW.monotonic_s + 7.5, 7.5), (NOW.monotonic_s - 1, 0.0)):
         node.etcd.session.lease_deadline_s = deadline_s
@@ -251,8 +256,8 @@ def test_a_disagreement_is_a_verdict_that_is_none_of_consent(verdict):
 
 
 def test_gossip_shows_what_its_bounds_turned_away_and_how_long_deaths_took():
-    metrics, node = Metrics(), a_node()
-    metrics.node, metrics.now = node, lambda: NOW
+    metrics, node = new_metrics(), a_node()
+    metrics.node = NodeView(node)
     counters = GossipCounters(send_errors=Counter(ENETUNREACH=2), streams=Counter(refused=3))
     metrics.sources.append(counters.metrics)
     node.swim._outbox.overflows["members"] += 4
@@ -270,8 +275,8 @@ def test_gossip_shows_what_its_bounds_turned_away_and_how_long_deaths_took():
 
 def complete() -> Metrics:
     """Metrics in which everything is known."""
-    metrics = Metrics()
-    metrics.node, metrics.now = a_node(), lambda: NOW
+    metrics = new_metrics()
+    metrics.node = NodeView(a_node())
     metrics.connections = lambda: 0
     metrics.requests.observe(GET, 200, 0.001)
     metrics.observe_event_loop_lag(0.001)
@@ -307,7 +312,7 @@ def test_every_metric_of_this_program_has_its_prefix_and_a_help_text():
 
 
 def test_a_metric_that_the_catalogue_does_not_explain_cannot_be_shown():
-    metrics = Metrics()
+    metrics = new_metrics()
     metrics.sources.append(lambda: {"zephyr_surprises": 1})
     with pytest.raises(KeyError, match="zephyr_surprises"):
         metrics.exposition()
@@ -325,8 +330,8 @@ def test_each_bounded_resource_shows_how_full_it_is():
 
 
 def test_the_parts_of_the_memory_add_up_to_what_is_bounded():
-    metrics, node = Metrics(), a_node()
-    metrics.node, metrics.now = node, lambda: NOW
+    metrics, node = new_metrics(), a_node()
+    metrics.node = NodeView(node)
     node.submit(WriteRequest(b"kept", b"value"), NOW)
     node.submit(WriteRequest(b"gone", None), NOW)
     node.hints.keep("n2", b"key", bytes(100), NOW.monotonic_s)
@@ -353,7 +358,7 @@ def test_both_formats_of_prometheus_are_spoken():
 
 @pytest.mark.parametrize("accept", ["", "*/*", "nonsense", "application/openmetrics-text; version=x", ";;,=", "\xff"])
 def test_a_strange_accept_header_gets_plain_text_or_openmetrics_but_never_an_error(accept):
-    body, content_type = Metrics().exposition(accept)
+    body, content_type = new_metrics().exposition(accept)
     assert content_type.partition(";")[0] in {"text/plain", "application/openmetrics-text"}
     assert b"zephyr_build_info" in body
 
@@ -367,14 +372,14 @@ def test_promtool_has_no_objection_to_a_name_or_a_type():
 
 
 def test_two_registries_do_not_know_each_other():
-    one, other = Metrics(), Metrics()
+    one, other = new_metrics(), new_metrics()
     one.requests.hits = 5
     assert samples(other)["zephyr_hits_total"] == 0
 
 
 def test_the_replication_factor_is_that_of_the_ring_and_not_the_setting():
-    metrics = Metrics()
-    node = metrics.node = a_node(replicas=3)
-    metrics.now = lambda: NOW
+    metrics = new_metrics()
+    node = a_node(replicas=3)
+    metrics.node = NodeView(node)
     node._rings.ring = build_ring(node.ring.members, 2, node.ring.virtual_nodes)
     assert samples(metrics)["zephyr_ring_replicas"] == 2

@@ -10,4 +10,6 @@ Start with `commands`, the command layer that both protocols call. A request pas
     operations, backend         submit the request to the node, and reserve memory for the result
 
 `batch`, `scan` and `keyspace` handle requests for many keys. `server` puts the parts together.
+
+The API changes the node only through `backend`, and reads it only through `zephyr.node.view`.
 """

@@ -8,16 +8,18 @@ from dataclasses import replace
 from math import inf
 
 from zephyr.api.admin.pages import AdminEndpoints
+from zephyr.api.admin.reservations import Disk
 from zephyr.api.backend import Backend
 from zephyr.api.commands import CommandLayer
+from zephyr.api.host import ApiHost
 from zephyr.api.http.connection import HttpConnection
 from zephyr.api.http.exchanges import Router
 from zephyr.api.http.limits import HttpLimits
 from zephyr.api.listener import Listener
 from zephyr.config import Settings, format_address
-from zephyr.node import Node
-from zephyr.protocol.events import OperatorEvent
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import Address, Instant
+from zephyr.protocol.operations import ReadPage
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.system.addresses import open_listener
 from zephyr.system.pauses import Pauses
@@ -38,7 +40,8 @@ class HttpApi:
         settings: Settings,
         *,
         backend: Backend,
-        dispatch: Callable[[OperatorEvent], None],
+        host: ApiHost,
+        disk: Disk,
         now: Callable[[], Instant],
         metrics: Metrics,
         ledger: MemoryLedger,
@@ -47,14 +50,18 @@ class HttpApi:
         turn: TurnEnd | None = None,
     ) -> None:
         self._limits = limits or HttpLimits(idle_s=settings.idle_timeout)
-        self.commands = CommandLayer(settings, backend, now, metrics, pauses or Pauses(), turn=turn, ledger=ledger)
+        self.commands = CommandLayer(
+            settings, backend, now, metrics, pauses or Pauses(), turn=turn, ledger=ledger,
+            are_peers_behind=host.are_peers_behind,
+        )  # fmt: skip
         self.listener = Listener(self.commands, self._limits)
         self._router = Router(self.commands)
         self.bound_address: Address = settings.http
         """The address for clients. After `bind`, it contains the actual port if the setting has port 0."""
         self.pages = AdminEndpoints(
-            settings, backend=backend, answers=self._router.responses, dispatch=dispatch, now=now, metrics=metrics,
-            limits=self._limits, access=self.commands.access, slow_log=self.commands.slow_log,
+            settings, backend=backend, served_node=self.commands.served_node, host=host, disk=disk,
+            answers=self._router.responses, now=now, metrics=metrics, limits=self._limits, access=self.commands.access,
+            slow_log=self.commands.slow_log,
         )  # fmt: skip
 
     async def bind(self, shared: Address = "") -> None:
@@ -71,15 +78,15 @@ class HttpApi:
             self.listener.listen(bound, self.connection)
         host, port, *_ = sockets[0].getsockname()
         self.bound_address = format_address(host, port)
-        self.commands.metrics.now = self.commands.now
 
     def connection(self, accept_reading_s: float | None = None) -> HttpConnection:
         """Return the protocol for a new connection."""
         return HttpConnection(self.listener, self._router, self._limits, self.pages.connection, accept_reading_s)
 
-    def serve(self, node: Node) -> None:
+    def serve(self, node: NodeView) -> None:
         """Handle requests for this node from now on."""
-        self.pages.node = self.commands.node = self.commands.metrics.node = node
+        self.commands.node = self.commands.metrics.node = node
+        self.commands.backend.offer(ReadPage, self.pages.links.serve)
 
     def stop_accepting(self, left_s: float = inf) -> None:
         """Accept no new connections, close each open one within `left_s`, and end all event streams."""

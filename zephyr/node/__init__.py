@@ -7,6 +7,8 @@ Start with `node`, whose `Node` routes events and requests to the other parts:
 - Background work: `repair`, `expiry`.
 - Start and stop: `readiness`, `saved_state`, `shutdown`.
 - Observability: `status`, `timeline`.
+
+`view` has all that the API and the runtime may read.
 """
 
 from zephyr.node.node import Node

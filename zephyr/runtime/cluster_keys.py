@@ -7,7 +7,7 @@ import structlog
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.gossip.envelope import Envelope
-from zephyr.node.node import Node
+from zephyr.node.view import NodeView
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol import features
 from zephyr.protocol.keyring import Keyring
@@ -63,7 +63,7 @@ class ClusterKeys:
         log.info("keyring", keys=len(keyring.keys), fingerprints=",".join(self._peers.keys.fingerprints()))
 
 
-def serves_version_1(node: Node) -> bool:
+def serves_version_1(node: NodeView) -> bool:
     """Return whether a node must allow for peers of cluster version 1, which know no TLS.
 
     The ring record decides. Gossip counts only for a node that has yet to find its cluster. So neither an old node nor
@@ -73,9 +73,7 @@ def serves_version_1(node: Node) -> bool:
     if record is not None and record.cluster_version < features.PEER_TLS:
         return True
     is_searching = record is None or (record.number == 1 and record.ids == (node.member.id,))
-    if not is_searching:
-        return False
-    return any(item.is_live and item.member.version_max < features.PEER_TLS for item in node.swim.statuses().values())
+    return is_searching and node.has_member_without(features.PEER_TLS)
 
 
 def read_keyring(settings: Settings) -> Keyring | None:

@@ -31,10 +31,11 @@ from typing import NamedTuple
 import structlog
 
 from zephyr.config import Settings
+from zephyr.node.view import NodeView
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import excess_bytes
 from zephyr.resources.policy import resize, taken_from_store_bytes
-from zephyr.store.store import Store
+from zephyr.runtime.driver import NodeDriver
 from zephyr.system import heap
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
 from zephyr.system.clock import monotonic_s
@@ -120,14 +121,17 @@ class MemoryGuard:
     def __init__(
         self,
         settings: Settings,
-        store: Store,
+        node: NodeView,
+        driver: NodeDriver,
         ledger: MemoryLedger,
         processes: int,
+        *,
         others: Sequence[Callable[[], None]] = (),
     ) -> None:
         """`processes` share the container. `others` defragment or drop the long-lived objects outside the store."""
         self._others = others
-        self._store = store
+        self._node = node
+        self._driver = driver
         self._ledger = ledger
         self._peaks: deque[tuple[float, int]] = deque()
         """The highest use of the ledger between two measurements, with their monotonic seconds."""
@@ -151,7 +155,7 @@ class MemoryGuard:
         while True:
             self._return_restored()
             is_pressed = self._adjust()
-            gaps_bytes = self._lasting_bytes - PRIVATE_BYTES - self._store.bytes_used
+            gaps_bytes = self._lasting_bytes - PRIVATE_BYTES - self._used_bytes()
             if is_pressed and gaps_bytes > self._gaps_bytes_min and monotonic_s() >= compact_at_s:
                 await self._compact(gaps_bytes)
                 rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust() else REST_MIN_S
@@ -159,8 +163,11 @@ class MemoryGuard:
             is_near = self._lasting_bytes + 2 * self._passing_bytes > self._limits.soft_bytes
             await asyncio.sleep(PRESSED_PERIOD_S if is_near else CALM_PERIOD_S)
 
+    def _used_bytes(self) -> int:
+        return self._node.store_usage().bytes_used
+
     def _return_restored(self) -> None:
-        left_bytes = self._store.memory.restored_bytes
+        left_bytes = self._node.store_usage().restored_bytes
         freed_bytes = self._restored_bytes - left_bytes
         if freed_bytes > (TRIM_RESTORED_BYTES if left_bytes else 0):
             heap.trim()
@@ -169,7 +176,7 @@ class MemoryGuard:
 
     def _adjust(self) -> bool:
         """Set the limits of the store and of the buffers. Return whether the process is above its soft limit."""
-        store, total, limits = self._store, self._ledger.total, self._limits
+        store, total, limits = self._node.store_usage(), self._ledger.total, self._limits
         self._passing_bytes = self._recent_peak_bytes()
         if (private_bytes := self._measure()) is not None:
             self._private_bytes = private_bytes
@@ -179,9 +186,9 @@ class MemoryGuard:
         limit_bytes = int(store.bytes_max * min(limits.store_share(self._lasting_bytes), peak_share))
         unused_bytes = max(0, limit_bytes - store.bytes_used)
         borrowed_bytes = min(unused_bytes, taken_from_store_bytes(total))
-        store.memory.limit_bytes = limit_bytes - borrowed_bytes
+        limit_bytes -= borrowed_bytes
         idle_share = limits.store_share(self._lasting_bytes - (limits.hard_bytes - limits.soft_bytes))
-        store.memory.grace_bytes = int(store.bytes_max * idle_share) + self._moving_bytes - store.memory.limit_bytes
+        self._driver.limit_store(limit_bytes, int(store.bytes_max * idle_share) + self._moving_bytes - limit_bytes)
         left_bytes = limits.usable_bytes - max(self._occupied_bytes, self._private_bytes - total.used_bytes)
         resize(self._ledger, unused_bytes, left_bytes)
         return self._lasting_bytes > limits.soft_bytes
@@ -206,14 +213,15 @@ class MemoryGuard:
         return int(PEAK_FACTOR * max(size_bytes for _, size_bytes in peaks))
 
     async def _compact(self, gaps_bytes: int) -> None:
-        store, before_bytes, pause_at_s = self._store, heap.resident_bytes(), 0.0
-        used_bytes = store.bytes_used
-        for _ in store.compact(gaps_bytes // 2):
+        before_bytes = heap.resident_bytes()
+        pause_at_s = 0.0
+        used_bytes = self._used_bytes()
+        for _ in self._driver.compact_store(gaps_bytes // 2):
             if (paused_s := monotonic_s()) >= pause_at_s:
-                self._allow_for_moving(max(0, self._moving_bytes + store.bytes_used - used_bytes))
+                self._allow_for_moving(max(0, self._moving_bytes + self._used_bytes() - used_bytes))
                 await asyncio.sleep(SLICE_PAUSE_S)
                 self._adjust()
-                used_bytes = store.bytes_used
+                used_bytes = self._used_bytes()
                 pause_at_s = monotonic_s() + min((monotonic_s() - paused_s) / 2, BURST_MAX_S)
         self._allow_for_moving(0)
         for compact in self._others:
@@ -222,5 +230,6 @@ class MemoryGuard:
         log.info("compacted", resident_bytes_before=before_bytes, resident_bytes=heap.resident_bytes())
 
     def _allow_for_moving(self, size_bytes: int) -> None:
-        self._store.memory.grace_bytes += size_bytes - self._moving_bytes
+        store = self._node.store_usage()
+        self._driver.limit_store(store.limit_bytes, store.grace_bytes + size_bytes - self._moving_bytes)
         self._moving_bytes = size_bytes

@@ -28,8 +28,8 @@ from prometheus_client.registry import Collector
 from zephyr import __version__
 from zephyr.compat.metrics import OLD_METRIC_NAMES
 from zephyr.config import MEMBERS_MAX
-from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus
+from zephyr.node.view import NodeView
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.limits import GHOST_BYTES, memory_shares
 from zephyr.protocol.loss_report import slot_share
@@ -333,18 +333,18 @@ def disagreements(view: ClusterView) -> int:
 class Metrics(Collector):
     """The Prometheus collector of this process. At each scrape, it reads the counters of the node and its adapters.
 
-    `node`, `now` and the functions are set when their sources exist. Until then, their metrics are left out.
+    `node` and the functions are set when their sources exist. Until then, their metrics are left out.
     """
 
-    def __init__(self, processes: int = 1) -> None:
+    def __init__(self, now: Callable[[], Instant], ledger: MemoryLedger, processes: int = 1) -> None:
         self._processes = processes
-        self.node: Node | None = None
-        self.now: Callable[[], Instant] | None = None
+        self.node: NodeView | None = None
+        self.now = now
         self.sources: list[Callable[[], Mapping[str, Value]]] = []
         """Functions of the adapters that return their counts by the name of the metric. Each scrape calls them."""
         self.saturation: dict[str, Callable[[], float]] = {}
         """Functions that return the fill level of each limited resource of the adapters, from 0 to 1."""
-        self.ledger: MemoryLedger | None = None
+        self.ledger = ledger
         self.connections: Callable[[], int] | None = None
         """Returns the number of clients' open connections."""
         self.requests = RequestCounts()
@@ -378,7 +378,6 @@ class Metrics(Collector):
 
     def notices(self) -> list[str]:
         """Return a sentence for each state of this node that raises an alert if it lasts."""
-        assert self.now is not None
         now = self.now()
         if now.monotonic_s >= self._causes[0]:
             values: dict[str, object] = dict(self._read())
@@ -410,11 +409,10 @@ class Metrics(Collector):
             yield "zephyr_event_loop_lag_seconds", lag_s
         yield from _merged(source() for source in self.sources).items()
         saturation = {resource: share() for resource, share in self.saturation.items()}
-        if self.ledger is not None:
-            yield "zephyr_buffer_bytes", {name: self.ledger.accounts[name].used_bytes for name in BUFFERS}
-            yield "zephyr_buffer_bytes_max", self.ledger.total.bytes_max
-            saturation["buffers"] = self.ledger.total.share()
-        if self.node is not None and self.now is not None:
+        yield "zephyr_buffer_bytes", {name: self.ledger.accounts[name].used_bytes for name in BUFFERS}
+        yield "zephyr_buffer_bytes_max", self.ledger.total.bytes_max
+        saturation["buffers"] = self.ledger.total.share()
+        if self.node is not None:
             node = self.node.status(self.now())
             if self.connections is not None:
                 saturation["connections"] = self.connections() / node.settings.connections_max

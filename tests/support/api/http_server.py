@@ -26,6 +26,7 @@ from zephyr.api.client_socket import Step
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
 from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol.events import CompleteQuery, CompleteRequest, Event, Started, TimerFired
 from zephyr.protocol.model import AnyRequest, Instant, Member, Outcome, QueryRequest
 from zephyr.resources.ledger import MemoryLedger
@@ -105,6 +106,12 @@ class TappedNode:
         self._waiting.append(task)
         return request_id
 
+    def dispatch(self, event: Event) -> None:
+        self.dispatched.append(event)
+
+    def offer(self, request: type, handler: Callable[..., Any]) -> None:
+        self.core.services.add(request, handler)
+
     async def _decide_later(self, request: AnyRequest, gate: asyncio.Event | None) -> Any:
         if gate is not None:
             await gate.wait()
@@ -146,6 +153,52 @@ class TappedNode:
             if hasattr(request, "key"):
                 self.core.store.drop_slot(key_slot(request.key))
         self.asked.clear()
+
+
+class QuietHost:
+    """An `ApiHost` that has nothing to report."""
+
+    def are_peers_behind(self) -> bool:
+        return False
+
+    def redis_port(self) -> None:
+        return None
+
+    def security_status(self) -> dict[str, object]:
+        return {}
+
+    def notices(self) -> list[str]:
+        return []
+
+    problems = notices
+
+
+class AmpleDisk:
+    """A `Disk` that grants every reservation."""
+
+    async def reserve(self, _size_bytes: int) -> tuple[str, str]:
+        return "", ""
+
+    async def unreserve(self) -> None:
+        pass
+
+    def status(self) -> tuple[list[str], list[str]]:
+        return [], []
+
+
+def an_api(
+    settings: Settings,
+    backend: Any,
+    limits: HttpLimits | None = None,
+    clock: Callable[[], Instant] = now,
+    ledger: MemoryLedger | None = None,
+) -> HttpApi:
+    """A server that is not bound, and whose node is still starting."""
+    ledger = ledger or MemoryLedger(settings)
+    return HttpApi(
+        settings, backend=backend, host=QuietHost(), disk=AmpleDisk(), now=clock, metrics=Metrics(clock, ledger),
+        limits=limits, ledger=ledger,
+    )  # fmt: skip
 
 
 @dataclass
@@ -268,19 +321,12 @@ async def serving(
     limits: HttpLimits = PATIENT, real_node: Node | None = None, clock: Callable[[], Instant] = now, **values: Any
 ) -> AsyncIterator[Served]:
     config = replace(Settings(id="n1", http="127.0.0.1:0"), **values)
-    node, metrics = TappedNode(real_node, config), Metrics()
-    api = HttpApi(
-        config,
-        backend=node,
-        dispatch=node.dispatched.append,
-        now=clock,
-        metrics=metrics,
-        limits=limits,
-        ledger=MemoryLedger(config),
-    )
+    node = TappedNode(real_node, config)
+    api = an_api(config, node, limits, clock)
+    api.pages.links.reaches = lambda _member: False  # It has no peer transport, so it asks members over HTTP.
     await api.bind()
-    api.serve(node.core)
-    served = Served(api, node, metrics)
+    api.serve(NodeView(node.core))
+    served = Served(api, node, api.commands.metrics)
     try:
         yield served
     finally:
@@ -295,7 +341,7 @@ async def serving(
 async def reloading(served: Served) -> AsyncIterator[None]:
     """Load the tokens and the certificate of the settings, and follow their files. It sets `served.security`."""
     served.security = ClientSecurity(served.api.commands.settings, served.api)
-    served.api.pages.security_status = lambda: {"security": served.security.status("")}
+    served.api.pages.host.security_status = lambda: {"security": served.security.status("")}
     with patch.multiple(watched_files, POLL_INTERVAL_S=0.05, SETTLE_S=0.01):
         watching = asyncio.create_task(served.security.watch())
         try:

@@ -6,17 +6,16 @@ import socket
 from functools import partial
 from typing import get_args
 
-from tests.support.api.http_server import PATIENT, a_lonely_node, now
+from tests.support.api.http_server import PATIENT, a_lonely_node, an_api, now
 from tests.support.waiting import NEVER_S, WAIT_MAX_S
 from zephyr.api.resp.server import RedisApi
-from zephyr.api.server import HttpApi
 from zephyr.chaos.redis_codec import ReplyTypes, decode_reply, encode_command, receive_frame
 from zephyr.config import Settings, parse_address
+from zephyr.node.view import NodeView
 from zephyr.protocol.events import CompleteQuery, CompleteRequest, Effect, TimerFired
 from zephyr.protocol.model import Outcome
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.runtime.driver import NodeDriver
-from zephyr.telemetry.metrics import Metrics
 
 AS_SENT = ReplyTypes(set=tuple, keeps_lines=True)
 
@@ -76,9 +75,7 @@ class Served:
         ledger = MemoryLedger(settings)
         self.node, self._driver = a_lonely_node(ledger=ledger, redis=settings.redis, **node_settings), NodeDriver()
         ignored = dict.fromkeys({*get_args(Effect)} - {CompleteRequest, CompleteQuery}, id)
-        self.http = HttpApi(
-            settings, backend=self, dispatch=id, now=now, metrics=Metrics(), limits=limits, ledger=ledger
-        )
+        self.http = an_api(settings, self, limits, ledger=ledger)
         self.api = RedisApi(self.http.listener)
         self._driver.attach(self.node, ignored | self.api.adapters(), flush_peers=int, drain_gossip=int)
         self._driver.dispatch(TimerFired())
@@ -94,8 +91,9 @@ class Served:
         self._held.append((request, partial(done, -len(self.asked))))
         return -len(self.asked)
 
-    def abandon(self, request_id, moment, *, is_certain):
-        self._driver.abandon(request_id, moment, is_certain=is_certain)
+    def __getattr__(self, entry):
+        """The rest of `Backend` is the driver's."""
+        return getattr(self._driver, entry)
 
     def release(self):
         self.holding.clear()
@@ -128,8 +126,8 @@ async def serving(limits=PATIENT, request_timeout=NEVER_S, node_settings=None, *
         await served.http.bind()
         stack.push_async_callback(served.http.close)
         await served.api.bind()
-        served.api.connect(served.node, lambda *_: None)
-        served.http.serve(served.node)
+        served.api.connect(NodeView(served.node), lambda *_: None)
+        served.http.serve(NodeView(served.node))
         yield served
 
 

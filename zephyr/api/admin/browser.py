@@ -22,7 +22,7 @@ from zephyr.api.http.targets import key_text
 from zephyr.api.limits import checked_key
 from zephyr.api.scan import BEGINNING, ClientScan
 from zephyr.config import SLOTS
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol import features
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import (
@@ -54,7 +54,7 @@ Json = dict[str, Any]
 class KeyBrowser:
     """Builds the key browser's documents from a request's query string. Each method may raise `RefusedError`."""
 
-    def __init__(self, backend: Backend, now: Callable[[], Instant], node: Callable[[], Node]) -> None:
+    def __init__(self, backend: Backend, now: Callable[[], Instant], node: Callable[[], NodeView]) -> None:
         self._backend = backend
         self._now = now
         self._node = node
@@ -70,7 +70,7 @@ class KeyBrowser:
             began_s = self._now().monotonic_s
             while (request := scan.due(self._now().monotonic_s - began_s)) is not None:
                 scan.take(await ask(self._backend, request, self._now()))
-            is_detailed = self._node().context.cluster_version.has(features.BROWSING)
+            is_detailed = self._node().has(features.BROWSING)
             if is_detailed and scan.keys:
                 rows = await self._inspected(InspectRequest(database, tuple(scan.keys)))
             else:
@@ -123,7 +123,7 @@ class KeyBrowser:
         """Return a row for each key that has a value at this moment."""
         inspection: Inspection = await ask(self._backend, request, self._now())
         _check(inspection)
-        unix_ms = self._node().clock.now_unix_ms(self._now().unix_ms)
+        unix_ms = self._node().expiry_clock_unix_ms(self._now())
         return [
             _row(name, value, unix_ms) | (_preview(value.value_type, value.preview) if request.wants_preview else {})
             for name, value in zip(request.names, inspection.values, strict=True)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from zephyr.config import SLOTS
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import MemberView, NodeId
 from zephyr.ring.transition import AnyRing
 
@@ -28,9 +28,9 @@ LACKING = {"properties": {"slots": {"items": {"type": "string", "pattern": f"[0-
 """The schema of that document: the bitmap as a hexadecimal number, in parts."""
 
 
-def lacking_page(node: Node) -> dict[str, Any]:
+def lacking_page(node: NodeView) -> dict[str, Any]:
     """Return the slots that this node has not fetched yet. While its state file is checked, all slots count."""
-    slots = ALL_SLOTS if node.restore.is_checking else _as_bits(node.rebalancing.lacking())
+    slots = ALL_SLOTS if node.is_checking_state else _as_bits(node.lacking_slots())
     return {"slots": slots.to_bytes(SLOTS // 8).hex(" ", PART_SLOTS // 8).split()}
 
 
@@ -44,7 +44,7 @@ def _as_bits(slots: Iterable[int]) -> int:
 class ReplicaCounter:
     """Counts slots by their number of live replicas. It caches each member's slots until the ring changes."""
 
-    def __init__(self, node: Callable[[], Node]) -> None:
+    def __init__(self, node: Callable[[], NodeView]) -> None:
         self._node = node
         self._owned: dict[AnyRing, dict[NodeId, int]] = {}
 
@@ -54,7 +54,7 @@ class ReplicaCounter:
         `nodes` are the entries of the members, as in `ClusterSnapshot.nodes`.
         """
         node = self._node()
-        rings, view, record = node.rebalancing.rings, node.view, node.record
+        rings, view, record = node.rings, node.view, node.record
         entries = {entry["id"]: entry for entry in nodes if entry["answered"]}
         entries[node.settings.id] = {**entries[node.settings.id], "lacking": lacking_page(node)}
         self._owned = {ring: self._owned.get(ring) or await _slots_by_owner(ring) for ring in rings}

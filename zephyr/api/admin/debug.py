@@ -22,8 +22,8 @@ from zephyr.compat import routes as old_routes
 from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
-from zephyr.node import Node
 from zephyr.node.status import DataLossStatus, GossipStatus, NodeStatus
+from zephyr.node.view import NodeView
 from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.loss_report import LossReport, slot_share
 from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
@@ -40,7 +40,7 @@ DIGEST_BYTES = 6
 """Bytes of a ring's version that identify the ring in these documents."""
 
 
-def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> dict[str, Any]:
+def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> dict[str, Any]:
     """Return the identity of this process, its data, and its request counts."""
     status = node.status(now)
     store, repair = status.store, status.repair
@@ -67,7 +67,7 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "tombstone_bytes": store.tombstone_bytes,
         "ghosts": store.ghosts,
         "slots_pending": repair.pending_slots,
-        "slots_pending_first": node.rebalancing.pending_first,
+        "slots_pending_first": node.slots_pending_first,
         "copies_left_out": repair.left_out,
         "copied_in_s": None if repair.left_s is None else round(repair.left_s, 1),
         "state_file": {
@@ -105,7 +105,7 @@ def hot_keys_page(node: NodeStatus) -> dict[str, Any]:
     return {"node": node.settings.id, "keys": [{"key": _hot_key_text(key), "share": share} for key, share in hottest]}
 
 
-def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) -> dict[str, Any]:
+def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Instant) -> dict[str, Any]:
     """Return each member's state in gossip and etcd, and the reconciler's `verdict`. `lag_s` is the event loop lag."""
     status = node.status(now)
     view, lease = status.view, status.lease
@@ -171,7 +171,7 @@ def _versions(member: Member) -> dict[str, Any]:
     return {"release": release_of(member) or None, "version_max": member.version_max if member.peer else None}
 
 
-def _ring(node: Node) -> dict[str, Any]:
+def _ring(node: NodeView) -> dict[str, Any]:
     """Return a summary of the ring record: its number, the member that made it, and the reason."""
     view, record = node.view, node.record
     return {
@@ -185,7 +185,7 @@ def _ring(node: Node) -> dict[str, Any]:
     }
 
 
-def ring_page(node: Node) -> dict[str, Any]:
+def ring_page(node: NodeView) -> dict[str, Any]:
     """Return each owner's share of the slots.
 
     This fills the ring's table. Fill it in slices first, if the loop must not block.
@@ -228,7 +228,7 @@ def plan_page(node: NodeStatus, moves: Sequence[SlotMove]) -> dict[str, Any]:
     }
 
 
-def ring_key_page(node: Node, key: bytes) -> dict[str, Any]:
+def ring_key_page(node: NodeView, key: bytes) -> dict[str, Any]:
     """Return the owners of one key, in order of preference."""
     slot = key_slot(key)
     return {"key": key_text(key), "slot": slot, "owners": list(node.ring.owners(slot))}
@@ -265,9 +265,10 @@ def explain_page(explanation: Explanation, data_loss: DataLossStatus) -> dict[st
     }
 
 
-def timeline_page(node: Node, since_unix_ms: int) -> dict[str, Any]:
+def timeline_page(node: NodeView, since_unix_ms: int) -> dict[str, Any]:
     """Return the timeline from a moment on, the oldest entry first."""
-    numbered = enumerate(node.timeline, node.timeline.end - len(node.timeline))
+    timeline = node.timeline()
+    numbered = enumerate(timeline.entries, timeline.oldest)
     events = [timeline_event(number, entry) for number, entry in numbered if entry.at_unix_ms >= since_unix_ms]
     return {"events": events}
 

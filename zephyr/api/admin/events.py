@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any
 
 from zephyr.api.admin.debug import timeline_event, view_event
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import ClusterView
 
 ENTRIES_MAX = 100
@@ -28,7 +28,7 @@ class EventStreamCursor:
 
     __slots__ = ("_next", "_node", "_view")
 
-    def __init__(self, node: Node, last_id: int | None) -> None:
+    def __init__(self, node: NodeView, last_id: int | None) -> None:
         """Start after `last_id`, the last event that the client has seen. None skips all earlier events.
 
         If this process never gave out `last_id`, the id is from an earlier process. The client then receives all kept
@@ -36,23 +36,25 @@ class EventStreamCursor:
         """
         self._node = node
         self._view: ClusterView | None = None
+        timeline = node.timeline()
         if last_id is None:
-            self._next = node.timeline.end
+            self._next = timeline.end
         else:
-            self._next = last_id + 1 if node.timeline.first <= last_id < node.timeline.end else node.timeline.first
+            self._next = last_id + 1 if timeline.first <= last_id < timeline.end else timeline.first
 
     def take(self) -> bytes:
         """Return the next events. Empty if the client has received them all."""
         node = self._node
         pieces: list[bytes] = []
-        oldest = node.timeline.end - len(node.timeline)
+        timeline = node.timeline()
+        oldest = timeline.oldest
         if self._next < oldest:
             pieces.append(_event("overflow", {"lost": oldest - self._next}))
             self._next = oldest
-        for entry in islice(node.timeline, self._next - oldest, self._next - oldest + ENTRIES_MAX):
+        for entry in islice(timeline.entries, self._next - oldest, self._next - oldest + ENTRIES_MAX):
             pieces.append(_event(entry.kind, timeline_event(self._next, entry), self._next))
             self._next += 1
-        if self._next == node.timeline.end and node.view is not self._view:
+        if self._next == timeline.end and node.view is not self._view:
             self._view = node.view
             pieces.append(_event("view", view_event(node.view)))
         return b"".join(pieces)

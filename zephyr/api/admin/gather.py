@@ -115,8 +115,8 @@ class _SingleFlight(Generic[_Answer]):
 class StatusCollector:
     """Collects status, load histories and death certificates from the other members. Call `close` at the end."""
 
-    def __init__(self, node_id: NodeId) -> None:
-        self.links: PeerPages | None = None
+    def __init__(self, node_id: NodeId, links: PeerPages) -> None:
+        self.links = links
         self._node_id = node_id
         self._http = HttpPages(PEERS_MAX, ANSWER_BYTES_MAX)
         self._next_to_parse = asyncio.Lock()
@@ -215,15 +215,12 @@ class StatusCollector:
 
     async def _ask_history(self, member: Member) -> str:
         """Return the history of one member as JSON, or nothing."""
-        if not self._is_linked(member):  # A release without pages for peers keeps none.
+        if not self.links.reaches(member):  # A release without pages for peers keeps none.
             return ""
         try:
             return json.dumps({**await self._get(_QueriedMember(member), "/debug/history", HISTORY), "id": member.id})
         except (NoAnswerError, TimeoutError):
             return ""
-
-    def _is_linked(self, member: Member) -> bool:
-        return self.links is not None and self.links.reaches(member)
 
     async def _ask(self, row: MemberView) -> tuple[Document, str, str]:
         """Return the entry of one member, for `ClusterSnapshot.nodes` and as JSON."""
@@ -249,7 +246,7 @@ class StatusCollector:
                 raise NoAnswerError(f"identifies itself as {views['node']}")  # noqa: TRY301  # as other reasons
             entry |= {"answered": True, "views": views}
             entry["info"] = await self._get(asked, "/info", INFO)
-            if entry["info"]["slots_pending"] and self._is_linked(member):
+            if entry["info"]["slots_pending"] and self.links.reaches(member):
                 entry["lacking"] = await self._get(asked, LACKING_PATH, LACKING)
         except (TimeoutError, NoAnswerError) as error:
             if not entry["answered"]:
@@ -264,7 +261,7 @@ class StatusCollector:
     async def _read(self, asked: _QueriedMember, path: str) -> Document:
         member, began_s = asked.member, monotonic_s()
         async with asyncio.timeout(asked.left_s):
-            if self.links is not None and self.links.reaches(member):
+            if self.links.reaches(member):
                 body = _body_of(await self.links.read(member, path, ANSWER_MAX_S))
             else:
                 body = await self._http.read(member.http, path)

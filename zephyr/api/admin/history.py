@@ -14,8 +14,8 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from zephyr.node.view import NodeView, StoreUsage
 from zephyr.protocol.model import Instant
-from zephyr.store.store import Store
 from zephyr.telemetry.request_counts import RequestCounts
 
 STEP_S = 2
@@ -65,14 +65,14 @@ class LoadHistory:
         self.steps.extend(steps)
         self._causes.extend(causes)
 
-    async def run(self, store: Store, now: Callable[[], Instant]) -> None:
+    async def run(self, node: NodeView, now: Callable[[], Instant]) -> None:
         """Sample until cancelled."""
         while True:
             moment = now()
-            self.sample(store, moment)
+            self.sample(node.store_usage(), moment)
             await asyncio.sleep(seconds_to_next_step(moment))
 
-    def sample(self, store: Store, now: Instant) -> None:
+    def sample(self, store: StoreUsage, now: Instant) -> None:
         """End a sample, and begin the next. A sample covers more than `STEP_S` if the event loop was blocked."""
         counts, last = self._counts, self._last
         reading = _CounterReading(

@@ -36,6 +36,7 @@ from zephyr.api.admin.trends import of_events, of_load
 from zephyr.api.admission.controller import Caller
 from zephyr.api.backend import Backend, ask
 from zephyr.api.errors import RefusedError
+from zephyr.api.host import ApiHost
 from zephyr.api.http import openapi
 from zephyr.api.http.headers import parse_event_id
 from zephyr.api.http.limits import HttpLimits
@@ -50,13 +51,11 @@ from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
 from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.gossip.death_certificates import ReportedDeath
-from zephyr.node import Node
 from zephyr.node.shutdown import ORDER_KEPT_S
+from zephyr.node.view import NodeView
 from zephyr.protocol.events import (
     DrainRequested,
     EvictionRequested,
-    OperatorEvent,
-    SendPeer,
     StopRequested,
     UpgradeRequested,
 )
@@ -87,34 +86,28 @@ class AdminEndpoints:
 
     settings: Settings
     backend: Backend
+    served_node: Callable[[], NodeView]
+    """Raises `RefusedError` (503) while the node is starting."""
+    host: ApiHost
+    disk: Disk
     answers: ResponseBuilder
-    dispatch: Callable[[OperatorEvent], None]
     now: Callable[[], Instant]
     metrics: Metrics
     limits: HttpLimits
     access: AccessControl
     slow_log: SlowLog
-    node: Node | None = None
-    """None while the node is starting."""
     is_draining: bool = False
-    redis_port: int | None = None
-    security_status: Callable[[], dict[str, object]] = dict
-    """Returns the fields `keyring` and `security` of `/info`."""
-    notices: list[Callable[[], list[str]]] = field(default_factory=list)
-    """Functions of the adapters that return what an operator should know about this node."""
-    problems: list[Callable[[], list[str]]] = field(default_factory=list)
-    """Like `notices`, for conditions that make the cluster unhealthy."""
-    disk: Disk | None = None
     streams: dict[AdminTransport, asyncio.Event] = field(default_factory=dict)
     """The open event streams, each with the event that wakes it."""
 
     def __post_init__(self) -> None:
         self._started = self.now()
         self._openapi_document: dict[str, Any] = {}
-        self.collector = StatusCollector(self.settings.id)
+        self.links = PeerPages(self.backend, self._page_for_peer)
+        self.collector = StatusCollector(self.settings.id, self.links)
         self.history = LoadHistory(self.metrics.requests)
         self._copies = ReplicaCounter(self.served_node)
-        self._reservations: DiskReservations | None = None
+        self._reservations = DiskReservations(self.served_node, self.disk, self.links)
         self._stop_lock = asyncio.Lock()
         browser = KeyBrowser(self.backend, self.now, self.served_node)
         self.application = web.Application(middlewares=[self._answer])
@@ -167,8 +160,7 @@ class AdminEndpoints:
     async def close(self) -> None:
         """Stop serving requests."""
         await self.collector.close()
-        if self._reservations is not None:
-            await self._reservations.close()
+        await self._reservations.close()
         await self._runner.cleanup()
 
     def connection(self) -> asyncio.Protocol:
@@ -234,12 +226,6 @@ class AdminEndpoints:
         if role is Role.ADMIN:
             audit(_caller(request), f"{request.method} {quote(_target(request).path, safe='/%')}")
 
-    def served_node(self) -> Node:
-        """Return the node. Raises `RefusedError` (503) while it is starting."""
-        if self.node is None:
-            raise RefusedError(errors.NOT_READY, "the node is starting")
-        return self.node
-
     async def _root(self, _request: web.Request) -> web.Response:
         """Redirect a browser to the debug page, and tell a user of curl where to go."""
         text = b"ZephyrCache: %b shows the cluster, /kv/{key} holds the values, /openapi.json describes the API.\n"
@@ -294,15 +280,9 @@ class AdminEndpoints:
             return self._json(original)
         return await self._certificate(request)
 
-    def use_peer_links(self, send: Callable[[SendPeer], None]) -> None:
-        """Exchange status documents with other members over the peer links."""
-        self.collector.links = PeerPages(self.served_node(), send, self._page_for_peer)
-        if self.disk is not None:
-            self._reservations = DiskReservations(self.served_node(), self.disk, self.collector.links)
-
     def _page_for_peer(self, path: str) -> OwnPage:
         match path.split("/"):
-            case ["", "stop", "reserve" | "release" as verb, node_id] if self._reservations is not None:
+            case ["", "stop", "reserve" | "release" as verb, node_id]:
                 return self._reservations.serve(verb, node_id)
             case ["", "info"]:
                 return self._own_info()
@@ -319,16 +299,20 @@ class AdminEndpoints:
     def _own_info(self) -> dict[str, Any]:
         node, now = self.served_node(), self.now()
         page = debug.info_page(node, self.metrics.requests, os.getpid(), self._started, now)
-        problems, notices = ([], []) if self.disk is None else self.disk.status()
+        problems, notices = self.disk.status()
         page["state_file"] |= {"problems": problems, "notices": notices}
-        page["problems"] = [problem for source in self.problems for problem in source()]
-        page["notices"] = [notice for source in self.notices for notice in source()]
-        page["notices"] += [*of_load(self.history.steps, page["items"]), *of_events(node.timeline, now.unix_ms)]
-        page["notices"] += node.tracker.notices(now)
-        page["incident"] = latest_incident(node.timeline)
+        page["problems"] = self.host.problems()
+        events = node.timeline().entries
+        page["notices"] = [
+            *self.host.notices(),
+            *of_load(self.history.steps, page["items"]),
+            *of_events(events, now.unix_ms),
+            *node.tracking_notices(now),
+        ]
+        page["incident"] = latest_incident(events)
         page |= client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s())
         recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}
-        return {**page, "redis_port": self.redis_port, **recent, **self.security_status()}
+        return {**page, "redis_port": self.host.redis_port(), **recent, **self.host.security_status()}
 
     def _own_history(self) -> dict[str, Any]:
         return {"id": self.settings.id, "steps": list(self.history.steps)}
@@ -411,13 +395,13 @@ class AdminEndpoints:
         target = _target(request)
         database = parse_database((lenient_parameter(target.query, "database") or b"0").decode("latin-1"))
         key = in_database(database, parse_key(target.path, EXPLAIN_PREFIX.encode()))
-        context = self.served_node().coordinator.context
-        if database and (refusal := context.version_refusal()):
-            raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], refusal.detail)
+        node = self.served_node()
+        if database and (objection := node.databases_objection()):
+            raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
         explanation = await ask(self.backend, ExplainRequest(key), self.now())
         if explanation.failure is not None:
             raise RefusedError(errors.FAILURES[explanation.failure], explanation.detail)
-        return self._json(debug.explain_page(explanation, self.served_node().status(self.now()).data_loss))
+        return self._json(debug.explain_page(explanation, node.status(self.now()).data_loss))
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
         """Stream the events as they happen."""
@@ -462,7 +446,7 @@ class AdminEndpoints:
         if objection:
             is_unknown = node_id not in node.view.owners
             raise RefusedError(errors.UNKNOWN_MEMBER if is_unknown else errors.CANNOT_EVICT, objection)
-        self.dispatch(EvictionRequested(node_id))
+        self.backend.dispatch(EvictionRequested(node_id))
         return self._json({"member": node_id, "proposed": True}, 202)
 
     async def _drain(self, request: web.Request) -> web.Response:
@@ -476,7 +460,7 @@ class AdminEndpoints:
         if is_new and (objection := node.drain_objection(node_id, is_drained=is_drained)):
             raise RefusedError(errors.CANNOT_DRAIN, objection)
         if is_new:
-            self.dispatch(DrainRequested(node_id, is_drained))
+            self.backend.dispatch(DrainRequested(node_id, is_drained))
         return self._json({"member": node_id, "drained": is_drained, "proposed": is_new}, 202)
 
     async def _stop(self, request: web.Request) -> web.Response:
@@ -490,7 +474,7 @@ class AdminEndpoints:
         node = self.served_node()
         async with self._stop_lock:  # A refusal must not release the reservation of another request.
             warnings = await self._prepare_stop(node, force=force)
-            self.dispatch(StopRequested(hold, force))
+            self.backend.dispatch(StopRequested(hold, force))
             until_s = monotonic_s() + ORDER_KEPT_S
             while (absence := node.full_stop) is None or not node.are_all_stopping:
                 if monotonic_s() >= until_s:
@@ -499,20 +483,18 @@ class AdminEndpoints:
                 await asyncio.sleep(STOP_LOOK_S)
         return self._json({"members": list(absence.ids), "hold": absence.hold, "warnings": warnings}, 202)
 
-    async def _prepare_stop(self, node: Node, *, force: bool) -> list[str]:
+    async def _prepare_stop(self, node: NodeView, *, force: bool) -> list[str]:
         """Have all members reserve disk space. Return warnings of possible data loss. Raises `RefusedError`."""
         if objection := node.stop_objection(force=True):
             raise RefusedError(errors.CANNOT_STOP, objection)
-        reservations = self._reservations
-        members = [] if reservations is None else reservations.members()
-        outcomes = {} if reservations is None else await reservations.reserve_at(members)
+        members = self._reservations.members()
+        outcomes = await self._reservations.reserve_at(members)
         obstacles = [f"{name} cannot save: {result.obstacle}" for name, result in outcomes.items() if result.obstacle]
         objection = node.stop_objection(force=True)
         if not objection and not obstacles and (unsaved := node.stop_objection()):
             obstacles.append(unsaved)  # For a member whose release cannot report this itself.
         if objection or (obstacles and not force):
-            if reservations is not None:
-                await reservations.release_at(members)
+            await self._reservations.release_at(members)
             raise RefusedError(errors.CANNOT_STOP, objection or f"{'; '.join(obstacles)}; use --force to stop anyway")
         return obstacles + [
             f"{name} may lack disk space: {result.doubt}" for name, result in outcomes.items() if result.doubt
@@ -525,7 +507,7 @@ class AdminEndpoints:
         upgrade = self.served_node().status(self.now()).upgrade
         if upgrade.state == "blocked":
             raise RefusedError(errors.CANNOT_UPGRADE, "; ".join(upgrade.obstacles))
-        self.dispatch(UpgradeRequested())
+        self.backend.dispatch(UpgradeRequested())
         return self._json(debug.upgrade_page(upgrade), 202)
 
     def _json(self, document: dict[str, Any], status: int = 200) -> web.Response:

@@ -13,17 +13,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import Any, Protocol
 
 import msgspec
 
 from zephyr.api.admin.gather import TEXT_CHARACTERS_MAX
 from zephyr.api.admin.peer_pages import NO_SUCH_PAGE, PeerPages
-from zephyr.node import Node
 from zephyr.node.shutdown import ORDER_KEPT_S
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import Member, NodeId
 from zephyr.protocol.operations import Refusal
-from zephyr.store.state_size import StateSize
 from zephyr.system.tasks import Tasks, spawn
 
 RESERVE_MAX_S = 8.0
@@ -60,7 +60,7 @@ class DiskReservationResult(msgspec.Struct, frozen=True):
 class DiskReservations:
     """Holds this node's disk reservation, and asks the other members to make or release theirs."""
 
-    def __init__(self, node: Node, disk: Disk, links: PeerPages) -> None:
+    def __init__(self, node: Callable[[], NodeView], disk: Disk, links: PeerPages) -> None:
         self._node = node
         self._links = links
         self._disk = disk
@@ -81,10 +81,10 @@ class DiskReservations:
 
     def members(self) -> list[Member]:
         """Return the running members that own data. Unavailable members are not waited for."""
-        record = self._node.record
+        record = self._node().record
         return [
             row.member
-            for row in self._node.view.members
+            for row in self._node().view.members
             if row.in_ring or (record is not None and record.owner_place(row.member.id) is not None)
             if row.gossip == "alive" or (row.gossip == "suspect" and not row.is_restarting)
         ]
@@ -99,7 +99,7 @@ class DiskReservations:
         await asyncio.gather(*(self._ask(item, "release", RELEASE_MAX_S) for item in members))
 
     async def _ask(self, member: Member, verb: str, timeout_s: float) -> DiskReservationResult:
-        own_id = self._node.settings.id
+        own_id = self._node().settings.id
         try:
             if member.id == own_id:
                 return DiskReservationResult(**await asyncio.wait_for(self.serve(verb, own_id), timeout_s))
@@ -130,8 +130,7 @@ class DiskReservations:
 
     async def _reserve(self, by: NodeId) -> DiskReservationResult:
         async with self._lock:
-            record = self._node.record
-            size = StateSize(self._node.store, 0 if record is None else 2 * len(record.text))
+            size = self._node().state_size()
             for _ in size.slices():
                 await asyncio.sleep(0)
             outcome, loop = DiskReservationResult(*await self._disk.reserve(size.bytes_max)), asyncio.get_running_loop()

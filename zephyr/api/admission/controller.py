@@ -52,7 +52,14 @@ WINDOW_SHARE: Final = 1 / 4
 class AdmissionController:
     """Owns the two admission gates and the two memory queues that protect a node from overload."""
 
-    def __init__(self, settings: Settings, ledger: MemoryLedger, pauses: Pauses, shed: Counter[str]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        ledger: MemoryLedger,
+        pauses: Pauses,
+        shed: Counter[str],
+        are_peers_behind: Callable[[], bool],
+    ) -> None:
         """`shed` counts the work that was refused or dropped, by cause."""
         self._shed = shed
         self.pauses = pauses
@@ -65,7 +72,7 @@ class AdmissionController:
         )
         self.bodies, self.responses = ledger.bodies, ledger.responses
         memory = self.memory = MemoryQueues(ledger, shed, self._on_progress)
-        self.are_peers_behind: Callable[[], bool] = lambda: False
+        self.are_peers_behind: Callable[[], bool] = are_peers_behind
         """Returns whether writes reach the queues to peers faster than these empty."""
         self._queues = {
             "light": self.light,

@@ -18,7 +18,8 @@ def direct(sender: RedisSession, state: Tracking, redirect: int) -> None:
         del sender.receiver.senders[state]
     state.redirect = redirect
     receiver = sender.receiver = sender.api.sessions.get(redirect, sender)
-    receiver.senders[state], state.reader.wake = sender, receiver.wake
+    receiver.senders[state] = sender
+    state.reader.set_wake(receiver.wake)
     if state.reader.has_due():
         receiver.wake()
 
@@ -32,7 +33,7 @@ def take(receiver: RedisSession) -> bytes:
             reader.replied(None)
         while reader.has_due():
             pieces.append(_encoded(receiver, sender, state, reader.take()))
-        if has_ended and not reader.awaits_names:
+        if has_ended and not reader.awaits_names():
             receiver.stop_receiving(state)
     return b"".join(pieces)
 
@@ -75,7 +76,7 @@ def on_leaving(session: RedisSession) -> None:
     _hand_over(session)
     for state, sender in session.senders.items():
         if sender.tracking is state:
-            session.commands.served_node().tracker.dismiss(state.reader)
+            state.reader.dismiss()
 
 
 def awaits_names(receiver: RedisSession) -> bool:
@@ -84,7 +85,7 @@ def awaits_names(receiver: RedisSession) -> bool:
     During a shutdown, its senders are about to end too.
     """
     is_stop = receiver.api.listener.is_draining
-    return any(is_stop or state.reader.awaits_names or state.reader.has_due() for state in receiver.senders)
+    return any(is_stop or state.reader.awaits_names() or state.reader.has_due() for state in receiver.senders)
 
 
 def on_closed(session: RedisSession) -> None:
@@ -106,4 +107,4 @@ def _hand_over(session: RedisSession) -> None:
         session.stop_tracking()
         return
     session.tracking = session.receiver = session.window.ticket = None
-    session.commands.served_node().tracker.dismiss(state.reader)
+    state.reader.dismiss()

@@ -11,7 +11,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from zephyr.node import Node
+from zephyr.api.backend import Backend
+from zephyr.node.view import NodeView
 from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
@@ -54,15 +55,15 @@ class ScriptCache:
         self._interpreter: Scripts | None = None
         self.share: Callable[[bytes | None], None] = lambda _text: None
 
-    def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
+    def connect(self, node: NodeView, backend: Backend, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
         """Exchange scripts with peers. `tell` sends them a request that gets no reply."""
 
         def share(text: bytes | None) -> None:
-            if node.context.cluster_version.has(features.REDIS_UPDATES):
+            if node.has(features.REDIS_UPDATES):
                 tell([row.member.id for row in node.view.members], *call_of(ShareScript(text)))
 
         self.share = share
-        node.services.add(ShareScript, self._receive)
+        backend.offer(ShareScript, self._receive)
 
     def _receive(self, message: ShareScript, _version: RingVersion, _now: Instant) -> Done:
         if message.text is None:

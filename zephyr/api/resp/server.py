@@ -22,7 +22,7 @@ from zephyr.api.resp.invalidations import end_revoked
 from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.session import RedisServerState
 from zephyr.config import format_address
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.model import Address, NodeId
 from zephyr.protocol.operations import Fields, ReportReadiness, ReportSlotMap
@@ -81,18 +81,19 @@ class RedisApi(RedisServerState):
 
         self.listener.listen(bound, connection)
 
-    def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
+    def connect(self, node: NodeView, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
         """Begin to talk to a node's peers. `tell` sends them a request that gets no reply."""
+        backend = self.commands.backend
         if node.settings.runs_scripts:
-            self.scripts.connect(node, tell)
+            self.scripts.connect(node, backend, tell)
         if node.settings.cluster_listener:
             self.topology = Topology(node, tell, monotonic_s(), self.started.unix_ms)
-            node.services.add(ReportSlotMap, self.topology.receive)
+            backend.offer(ReportSlotMap, self.topology.receive)
         self.masters = Masters(node, self.bound_address)
         self.listener.farewell = self._say_farewell
         names = [name.encode() for name in self.commands.settings.redis_sentinel_names]
         self.spread = SentinelBalancer(node, tell, self.view_changed.set, names or self.masters.listed_names)
-        node.services.add(ReportReadiness, self.spread.receive)
+        backend.offer(ReportReadiness, self.spread.receive)
 
     async def follow(self) -> None:
         """Keep the slot map current, and tell Sentinel's subscribers of failures."""

@@ -92,7 +92,7 @@ class RedisServerState:
     def _metrics(self) -> dict[str, Value]:
         node = self.commands.node
         return {
-            "zephyr_redis_subscriptions": 0 if node is None else node.hub.subscribers.count,
+            "zephyr_redis_subscriptions": 0 if node is None else node.subscription_count(),
             "zephyr_redis_delivered_messages": self.delivered_count,
             "zephyr_redis_waiting_message_bytes": self.backlogs.size_bytes,
             "zephyr_redis_commands": self.statistics.metric(),
@@ -223,7 +223,8 @@ class RedisSession:
 
         The command then finishes even if its connection ends, and a node that stops waits for it.
         """
-        if objection := self.commands.served_node().hub.owe():
+        self.commands.served_node()  # This raises while the node starts.
+        if objection := self.commands.backend.owe_messages():
             raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
         self.owes_messages = True
 
@@ -231,14 +232,14 @@ class RedisSession:
         """Note that the current barrier has ended."""
         if self.owes_messages:
             self.owes_messages = False
-            self.commands.served_node().hub.settle()
+            self.commands.backend.settle_messages()
 
     def unsubscribe(self, kind: int, name: bytes) -> None:
         """End a subscription, if it exists."""
         if name in self.subscriptions[kind]:
             self.subscription_count -= 1
             if self.subscriptions[kind].pop(name):
-                self.commands.served_node().hub.subscribers.remove(self.id, kind, name)
+                self.commands.backend.unsubscribe(self.id, kind, name)
 
     def stop_tracking(self) -> None:
         """End CLIENT TRACKING, if it is on."""
@@ -249,7 +250,7 @@ class RedisSession:
     def stop_receiving(self, tracking: Tracking) -> None:
         """Drop the tracked keys and the invalidations of a sender, unless that is done."""
         if self.senders.pop(tracking, None) is not None:
-            self.commands.served_node().tracker.close(tracking.reader)
+            tracking.reader.close()
 
     def stop_listening(self) -> None:
         """End all subscriptions, tracking and MONITOR."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias
 
-from zephyr.tracking.readers import Ticket, TrackingReader
+from zephyr.api.backend import ReaderHandle
+from zephyr.tracking.readers import Ticket
 
 Mode: TypeAlias = Literal["", "optin", "optout", "bcast"]
 CHANNEL_NAME: Final = b"__redis__:invalidate"
@@ -16,7 +17,7 @@ _MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n$%d\r\n%b\r\n" % (len(CHANNEL_NAME), 
 class Tracking:
     """The tracking options of one connection, from CLIENT TRACKING ON until OFF."""
 
-    def __init__(self, reader: TrackingReader) -> None:
+    def __init__(self, reader: ReaderHandle) -> None:
         self.reader = reader
         self.mode: Mode = ""
         self.redirect = 0

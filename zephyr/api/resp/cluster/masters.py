@@ -6,7 +6,7 @@ from typing import Final
 
 from zephyr.api.resp.cluster.slot_map import is_cut_off, serving_members
 from zephyr.config import MEMBERS_MAX, parse_address
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import Address, NodeId
 
 STANDALONE_PORT: Final = "sentinel"
@@ -31,7 +31,7 @@ class MasterCandidate:
 class Masters:
     """Chooses the master that this node reports at `--redis`, and generates Sentinel's failover events."""
 
-    def __init__(self, node: Node, bound_address: Address) -> None:
+    def __init__(self, node: NodeView, bound_address: Address) -> None:
         self._node = node
         self._own = MasterCandidate(node.member.id, node.member.extension(STANDALONE_PORT) or bound_address)
         self.listed_names = [*dict.fromkeys((USUAL_NAME, node.settings.cluster.encode()))]

@@ -20,7 +20,7 @@ from typing import Final
 
 from zephyr.api.resp.cluster.masters import STANDALONE_PORT, MasterCandidate
 from zephyr.api.resp.cluster.slot_map import hex_id, is_cut_off, serving_members
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol import features
 from zephyr.protocol.member import is_address
 from zephyr.protocol.model import Instant, Member, NodeId, RingVersion
@@ -77,7 +77,7 @@ class SentinelBalancer:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeView,
         tell: Callable[[list[NodeId], int, Fields], None],
         wake: Callable[[], object],
         names: list[bytes],
@@ -111,7 +111,7 @@ class SentinelBalancer:
         was_ready, self._is_ready = self._is_ready, not node.readiness()
         if sentinels and (was_ready != self._is_ready or now_s >= self._report_s):
             self._report_s = now_s + REPEAT_S
-            if node.context.cluster_version.has(features.READINESS_REPORTS):
+            if node.has(features.READINESS_REPORTS):
                 self._tell(sentinels, *call_of(ReportReadiness(node.member.id, node.member.epoch, self._is_ready)))
         return self._choose() if node.settings.redis_sentinel_port else None
 
@@ -139,9 +139,7 @@ class SentinelBalancer:
             return report
         if not node.view.owners:  # The cluster version is not known yet.
             return -1, False
-        return member.epoch, member.epoch < node.member.epoch or not node.context.cluster_version.has(
-            features.READINESS_REPORTS
-        )
+        return member.epoch, member.epoch < node.member.epoch or not node.has(features.READINESS_REPORTS)
 
     def receive(self, report: ReportReadiness, _version: RingVersion, _now: Instant) -> Done:
         """Note a peer's report."""

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 from zephyr.api.resp.wire.encoding import EncodedReply, encode
 from zephyr.config import SLOTS, parse_address
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol.member import is_address
 from zephyr.protocol.model import Address, Member, NodeId
 
@@ -93,7 +93,7 @@ class SlotMap:
         return EncodedReply(data, data)
 
 
-def serving_members(node: Node, extension: str) -> Primaries:
+def serving_members(node: NodeView, extension: str) -> Primaries:
     """Return the members of the ring to which clients may be sent, at the address in one of their extensions."""
     return {
         row.member.id: (row.member.epoch, address)
@@ -103,7 +103,7 @@ def serving_members(node: Node, extension: str) -> Primaries:
     }
 
 
-def want_compact_map(node: Node, primaries: Primaries) -> bool:
+def want_compact_map(node: NodeView, primaries: Primaries) -> bool:
     """Return whether all primaries ask for a compact map.
 
     With two kinds of maps, the scans of all nodes would miss keys.
@@ -112,7 +112,7 @@ def want_compact_map(node: Node, primaries: Primaries) -> bool:
     return wishes == {"compact"}
 
 
-def away_members(node: Node, slot_map: SlotMap, now_s: float) -> list[Shard]:
+def away_members(node: NodeView, slot_map: SlotMap, now_s: float) -> list[Shard]:
     """Return the members that a map lacks, but that may get slots. Lettuce follows no MOVED to an unknown node."""
     listed = {shard.node_id for shard in slot_map.shards}
     taken = {(shard.host, shard.port) for shard in slot_map.shards}
@@ -128,7 +128,7 @@ def away_members(node: Node, slot_map: SlotMap, now_s: float) -> list[Shard]:
     return found
 
 
-def is_cut_off(node: Node) -> bool:
+def is_cut_off(node: NodeView) -> bool:
     """Return whether a node cannot serve, and the members that it does not reach may well do so."""
     reached = sum(row.in_ring and row.routable for row in node.view.members)
     return 2 * reached <= len(node.view.owners) and bool(node.readiness())

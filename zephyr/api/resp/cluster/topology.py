@@ -30,7 +30,7 @@ from zephyr.api.resp.cluster.slot_map import (
     serving_members,
     want_compact_map,
 )
-from zephyr.node import Node
+from zephyr.node.view import NodeView
 from zephyr.protocol import features
 from zephyr.protocol.member import is_address
 from zephyr.protocol.model import Instant, NodeId, RingVersion
@@ -47,7 +47,7 @@ class Topology:
     """Keeps the slot map current, and compares it with those of the peers."""
 
     def __init__(
-        self, node: Node, tell: Callable[[list[NodeId], int, Fields], None], now_s: float, started_unix_ms: int = 0
+        self, node: NodeView, tell: Callable[[list[NodeId], int, Fields], None], now_s: float, started_unix_ms: int = 0
     ) -> None:
         """`tell` sends peers a request that gets no reply."""
         self._node = node
@@ -84,7 +84,7 @@ class Topology:
             self._change(primaries, now_s)
         self.maps.is_first = node.record is not None and node.record.created_unix_ms >= self._started_unix_ms
         self.maps.follow(self.map.digest, self.map.own_slots, now_s)
-        if node.record is not None and not node.context.cluster_version.has(features.MAPS_IN_USE):
+        if node.record is not None and not node.has(features.MAPS_IN_USE):
             self.maps.hand_out(now_s)  # An older node would not say that it has handed this map out.
         if now_s >= self.due_s:
             self.due_s = now_s + REPEAT_S
@@ -109,9 +109,9 @@ class Topology:
         """Send the map's digest to the peers. Only a node with a cluster port takes redirected clients."""
         node, self._reported = self._node, digest
         report = ReportSlotMap(node.member.id, digest if node.settings.redis_cluster_port else b"")
-        if node.context.cluster_version.has(features.MAPS_IN_USE):
+        if node.has(features.MAPS_IN_USE):
             report.in_use, report.known_s = self.maps.report(now_s)
-        elif not (node.settings.redis_cluster_port and node.context.cluster_version.has(features.SLOT_MAPS)):
+        elif not (node.settings.redis_cluster_port and node.has(features.SLOT_MAPS)):
             return
         self._tell([row.member.id for row in node.view.members if row.member.extension(CLUSTER_PORT)], *call_of(report))
 

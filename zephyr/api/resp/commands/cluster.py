@@ -83,7 +83,7 @@ def own_share(session: RedisSession, selection: Selection, began_s: float | None
 def stamped(session: RedisSession, stamp: int) -> tuple[int, float]:
     """Return the stamp for a scan's next cursor, given that of the last one or 0, and when the scan began."""
     now = session.commands.now()
-    if not session.is_cluster or not session.commands.served_node().context.cluster_version.has(features.MAPS_IN_USE):
+    if not session.is_cluster or not session.commands.served_node().has(features.MAPS_IN_USE):
         return 0, now.monotonic_s - OLD_MAP_S  # An older node would end the scan at a stamp.
     if not stamp:
         return stamp_of(now.unix_ms), now.monotonic_s

@@ -45,7 +45,7 @@ async def copy(session: RedisSession, old_name: bytes, new_name: bytes, *options
 
 def _move(session: RedisSession, old_name: bytes, new: Key) -> KeyMove:
     commands = session.commands
-    version = commands.served_node().context.cluster_version.number
+    version = commands.served_node().cluster_version()
     return KeyMove(session.key(old_name), new, commands.settings, version, lambda: commands.now().unix_ms)
 
 

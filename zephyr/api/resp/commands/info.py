@@ -95,7 +95,7 @@ def _server(session: RedisSession, _store: StoreStatus) -> Fields:
         "redis_version": REDIS_VERSION,
         "zephyr_version": __version__,
         "zephyr_node": session.commands.settings.id,
-        "zephyr_cluster_id": session.commands.served_node().reconciler.upgrade_status(()).cluster_id or None,
+        "zephyr_cluster_id": session.commands.served_node().cluster_id() or None,
         "redis_mode": session.mode,
         "os": os.uname().sysname,
         "arch_bits": sys.maxsize.bit_length() + 1,
@@ -114,7 +114,7 @@ def _clients(session: RedisSession, _store: StoreStatus) -> Fields:
         "connected_clients": len(session.api.sessions),
         "maxclients": connections_max,
         "blocked_clients": 0,
-        "tracking_clients": len(session.commands.served_node().tracker.readers),
+        "tracking_clients": session.commands.served_node().tracking_status(session.commands.now()).clients,
     }
 
 
@@ -141,7 +141,7 @@ def _persistence(session: RedisSession, _store: StoreStatus) -> Fields:
 
 
 def _counters(session: RedisSession, store: StoreStatus) -> dict[str, int]:
-    invalidations = session.commands.served_node().tracker.status(session.commands.now()).invalidations
+    invalidations = session.commands.served_node().tracking_status(session.commands.now()).invalidations
     return {
         "total_connections_received": session.api.session_count,
         "total_commands_processed": sum(session.api.statistics.totals().values()),
@@ -157,13 +157,14 @@ def _counters(session: RedisSession, store: StoreStatus) -> dict[str, int]:
 
 
 def _stats(session: RedisSession, store: StoreStatus) -> Fields:
-    names, statistics = session.commands.served_node().hub.subscribers.by_name, session.api.statistics
-    tracking = session.commands.served_node().tracker.status(session.commands.now())
+    node = session.commands.served_node()
+    statistics = session.api.statistics
+    tracking = node.tracking_status(session.commands.now())
     return {
         **{name: count - statistics.at_reset.get(name, 0) for name, count in _counters(session, store).items()},
         "total_error_replies": sum(statistics.errors.values()),
-        "pubsub_channels": len(names[CHANNEL]),
-        "pubsub_patterns": len(names[PATTERN]),
+        "pubsub_channels": node.subscribed_name_count(CHANNEL),
+        "pubsub_patterns": node.subscribed_name_count(PATTERN),
         "tracking_total_keys": tracking.keys,
         "tracking_total_prefixes": tracking.prefixes,
         "tracking_lag_ms": round(tracking.lag_s * 1000),

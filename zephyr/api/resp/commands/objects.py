@@ -12,7 +12,7 @@ def memory_usage(session: RedisSession, name: bytes, *options: bytes) -> list[by
     """MEMORY USAGE key [SAMPLES count]: what one replica counts against `--memory`. That needs no samples."""
     if options and (len(options) != 2 or options[0].lower() != b"samples" or integer(options[1]) < 0):
         raise CommandError(SYNTAX_ERROR)
-    return [USAGE, name, b"%d" % session.commands.served_node().store.values.size(session.key(name), b"")]
+    return [USAGE, name, b"%d" % session.commands.served_node().key_bytes(session.key(name))]
 
 
 def encoding(_session: RedisSession, name: bytes) -> list[bytes]:

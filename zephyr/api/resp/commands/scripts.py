@@ -63,11 +63,7 @@ def evident_kind(session: RedisSession, argv: list[bytes]) -> Atomic | None:
 def local_draft(session: RedisSession) -> Draft:
     """Return the absent key of a script that runs at this node alone. That needs nothing of older owners."""
     commands, node = session.commands, session.commands.served_node()
-    version = (
-        CLUSTER_VERSION_MAX
-        if node.record is None
-        else max(features.SCRIPT_PATTERNS, node.context.cluster_version.number)
-    )
+    version = CLUSTER_VERSION_MAX if node.record is None else max(features.SCRIPT_PATTERNS, node.cluster_version())
     return Draft(None, commands.now().unix_ms, commands.settings.value_max, 0, version)
 
 

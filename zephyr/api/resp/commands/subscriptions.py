@@ -111,7 +111,7 @@ def _admitted(session: RedisSession, kind: int, names: tuple[bytes, ...]) -> dic
     if events > EVENTS_MAX:
         raise CommandError(f"ERR a connection has at most {EVENTS_MAX} subscriptions to Sentinel's events")
     shared = [name for name, is_shared in new.items() if is_shared]
-    if node is not None and (objection := node.hub.subscribers.objection(session.id, kind, shared)):
+    if node is not None and (objection := node.subscription_objection(session.id, kind, shared)):
         raise CommandError(f"ERR {objection}")
     return new
 
@@ -154,7 +154,7 @@ async def _join(session: RedisSession, request: SubscribeRequest, *, may_refuse:
     An error would say that the command has added nothing, so only its first slice `may_refuse`.
     """
     commands = session.commands
-    objection = "" if commands.node is None else commands.node.hub.version_objection
+    objection = "" if commands.node is None else commands.node.pubsub_objection()
     # An open pattern may be that of a client of Sentinel. The upgrade disconnects it.
     if objection and not all(request.kind == PATTERN and _OPEN_PATTERN.fullmatch(name) for name in request.names):
         if may_refuse:

@@ -17,7 +17,6 @@ from zephyr.protocol.model import TrackRequest
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.replies import OK, CommandError, TooLargeError, one_line
-from zephyr.system.clock import monotonic_s
 
 PREFIXES_MAX: Final = 1000
 """Limit for one connection."""
@@ -98,7 +97,7 @@ def _check_version(session: RedisSession, subcommand: str) -> None:
     Clients that fall back to no caching look for the error of an older Redis.
     """
     node = session.commands.served_node()
-    if node.view.owners and not node.context.cluster_version.has(features.TRACKING):
+    if node.view.owners and not node.has(features.TRACKING):
         reason = needs_version(features.TRACKING, "Client-side caching")
         raise CommandError(f"ERR unknown subcommand '{subcommand}'. Try CLIENT HELP. {reason}")
 
@@ -106,22 +105,19 @@ def _check_version(session: RedisSession, subcommand: str) -> None:
 async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object:
     """CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     _check_version(session, "TRACKING")
-    options, earlier, tracker = (
-        _TrackingOptions(session, argv),
-        session.tracking,
-        session.commands.served_node().tracker,
-    )
+    options = _TrackingOptions(session, argv)
+    earlier = session.tracking
     if switch.lower() == b"off":
         session.stop_tracking()
         return OK
     if switch.lower() != b"on":
         raise CommandError(SYNTAX_ERROR)
     mode = options.mode(earlier)
-    held = [] if earlier is None else tracker.broadcast.prefixes_of(earlier.reader)
+    held = [] if earlier is None else earlier.reader.prefixes()
     prefixes = _new_prefixes(held, options.prefixes) if mode == "bcast" else []
     if session.caller.is_closed:  # Its transaction may still be running.
         return OK
-    state = session.tracking = earlier or Tracking(tracker.open(session.wake))
+    state = session.tracking = earlier or Tracking(session.commands.backend.open_reader(session.wake))
     direct(session, state, state.redirect)
     try:
         await _follow(session, state, prefixes)
@@ -133,7 +129,7 @@ async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object
         return OK
     direct(session, state, options.redirect)
     state.mode, state.is_broken = mode, False
-    state.reader.skips_own, state.reader.is_broadcast = b"noloop" in options.flags, mode == "bcast"
+    state.reader.configure(skips_own=b"noloop" in options.flags, is_broadcast=mode == "bcast")
     if earlier is None:
         session.window.ticket = state.ticket()
     if session.last_command == "exec":  # Reads of the same transaction may have run already.
@@ -143,8 +139,7 @@ async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object
 
 async def _follow(session: RedisSession, state: Tracking, prefixes: list[bytes]) -> None:
     succeeded(await session.commands.ask(session.caller, Role.READ, TrackRequest()))
-    broadcast = session.commands.served_node().tracker.broadcast
-    if prefixes and not (state.reader.is_closed or broadcast.adds(state.reader, prefixes, monotonic_s())):
+    if prefixes and not state.reader.try_add_prefixes(prefixes):
         raise CommandError("ERR this node has no memory left for further prefixes (see --memory)")
 
 
@@ -182,11 +177,11 @@ def trackinginfo(session: RedisSession) -> object:
         state.mode.encode(): state.mode != "",
         b"caching-yes": state.is_chosen and state.mode == "optin",
         b"caching-no": state.is_chosen and state.mode == "optout",
-        b"noloop": state.reader.skips_own,
+        b"noloop": state.reader.skips_own(),
         b"broken_redirect": state.is_broken,
     }
     return {
         b"flags": tuple([flag for flag, is_set in flags.items() if is_set]),
         b"redirect": state.redirect,
-        b"prefixes": sorted(session.commands.served_node().tracker.broadcast.prefixes_of(state.reader)),
+        b"prefixes": sorted(state.reader.prefixes()),
     }

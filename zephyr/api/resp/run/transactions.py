@@ -276,7 +276,7 @@ class _ExecRun:
         """Return whether some owners could not run a command within an update."""
         if command.argv[0] not in OBJECTS:
             return False
-        return self._session.commands.served_node().context.cluster_version.number < features.OBJECTS_IN_UPDATES
+        return self._session.commands.served_node().cluster_version() < features.OBJECTS_IN_UPDATES
 
     async def _run_apart(self, command: PerKeyCommand) -> PendingReply | None:
         if self._is_watched:

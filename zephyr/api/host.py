@@ -1,0 +1,29 @@
+"""What the API needs to know of the process around the node. The runtime implements it."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class ApiHost(Protocol):
+    """The state of the other adapters. Only `are_peers_behind` is asked while the node starts."""
+
+    def are_peers_behind(self) -> bool:
+        """Return whether writes reach the queues to peers faster than these empty."""
+        ...
+
+    def redis_port(self) -> int | None:
+        """Return the port for standalone Redis clients, if there is one."""
+        ...
+
+    def security_status(self) -> dict[str, object]:
+        """Return the fields `keyring` and `security` of `/info`."""
+        ...
+
+    def notices(self) -> list[str]:
+        """Return what an operator should know about this node."""
+        ...
+
+    def problems(self) -> list[str]:
+        """Return the conditions at this node that make the cluster unhealthy."""
+        ...
