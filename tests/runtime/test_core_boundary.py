@@ -14,6 +14,7 @@ from tests.support.api import http_server
 from tests.support.resp.wire import serving
 from tests.support.waiting import until
 from zephyr.errors import EXIT_FAULT
+from zephyr.protocol.operations import OK, ReadPage, call_of
 from zephyr.runtime import driver, faults
 
 CHANGE_NOTHING = {"attach", "distrust_timer", "has_due", "awaits_names", "skips_own", "prefixes"}
@@ -153,4 +154,13 @@ async def test_a_fault_in_parsing_or_a_view_ends_only_its_http_request(exits, pl
         with failing_once(place):
             assert (await (await served.connect()).ask(method, target)).status == 500
         assert await (await served.connect()).is_usable()
+    assert not exits
+
+
+async def test_a_fault_in_a_view_for_a_peer_ends_only_its_call(exits):
+    """Otherwise one look at /debug could end all other members."""
+    async with serving() as served:
+        with failing_once("node.node.of_store"):
+            assert served.serve_peer(*call_of(ReadPage("/info")), b"")[0] != OK
+        assert served.serve_peer(*call_of(ReadPage("/info")), b"")[0] == OK
     assert not exits
