@@ -10,6 +10,7 @@ from zephyr.api.admission import memory_queue, queues
 from zephyr.api.admission.memory_queue import MemoryQueues
 from zephyr.api.admission.queues import BEHIND_TRANSFERS_S_MAX, QueuedWork, RequestStage
 from zephyr.api.admission.reservation import Reservation
+from zephyr.api.callbacks import do_nothing, never
 from zephyr.config import Settings
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import MIB
@@ -54,7 +55,14 @@ class Request:
             if not take(queue.account, self.holder, int(mebibytes * MIB)):
                 self.state = "waiting"
                 waiter = QueuedWork(
-                    bool, self.resume, lambda no: self.end(no.problem.name), World.now_s, 2, self.is_patient
+                    bool,
+                    self.resume,
+                    lambda no: self.end(no.problem.name),
+                    World.now_s,
+                    2,
+                    self.is_patient,
+                    on_progress=do_nothing,
+                    holds_memory=never,
                 )
                 queue.claim(RequestStage.NEW, waiter, self.holder, int(mebibytes * MIB))
         return self

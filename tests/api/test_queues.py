@@ -19,6 +19,7 @@ from zephyr.api.admission.queues import (
     RequestStage,
     TurnBudget,
 )
+from zephyr.api.callbacks import do_nothing, never
 
 SLICE_S = 0.005
 
@@ -36,7 +37,15 @@ class World:
             self.started.append(name)
             self.now_s += cost_s
 
-        return QueuedWork(lambda: False, resume, lambda _: self.refused.append(name), self.now_s, timeout_s)
+        return QueuedWork(
+            lambda: False,
+            resume,
+            lambda _: self.refused.append(name),
+            self.now_s,
+            timeout_s,
+            on_progress=do_nothing,
+            holds_memory=never,
+        )
 
 
 @pytest.fixture

@@ -54,7 +54,7 @@ async def opened(folder, node_id="n1", cluster="dev"):
 
 async def save(folder, items=ITEMS, **names):
     disk = await opened(folder, **names)
-    problem = await disk.save(iter(items))
+    problem = await disk.save(iter(items), lambda: 0)
     await disk.close()
     return problem
 
@@ -111,7 +111,7 @@ async def test_a_file_is_spent_only_when_its_folder_is_flushed(folder, monkeypat
 @pytest.mark.parametrize("is_at_once", [False, True])
 async def test_spending_never_removes_a_newer_file(folder, order, is_at_once):
     disk = await loaded(folder)
-    work = [disk.spend() if name == "spend" else disk.save(iter([b"newer"])) for name in order]
+    work = [disk.spend() if name == "spend" else disk.save(iter([b"newer"]), lambda: 0) for name in order]
     assert (await asyncio.gather(*work) if is_at_once else [await item for item in work]) == ["", ""]
     await disk.close()
     assert await load(folder) == b"newer"
@@ -177,7 +177,7 @@ async def test_nodes_with_other_names_share_a_folder(folder):
 
 async def test_a_second_node_of_the_same_name_gets_no_file(folder):
     first = await opened(folder)
-    await first.save(iter(ITEMS))
+    await first.save(iter(ITEMS), lambda: 0)
     with capture_logs() as lines:
         assert await load(folder) is None
     assert "another node" in lines[0]["reason"]
@@ -204,7 +204,7 @@ async def test_another_users_file_is_not_loaded(folder):
 async def test_a_folder_that_was_removed_meanwhile_is_made_again(folder):
     disk = await opened(folder)
     folder.rename(folder.with_name("moved"))
-    assert await disk.save(iter(ITEMS)) == ""
+    assert await disk.save(iter(ITEMS), lambda: 0) == ""
     await disk.close()
     assert await load(folder) == STATE
 
@@ -231,7 +231,7 @@ async def test_a_disk_that_refuses_a_large_write_as_a_whole_gets_what_fits(folde
     disk = await opened(folder)
     with monkeypatch.context() as patch:
         patch.setattr(os, "write", all_or_nothing)
-        assert await disk.save(iter([STATE])) == "No space left on device"
+        assert await disk.save(iter([STATE]), lambda: 0) == "No space left on device"
     await disk.close()
     assert await load(folder) == STATE[: len(STATE) // 16]
 
@@ -267,7 +267,7 @@ async def test_the_next_process_knows_why_a_save_was_incomplete(folder):
     except (OSError, AttributeError):
         pytest.skip("this file system has no extended attributes")
     disk.exit_s = 0
-    await disk.save(iter(ITEMS))
+    await disk.save(iter(ITEMS), lambda: 0)
     await disk.close()
     disk = await opened(folder)
     await disk.load(lambda _piece: True)
@@ -280,7 +280,7 @@ async def test_a_reservation_takes_real_blocks_which_the_save_uses(folder):
     assert await disk.reserve(1 << 20) == ("", "")
     reserved = part.stat()
     assert reserved.st_blocks * 512 >= 1 << 20
-    assert await disk.save(iter(ITEMS)) == ""
+    assert await disk.save(iter(ITEMS), lambda: 0) == ""
     assert (folder / "n1@dev.state").stat().st_ino == reserved.st_ino
     assert await disk.reserve(1 << 60) == ("", ""), "it has saved, and needs no more"
     await disk.unreserve()
@@ -331,7 +331,7 @@ async def test_a_disk_that_cannot_reserve_says_so_without_writing_and_saves(fold
     for size_bytes in (1 << 20, 2 << 20):
         assert await disk.reserve(size_bytes) == ("", "its disk has enough space now, but cannot reserve it")
         assert (folder / "n1@dev.part").stat().st_size == 0
-    assert await disk.save(iter(ITEMS)) == ""
+    assert await disk.save(iter(ITEMS), lambda: 0) == ""
     await disk.close()
     assert await load(folder) == STATE
 
@@ -380,7 +380,7 @@ async def test_a_disk_that_cannot_flush_leaves_nothing(folder, monkeypatch):
 async def test_saving_ends_before_the_drain_timeout_and_keeps_the_beginning(folder):
     disk = await opened(folder)
     disk.exit_s = monotonic_s() + 1
-    assert "--drain-timeout" in await disk.save(itertools.repeat(b"x" * 100))
+    assert "--drain-timeout" in await disk.save(itertools.repeat(b"x" * 100), lambda: 0)
     await disk.close()
     assert await load(folder) == b"x" * PIECE_BYTES
 
@@ -393,7 +393,7 @@ async def test_a_state_that_is_made_slowly_keeps_its_beginning_too(folder):
 
     disk = await opened(folder)
     disk.exit_s = monotonic_s() + disk.time.finish_s + 0.1
-    assert "--drain-timeout" in await disk.save(slow_state())
+    assert "--drain-timeout" in await disk.save(slow_state(), lambda: 0)
     await disk.close()
     assert (await load(folder)).startswith(b"x")
 
@@ -415,7 +415,7 @@ async def test_a_disk_that_hangs_holds_up_neither_the_exit_nor_the_start(folder,
     monkeypatch.setattr(state_disk, "STALL_MAX_S", 0.05)
     monkeypatch.setattr(FolderWriter, "write", lambda _writer, _data: wake.wait())
     monkeypatch.setattr(state_disk, "StateFolder", lambda *_arguments: wake.wait())
-    assert await disk.save(iter(ITEMS)) == "the disk does not answer"
+    assert await disk.save(iter(ITEMS), lambda: 0) == "the disk does not answer"
     assert not (await opened(folder, "n2")).is_usable
     wake.set()
     await disk.close()

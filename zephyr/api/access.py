@@ -22,6 +22,7 @@ from typing import Final, Protocol
 import structlog
 
 from zephyr.api import errors
+from zephyr.api.callbacks import do_nothing
 from zephyr.api.errors import Problem, RefusedError
 from zephyr.protocol.tokens import Role as Role  # noqa: PLC0414  # front ends import it from here
 from zephyr.protocol.tokens import TokenLine
@@ -60,7 +61,7 @@ class AccessControl:
         self.anonymous = Token("-", Role.NONE if is_locked else Role.ADMIN)
         """The token of a client that has shown none."""
         self.denied = Counter(dict.fromkeys(("no-token", "wrong-token", "revoked-token", "role", "host"), 0))
-        self.on_loaded: Callable[[], object] = bool
+        self.on_loaded: Callable[[], object] = do_nothing
         """Called after `load`, to recheck clients that hold a token but send no operations, such as subscribers."""
         self._tokens: dict[bytes, Token] = {}
         self._hash_key = os.urandom(32)

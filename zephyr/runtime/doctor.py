@@ -87,7 +87,13 @@ async def _ports(settings: Settings, is_running: Callable[[], bool]) -> AsyncIte
             yield Finding("ports", "ok", f"{flag(name)} {address} is free")
 
 
-async def _address(settings: Settings, health: Callable[[], Mapping[str, Any]] = dict) -> AsyncIterator[Finding]:
+def _unknown_health() -> Mapping[str, Any]:
+    return {}
+
+
+async def _address(
+    settings: Settings, health: Callable[[], Mapping[str, Any]] = _unknown_health
+) -> AsyncIterator[Finding]:
     try:
         announced = await announce(settings, {name: getattr(settings, name) for name in LISTENERS})
     except ConfigError as error:
@@ -308,7 +314,7 @@ def _installation(settings: Settings) -> Iterator[Finding]:
 
 
 async def examine(
-    settings: Settings, is_running: Callable[[], bool], health: Callable[[], Mapping[str, Any]] = dict
+    settings: Settings, is_running: Callable[[], bool], health: Callable[[], Mapping[str, Any]] = _unknown_health
 ) -> list[Finding]:
     """Run all checks in turn: first those of the network, then those of the machine.
 
@@ -317,7 +323,7 @@ async def examine(
     """
     found = [finding async for finding in _ports(settings, is_running)]
     may_run = all(finding.result == "ok" for finding in found)
-    found += [finding async for finding in _address(settings, health if may_run else dict)]
+    found += [finding async for finding in _address(settings, health if may_run else _unknown_health)]
     found += [finding for check in (_etcd, _seeds) async for finding in check(settings)]
     found += [*_keyring(settings), *_tokens(settings), *_tls(settings), *_exposure(settings)]
     machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)

@@ -236,7 +236,7 @@ class StateDisk:
                 with contextlib.suppress(OSError):
                     await _call(reserved.discard)
 
-    async def save(self, state: Iterator[bytes], saved_bytes: Callable[[], int] = int) -> str:
+    async def save(self, state: Iterator[bytes], saved_bytes: Callable[[], int]) -> str:
         """Write a state, and let the event loop turn between its items. Return why some is missing, or nothing.
 
         `saved_bytes` returns how much of the store the items so far have covered.

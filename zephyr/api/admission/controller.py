@@ -282,11 +282,10 @@ class Caller:
         """Return a queue entry for work of this caller that begins to wait now."""
         since_s = monotonic_s()
         on_resume = partial(self.guard, resume)
-        waiter = QueuedWork(
-            self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None
-        )
-        waiter.on_progress, waiter.holds_memory = self.pass_pauses, self._holds_memory
-        return waiter
+        return QueuedWork(
+            self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None,
+            on_progress=self.pass_pauses, holds_memory=self._holds_memory,
+        )  # fmt: skip
 
     def _holds_memory(self) -> bool:
         return self.room in self._admission.bodies.held or self.room in self._admission.responses.held

@@ -34,14 +34,22 @@ class MemoryQueue(SheddingQueue):
     """Queues requests for one memory account, and resumes them as their claims are granted."""
 
     def __init__(
-        self, shed: Counter[str], ledger: MemoryLedger, account: ClientAccount, subject: str, problem: Problem
+        self,
+        shed: Counter[str],
+        ledger: MemoryLedger,
+        account: ClientAccount,
+        subject: str,
+        problem: Problem,
+        *,
+        before_sweep: Callable[[], object],
+        waiting_holders: Callable[[], set[object]],
     ) -> None:
         super().__init__(shed, subject, problem)
         self.account = account
         self._ledger = ledger
         self.claims: dict[QueuedWork, MemoryClaim] = {}
-        self.before_sweep: Callable[[], object] = bool
-        self.waiting_holders: Callable[[], set[object]] = set
+        self.before_sweep = before_sweep
+        self.waiting_holders = waiting_holders
         """Returns the holders that wait in either memory queue."""
 
     def claim(
@@ -100,16 +108,19 @@ class MemoryQueues:
     """
 
     def __init__(self, ledger: MemoryLedger, shed: Counter[str], on_progress: Callable[[float], None]) -> None:
-        self.bodies = MemoryQueue(shed, ledger, ledger.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
+        self.bodies = MemoryQueue(
+            shed, ledger, ledger.bodies, "memory to receive the body", errors.TOO_MANY_BODIES,
+            before_sweep=self._review, waiting_holders=self._waiting_holders,
+        )  # fmt: skip
         self.responses = MemoryQueue(
-            shed, ledger, ledger.responses, "other clients to read their responses", errors.OVERLOADED
-        )
+            shed, ledger, ledger.responses, "other clients to read their responses", errors.OVERLOADED,
+            before_sweep=self._review, waiting_holders=self._waiting_holders,
+        )  # fmt: skip
         self._ledger = ledger
         self._on_progress = on_progress
         self._both = [self.responses, self.bodies]
         for queue in self._both:
-            queue.account.on_freed, queue.before_sweep = self._wake, self._review
-            queue.waiting_holders = self._waiting_holders
+            queue.account.on_freed = self._wake
         ledger.is_draining = self._is_draining
 
     def _is_draining(self) -> bool:

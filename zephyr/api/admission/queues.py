@@ -74,6 +74,9 @@ class QueuedWork:
         since_s: float,
         timeout_s: float,
         is_patient: bool = False,  # noqa: FBT001, FBT002
+        *,
+        on_progress: Callable[[], object],
+        holds_memory: Callable[[], bool],
     ) -> None:
         self.is_gone = is_gone
         self.resume = resume
@@ -83,8 +86,8 @@ class QueuedWork:
         self.is_patient = is_patient
         """Whether the timeout is a default one, which restarts whenever the transfers ahead make progress."""
         self.counted_from_s = since_s
-        self.on_progress: Callable[[], object] = bool
-        self.holds_memory: Callable[[], bool] = bool
+        self.on_progress = on_progress
+        self.holds_memory = holds_memory
 
     def is_stale(self, now_s: float) -> bool:
         """Return whether the work has waited for `STALE_SHARE` of its timeout."""

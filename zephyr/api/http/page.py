@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+from zephyr.api.callbacks import do_nothing
 from zephyr.api.client_socket import ClientSocket
 from zephyr.api.http.targets import RequestTarget
 
@@ -26,7 +27,7 @@ class AdminTransport(asyncio.Transport):
         self.handler = handler
         self.header = header
         """The `Connection` header for the client. It replaces aiohttp's, which concerns only this transport."""
-        self.on_half_close: Callable[[], object] = lambda: None
+        self.on_half_close: Callable[[], object] = do_nothing
         """Called when the client has half-closed the connection. An event stream ends then."""
         self._is_begun = False
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()

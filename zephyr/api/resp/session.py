@@ -11,6 +11,7 @@ from typing import Any
 from zephyr.api import errors
 from zephyr.api.admission.controller import Caller
 from zephyr.api.admission.queues import RequestStage
+from zephyr.api.callbacks import do_nothing
 from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.resp.cluster.masters import SWITCH_MASTER, Masters
@@ -138,7 +139,7 @@ class RedisSession:
         """Ends the connection for this cause at once."""
         self.leave: Callable[[str], object] = no_connection
         """Ends the connection for this cause, after the messages and the commands in progress."""
-        self.wake: Callable[[], object] = bool
+        self.wake: Callable[[], object] = do_nothing
         """Lets the connection look for invalidations, in this turn of the event loop."""
         self.tracking: Tracking | None = None
         self.receiver: RedisSession | None = None

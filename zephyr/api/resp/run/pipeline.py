@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from zephyr.api.admission.controller import HEAVY_TURN
+from zephyr.api.callbacks import never
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands import monitor, subscriptions
 from zephyr.api.resp.run import cached_reads, publishing, transactions
@@ -79,7 +80,7 @@ class Pipeline:
     def close(self) -> asyncio.Task[Any] | None:
         """Drop all work. Return the task of a command that must finish nonetheless."""
         self._notify = self._unfinished = None
-        self._has_input = bool
+        self._has_input = never
         self._queue.clear()
         self._prepared.clear()
         self.window.close()

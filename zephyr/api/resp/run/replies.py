@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from zephyr.api.admission.reservation import SMALL_BYTES
+from zephyr.api.callbacks import never
 from zephyr.api.errors import UNSERVED_STATUSES
 from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
 from zephyr.api.resp.run.command_stats import CommandStats
@@ -46,7 +47,7 @@ class ReplyWriter:
 
     def close(self) -> None:
         """Drop the replies that are not encoded yet."""
-        self._is_lone = bool
+        self._is_lone = never
         if self.task is not None:
             self.task.cancel()
 

@@ -21,6 +21,7 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from zephyr.api.admission.controller import Caller
+from zephyr.api.callbacks import do_nothing
 from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyed_queue import KeyedQueue
@@ -163,7 +164,7 @@ class SlidingWindow:
 
     def close(self) -> None:
         """Drop the commands of the pipeline. A barrier may go on."""
-        self.notify = bool
+        self.notify = do_nothing
         if self.calls:
             self._has_dropped = True
             self.order.clear()
