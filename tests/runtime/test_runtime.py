@@ -34,7 +34,11 @@ class Node:
 
     @property
     def requests(self):
-        return SimpleNamespace(due_s=inf, others_due_s=self.due_s)
+        return SimpleNamespace(due_s=inf)
+
+    @property
+    def context(self):
+        return SimpleNamespace(outbox=SimpleNamespace(due_s=self.due_s))
 
     def end_turn(self, _now):
         return [], self.due_s
