@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.simulation.cluster import IDS
-from tests.support.simulation.membership import empty_cluster, logged, ring_of_all, values, write_all
+from tests.support.simulation.membership import ask_slowly, empty_cluster, logged, ring_of_all, values, write_all
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import EvictionRequested, Started, StateFound, StateSaved, StopRequested
 from zephyr.protocol.model import Failure, WriteRequest
@@ -149,8 +149,8 @@ def test_a_node_that_saves_only_coordinates_and_exits_afterwards():
     cluster.until(lambda: cluster.headers)
     node, now = cluster.node("n3"), cluster.instant()
     assert node.coordinator.replica.refusal(key_slot(b"key"), node.view.version, now) is not None
-    assert cluster.ask("n3", WriteRequest(b"key", b"late"), wait_s=3).failure is None
-    assert cluster.ask("n3", WriteRequest(b"key", b"later", quorum="all"), wait_s=3).failure is Failure.UNAVAILABLE
+    assert ask_slowly(cluster, "n3", WriteRequest(b"key", b"late")).failure is None
+    assert ask_slowly(cluster, "n3", WriteRequest(b"key", b"later", quorum="all")).failure is Failure.UNAVAILABLE
     assert node.store.peek(key_slot(b"key"), b"key", 0) is None
     assert values(cluster, "n3") == {b"old"}
     assert not cluster.nodes["n3"].stopped

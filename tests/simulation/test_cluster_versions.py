@@ -10,6 +10,7 @@ import pytest
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.membership import (
     KEYS,
+    ask_slowly,
     empty_cluster,
     logged,
     read_all,
@@ -130,7 +131,7 @@ def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finis
     cluster.wait(10)
     assert status(cluster).cluster_version == NEWEST
     for key in KEYS:
-        assert cluster.ask("n1", WriteRequest(DatabaseKey(1, key), b"value")).failure is None
+        assert ask_slowly(cluster, "n1", WriteRequest(DatabaseKey(1, key), b"value")).failure is None
     cluster.heal()
     cluster.wait(12)
     assert (ring_of_all(cluster), versions(cluster)) == (IDS, {1})

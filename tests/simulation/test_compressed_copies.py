@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.simulation.cluster import IDS
-from tests.support.simulation.membership import ring_of_all, seeded_cluster
+from tests.support.simulation.membership import ask_slowly, ring_of_all, seeded_cluster
 from zephyr.chaos.values import json_like
 from zephyr.protocol.model import ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
@@ -20,7 +20,7 @@ KEYS = [b"page-%d" % number for number in range(30)]
 def write(cluster, node_id, keys=KEYS):
     for number, key in enumerate(keys):
         request = WriteRequest(key, VALUE) if number % 2 else UpdateRequest(key, "put", value=VALUE)
-        assert cluster.ask(node_id, request, wait_s=3).failure is None
+        assert ask_slowly(cluster, node_id, request).failure is None
 
 
 def copies(cluster, key):
@@ -42,8 +42,8 @@ def test_nodes_that_do_not_compress_or_allow_less_copy_and_serve_the_same_bytes(
     for key, record in before.items():
         assert record_is_compressed(record)
         assert copies(cluster, key) == [record] * 3
-        assert cluster.ask("n2", UpdateRequest(key, "expire", ttl_ms=10**6), wait_s=3).failure is None
-        assert record_value(cluster.ask("n2", ReadRequest(key), wait_s=3).record) == VALUE
+        assert ask_slowly(cluster, "n2", UpdateRequest(key, "expire", ttl_ms=10**6)).failure is None
+        assert record_value(ask_slowly(cluster, "n2", ReadRequest(key)).record) == VALUE
 
 
 @pytest.mark.thorough
