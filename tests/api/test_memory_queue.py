@@ -22,7 +22,7 @@ SETTINGS = Settings(id="n1", memory=192 * MIB)
 SLOW = "slow"
 
 
-class World:
+class ClockedQueues:
     now_s = 100.0
 
     def __init__(self):
@@ -30,7 +30,7 @@ class World:
         self.memory = MemoryQueues(self.ledger, Counter(), id)
 
     def tick(self, seconds=0.0):
-        World.now_s += seconds
+        ClockedQueues.now_s += seconds
         for queue in self.memory.responses, self.memory.bodies:
             queue._serve()
             queue._sweep()
@@ -58,7 +58,7 @@ class Request:
                     bool,
                     self.resume,
                     lambda no: self.end(no.problem.name),
-                    World.now_s,
+                    ClockedQueues.now_s,
                     2,
                     self.is_patient,
                     on_progress=do_nothing,
@@ -79,7 +79,7 @@ class Request:
 @pytest.fixture(autouse=True)
 def _clock(monkeypatch):
     for module in queues, memory_queue:
-        monkeypatch.setattr(module, "monotonic_s", lambda: World.now_s)
+        monkeypatch.setattr(module, "monotonic_s", lambda: ClockedQueues.now_s)
     monkeypatch.setattr(queues.SheddingQueue, "wake", lambda _self: None)
     monkeypatch.setattr(queues.SheddingQueue, "_sweep_later", lambda _self: None)
     monkeypatch.setattr(queues._SheddingBudget, "allowance", lambda _self: 100)
@@ -90,7 +90,7 @@ def test_no_three_requests_that_grow_wait_for_each_other_and_one_of_them_succeed
     steps = [*itertools.product(["bodies", "responses"], [5, 28])]
     plans = [*itertools.product(steps, repeat=2), (("responses", 11), ("responses", 46)), (("responses", 57),)]
     for chosen in itertools.product(plans, repeat=3):
-        world = World()
+        world = ClockedQueues()
         requests = [Request(world, *plan) for plan in chosen]
         for _ in range(12):  # No time passes, so no deadline ends a wait.
             states = {request.step().state for request in requests}
@@ -100,7 +100,7 @@ def test_no_three_requests_that_grow_wait_for_each_other_and_one_of_them_succeed
 
 
 def test_a_request_that_can_never_fit_is_told_so_at_once():
-    world = World()
+    world = ClockedQueues()
     request = Request(world, ("bodies", 9), ("responses", 50)).step().step()
     world.tick()
     assert request.state == "answer-too-large"
@@ -108,7 +108,7 @@ def test_a_request_that_can_never_fit_is_told_so_at_once():
 
 @pytest.mark.parametrize("account", ["bodies", "responses"])
 def test_large_requests_keep_their_order_and_small_ones_pass(account):
-    world = World()
+    world = ClockedQueues()
     requests = [Request(world, (account, size)).step() for size in (58, 40, 3, 0.5)]
     assert [request.state for request in requests] == ["running", "waiting", "waiting", "running"]
     getattr(world.ledger, account).give_back(requests[0].holder, 10 * MIB)
@@ -123,13 +123,13 @@ def test_large_requests_keep_their_order_and_small_ones_pass(account):
     ("is_moving", "is_patient", "waited_s"), [(True, True, BEHIND_TRANSFERS_S_MAX), (True, False, 2), (False, True, 2)]
 )
 def test_a_request_waits_behind_progress_up_to_the_bound_or_its_own_deadline(is_moving, is_patient, waited_s):
-    world, began_s = World(), World.now_s
+    world, began_s = ClockedQueues(), ClockedQueues.now_s
     Request(world, ("responses", 30)).step()
     request = Request(world, ("responses", 20), is_patient=is_patient).step()
     while request.state == "waiting":
         world.ledger.responses.has_moved = is_moving
         world.tick(1)
-    assert (request.state, World.now_s - began_s) == ("overloaded", waited_s)
+    assert (request.state, ClockedQueues.now_s - began_s) == ("overloaded", waited_s)
 
 
 def lend_to_tracking(ledger):
@@ -154,7 +154,7 @@ def test_tracking_borrows_neither_the_reserve_nor_the_memory_of_the_store(store_
 
 
 def test_the_largest_request_gets_the_memory_that_tracking_has_borrowed():
-    world = World()
+    world = ClockedQueues()
     tracking, recalls = world.ledger.tracking, lend_to_tracking(world.ledger)
     request = Request(world, ("responses", 58 - tracking.bytes_max / MIB)).step()
     while tracking.borrowed_bytes():
@@ -182,7 +182,7 @@ def run(world, requests, steps):
 
 @pytest.mark.parametrize("store_unused_mib", [0, 180])
 def test_slow_readers_borrow_what_is_unused_but_not_from_the_store(store_unused_mib):
-    world = World()
+    world = ClockedQueues()
     resize(world.ledger, store_unused_mib * MIB, 1 << 40)
     readers = [Request(world, ("responses", 4), SLOW).step().step() for _ in range(6)]
     assert saturation(world.ledger.responses) < 0.6
@@ -201,7 +201,7 @@ def test_bodies_of_a_known_size_borrow_more_than_those_that_may_grow():
 
 
 def test_requests_that_wait_half_served_leave_memory_for_a_small_one():
-    world = World()
+    world = ClockedQueues()
     run(world, [Request(world, *[("responses", 0.1)] * 120, *[SLOW] * 1000) for _ in range(30)], 400)
     assert world.ledger.responses.waiting > 20
     assert Request(world, ("responses", 1)).step().state == "running"
@@ -210,7 +210,7 @@ def test_requests_that_wait_half_served_leave_memory_for_a_small_one():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_a_crowd_of_growing_requests_is_served_whole_and_small_ones_never_wait(seed):
-    world, rng, crowd = World(), random.Random(seed), []
+    world, rng, crowd = ClockedQueues(), random.Random(seed), []
     for _ in range(30):
         account, piece = rng.choice(["bodies", "responses"]), rng.choice([0.25, 0.5, 1, 4])
         pieces = [(account, piece)] * rng.randint(1, int(12 / piece))
@@ -226,7 +226,7 @@ def test_a_crowd_of_growing_requests_is_served_whole_and_small_ones_never_wait(s
 @pytest.mark.parametrize("account", ["bodies", "responses"])
 @pytest.mark.parametrize("pieces", [[1], [4], [0.05, 4], [0.05, 1, 1, 1]])
 def test_a_stream_of_borrowers_does_not_starve_a_large_request(account, pieces):
-    world, stream = World(), []
+    world, stream = ClockedQueues(), []
     large = Request(world, (account, 30))
     for step in range(250):
         stream = [request for request in stream if request.state != "done"]

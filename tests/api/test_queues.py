@@ -24,7 +24,7 @@ from zephyr.api.callbacks import do_nothing, never
 SLICE_S = 0.005
 
 
-class World:
+class ClockedGate:
     def __init__(self):
         self.now_s, self.is_held = 100.0, False
         self.shed, self.started, self.refused = Counter(), [], []
@@ -50,7 +50,7 @@ class World:
 
 @pytest.fixture
 def world(monkeypatch):
-    made = World()
+    made = ClockedGate()
     monkeypatch.setattr(queues, "monotonic_s", lambda: made.now_s)
     return made
 

@@ -28,7 +28,7 @@ JOINING = ("--initial-cluster-state", "existing")
 AS_ROOT = {"etcd_user": "root", "etcd_password": "secret"}
 
 
-class Scene:
+class EtcdLauncher:
     """Starts members and clients, and closes them after the test. Each cluster has one key, whose value names it."""
 
     def __init__(self, stack):
@@ -134,7 +134,7 @@ async def scene(monkeypatch):
     monkeypatch.setattr("zephyr.etcd.client.SURVEY_PAUSE_S", 0.05)
     monkeypatch.setattr("zephyr.etcd.choice.SILENT_WAIT_S", 0.0)
     async with contextlib.AsyncExitStack() as stack:
-        yield Scene(stack)
+        yield EtcdLauncher(stack)
 
 
 async def test_the_client_follows_two_replacements_over_tls_and_with_a_password(scene, tmp_path, monkeypatch):

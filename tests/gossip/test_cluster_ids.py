@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.gossip.loopback_nodes import PING, Node, polled, running
-from tests.support.gossip.one_member import EPOCH, One, at, member, notes
+from tests.support.gossip.one_member import EPOCH, GossipMember, at, member, notes
 from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
@@ -66,7 +66,7 @@ def test_a_push_pull_with_a_seed_connects_two_clusters_only_where_joins_may_merg
 
 
 def test_the_timeline_names_each_foreign_cluster_once_and_only_a_few():
-    one = One()
+    one = GossipMember()
     assert [notes(one.event(ForeignRefused("x", "x:2", A))) for _ in range(2)] == [["foreign-cluster"], []]
     for number in range(100):
         one.event(ForeignRefused("x", "x:2", f"{number:016}"))
@@ -74,7 +74,7 @@ def test_the_timeline_names_each_foreign_cluster_once_and_only_a_few():
 
 
 def test_a_node_that_cannot_read_the_clusters_version_is_ignored_with_its_suspect_messages():
-    one = One("a")
+    one = GossipMember("a")
     one.swim.set_identity(cluster(A), at(0))
     assert not one.hear("old", Dead("a", EPOCH, 0, "old"), Alive(OLD, 0))
     one.hear("a", Alive(OLD, 0))
@@ -82,7 +82,7 @@ def test_a_node_that_cannot_read_the_clusters_version_is_ignored_with_its_suspec
 
 
 def test_packets_have_version_1_while_an_admitted_member_needs_it():
-    one = One("a")
+    one = GossipMember("a")
     one.swim.set_identity(cluster(A, oldest_admitted=1), at(0))
     assert one.swim.packet_identity().version == 2
     one.hear("old", Alive(OLD, 0))
@@ -92,7 +92,7 @@ def test_packets_have_version_1_while_an_admitted_member_needs_it():
 
 
 def test_extensions_survive_relays_that_still_send_version_1():
-    one, whole = One("a", "b"), member("a").extended(release="9")
+    one, whole = GossipMember("a", "b"), member("a").extended(release="9")
     one.hear("a", Alive(whole, 0))
     one.hear("b", Alive(member("a"), 1))
     assert one.swim.status("a").member == whole
@@ -102,14 +102,14 @@ def test_extensions_survive_relays_that_still_send_version_1():
 
 
 def test_a_hello_supplies_the_extensions_even_before_gossip_knows_that_generation():
-    one, whole = One("a", "b"), member("a", EPOCH + 1).extended(release="9")
+    one, whole = GossipMember("a", "b"), member("a", EPOCH + 1).extended(release="9")
     one.event(PeerConnected(whole))
     one.hear("b", Alive(member("a", EPOCH + 1), 0))
     assert one.swim.status("a").member == whole
 
 
 def test_an_answer_to_an_earlier_round_of_pings_still_counts():
-    one = One("a")
+    one = GossipMember("a")
     [(_, ping)] = one.said(one.swim.ping_all(at(0)), Ping)
     one.swim.ping_all(at(0))
     one.hear("a", Ack(ping.sequence, b"payload", 0))

@@ -37,7 +37,7 @@ def member(node_id: str, epoch: int = EPOCH) -> Member:
     return Member(node_id, f"{node_id}:1", f"{node_id}:2", f"{node_id}:3", epoch)
 
 
-class One:
+class CertificateHolder:
     """One machine, `me`, whose members answer only if a test lets them."""
 
     def __init__(self, *others: str, **settings: object) -> None:
@@ -75,7 +75,7 @@ class One:
 
 
 def test_an_accuser_keeps_the_failed_probe_and_its_own_state():
-    one = One("a")
+    one = CertificateHolder("a")
     one.until_suspected("a")
     suspected_s = one.now_s
     one.event(LoopLagged(0.125))
@@ -97,7 +97,7 @@ def test_an_accuser_keeps_the_failed_probe_and_its_own_state():
 
 
 def test_a_death_certificate_names_the_helpers_and_those_who_nacked():
-    one = One("a", "b", "c", "d")
+    one = CertificateHolder("a", "b", "c", "d")
     target = None
     while target is None:
         effects = one.until(one.swim.deadline())
@@ -119,7 +119,7 @@ def test_a_death_certificate_names_the_helpers_and_those_who_nacked():
 
 
 def test_each_confirmation_that_shortens_the_time_out_is_a_step_of_its_curve():
-    one = One("a", "b", "c", "d")
+    one = CertificateHolder("a", "b", "c", "d")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     one.until(0.25)
     for accuser in ("c", "c", "d", "b"):
@@ -140,7 +140,7 @@ def test_each_confirmation_that_shortens_the_time_out_is_a_step_of_its_curve():
 
 
 def test_exit_evidence_is_stored_in_the_death_certificate_with_its_observers_and_time_out():
-    one = One("a", "b", "c")
+    one = CertificateHolder("a", "b", "c")
     one.event(PeerDisconnected("a", "reset"))
     one.event(PeerRefused("a", EPOCH))
     one.hear("b", Exit("a", EPOCH, "b"))
@@ -154,7 +154,7 @@ def test_exit_evidence_is_stored_in_the_death_certificate_with_its_observers_and
 
 
 def test_a_member_that_refutes_leaves_no_death_certificate():
-    one = One("a", "b")
+    one = CertificateHolder("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     assert one.swim.certificates.open == ("a",)
     one.hear("a", Alive(member("a"), 1))
@@ -163,7 +163,7 @@ def test_a_member_that_refutes_leaves_no_death_certificate():
 
 
 def test_evidence_of_a_refuted_suspicion_is_not_used_for_the_next_one():
-    one = One("a")
+    one = CertificateHolder("a")
     one.until_suspected("a")
     one.hear("a", Alive(member("a"), 1))
     one.until_suspected("a")
@@ -176,27 +176,27 @@ def test_evidence_of_a_refuted_suspicion_is_not_used_for_the_next_one():
 
 
 def test_a_node_that_hears_of_a_death_knows_where_its_death_certificate_is():
-    one = One("a", "b")
+    one = CertificateHolder("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"), Dead("a", EPOCH, 0, "b"))
     assert one.swim.certificates.of("a") == ReportedDeath(member("a"), "b", "b:1", UNIX_MS)
     assert one.swim.certificates.open == ()
 
 
 def test_an_accuser_that_is_not_known_has_no_address():
-    one = One("a", "b")
+    one = CertificateHolder("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "somebody"))
     assert one.swim.certificates.of("a") == ReportedDeath(member("a"), "somebody", "", UNIX_MS)
 
 
 def test_an_echo_of_a_death_from_an_earlier_generation_of_this_node_is_no_death_certificate():
-    one = One("a", "b")
+    one = CertificateHolder("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     one.hear("b", Dead("a", EPOCH, 0, "me"))
     assert isinstance(one.swim.certificates.of("a"), ReportedDeath)
 
 
 def test_the_latest_death_of_a_member_replaces_the_one_before():
-    one = One("a", "b")
+    one = CertificateHolder("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     one.hear("a", Alive(member("a"), 1))
     assert isinstance(one.swim.certificates.of("a"), ReportedDeath), "it says why the member was gone for a while"
@@ -206,7 +206,7 @@ def test_the_latest_death_of_a_member_replaces_the_one_before():
 
 
 def test_a_node_that_was_paused_says_so_in_the_death_certificate():
-    one = One("a", "b")
+    one = CertificateHolder("a", "b")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     pause_s = 50.0
     one.now_s += pause_s + PAUSE_S

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from tests.support.gossip.one_member import EPOCH, One, member, notes
+from tests.support.gossip.one_member import EPOCH, GossipMember, member, notes
 from zephyr.gossip.discovery import DEAD_PING_INTERVAL_S, SEED_RETRY_FIRST_S, SEED_RETRY_MAX_S, SEED_REVISIT_S
 from zephyr.protocol.events import OpenStream, ResolveSeeds, SeedsResolved, StreamReplied
 from zephyr.protocol.gossip import Alive, Dead, Left, Packet, Ping, Sync, SyncEntry
 
 
 def test_the_dead_are_asked_now_and_then_so_that_a_healed_partition_merges():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     effects = one.until(1.5 * DEAD_PING_INTERVAL_S)
     assert "a:2" in [address for address, message in one.said(effects, Dead) if message.id == "a"]
 
 
 def test_a_member_that_left_is_still_pinged_and_found_when_its_address_is_used_again():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("b", Left("a", EPOCH, 0))
     said = one.messages(one.until(100 * DEAD_PING_INTERVAL_S))
     assert any(address == "a:2" and type(message) is Ping for address, message in said)
@@ -27,7 +27,7 @@ def test_a_member_that_left_is_still_pinged_and_found_when_its_address_is_used_a
     assert one.state("a") == "alive"
 
 
-def resolve_times(one: One, seconds: float, answer: object) -> list[float]:
+def resolve_times(one: GossipMember, seconds: float, answer: object) -> list[float]:
     """Return when the seeds were asked for, each time answered."""
     times_s = [0.0] if any(isinstance(effect, ResolveSeeds) for effect in one.effects) else []
     if times_s:
@@ -43,7 +43,7 @@ def resolve_times(one: One, seconds: float, answer: object) -> list[float]:
 
 
 def test_while_alone_a_name_that_does_not_resolve_is_asked_for_again_and_again_with_growing_pauses():
-    one = One(join=("dns:zephyr:7946",))
+    one = GossipMember(join=("dns:zephyr:7946",))
     failed = SeedsResolved((), ("seed dns:zephyr:7946: no address",))
     times_s = resolve_times(one, 600.0, failed)
     pauses_s = [later - sooner for sooner, later in pairwise(times_s)]
@@ -54,7 +54,7 @@ def test_while_alone_a_name_that_does_not_resolve_is_asked_for_again_and_again_w
 
 
 def test_a_seed_that_resolves_is_asked_for_all_it_knows():
-    one = One(join=("a:2",))
+    one = GossipMember(join=("a:2",))
     effects = one.event(SeedsResolved(("a:2", "me:2"), ()))
     [stream] = [effect for effect in effects if isinstance(effect, OpenStream)]
     assert stream.address == "a:2"
@@ -65,7 +65,7 @@ def test_a_seed_that_resolves_is_asked_for_all_it_knows():
 
 
 def test_seeds_are_visited_now_and_then_even_when_the_cluster_is_healthy():
-    one = One("a", "b", join=("a:2", "x:2"))
+    one = GossipMember("a", "b", join=("a:2", "x:2"))
     times_s = resolve_times(one, 300.0, SeedsResolved(("a:2", "x:2"), ()))
     assert 300 / (1.25 * SEED_REVISIT_S) - 1 <= len(times_s) <= 300 / (0.75 * SEED_REVISIT_S) + 1
     streams = [effect for effect in one.effects if isinstance(effect, OpenStream)]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.gossip.one_member import EPOCH, One, member
+from tests.support.gossip.one_member import EPOCH, GossipMember, member
 from zephyr.gossip.exits import EXIT_REST_S, EXIT_TESTIMONY_S
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerRefused
 from zephyr.protocol.gossip import Ack, Dead, Exit, Nack, Ping, Suspect
 
 
-def ended(one: One, node_id: str = "a", epoch: int = EPOCH, *, refused: bool = True) -> list[object]:
+def ended(one: GossipMember, node_id: str = "a", epoch: int = EPOCH, *, refused: bool = True) -> list[object]:
     effects = one.event(PeerDisconnected(node_id, "the connection ended"))
     if refused:
         effects = effects + one.event(PeerRefused(node_id, epoch))
@@ -18,14 +18,14 @@ def ended(one: One, node_id: str = "a", epoch: int = EPOCH, *, refused: bool = T
 
 
 def test_the_end_of_a_connection_alone_counts_for_nothing():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     assert one.said(ended(one, refused=False), Ping), "it is asked by UDP at once"
     one.until(0.3)
     assert one.state("a") == "alive"
 
 
 def test_a_refused_connection_seen_by_two_while_udp_is_silent_makes_dead_soon():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     ended(one)
     assert one.state("a") == "alive", "UDP has a moment to answer"
     one.until(0.06)
@@ -36,7 +36,7 @@ def test_a_refused_connection_seen_by_two_while_udp_is_silent_makes_dead_soon():
 
 
 def test_seen_by_one_of_several_it_shortens_nothing():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     ended(one)
     one.until(1.0)
     assert one.state("a") == "suspect"
@@ -44,14 +44,14 @@ def test_seen_by_one_of_several_it_shortens_nothing():
 
 
 def test_of_two_members_one_reporter_is_all_there_is():
-    one = One("a")
+    one = GossipMember("a")
     ended(one)
     one.until(0.06 + 0.26)
     assert one.state("a") == "dead"
 
 
 def test_a_refusing_port_while_udp_answers_kills_nobody():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     [(_, ping)] = one.said(ended(one), Ping)
     one.hear("a", Ack(ping.sequence, b"", 0))
     for number in range(3):
@@ -63,7 +63,7 @@ def test_a_refusing_port_while_udp_answers_kills_nobody():
 
 @pytest.mark.parametrize("sign", ["packet", "connection", "late answer"])
 def test_any_heartbeat_withdraws_the_exit_evidence(sign):
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     [(_, ping)] = one.said(ended(one), Ping)
     one.until(0.06)
     one.hear("b", Exit("a", EPOCH, "b"), news=True)
@@ -88,7 +88,7 @@ def test_any_heartbeat_withdraws_the_exit_evidence(sign):
     ],
 )
 def test_reporters_are_members_and_name_the_generation_they_saw(sender, message):
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     ended(one)
     one.until(0.06)
     one.hear(sender, message)
@@ -97,7 +97,7 @@ def test_reporters_are_members_and_name_the_generation_they_saw(sender, message)
 
 def test_an_exit_report_comes_from_a_living_member_in_its_present_generation():
     for sender, epoch in (("c", EPOCH), ("b", EPOCH - 1)):
-        one = One("a", "b", "c")
+        one = GossipMember("a", "b", "c")
         one.hear("b", Dead("c", EPOCH, 0, "b"))
         ended(one)
         one.until(0.06)
@@ -106,7 +106,7 @@ def test_an_exit_report_comes_from_a_living_member_in_its_present_generation():
 
 
 def test_an_old_observation_of_an_exit_does_not_count():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     one.hear("b", Exit("a", EPOCH, "b"), news=True)
     while one.now_s <= EXIT_TESTIMONY_S:
         one.answer(*one.ping())
@@ -120,7 +120,7 @@ def test_an_old_observation_of_an_exit_does_not_count():
 
 
 def test_a_slow_member_might_still_be_a_reporter_so_one_alone_shortens_nothing():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("b", Suspect("b", EPOCH, 0, "a"))
     ended(one)
     one.until(0.5)
@@ -129,7 +129,7 @@ def test_a_slow_member_might_still_be_a_reporter_so_one_alone_shortens_nothing()
 
 
 def test_when_all_others_exited_at_once_no_reporter_is_waited_for():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     ended(one)
     ended(one, "b")
     one.until(0.06)
@@ -140,14 +140,14 @@ def test_when_all_others_exited_at_once_no_reporter_is_waited_for():
 
 
 def test_evidence_of_an_earlier_generation_counts_for_nothing():
-    one = One("a")
+    one = GossipMember("a")
     ended(one, epoch=EPOCH - 1)
     one.until(0.5)
     assert one.state("a") == "alive"
 
 
 def test_a_slow_reporter_waits_longer():
-    one = One("a")
+    one = GossipMember("a")
     one.swim._health.score = 3
     ended(one)
     one.until(0.15)
@@ -155,6 +155,6 @@ def test_a_slow_reporter_waits_longer():
 
 
 def test_a_live_node_refutes_the_claim_that_it_exited():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("a", Exit("me", EPOCH, "a"))
     assert one.swim.incarnation == 1

@@ -9,7 +9,7 @@ from tests.support.gossip.one_member import (
     ELSEWHERE,
     EPOCH,
     OTHER_PLACE,
-    One,
+    GossipMember,
     answer_as,
     asked_at,
     at,
@@ -25,7 +25,7 @@ from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Packet, Ping, Suspect
 @pytest.mark.parametrize("keyring", ["", "keys"])
 @pytest.mark.parametrize("state", ["alive", "suspect", "dead"])
 def test_a_process_that_restarts_with_an_earlier_clock_learns_of_its_previous_generation(state, keyring):
-    one = One("a", "b", gossip_keyring=keyring)
+    one = GossipMember("a", "b", gossip_keyring=keyring)
     if state != "alive":
         one.hear("b", (Dead if state == "dead" else Suspect)("a", EPOCH, 0, "b"))
     stale = Alive(member("a", EPOCH - 9), 0)
@@ -45,28 +45,28 @@ def test_a_process_that_restarts_with_an_earlier_clock_learns_of_its_previous_ge
     ids=str,
 )  # fmt: skip
 def test_a_process_overrides_what_an_earlier_one_said_with_the_same_epoch_and_incarnation(fields):
-    one = One("a")
+    one = GossipMember("a")
     one.hear("a", Alive(replace(member("me"), **fields), 0))
     assert (one.swim.member, one.swim.incarnation) == (member("me"), 1)
 
 
 @pytest.mark.parametrize("extensions", [(), (("redis", "me:7"),)], ids=["relayed by release 0.1", "whole"])
 def test_a_process_does_not_answer_its_own_echo(extensions):
-    one = One("a")
+    one = GossipMember("a")
     one.swim.update(member("me").extended(redis="me:7"), at(0))
     one.hear("a", Alive(member("me"), 0), Alive(replace(member("me"), extensions=extensions), 1))
     assert one.swim.incarnation == 1
 
 
 def test_the_goodbye_of_a_newcomer_elsewhere_does_not_end_the_generation_that_answers():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     question = asked_at(one.hear("b", Left("a", EPOCH + 1, 0)), "a:2")
     answer_as(one, question, "a", EPOCH)
     assert (one.state("a"), one.swim.table.members["a"].member.epoch) == ("alive", EPOCH)
 
 
 def test_the_goodbye_of_a_generation_that_came_and_went_unheard_ends_the_one_before_which_is_silent():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     question = asked_at(one.hear("b", Left("a", EPOCH + 1, 0)), "a:2")
     one.event(StreamFailed(question.stream_id, "refused"))
     assert (one.state("a"), one.swim.table.members["a"].member.epoch) == ("left", EPOCH + 1)
@@ -79,14 +79,14 @@ def stops(effects: list[object]) -> list[str]:
 
 
 def test_a_later_generation_at_the_same_address_is_believed_at_once():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     assert asked_at(one.hear("b", Alive(member("a", EPOCH + 5), 0)), "a:2") is None
     assert one.swim.table.members["a"].member.epoch == EPOCH + 5
 
 
 @pytest.mark.parametrize("teller", ["a", "b"])
 def test_a_later_generation_elsewhere_is_not_believed_while_the_known_one_answers(teller):
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     question = asked_at(one.hear(teller, Alive(elsewhere("a", EPOCH + 5), 0)), "a:2")
     assert one.hear("b", Alive(elsewhere("a", EPOCH + 6), 0)) == [], "one question is enough"
     told = asked_at(answer_as(one, question, "a", EPOCH), OTHER_PLACE)
@@ -96,28 +96,28 @@ def test_a_later_generation_elsewhere_is_not_believed_while_the_known_one_answer
 
 
 def test_a_later_generation_elsewhere_is_believed_when_the_known_one_is_silent():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     question = asked_at(one.hear("b", Alive(elsewhere("a", EPOCH + 5), 0)), "a:2")
     one.event(StreamFailed(question.stream_id, "refused"))
     assert one.swim.table.members["a"].member == elsewhere("a", EPOCH + 5)
 
 
 def test_a_later_generation_elsewhere_is_believed_when_another_member_has_the_known_address_by_now():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     question = asked_at(one.hear("b", Alive(elsewhere("a", EPOCH + 5), 0)), "a:2")
     answer_as(one, question, "c", EPOCH)
     assert one.swim.table.members["a"].member == elsewhere("a", EPOCH + 5)
 
 
 def test_a_newcomer_stops_when_the_earlier_generation_of_its_id_answers():
-    one = One("a")
+    one = GossipMember("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", EPOCH - 5), 0)), OTHER_PLACE)
     assert one.swim.is_id_contested
     assert stops(answer_as(one, question, "me", EPOCH - 5)) == [f"another live process has the id me, at {OTHER_PLACE}"]
 
 
 def test_a_node_stops_for_a_later_generation_only_when_that_one_answers_twice():
-    one = One("a")
+    one = GossipMember("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", EPOCH + 5), 0)), OTHER_PLACE)
     assert not stops(answer_as(one, question, "me", EPOCH + 5))
     question = asked_at(one.until(one.now_s + DUPLICATE_PAUSE_S), OTHER_PLACE)
@@ -125,7 +125,7 @@ def test_a_node_stops_for_a_later_generation_only_when_that_one_answers_twice():
 
 
 def test_a_node_outlasts_a_newcomer_that_is_started_again_and_again():
-    one = One("a")
+    one = GossipMember("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", EPOCH + 1), 0)), OTHER_PLACE)
     for start in range(1, 5):
         assert not stops(answer_as(one, question, "me", EPOCH + start))
@@ -136,13 +136,13 @@ def test_a_node_outlasts_a_newcomer_that_is_started_again_and_again():
 
 @pytest.mark.parametrize(("epoch", "own_epoch"), [(EPOCH - 5, EPOCH), (EPOCH + 5, EPOCH + 6)])
 def test_a_memory_of_another_generation_stops_nobody_and_a_later_one_is_outdone(epoch, own_epoch):
-    one = One("a")
+    one = GossipMember("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", epoch), 0)), OTHER_PLACE)
     assert not stops(one.event(StreamFailed(question.stream_id, "refused")))
     assert (one.swim.member.epoch, one.swim.id_conflicts.silent_generations) == (own_epoch, (epoch,))
 
 
-def reported_by_duplicate(one: One, epoch: int) -> list[OpenStream | None]:
+def reported_by_duplicate(one: GossipMember, epoch: int) -> list[OpenStream | None]:
     """Have the duplicate name itself in a push-pull and in a question; return the question that each one causes."""
     itself = elsewhere("me", epoch)
     words = ((Sync((SyncEntry(itself, 0, "alive"),), False),), (Ping(1, "me"), Alive(itself, 0)))
@@ -150,13 +150,13 @@ def reported_by_duplicate(one: One, epoch: int) -> list[OpenStream | None]:
 
 
 def test_of_two_processes_with_one_id_only_the_newcomer_listens_to_the_other_one():
-    assert reported_by_duplicate(One("a"), EPOCH + 5) == [None, None]
-    question, _ = reported_by_duplicate(One("a"), EPOCH - 5)
+    assert reported_by_duplicate(GossipMember("a"), EPOCH + 5) == [None, None]
+    question, _ = reported_by_duplicate(GossipMember("a"), EPOCH - 5)
     assert question is not None
 
 
 def test_a_process_that_was_silent_when_its_successor_began_is_not_listened_to():
-    one = One("a")
+    one = GossipMember("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", EPOCH - 5), 0)), OTHER_PLACE)
     one.event(StreamFailed(question.stream_id, "silent"))
     assert reported_by_duplicate(one, EPOCH - 5) == [None, None]
@@ -166,14 +166,14 @@ def test_a_process_that_was_silent_when_its_successor_began_is_not_listened_to()
     ("pause_s", "is_later"), [(DUPLICATE_TIMEOUT_S - 1.0, False), (DUPLICATE_TIMEOUT_S + 1.0, True)]
 )
 def test_a_node_goes_on_as_a_later_generation_after_a_pause_in_which_it_could_be_replaced(pause_s, is_later):
-    one = One("a", epoch=1000)
+    one = GossipMember("a", epoch=1000)
     one.now_s = one.swim.deadline() + pause_s
     one._did(one.swim.poll(at(one.now_s)))
     assert (one.swim.member.epoch > 1000) == is_later
 
 
 def test_a_generation_of_the_own_id_in_etcd_is_asked_until_it_was_silent():
-    one = One("a")
+    one = GossipMember("a")
     registered = [elsewhere("me", EPOCH + 5), member("me", EPOCH - 5)]
     question = asked_at(one._did(one.swim.introduce(registered, at(0))), OTHER_PLACE)
     one.event(StreamFailed(question.stream_id, "refused"))
@@ -181,7 +181,7 @@ def test_a_generation_of_the_own_id_in_etcd_is_asked_until_it_was_silent():
 
 
 def test_an_earlier_generation_that_runs_elsewhere_learns_of_the_later_one_by_tcp():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     effects = one.hear_from(ELSEWHERE, "a", Ping(5, "me"), Ping(6, "me"), epoch=EPOCH - 1)
     [stream] = [effect for effect in effects if isinstance(effect, OpenStream)]
     assert stream.address == ELSEWHERE
@@ -192,7 +192,7 @@ def test_an_earlier_generation_that_runs_elsewhere_learns_of_the_later_one_by_tc
 
 @pytest.mark.parametrize("kind", [Suspect, Dead])
 def test_a_suspect_message_of_a_later_generation_is_refuted_by_the_node_that_is_asked_in_its_place(kind):
-    one = One("a")
+    one = GossipMember("a")
     accusation = kind("me", EPOCH + 5, 0, "a")
     one.hear("a", accusation)
     one.hear("a", Ping(1, "somebody"), accusation)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from tests.support.gossip.one_member import EPOCH, MIN_S, PACE, One, at, member, notes
+from tests.support.gossip.one_member import EPOCH, MIN_S, PACE, GossipMember, at, member, notes
 from zephyr.gossip import table
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.pings import HELPERS
@@ -20,7 +20,7 @@ from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Nack, Packet, Ping, P
 
 
 def test_each_member_is_asked_once_in_each_round():
-    one = One("a", "b", "c", "d")
+    one = GossipMember("a", "b", "c", "d")
     for _ in range(3):
         asked = []
         for _ in range(4):
@@ -31,7 +31,7 @@ def test_each_member_is_asked_once_in_each_round():
 
 
 def test_a_member_that_does_not_answer_is_asked_through_three_others_and_by_tcp():
-    one = One("a", "b", "c", "d", "e")
+    one = GossipMember("a", "b", "c", "d", "e")
     address, ping = one.ping()
     effects = one.until(one.now_s + PACE.probe_timeout_s)
     requests = one.said(effects, PingRequest)
@@ -44,7 +44,7 @@ def test_a_member_that_does_not_answer_is_asked_through_three_others_and_by_tcp(
 
 
 def test_helpers_are_those_whose_silence_surprises_least():
-    one = One("a", "b", "c", "d", "e")
+    one = GossipMember("a", "b", "c", "d", "e")
     for second in range(60):
         for node_id in ("a", "b", "c", "d", "e") if second < 40 else ("a", "c", "d", "e"):
             one.hear(node_id, Nack(0))
@@ -61,7 +61,7 @@ def test_helpers_are_those_whose_silence_surprises_least():
 
 
 def test_a_member_that_answers_by_tcp_alone_is_not_suspected():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     address, ping = one.ping()
     stream = next(item for item in one.until(one.now_s + PACE.probe_timeout_s) if isinstance(item, OpenStream))
     effects = one.event(StreamReplied(stream.stream_id, Packet(ping.target, EPOCH, (Ack(ping.sequence, b"", 0),))))
@@ -72,7 +72,7 @@ def test_a_member_that_answers_by_tcp_alone_is_not_suspected():
 
 
 def test_a_member_that_answers_a_helper_is_not_suspected():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     _, ping = one.ping()
     requests = one.said(one.until(one.now_s + PACE.probe_timeout_s), PingRequest)
     helper = requests[0][0].partition(":")[0]
@@ -82,7 +82,7 @@ def test_a_member_that_answers_a_helper_is_not_suspected():
 
 
 def test_the_ack_of_a_stranger_or_for_another_probe_counts_for_nothing():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     _, ping = one.ping()
     other = "b" if ping.target == "a" else "a"
     one.hear(other, Ack(ping.sequence, b"", 0))
@@ -92,7 +92,7 @@ def test_the_ack_of_a_stranger_or_for_another_probe_counts_for_nothing():
 
 
 def test_a_member_that_answers_nobody_is_suspected_and_then_dead():
-    one = One("a")
+    one = GossipMember("a")
     one.ping()
     one.until(one.now_s + PACE.probe_interval_s)
     assert one.state("a") == "suspect"
@@ -104,7 +104,7 @@ def test_a_member_that_answers_nobody_is_suspected_and_then_dead():
 
 
 def test_a_helper_pings_and_passes_the_answer_on():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     effects = one.hear("a", PingRequest(77, member("b")))
     [(address, ping)] = one.said(effects, Ping)
     assert address == "b:2"
@@ -114,7 +114,7 @@ def test_a_helper_pings_and_passes_the_answer_on():
 
 @pytest.mark.parametrize(("profile", "nack_s"), [("lan", 0.8 * 0.5), ("local", 0.8 * 0.2)])
 def test_a_helpers_nack_arrives_before_the_asker_judges(profile, nack_s):
-    one = One("a", "b", gossip_profile=profile)
+    one = GossipMember("a", "b", gossip_profile=profile)
     one.hear("a", PingRequest(77, member("b")))
     assert one.said(one.until(one.now_s + nack_s - 0.001), Nack) == []
     assert one.said(one.until(one.now_s + 0.001), Nack) == [("a:2", Nack(77))]
@@ -123,14 +123,14 @@ def test_a_helpers_nack_arrives_before_the_asker_judges(profile, nack_s):
 
 
 def test_a_helper_that_had_an_answer_sends_no_nack():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     [(_, ping)] = one.said(one.hear("a", PingRequest(77, member("b"))), Ping)
     one.hear("b", Ack(ping.sequence, b"", 0))
     assert one.said(one.until(1.0), Nack) == []
 
 
 def test_a_suspect_learns_of_the_suspicion_from_helpers_and_by_tcp_too():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     accusation = Suspect("a", EPOCH, 0, "b")
     assert ("a:2", accusation) in one.said(one.hear("b", PingRequest(77, member("a"))), Suspect)
@@ -146,13 +146,13 @@ def test_a_suspect_learns_of_the_suspicion_from_helpers_and_by_tcp_too():
 
 
 def test_a_node_refutes_a_suspicion_that_it_receives_by_tcp():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.event(StreamReceived(9, Packet("b", EPOCH, (Ping(4, "me"), Suspect("me", EPOCH, 0, "b")))))
     assert one.swim.incarnation == 1
 
 
 def test_a_silent_generation_says_nothing_of_the_next_one():
-    one = One("a")
+    one = GossipMember("a")
     one.ping()
     one.hear("a", Alive(member("a", EPOCH + 1), 0), epoch=EPOCH + 1)
     one.until(one.now_s + PACE.probe_interval_s)
@@ -160,7 +160,7 @@ def test_a_silent_generation_says_nothing_of_the_next_one():
 
 
 def test_pings_for_others_are_bounded_and_those_beyond_it_counted():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     for number in range(RELAYS_MAX + 5):
         one.hear("a", PingRequest(number, member("b")))
     assert one.swim.overflows == {"ping-requests": 5}
@@ -168,18 +168,18 @@ def test_pings_for_others_are_bounded_and_those_beyond_it_counted():
 
 def test_members_are_bounded_and_strangers_beyond_it_counted(monkeypatch):
     monkeypatch.setattr(table, "MEMBERS_KNOWN_MAX", 2)
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("a", Alive(member("x"), 0))
     assert list(one.swim.table.members) == ["a", "b"]
     assert one.swim.overflows == {"members": 1}
 
 
 def test_a_ping_for_another_id_is_not_answered():
-    assert One("a").hear("a", Ping(5, "somebody")) == []
+    assert GossipMember("a").hear("a", Ping(5, "somebody")) == []
 
 
 def test_an_ack_carries_the_ring_of_its_sender():
-    one = One("a")
+    one = GossipMember("a")
     address, ping = one.ping()
     one.hear("a", Ack(ping.sequence, b"ring" * 4 + b"\1", 0))
     record = one.swim.table.members["a"]
@@ -188,7 +188,7 @@ def test_an_ack_carries_the_ring_of_its_sender():
 
 
 def test_an_answer_by_tcp_is_a_heartbeat_like_any_packet():
-    one = One("a")
+    one = GossipMember("a")
     one.until(0.2)
     one.event(StreamReceived(9, Packet("a", EPOCH, (Ping(4, "me"),))))
     one.until(0.3)
@@ -198,7 +198,7 @@ def test_an_answer_by_tcp_is_a_heartbeat_like_any_packet():
 
 
 def test_the_time_to_detect_a_death_counts_from_the_last_heartbeat():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("a", Nack(0))
     one.now_s = 4.0
     one.hear("b", Dead("a", EPOCH, 0, "b"))
@@ -209,7 +209,7 @@ def test_the_time_to_detect_a_death_counts_from_the_last_heartbeat():
 
 
 def test_missed_nacks_worsen_a_nodes_local_health_and_slow_its_probes_down():
-    one = One("a", "b", "c", "d")
+    one = GossipMember("a", "b", "c", "d")
     one.ping()
     one.until(one.now_s + PACE.probe_interval_s)
     assert one.swim.health == HELPERS
@@ -217,7 +217,7 @@ def test_missed_nacks_worsen_a_nodes_local_health_and_slow_its_probes_down():
 
 
 def test_each_answered_probe_restores_some_trust_in_itself():
-    one = One("a", "b", "c", "d")
+    one = GossipMember("a", "b", "c", "d")
     one.swim._health.score = 2
     for expected in (1, 0, 0):
         one.answer(*one.ping())
@@ -228,7 +228,7 @@ def test_each_answered_probe_restores_some_trust_in_itself():
 
 
 def test_nacks_say_that_ones_own_network_works():
-    one = One("a", "b", "c", "d")
+    one = GossipMember("a", "b", "c", "d")
     one.ping()
     requests = one.said(one.until(one.now_s + PACE.probe_timeout_s), PingRequest)
     for address, request in requests:
@@ -238,7 +238,7 @@ def test_nacks_say_that_ones_own_network_works():
 
 
 def test_a_lagging_event_loop_worsens_a_nodes_local_health():
-    one = One("a")
+    one = GossipMember("a")
     one.event(LoopLagged(0.1))
     assert one.swim.health == 0
     one.event(LoopLagged(0.5))
@@ -248,7 +248,7 @@ def test_a_lagging_event_loop_worsens_a_nodes_local_health():
 
 
 def test_a_node_does_not_count_its_own_pause_as_silence_of_others():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     left_s = one.swim.table.members["a"].suspicion.deadline_s - one.now_s
     one.now_s += 100.0 + PAUSE_S
@@ -260,7 +260,7 @@ def test_a_node_does_not_count_its_own_pause_as_silence_of_others():
 
 
 def test_packets_that_waited_during_a_pause_are_no_silence_of_their_senders():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     for second in range(1, 30):
         one.until(float(second))
         one.hear("a", Nack(0))
@@ -275,7 +275,7 @@ def test_packets_that_waited_during_a_pause_are_no_silence_of_their_senders():
 
 
 def test_in_a_cluster_that_grew_nobody_is_overdue_by_the_rhythm_of_the_small_one():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     for second in range(1, 30):
         for address, ping in one.said(one.until(float(second)), Ping):
             one.answer(address, ping)
@@ -325,7 +325,7 @@ def test_in_a_cluster_that_grew_nobody_is_overdue_by_the_rhythm_of_the_small_one
     ],
 )
 def test_messages_about_a_member_are_ordered_by_generation_and_incarnation(known, message, expected):
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("b", Alive(member("a"), 4))
     before = {"suspect": Suspect("a", EPOCH, 4, "b"), "dead": Dead("a", EPOCH, 4, "b"), "left": Left("a", EPOCH, 4)}
     if known in before:
@@ -336,13 +336,13 @@ def test_messages_about_a_member_are_ordered_by_generation_and_incarnation(known
 
 
 def test_a_dead_or_left_stranger_creates_nobody():
-    one = One("a")
+    one = GossipMember("a")
     one.hear("a", Dead("x", EPOCH, 0, "a"), Suspect("y", EPOCH, 0, "a"), Left("z", EPOCH, 0))
     assert list(one.swim.table.members) == ["a"]
 
 
 def test_a_new_member_is_announced_to_others():
-    one = One("a")
+    one = GossipMember("a")
     effects = one.hear("a", Alive(member("x"), 0))
     assert notes(effects) == ["member-alive"]
     told = one.said(one.until(one.now_s + PACE.gossip_interval_s), Alive)
@@ -350,7 +350,7 @@ def test_a_new_member_is_announced_to_others():
 
 
 def test_confirmations_shorten_the_time_to_refute():
-    one = One("a", "b", "c", "d")
+    one = GossipMember("a", "b", "c", "d")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     suspicion = one.swim.table.members["a"].suspicion
     deadlines_s = [suspicion.deadline_s]
@@ -362,7 +362,7 @@ def test_confirmations_shorten_the_time_to_refute():
 
 
 def test_a_suspicion_of_a_higher_incarnation_restarts_the_timeout():
-    one = One("a", "b", "c", "d")
+    one = GossipMember("a", "b", "c", "d")
     for accuser in ("b", "c", "d"):
         one.hear(accuser, Suspect("a", EPOCH, 0, accuser))
     one.until(MIN_S - 1)
@@ -372,28 +372,28 @@ def test_a_suspicion_of_a_higher_incarnation_restarts_the_timeout():
 
 
 def test_a_suspicion_is_shown_to_the_suspect_and_to_others():
-    one = One("a", "b", "c", "d", "e")
+    one = GossipMember("a", "b", "c", "d", "e")
     one.hear("b", Suspect("a", EPOCH, 0, "b"))
     effects = one.until(SHOW_SUSPICION_SHARES[0] * MIN_S)
     assert "a:2" in [address for address, _ in one.said(effects, Suspect)]
 
 
 def test_a_node_that_repeats_a_refuted_suspicion_receives_the_refutation():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("a", Alive(member("a"), 3))
     effects = one.hear("b", Suspect("a", EPOCH, 2, "b"))
     assert ("b:2", Alive(member("a"), 3)) in one.said(effects, Alive)
 
 
 def test_a_node_that_suspects_a_member_that_left_receives_its_goodbye():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("a", Left("a", EPOCH, 0))
     assert ("b:2", Left("a", EPOCH, 0)) in one.said(one.hear("b", Suspect("a", EPOCH, 0, "b")), Left)
     assert one.state("a") == "left"
 
 
 def test_the_ping_to_a_suspect_carries_the_suspicion():
-    one = One("a")
+    one = GossipMember("a")
     one.hear("a", Suspect("a", EPOCH, 0, "b"))
     while True:
         effects = one.until(one.swim.deadline())
@@ -403,7 +403,7 @@ def test_the_ping_to_a_suspect_carries_the_suspicion():
 
 
 def test_a_node_refutes_what_is_said_of_it_by_a_higher_incarnation():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     effects = one.hear("a", Suspect("me", EPOCH, 4, "b"))
     assert one.swim.incarnation == 5
     assert any(isinstance(effect, SendBroadcasts) for effect in effects)
@@ -415,14 +415,14 @@ def test_a_node_refutes_what_is_said_of_it_by_a_higher_incarnation():
 
 
 def test_a_dead_member_that_still_sends_receives_its_suspect_message():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     assert ("a:2", Dead("a", EPOCH, 0, "me")) in one.said(one.hear("a", Ping(1, "me")), Dead)
     assert ("a:2", Dead("a", EPOCH, 0, "me")) in one.said(one.hear("a", Alive(member("a"), 0)), Dead)
 
 
 def test_a_member_that_dies_and_returns_repeatedly_takes_no_more_timers_or_turns():
-    one = One("a", "b", "c")
+    one = GossipMember("a", "b", "c")
     for incarnation in range(2000):
         one.hear("b", Dead("a", EPOCH, incarnation, "b"), Alive(member("a"), incarnation + 1))
     assert len(one.swim._timers._heap) < 20
@@ -435,7 +435,7 @@ def test_a_member_that_dies_and_returns_repeatedly_takes_no_more_timers_or_turns
 
 
 def test_a_member_is_forgotten_after_dead_memory_counted_from_its_last_death():
-    one = One("a", "b", dead_memory=60.0)
+    one = GossipMember("a", "b", dead_memory=60.0)
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     one.until(30)
     one.hear("b", Alive(member("a"), 1), Dead("a", EPOCH, 1, "b"))
@@ -446,7 +446,7 @@ def test_a_member_is_forgotten_after_dead_memory_counted_from_its_last_death():
 
 
 def test_the_dead_are_forgotten_in_the_end():
-    one = One("a", "b", dead_memory=60.0)
+    one = GossipMember("a", "b", dead_memory=60.0)
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     one.until(59)
     assert "a" in one.swim.table.members
@@ -455,7 +455,7 @@ def test_the_dead_are_forgotten_in_the_end():
 
 
 def test_a_leaving_node_says_so_to_all_and_refutes_nothing_any_more():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     effects = one._did(one.swim.leave(at(0)))
     [news] = [effect for effect in effects if isinstance(effect, SendBroadcasts)]
     assert set(news.node_ids) == {"a", "b"}
@@ -465,7 +465,7 @@ def test_a_leaving_node_says_so_to_all_and_refutes_nothing_any_more():
 
 
 def test_a_change_of_what_a_node_announces_raises_its_incarnation():
-    one = One("a")
+    one = GossipMember("a")
     one._did(one.swim.update(replace(one.swim.member, weight=2.0), at(0)))
     assert (one.swim.incarnation, one.swim.member.weight) == (1, 2.0)
     one._did(one.swim.update(replace(one.swim.member, epoch=EPOCH + 1), at(0)))
@@ -480,7 +480,7 @@ def sync(*entries: SyncEntry) -> Packet:
 
 
 def test_a_push_pull_is_answered_with_all_that_is_known():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.hear("b", Dead("a", EPOCH, 0, "b"))
     effects = one.event(StreamReceived(9, sync(SyncEntry(member("b"), 0, "alive"), SyncEntry(member("x"), 0, "alive"))))
     [reply] = [effect for effect in effects if isinstance(effect, ReplyStream)]
@@ -490,7 +490,7 @@ def test_a_push_pull_is_answered_with_all_that_is_known():
 
 
 def test_a_push_pull_leaves_the_dead_out_rather_than_be_too_long():
-    one = One()
+    one = GossipMember()
     for number in range(1000):
         long = replace(member(f"n{number}"), http="h" * 250 + ":1", peer="p" * 120 + ":1")
         one.hear("n0", Alive(long, 0), *([Dead(f"n{number}", EPOCH, 0, "n0")] if number % 2 else []))
@@ -504,19 +504,19 @@ def test_a_push_pull_leaves_the_dead_out_rather_than_be_too_long():
 
 
 def test_a_remote_dead_is_only_suspected_here_and_creates_nobody():
-    one = One("a", "b")
+    one = GossipMember("a", "b")
     one.event(StreamReceived(9, sync(SyncEntry(member("a"), 0, "dead"), SyncEntry(member("x"), 0, "dead"))))
     assert one.state("a") == "suspect"
     assert "x" not in one.swim.table.members
 
 
 def test_a_node_that_others_remember_as_left_speaks_louder():
-    one = One("b")
+    one = GossipMember("b")
     one.event(StreamReceived(9, sync(SyncEntry(member("me", EPOCH + 3), 0, "left"))))
     assert one.swim.member.epoch == EPOCH + 4
 
 
 def test_a_tcp_ping_is_answered():
-    one = One("b")
+    one = GossipMember("b")
     effects = one.event(StreamReceived(9, Packet("b", EPOCH, (Ping(4, "me"),))))
     assert [type(effect) for effect in effects] == [ReplyStream]

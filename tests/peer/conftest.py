@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 import pytest
 import uvloop
 
-from tests.support.replication.peer_transports import World
+from tests.support.replication.peer_transports import TransportFactory
 from tests.support.waiting import NEVER_S
 
 
@@ -22,6 +22,6 @@ async def world(monkeypatch):
     # A busy machine must not trip these timers. A test that needs one sets it again.
     for timer in ("connection.HELLO_TIMEOUT_S", "connection.DRAIN_TIMEOUT_S", "link.CONNECT_TIMEOUT_S"):
         monkeypatch.setattr(f"zephyr.peer.{timer}", NEVER_S)
-    world = World()
+    world = TransportFactory()
     yield world
     await world.close()

@@ -12,7 +12,7 @@ from zephyr.protocol.versions import ClusterVersion
 from zephyr.replication.pacing import PacedCaller, TransferPace
 
 
-class Scene:
+class PacedLink:
     def __init__(self):
         self.calls = Calls(ClusterVersion(1))
         self.caller = PacedCaller(self.calls, TransferPace(timeout_s=8, pause_s=1, retry_s=4, tries_max=2))
@@ -29,20 +29,20 @@ def malformed(_event, _now):
 
 
 def test_an_open_call_is_due_at_a_timeout_that_grows_with_its_bytes():
-    scene = Scene()
+    scene = PacedLink()
     assert scene.call(10, size_bytes=3 * TRANSFER_BYTES_PER_S).deadline_s == scene.caller.due_s == 21
 
 
 @pytest.mark.parametrize(("asked_s", "due_s"), [(0, 12), (3, 14)])
 def test_an_accepted_answer_is_followed_by_the_longer_pause(asked_s, due_s):
-    scene = Scene()
+    scene = PacedLink()
     scene.answer(scene.call(10, lambda _event, now: scene.caller.accept(now, asked_s)), 11)
     assert (scene.caller.due_s, scene.caller.tries, scene.caller.is_silent(at(100))) == (due_s, 0, False)
 
 
 @pytest.mark.parametrize("take", [lambda *_: None, malformed])
 def test_any_other_answer_is_a_failed_try(take):
-    scene = Scene()
+    scene = PacedLink()
     scene.answer(scene.call(10, take), 11)
     assert (scene.caller.due_s, scene.caller.has_failed(at(15))) == (15, False)
     scene.answer(scene.call(15, take), 16)
@@ -55,7 +55,7 @@ def test_any_other_answer_is_a_failed_try(take):
     [lambda scene: scene.call(18), lambda scene: scene.caller.cancel(), lambda scene: scene.caller.begin_at(0)],
 )
 def test_the_answer_to_a_call_that_was_given_up_changes_nothing(give_up):
-    scene = Scene()
+    scene = PacedLink()
     call = scene.call(10, lambda *_: pytest.fail("the transfer got the answer"))
     give_up(scene)
     due_s = scene.caller.due_s

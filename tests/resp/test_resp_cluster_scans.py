@@ -23,7 +23,7 @@ from zephyr.protocol.model import Instant
 IDS = "abcd"
 
 
-class World:
+class ScannedNodes:
     """Nodes whose maps divide the slots in any way among any of them."""
 
     def __init__(self, seed):
@@ -70,7 +70,7 @@ class World:
 
 def missed_slots(seed):
     """Return whether any scan of a client whose map was current within the hour before has left a slot out."""
-    world, clients = World(seed), []
+    world, clients = ScannedNodes(seed), []
     for _ in range(60):
         world.something_happens()
         source = world.rng.choice(IDS)
@@ -106,7 +106,7 @@ def test_without_one_of_the_rules_a_slot_is_missed(monkeypatch, mutation):
 
 
 def test_only_maps_that_a_client_has_got_cause_duplicates_and_only_for_about_an_hour():
-    world = World(1)
+    world = ScannedNodes(1)
 
     def listed():
         return sum(node.covered(world.now_s, world.now_s).bit_count() for node in world.nodes.values())

@@ -76,7 +76,7 @@ PLACES = (
 )  # fmt: skip
 
 
-class Scene:
+class StallingNode:
     """A node that holds up all clients of one protocol at one place."""
 
     def __init__(self, served, stack, protocol, place):
@@ -202,7 +202,7 @@ async def test_a_later_operation_stands(protocol, rule, place, is_flush):
         request_timeout=TIMEOUT_S, redis_deadline=rule, memory=1 << 30, node_settings={"memory": 1 << 27}
     ) as served:
         with contextlib.ExitStack() as stack:
-            redis, scene = await served.connect(), Scene(served, stack, protocol, place)
+            redis, scene = await served.connect(), StallingNode(served, stack, protocol, place)
             await redis(["SET", "large", bytes(150_000)], *(f"HSET {key} other 1" for key in cases))
             clients = dict(zip(cases, await scene.connect(len(cases)), strict=True))
             scene.hold(cases)
@@ -236,7 +236,7 @@ async def test_a_patient_pipeline_succeeds(place):
     commands = ["SET a 1", "INCR a", "HSET h f 1", "HDEL h none", "HINCRBY h f 1", "MSET a 5 b 1", "DEL b", "INCR a"]
     async with serving(request_timeout=TIMEOUT_S) as served:
         with contextlib.ExitStack() as stack:
-            redis, scene = await served.connect(), Scene(served, stack, "redis", place)
+            redis, scene = await served.connect(), StallingNode(served, stack, "redis", place)
             await redis(["SET", "large", bytes(150_000)])
             [client] = await scene.connect(1)
             scene.hold("ah")
@@ -250,7 +250,7 @@ async def test_a_patient_pipeline_succeeds(place):
 @pytest.mark.slow
 async def test_a_client_can_repeat_a_refused_write_at_once_on_the_same_connection():
     async with serving(request_timeout=TIMEOUT_S) as served:
-        redis, scene = await served.connect(), Scene(served, None, "redis", "memory for a body")
+        redis, scene = await served.connect(), StallingNode(served, None, "redis", "memory for a body")
         scene.hold(())
         redis.send(["SET", "a", BULK])
         await scene.pass_deadline()

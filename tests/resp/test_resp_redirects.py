@@ -20,7 +20,7 @@ from zephyr.redis.replies import CommandError
 PORTS = {"a": 1, "b": 2, "c": 3}
 
 
-class World:
+class RedirectingNodes:
     def __init__(self, monkeypatch):
         self.now_s, self.reports, self.nodes, self.topologies = 0.0, deque(), {}, {}
         monkeypatch.setattr("zephyr.api.resp.run.redirects.monotonic_s", lambda: self.now_s)
@@ -97,7 +97,7 @@ class Connection(SimpleNamespace):
 
 @pytest.fixture
 def world(monkeypatch):
-    return World(monkeypatch)
+    return RedirectingNodes(monkeypatch)
 
 
 @pytest.mark.parametrize(

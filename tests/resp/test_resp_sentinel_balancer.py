@@ -43,7 +43,7 @@ def test_no_node_of_four_gets_more_than_half_of_thirty_clients(host, name):
     assert max(counts.values()) <= 15
 
 
-class World:
+class BalancedNodes:
     """Four nodes. At each of them, every client has a subscriber, which goes where `+switch-master` sends it."""
 
     def __init__(self, version=4):
@@ -110,7 +110,7 @@ class World:
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("name", "abcd")
 def test_a_restart_moves_only_the_clients_of_that_node_away_and_back(name, version):
-    world, others = World(version), "abcd".replace(name, "")
+    world, others = BalancedNodes(version), "abcd".replace(name, "")
     own = {host for host in HOSTS if world.answer(name, host) == name}
     node = world.nodes[name]
     node.member, node.is_ready = replace(node.member, state="stopping"), False
@@ -129,7 +129,7 @@ def test_a_restart_moves_only_the_clients_of_that_node_away_and_back(name, versi
 
 
 def test_no_sentinel_names_a_node_that_is_not_ready_and_a_lost_report_is_repeated():
-    world = World()
+    world = BalancedNodes()
     world.nodes["b"].is_ready, world.is_losing = False, True
     world.wait()
     world.is_losing = False
@@ -141,7 +141,7 @@ def test_no_sentinel_names_a_node_that_is_not_ready_and_a_lost_report_is_repeate
 
 
 def test_the_end_of_an_upgrade_moves_nobody():
-    world = World(version=3)
+    world = BalancedNodes(version=3)
     world.version, world.is_losing = 4, True
     world.wait()
     assert not world.heard
@@ -150,7 +150,7 @@ def test_the_end_of_an_upgrade_moves_nobody():
 @pytest.mark.parametrize("order", [*map("".join, permutations("bcd"))])
 @pytest.mark.parametrize("ready_links", [1, 2])
 def test_a_sentinel_that_is_cut_off_leaves_its_subscribers_where_the_others_want_them(order, ready_links):
-    world = World()
+    world = BalancedNodes()
     for lost, other in enumerate(order, 1):
         world.cut.add(frozenset(("a", other)))
         world.nodes["a"].is_ready = 3 - lost >= ready_links

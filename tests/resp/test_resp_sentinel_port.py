@@ -23,7 +23,7 @@ HOSTS = [f"127.0.1.{number}" for number in range(1, 31)]
 ASK = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"
 
 
-class Site(contextlib.AsyncExitStack):
+class SentinelNodes(contextlib.AsyncExitStack):
     """Nodes without etcd. The first ones have a Sentinel port."""
 
     def __init__(self, folder, count, sentinel_count):
@@ -73,7 +73,7 @@ async def unread(subscriber):
 @pytest.mark.thorough
 async def test_thirty_clients_spread_over_four_nodes_and_a_restart_moves_only_those_of_its_node(tmp_path):
     async with contextlib.AsyncExitStack() as stack:
-        site = await stack.enter_async_context(Site(tmp_path, 4, 4))
+        site = await stack.enter_async_context(SentinelNodes(tmp_path, 4, 4))
         await site.start(*site.nodes)
         before = await site.until_spread_over(*site.nodes)
         assert max(Counter(before.values()).values()) <= len(HOSTS) / 2
@@ -107,7 +107,7 @@ async def test_thirty_clients_spread_over_four_nodes_and_a_restart_moves_only_th
 
 @pytest.mark.thorough
 async def test_nodes_without_the_port_and_of_release_0_3_are_masters_but_no_sentinels(tmp_path):
-    async with Site(tmp_path, 3, 2) as site:
+    async with SentinelNodes(tmp_path, 3, 2) as site:
         site.nodes["n3"].program = releases.program(releases.BY_CLUSTER_VERSION[3])
         await site.start("n3")
         await site.start("n1", "n2")

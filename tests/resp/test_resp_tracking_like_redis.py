@@ -47,7 +47,7 @@ def steps(rng, mode, count):
         yield commands[0].startswith("CLIENT") or is_read or rng.random() < 0.3, commands
 
 
-class Side:
+class TrackingClients:
     """A tracking client, the receiver of its invalidations, and another client."""
 
     async def open(self, stack, ports, mode, receiver):
@@ -73,8 +73,8 @@ class Side:
 
 async def compare(redis_port, ports, mode, receiver, count, *, may_repeat):
     async with contextlib.AsyncExitStack() as stack:
-        theirs = await Side().open(stack, [redis_port], mode, receiver)
-        ours = await Side().open(stack, ports, mode, receiver)
+        theirs = await TrackingClients().open(stack, [redis_port], mode, receiver)
+        ours = await TrackingClients().open(stack, ports, mode, receiver)
         await ours.receiver.told()
         changed, pushed = {b"fixed"}, 0
         for is_own, commands in steps(random.Random(f"{mode}/{receiver}"), mode, count):

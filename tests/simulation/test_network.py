@@ -66,7 +66,7 @@ class Recorder(SocketProcess):
         self.note("resumed", paused_s)
 
 
-class World:
+class RecordingHosts:
     """Two or more hosts with recorders, and one latency."""
 
     def __init__(self, count: int = 2, path: Path | None = None, seed: int = 1) -> None:
@@ -91,14 +91,14 @@ class World:
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> RecordingHosts:
+    return RecordingHosts()
 
 
 @pytest.fixture
-def connected() -> World:
+def connected() -> RecordingHosts:
     """Host 0 holds a connection to host 1."""
-    world = World()
+    world = RecordingHosts()
     world.network.connect(world.hosts[0], "h1")
     world.run(1)
     assert world.told() == [("connected", "h1")]
@@ -135,8 +135,8 @@ def test_a_datagram_and_its_answer_take_one_latency_each(world):
     assert world.processes[0].told == [(0.002, "datagram", "h1", b"ack")]
 
 
-def count_received(path: Path, count: int = 10_000) -> World:
-    world = World(path=path)
+def count_received(path: Path, count: int = 10_000) -> RecordingHosts:
+    world = RecordingHosts(path=path)
     for number in range(count):
         world.network.send(world.hosts[0], "h1", b"%d" % number)
     world.run(60)
@@ -186,7 +186,7 @@ def test_a_one_way_block_lets_the_other_way_pass(world):
 
 
 def test_a_partition_cuts_a_side_from_the_rest_and_replaces_the_last_one_but_no_block():
-    world = World(5)
+    world = RecordingHosts(5)
     hosts = world.hosts
     world.network.partition(hosts[:2])
 
@@ -278,7 +278,7 @@ def test_a_stream_is_answered_after_two_round_trips(world):
 
 
 def test_a_stream_to_an_ended_process_is_refused_and_one_to_a_silent_host_times_out():
-    world = World(3)
+    world = RecordingHosts(3)
     world.network.crash(world.hosts[1])
     world.network.crash(world.hosts[2], "silent")
     for number in (1, 2):
@@ -304,7 +304,7 @@ def test_a_stream_whose_other_side_ends_fails_at_once(world):
 
 
 def test_loss_makes_a_stream_late_and_not_fail():
-    world = World(path=Path(Constant(LATENCY_S), loss=0.3))
+    world = RecordingHosts(path=Path(Constant(LATENCY_S), loss=0.3))
     for number in range(200):
         world.network.open_stream(world.hosts[0], "h1", number, b"x", 60.0)
     world.run(61)
@@ -327,7 +327,7 @@ def test_a_cut_network_lets_a_stream_hang_and_go_on_when_it_heals(world):
 
 
 def test_frames_arrive_in_order_even_where_packets_are_lost():
-    world = World(path=Path(Uniform(0.001, 0.05), loss=0.1))
+    world = RecordingHosts(path=Path(Uniform(0.001, 0.05), loss=0.1))
     world.network.connect_at_once(*world.hosts)
     for number in range(200):
         assert world.network.send_frame(world.hosts[0], "h1", b"%d" % number)
@@ -392,7 +392,7 @@ def test_a_process_that_takes_its_leave_says_goodbye_after_its_last_words(connec
 
 
 def test_the_words_sent_just_before_a_crash_arrive():
-    world = World()
+    world = RecordingHosts()
     world.network.connect_at_once(*world.hosts)
     world.network.send_frame(world.hosts[0], "h1", b"last words")
     world.network.crash(world.hosts[0])
@@ -403,7 +403,7 @@ def test_the_words_sent_just_before_a_crash_arrive():
 
 def test_frames_that_wait_for_a_cut_network_are_lost_with_the_kernel_and_not_the_process():
     for kind, arrives in (("process", True), ("container", False), ("silent", False)):
-        world = World()
+        world = RecordingHosts()
         world.network.connect_at_once(*world.hosts)
         world.network.partition(world.hosts[:1])
         world.network.send_frame(world.hosts[0], "h1", b"stale")
@@ -464,9 +464,9 @@ def test_a_refusing_partition_ends_connections_and_refuses_connects_and_streams(
 # --- determinism ------------------------------------------------------------------------------------
 
 
-def everything(seed: int) -> World:
+def everything(seed: int) -> RecordingHosts:
     """A run in which every kind of fault has its turn."""
-    world = World(8, Path(Lognormal(0.002, 0.7), loss=0.05, duplicate=0.05, reorder=0.05), seed)
+    world = RecordingHosts(8, Path(Lognormal(0.002, 0.7), loss=0.05, duplicate=0.05, reorder=0.05), seed)
     network, hosts = world.network, world.hosts
     for source in hosts:
         for target in hosts:

@@ -17,7 +17,7 @@ def name(number):
     return b"%0100d" % number
 
 
-class Scene:
+class TightTrackingTable:
     """A table whose ledger has only the total that a full store leaves."""
 
     def __init__(self, memory_mib, clients):
@@ -53,14 +53,14 @@ class Scene:
 
 
 def test_ten_clients_with_the_same_ten_thousand_keys_need_no_loan_at_256_mib():
-    scene = Scene(256, clients=10)
+    scene = TightTrackingTable(256, clients=10)
     scene.read(range(10_000), lambda _: 30)
     assert (scene.counts, scene.account.borrowed_bytes()) == ({}, 0)
 
 
 @pytest.mark.slow
 def test_a_node_of_1_gib_tracks_160_000_different_copies():
-    scene = Scene(1024, clients=1)
+    scene = TightTrackingTable(1024, clients=1)
     scene.read(range(160_000), lambda number: number / 3000)
     assert (scene.counts, len(scene.table.listed.by_key)) == ({}, 160_000)
 
@@ -69,7 +69,7 @@ def test_a_node_of_1_gib_tracks_160_000_different_copies():
 @pytest.mark.parametrize("end_s", [None, lambda _: 30, lambda number: 30 + number], ids=["no end", "one end", "many"])
 @pytest.mark.parametrize(("clients", "count"), [(1, 6000), (10, 1500), (300, 30)])
 def test_the_account_covers_the_real_memory_while_the_table_grows_changes_and_shrinks(clients, count, end_s):
-    scene, shares = Scene(256, clients), []
+    scene, shares = TightTrackingTable(256, clients), []
     tracemalloc.start()
     try:
         for first in (0, count):
@@ -88,7 +88,7 @@ def test_the_account_covers_the_real_memory_while_the_table_grows_changes_and_sh
 
 
 def test_a_recall_invalidates_the_oldest_copies_and_no_more_than_it_needs():
-    scene = Scene(256, clients=1)
+    scene = TightTrackingTable(256, clients=1)
     scene.read(range(100))
     kept_bytes = scene.account.used_bytes
     scene.read(range(100, 300))
@@ -99,7 +99,7 @@ def test_a_recall_invalidates_the_oldest_copies_and_no_more_than_it_needs():
 
 
 def test_a_reader_that_takes_no_names_loses_them_only_when_a_recall_has_waited_for_it():
-    scene = Scene(256, clients=2)
+    scene = TightTrackingTable(256, clients=2)
     scene.read(range(5000))
     scene.table.clear()
     assert len(scene.told(1, scene.readers[1:])) == 5000

@@ -14,7 +14,7 @@ SLOT = key_slot(KEY)
 UNKNOWN = "unknown", None
 
 
-class Scene:
+class AgedStore:
     """A store that has owned all slots for a while. Times are ms from the start."""
 
     def __init__(self, **limits):
@@ -61,7 +61,7 @@ ENDS = {
 @pytest.mark.parametrize("first", ENDS)
 @pytest.mark.parametrize("last", ENDS)
 def test_the_last_end_of_a_key_is_named_with_its_time_before_and_after_its_memory_is_freed(first, last):
-    scene = Scene()
+    scene = AgedStore()
     assert scene.told(0) == UNKNOWN
     for cause, at_ms in ((first, 100), (last, 5000)):
         ENDS[cause](scene, at_ms)
@@ -73,7 +73,7 @@ def test_the_last_end_of_a_key_is_named_with_its_time_before_and_after_its_memor
 
 @pytest.mark.parametrize("cause", ENDS)
 def test_a_new_owner_of_a_slot_names_no_earlier_end(cause):
-    scene = Scene()
+    scene = AgedStore()
     ENDS[cause](scene, 100)
     scene.store.watch.begin([SLOT], START_MS + (50 if cause == "flushed" else 100))
     assert scene.told(200) == UNKNOWN
@@ -81,7 +81,7 @@ def test_a_new_owner_of_a_slot_names_no_earlier_end(cause):
 
 @pytest.mark.parametrize("cause", ENDS)
 def test_an_earlier_end_does_not_return_when_the_mark_of_a_flush_ends(cause):
-    scene = Scene()
+    scene = AgedStore()
     ENDS[cause](scene, 100)
     ENDS["flushed"](scene, 200)
     scene.tidy(GRACE_MS + 300)
@@ -89,7 +89,7 @@ def test_an_earlier_end_does_not_return_when_the_mark_of_a_flush_ends(cause):
 
 
 def test_repeated_flushes_of_another_prefix_hide_no_cause():
-    scene = Scene()
+    scene = AgedStore()
     ENDS["expired"](scene, 100)
     scene.flush(200, b"b/")
     scene.flush(300, b"b/")
@@ -98,7 +98,7 @@ def test_repeated_flushes_of_another_prefix_hide_no_cause():
 
 @pytest.mark.parametrize("cause", ["deleted", "flushed"])
 def test_a_command_is_not_blamed_once_a_later_write_is_forgotten(cause):
-    scene = Scene(ghosts=5)
+    scene = AgedStore(ghosts=5)
     ENDS[cause](scene, 100)
     scene.fill(200, 30)
     assert scene.told(200) == UNKNOWN
@@ -107,14 +107,14 @@ def test_a_command_is_not_blamed_once_a_later_write_is_forgotten(cause):
 
 
 def test_a_tombstone_leaves_its_cause_to_its_ghost():
-    scene = Scene()
+    scene = AgedStore()
     ENDS["deleted"](scene, 100)
     scene.tidy(GRACE_MS + 200)
     assert (scene.store.tombstones, scene.told(GRACE_MS + 200)) == (0, ("deleted", 100))
 
 
 def test_a_victim_that_had_expired_or_was_flushed_does_not_count_as_evicted():
-    scene = Scene()
+    scene = AgedStore()
     ENDS["expired"](scene, 100)
     scene.fill(100)
     assert scene.told(200) == ("expired", 100)
@@ -126,7 +126,7 @@ def test_a_victim_that_had_expired_or_was_flushed_does_not_count_as_evicted():
 
 @pytest.mark.parametrize("way", ["lose", "discard", "refuse", "drop_outdated"])
 def test_a_value_that_goes_in_another_way_ends_the_earlier_cause(way):
-    scene = Scene()
+    scene = AgedStore()
     ENDS["evicted"](scene, 100)
     scene.write(200)
     getattr(scene.store, way)(SLOT, KEY, *[] if way == "lose" else [scene.writer.clock.stamp(START_MS + 300)])

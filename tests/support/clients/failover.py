@@ -46,7 +46,7 @@ COUNTERS = 15
 """Counters of a lane. A client is served once it has incremented all of them in a row, and so used every node."""
 
 
-class Site:
+class FailoverDeployment:
     """Up to four nodes in a network of their own, HAProxy, and the applications."""
 
     def __init__(self, folder, network, cluster, stack, *, ports, pause_ms):
@@ -250,7 +250,7 @@ async def open_site(folder, *flags, pause_ms, ports=None):
         cluster = LocalCluster(nodes, "--shutdown-delay", "2s", "--redis-open", *flags, etcd=ReachableEtcd(network))
         stack.push_async_callback(cluster.close)
         await cluster.start_etcd()
-        site = Site(folder, network, cluster, stack, ports=ports or {}, pause_ms=pause_ms)
+        site = FailoverDeployment(folder, network, cluster, stack, ports=ports or {}, pause_ms=pause_ms)
         await site.start(0, 1, 2)
         with redis.Redis(network.host(2), REDIS_PORT) as client:
             client.mset({f"page:{number}": number for number in range(PAGES)})

@@ -33,7 +33,7 @@ def member(node_id: str, epoch: int = EPOCH) -> Member:
     return Member(node_id, f"{node_id}:1", f"{node_id}:2", f"{node_id}:3", epoch)
 
 
-class One:
+class GossipMember:
     """One machine, `me`, that knows others; time goes by the second."""
 
     def __init__(self, *others: str, epoch: int = EPOCH, **settings: object) -> None:
@@ -116,5 +116,5 @@ def asked_at(effects: list[object], address: str) -> OpenStream | None:
     return asked[0] if asked else None
 
 
-def answer_as(one: One, question: OpenStream, node_id: str, epoch: int) -> list[object]:
+def answer_as(one: GossipMember, question: OpenStream, node_id: str, epoch: int) -> list[object]:
     return one.event(StreamReplied(question.stream_id, Packet(node_id, epoch, (Ack(1, b"", 0),))))

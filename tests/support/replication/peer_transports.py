@@ -255,7 +255,7 @@ class _StrangerConnection(asyncio.Protocol):
         self._stranger.changes.happened()
 
 
-class Raw:
+class RawConnection:
     """A bare connection to a node."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -284,14 +284,14 @@ class Raw:
         return frames
 
 
-class World:
+class TransportFactory:
     """Builds nodes and strangers, and closes them all."""
 
     def __init__(self) -> None:
         self.changes = Changes()
         self._nodes: list[Node] = []
         self._strangers: list[Stranger] = []
-        self._raws: list[Raw] = []
+        self._raws: list[RawConnection] = []
 
     async def node(self, node_id: NodeId, **options: Any) -> Node:
         node = Node(node_id, self.changes, **options)
@@ -303,13 +303,13 @@ class World:
         self._strangers.append(stranger)
         return await stranger.start()
 
-    async def raw(self, node: Node, *, receive_buffer: int = 0) -> Raw:
+    async def raw(self, node: Node, *, receive_buffer: int = 0) -> RawConnection:
         sock = socket.socket()
         sock.setblocking(False)
         if receive_buffer:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
         await asyncio.get_running_loop().sock_connect(sock, parse_address(node.member.peer))
-        raw = Raw(*await asyncio.open_connection(sock=sock, limit=1 << 12))
+        raw = RawConnection(*await asyncio.open_connection(sock=sock, limit=1 << 12))
         self._raws.append(raw)
         return raw
 
