@@ -5,7 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.simulation.membership import KEYS, empty_cluster, logged, read_all, ring_of_all, rings, write_all
+from tests.support.simulation.membership import (
+    KEYS,
+    ask_slowly,
+    empty_cluster,
+    logged,
+    read_all,
+    ring_of_all,
+    rings,
+    write_all,
+)
 from zephyr.chaos.sim.etcd_model import EtcdModel
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation
@@ -39,7 +48,7 @@ def neighbours(order="ab", **settings):
         for number, node_id in enumerate(IDS, 1):
             start_in(cluster, side, node_id, f"{side}{number}")
         cluster.wait(5)
-        assert cluster.ask(f"{side}1", WriteRequest(b"side", side.encode()), wait_s=3).failure is None
+        assert ask_slowly(cluster, f"{side}1", WriteRequest(b"side", side.encode())).failure is None
     return cluster
 
 
@@ -56,7 +65,7 @@ def reuse_address(cluster, *, has_seed=True):
 
 
 def side_at(cluster, host):
-    return record_value(cluster.ask(host, ReadRequest(b"side"), wait_s=3).record).decode()
+    return record_value(ask_slowly(cluster, host, ReadRequest(b"side")).record).decode()
 
 
 def stopped_hosts(cluster):

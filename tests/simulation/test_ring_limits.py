@@ -5,7 +5,15 @@ from dataclasses import replace
 import pytest
 
 from tests.support.simulation.cluster import IDS
-from tests.support.simulation.membership import KEYS, empty_cluster, member_row, ring_of_all, seeded_cluster, write_all
+from tests.support.simulation.membership import (
+    KEYS,
+    ask_slowly,
+    empty_cluster,
+    member_row,
+    ring_of_all,
+    seeded_cluster,
+    write_all,
+)
 from zephyr.protocol.model import ReadRequest, WriteRequest
 
 
@@ -22,7 +30,7 @@ def test_nodes_beyond_the_member_limit_wait_for_a_free_place(monkeypatch, settin
     assert ring_of_all(cluster) == ["n1", "n2", "n3"]
     assert "limit of 3 members" in cluster.node("n5").readiness()[0]
     assert "limit of 3 members" in member_row(cluster, "n1", "n5").reason
-    assert cluster.ask("n5", WriteRequest(b"key", b"value"), wait_s=3).failure is None
+    assert ask_slowly(cluster, "n5", WriteRequest(b"key", b"value")).failure is None
     cluster.crash("n2")
     cluster.wait(15)
     assert ring_of_all(cluster) == ["n1", "n3", "n4"]
