@@ -77,6 +77,14 @@ class MemoryAccount:
         total.peak_bytes = max(total.peak_bytes, total.used_bytes)
 
 
+def _wake_nobody() -> None:
+    """Stand in for the queue of an account until the API has built one."""
+
+
+def _never() -> bool:
+    return False
+
+
 class ClientAccount(MemoryAccount):
     """An account that counts bytes by holder. A holder takes them piece by piece, until its client's request ends."""
 
@@ -94,7 +102,12 @@ class ClientAccount(MemoryAccount):
         """The number of requests in its queue (`zephyr.api.admission.memory_queue`)."""
         self.has_moved = False
         """Whether a holder has made progress since that queue has last looked."""
-        self.on_freed: Callable[[], object] = bool
+        self.on_freed: Callable[[], object] = _wake_nobody
+
+    def count_waiting(self, growth: int) -> None:
+        """Count requests that enter its queue, or leave it if the number is negative."""
+        self.waiting += growth
+        self.total.waiting += growth
 
     def shared_bytes(self) -> int:
         """Return the bytes that count towards the ceiling."""
@@ -172,7 +185,7 @@ class MemoryLedger:
             self.accounts[name] = MemoryAccount(total, bytes_max)
         self.forwarded = self.accounts["forwarded"]
         self.tracking = self.accounts["tracking"]
-        self.is_draining: Callable[[], bool] = bool
+        self.is_draining: Callable[[], bool] = _never
         """Returns whether a large request holds memory that it will give back without any long command."""
 
     def give_back_forwarded(self, size_bytes: int) -> None:

@@ -58,8 +58,7 @@ class MemoryQueue(SheddingQueue):
         """Queue for the bytes that `take` did not give. The holder has them when its work resumes."""
         self.claims[waiter] = MemoryClaim(self.account, holder, size_bytes, is_last=is_last)
         self._ledger.bodies.end_transfer(holder)  # The holder needs more memory after all.
-        self.account.waiting += 1
-        self.account.total.waiting += 1
+        self.account.count_waiting(1)
         self.wait(stage, waiter)
 
     def refuse_all(self, holder: object, refused: RefusedError) -> None:
@@ -74,8 +73,7 @@ class MemoryQueue(SheddingQueue):
 
     def _leave(self, stage: RequestStage, waiter: QueuedWork, now_s: float) -> bool:
         del self.claims[waiter]
-        self.account.waiting -= 1
-        self.account.total.waiting -= 1
+        self.account.count_waiting(-1)
         return super()._leave(stage, waiter, now_s)
 
     def _sweep(self) -> None:
