@@ -25,8 +25,9 @@ def _zephyr_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     from zephyr.local.process import on_loopback
 
     node = on_loopback(0, tmp_path_factory.mktemp("zephyr"))
+    name = f"pytest-{os.getpid()}"
     try:
-        with LocalCluster([node], name=f"pytest-{os.getpid()}", seeds=(), start_max_s=START_MAX_S):
+        with LocalCluster([node], name=name, seeds=(), start_max_s=START_MAX_S, request_max_s=TIMEOUT_S):
             yield f"http://{node.http}"
     except ZephyrError:
         pytest.fail(f"the ZephyrCache node did not start:\n{node.log.read_text()}", pytrace=False)

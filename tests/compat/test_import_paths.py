@@ -5,6 +5,7 @@ import sys
 from enum import Enum
 from functools import reduce
 from importlib import import_module
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -13,7 +14,10 @@ from tools.public_names import DEFINITIONS, IMPORT_PATHS, released_definitions, 
 from zephyr.compat.moved import SUCCESSORS
 from zephyr.compat.renamed import RENAMED
 from zephyr.compat.renamed_attributes import RENAMED_ATTRIBUTES
-from zephyr.protocol.model import Outcome
+from zephyr.config import Settings
+from zephyr.node import Node
+from zephyr.protocol.model import Instant, Member, Outcome
+from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.record import ReplicationConfig, first_record
 
 DELETED = {"zephyr.api.resp.commands._tracking": {"receiver_of", "take_invalidations"}}
@@ -71,6 +75,21 @@ def test_an_attribute_is_read_and_written_by_its_old_name():
     outcome.ending = b"expired"
     assert outcome.ending == outcome.removal == b"expired"
     assert first_record(1, [], config, "n1", "").shape == config
+
+
+def test_the_shared_services_are_still_found_at_their_released_places():
+    settings = Settings(id="n1")
+    node = Node(settings, Member("n1", "a:1", "a:2", "a:3", 1), Random(1), Instant(0.0, 1), MemoryLedger(settings))
+    context = node.context
+    context.cluster_version.change_to(3)
+    assert (node.calls.cluster_version(), node.calls.has(3), node.calls.has(4)) == (3, True, False)
+    assert node.store.scheduler is context.scheduler
+    assert node._control.calls is context.calls
+    assert node.coordinator.updates.rounds.updater is node.coordinator.context.updater
+    node.requests.is_turn_open = True
+    assert context.outbox.has_output()
+    node.requests.wake_by(5.0)
+    assert node.requests.others_due_s == context.outbox.due_s == 5.0
 
 
 def test_the_tables_point_to_modules_of_today():

@@ -4,7 +4,9 @@ A new name with a dot leads to the object that the attribute has moved to.
 """
 
 RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
-    "api.admin.pages.AdminEndpoints": {"gatherer": "collector"},
+    "api.admin.pages.AdminEndpoints": {
+        "dispatch": "backend.dispatch", "gatherer": "collector", "security_status": "host.security_status",
+    },
     "api.client_socket.ClientSocket": {
         "last_words": "closing_error", "run_remains": "run_unread", "runs_remains": "runs_unread",
     },
@@ -28,14 +30,15 @@ RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
         "exit_testimony_s": "exit_reported_s", "known_life_asked_s": "known_generation_asked_s",
         "later_life_asked_s": "later_generation_asked_s",
     },
+    "local.demo.Demo": {"arguments": "cluster.arguments", "etcd": "cluster.etcd"},
     "membership.proposals.RingProposer": {"order_removal": "request_removal", "orders": "admin_commands"},
     "membership.reconciler.Reconciler": {"order_removal": "request_removal"},
     "membership.warm_restart.WarmRestart": {"outlook": "validity"},
-    "node.control.ControlPlane": {"cluster": "reconciler", "comeback": "warm_restart"},
+    "node.control.ControlPlane": {"calls": "exchange._table", "cluster": "reconciler", "comeback": "warm_restart"},
     "node.node.Node": {"cluster": "reconciler", "comeback": "warm_restart", "departed": "cleanup"},
     "node.repair.BackgroundRepair": {"departed": "cleanup"},
     "node.shutdown.Shutdown": {"order_stop": "request_stop"},
-    "protocol.calls.Calls": {"has": "_cluster_version.has"},
+    "protocol.calls.Calls": {"cluster_version": "_cluster_version.number.__int__", "has": "_cluster_version.has"},
     "protocol.model.PublishRequest": {"posts": "publications"},
     "protocol.operations.BodyNews": {"state": "revision", "step": "delta"},
     "protocol.operations.PassPublications": {"posts": "publications"},
@@ -83,6 +86,7 @@ RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
         "ending_of_absent": "removal_of_absent", "ending_of_deleted": "removal_of_deleted",
         "ending_of_expired": "removal_of_expired", "mark_with_ending": "mark_with_removal",
     },
+    "store.store.Store": {"scheduler": "bodies._run_queue._scheduler"},
     "telemetry.request_counts.RequestCounts": {"troubles": "error_stats"},
     "updates.updater.BaseValue": {"ending": "removal"},
     "updates.updater.Updater": {"has_endings": "has_removal_causes"},
