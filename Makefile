@@ -6,7 +6,7 @@ SCENARIO ?= cluster
 # With COMPILED=1, a target runs in this folder. Its environment has the compiled wheel, and it has links to all of the
 # checkout that a run reads, except for zephyr/: in its working directory, any Python process would import the source.
 COMPILED_DIR := build/compiled
-LINKED := bench deploy docs examples tests tools README.md setup.cfg
+LINKED := bench deploy docs examples tests tools README.md constraints.txt setup.cfg
 WHEEL_MADE := build/wheel-made
 WHEEL = $$(cat $(WHEEL_MADE))
 ifneq ($(filter bench,$(MAKECMDGOALS)),)
@@ -24,17 +24,23 @@ INSTALLED := $(VENV)/.installed
 RUN := $(if $(ON_WHEEL),cd $(COMPILED_DIR) && .venv/bin,$(BIN))
 PYTEST := $(RUN)/python -m pytest $(if $(ON_WHEEL),--compiled)
 
+# The versions of all Python packages. With CONSTRAINTS= a new environment gets the newest that setup.cfg allows.
+CONSTRAINTS := constraints.txt
+# Variables, because no flag reaches the isolated builds of an old pip. Both installers split them at spaces, so the
+# path is relative. They are not exported: earlier releases and the lone client choose their own versions.
+PINNED := $(if $(CONSTRAINTS),$(patsubst %,%_CONSTRAINT=$(CONSTRAINTS),PIP PIP_BUILD UV UV_BUILD))
+
 # uv installs the same packages as pip, in a tenth of the time. Where uv fails, pip installs them: a mirror may be
 # configured for pip alone.
-PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-UV := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
+PIP := $(PINNED) $(BIN)/python -m pip install --quiet --disable-pip-version-check
+UV := $(PINNED) $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
 package = $(if $(ON_WHEEL),"$(WHEEL),--editable ".)$(if $(1),[$(1)])"
 install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
+.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -52,6 +58,7 @@ help:
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and the tables of commands and memory"
 	@echo "make names        add new public names to tests/compat/public_names.txt"
+	@echo "make constraints  renew the pinned versions in constraints.txt: all, or ONLY='aiohttp yarl'"
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
@@ -79,7 +86,7 @@ help:
 # This file changes only with the content of the sources. Their times change far more often, and a build takes minutes.
 build/wheel-sources: always
 	@mkdir -p build
-	@sum="$$MYPYC_OPT_LEVEL $$(find zephyr chaos setup.py setup.cfg pyproject.toml -name __pycache__ -prune -o -type f \
+	@sum="$$MYPYC_OPT_LEVEL $$(find zephyr chaos setup.py setup.cfg pyproject.toml $(CONSTRAINTS) -name __pycache__ -prune -o -type f \
 		-exec cksum {} + | LC_ALL=C sort | cksum)"; \
 		[ "$$sum" = "$$(cat $@ 2>/dev/null)" ] && [ -e "$$(cat $(WHEEL_MADE) 2>/dev/null)" ] || echo "$$sum" > $@
 
@@ -89,14 +96,14 @@ $(WHEEL_MADE): build/wheel-sources
 	@deploy/create-venv.sh $(VENV) $(PYTHONS)
 	@echo "Compiling ZephyrCache, which takes some minutes. The log is build/wheel.log ..." >&2
 	@rm -f $@ dist/zephyrcache-*
-	@{ $(PIP) uv && $(BIN)/uv build --system-certs --python $(BIN)/python --out-dir dist || \
-		$(BIN)/python -m pip wheel --no-deps --wheel-dir dist .; } > build/wheel.log 2>&1 || { tail -n 40 build/wheel.log; exit 1; }
+	@{ $(PIP) uv && $(PINNED) $(BIN)/uv build --system-certs --python $(BIN)/python --out-dir dist || \
+		$(PINNED) $(BIN)/python -m pip wheel --no-deps --wheel-dir dist .; } > build/wheel.log 2>&1 || { tail -n 40 build/wheel.log; exit 1; }
 	@ls dist/zephyrcache-*.whl > $@
 
 wheel: $(WHEEL_MADE)
 	@cat $<
 
-$(INSTALLED)-runtime: setup.cfg pyproject.toml $(if $(ON_WHEEL),$(WHEEL_MADE))
+$(INSTALLED)-runtime: setup.cfg pyproject.toml $(CONSTRAINTS) $(if $(ON_WHEEL),$(WHEEL_MADE))
 	@deploy/create-venv.sh $(VENV) $(PYTHONS)
 	@echo "Installing ZephyrCache into $(VENV) ..." >&2
 ifdef ON_WHEEL
@@ -187,6 +194,15 @@ names: $(INSTALLED)
 
 reference: $(INSTALLED)
 	$(BIN)/python -m tools.reference
+
+# It installs only uv, because the old versions may contradict a changed setup.cfg.
+constraints:
+	@deploy/create-venv.sh $(VENV) $(PYTHONS)
+	@$(PIP) uv
+	$(BIN)/uv pip compile --quiet --system-certs --python $(BIN)/python --universal --python-version 3.11 \
+		--no-annotate --custom-compile-command "make constraints" --output-file constraints.txt \
+		$(if $(ONLY),$(ONLY:%=--upgrade-package %),--upgrade) \
+		--all-extras setup.cfg tests/redis_clients/requirements.txt tools/requirements.txt
 
 site: $(INSTALLED)-docs
 	$(BIN)/sphinx-build --fail-on-warning --keep-going --quiet -c docs . build/site

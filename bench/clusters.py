@@ -143,7 +143,7 @@ def _install_baselines() -> None:
         if not python.exists():
             _run([sys.executable, "-m", "venv", str(BASELINES)], timeout_s=INSTALL_MAX_S)
         pip = [str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        _run([*pip, *wanted], timeout_s=INSTALL_MAX_S)
+        _run([*pip, "--constraint", str(ROOT / "constraints.txt"), *wanted], timeout_s=INSTALL_MAX_S)
     except NotMeasurableError as error:
         raise NotMeasurableError(f"cannot install {' '.join(wanted)} in {BASELINES.name}: {error}") from None
 

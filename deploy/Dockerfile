@@ -8,7 +8,10 @@ LABEL org.opencontainers.image.title="ZephyrCache"
 WORKDIR /build
 RUN python3 -m venv /opt/zephyr
 # The dependencies are a layer of their own: a change of the code does not fetch them again.
-COPY setup.cfg ./
+COPY setup.cfg constraints.txt ./
+# Each pip of this stage installs these versions. A newer pip needs the second variable for its isolated builds.
+ENV PIP_CONSTRAINT=/build/constraints.txt \
+    PIP_BUILD_CONSTRAINT=/build/constraints.txt
 RUN /opt/zephyr/bin/python -c "import configparser; c = configparser.ConfigParser(); c.read('setup.cfg'); print(c['options']['install_requires'])" > requirements.txt \
     && /opt/zephyr/bin/pip install --no-cache-dir --disable-pip-version-check --only-binary :all: --requirement requirements.txt
 # The path of a wheel that `make wheel` has built. It saves compiling if it fits this image's Python. COPY cannot take an

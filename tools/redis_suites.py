@@ -21,6 +21,7 @@ from xml.etree import ElementTree as ET
 from tools.redis_nodes import redis_nodes
 
 FOLDER = Path(__file__).parents[1] / "build" / "redis-suites"
+CONSTRAINTS = Path(__file__).resolve().parents[1] / "constraints.txt"
 PLAN = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 CLONE_NEWNET = 0x40000000
 PASSED, SKIPPED, UNEXPLAINED = "passed", "skipped by the suite", "UNEXPLAINED"
@@ -34,7 +35,8 @@ def _source(package: str) -> Path:
     source = FOLDER / f"{package}-{version(package)}"
     if not source.exists():
         download = ("download", "--quiet", "--no-deps", "--no-binary", package, f"{package}=={version(package)}")
-        _run(sys.executable, "-m", "pip", *download, "--dest", FOLDER)
+        pinned = [f"{name}={CONSTRAINTS.as_uri()}" for name in ("PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT")]
+        _run("env", *pinned, sys.executable, "-m", "pip", *download, "--dest", FOLDER)
         _run("tar", "--no-same-owner", "-xf", f"{source}.tar.gz", "-C", FOLDER)
     return source
 

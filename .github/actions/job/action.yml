@@ -33,7 +33,7 @@ runs:
           ~/.cache/uv
           ~/.npm
           ~/go/pkg/mod
-        key: downloads-${{ inputs.command }}-${{ hashFiles('setup.cfg', 'tests/redis_clients/requirements.txt', 'tests/redis_clients/*/package-lock.json', 'tests/redis_clients/*/go.sum') }}
+        key: downloads-${{ inputs.command }}-${{ hashFiles('constraints.txt', 'tests/redis_clients/*/package-lock.json', 'tests/redis_clients/*/go.sum') }}
     # make compiles again if the wheel is missing, or is not that of these sources.
     - name: Cache the compiled wheel
       uses: actions/cache@v4
@@ -42,7 +42,7 @@ runs:
           dist/*.whl
           build/wheel-made
           build/wheel-sources
-        key: wheel-${{ hashFiles('zephyr/**', 'chaos/**', 'setup.*', 'pyproject.toml', '.github/actions/job/action.yml') }}
+        key: wheel-${{ hashFiles('zephyr/**', 'chaos/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
     - name: Create the environment for the source
       shell: bash
       run: deploy/create-venv.sh .venv python3.11
