@@ -27,7 +27,7 @@ jobs:
         with:
           command: .ci/nightly ${{ matrix.job }}
       - if: failure()
-        uses: actions/upload-artifact@v5
+        uses: actions/upload-artifact@v6
         with:
           name: findings-${{ matrix.job }}
           path: |

@@ -40,7 +40,7 @@ jobs:
       - run: make release PARTS="source wheels image chart site sums"
       - run: make release-check PARTS=artifacts
       # Only the compiled wheels and the image differ between the architectures.
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.runner }}
           path: |
@@ -60,7 +60,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v6
+      - uses: actions/download-artifact@v7
         with:
           path: dist/release
           pattern: ubuntu-*

@@ -27,7 +27,7 @@ runs:
         init-shell: none
         post-cleanup: none
     - name: Cache the downloads
-      uses: actions/cache@v4
+      uses: actions/cache@v5
       with:
         path: |
           ~/.cache/uv
@@ -36,7 +36,7 @@ runs:
         key: downloads-${{ inputs.command }}-${{ hashFiles('constraints.txt', 'tests/redis_clients/*/package-lock.json', 'tests/redis_clients/*/go.sum') }}
     # make compiles again if the wheel is missing, or is not that of these sources.
     - name: Cache the compiled wheel
-      uses: actions/cache@v4
+      uses: actions/cache@v5
       with:
         path: |
           dist/*.whl
