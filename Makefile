@@ -40,7 +40,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
+.PHONY: always help wheel etcd demo test thorough mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -48,6 +48,7 @@ help:
 	@echo "make wheel        build the compiled wheel in dist/ (needs a C compiler and Python's headers, and some minutes)"
 	@echo "                  COMPILED=1 makes demo, test, thorough, simulate, images and the other runs use it"
 	@echo "make thorough     run the long tests that make test leaves out"
+	@echo "make mutations    break each safety rule in a copy, and check that its quick test fails: ONLY=<words> for some"
 	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60, ONLY=<targets> for some of them"
 	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
@@ -143,6 +144,9 @@ test: $(INSTALLED)
 
 thorough: $(INSTALLED)
 	$(PYTEST) -m "(slow or thorough) and not chaos and not networks" --numprocesses 4 --dist worksteal $(ARGS)
+
+mutations: $(INSTALLED)
+	$(BIN)/python -m tools.mutations $(ONLY)
 
 browser: $(INSTALLED)-browser
 	$(PYTEST) -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end

@@ -17,9 +17,11 @@ IDS = ("n1", "n2", "n3")
 NOW = Instant(0.0, 10_000_000)
 
 
-def ring(ids=IDS, cluster_id="0123456789abcdef"):
+def ring(ids=IDS, cluster_id="0123456789abcdef", version=3):
     places = [Place(item, 1.0, "", 0) for item in ids]
-    return first_record(1000, places, ReplicationConfig(3, 16), "n1", "first", cluster_version=3, cluster_id=cluster_id)
+    return first_record(
+        1000, places, ReplicationConfig(3, 16), "n1", "first", cluster_version=version, cluster_id=cluster_id
+    )
 
 
 def stopped(record, epoch=7):
@@ -131,3 +133,11 @@ def test_the_saved_record_replaces_only_an_earlier_one_of_the_same_ring():
     assert found().newest(ring()) == STOPPED
     for other in (ring(IDS[:2]), ring(cluster_id="f" * 16), STOPPED.with_absence("n1", "back", None)):
         assert found().newest(other) is other
+
+
+@pytest.mark.parametrize(
+    ("saved", "current", "kind"), [(6, 5, "refused"), (6, 6, "single"), (5, 6, "single"), (5, 4, "single")]
+)
+def test_a_file_that_may_have_compressed_values_is_refused_in_an_older_cluster(saved, current, kind):
+    file = replace(FILE, stop="", record=ring(version=saved).text)
+    assert found(file, ring(version=current)).validity.kind == kind

@@ -59,3 +59,10 @@ def test_an_answer_of_another_form_counts_as_no_answer(kind):
     assert result(good) != result(())
     for index in range(len(good)):
         assert result((*good[:index], None, *good[index + 1 :])) == result(()), index
+
+
+def test_a_scan_fails_without_a_quorum_of_owners():
+    node = Asking()
+    calls = sends(node.begin(*KINDS[0]))
+    [ended] = [effect for call in calls for effect in node.coordinator.failed(call.call_id, "lost", NOW, sent=True)]
+    assert ended.result.failure is Failure.UNAVAILABLE

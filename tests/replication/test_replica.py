@@ -3,8 +3,11 @@
 import pytest
 
 from tests.support.replication.replicas import RING_ONE, RING_TWO, at, build, key_owned_by, record_at
-from zephyr.protocol.model import NO_RING
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING
 from zephyr.protocol.peer import Operation, Status
+from zephyr.redis.requests import update_for
+from zephyr.ring.slots import key_slot
+from zephyr.store.large.head import without_change
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version
 
 
@@ -88,3 +91,11 @@ def test_a_replica_that_can_never_hold_a_record_that_others_have_accepted_gives_
     entry, _, mark = coordinator.serve(Operation.READ, (b"key",), RING_ONE, at(2))[1]
     assert entry is None
     assert mark > record_version(record_at(1))
+
+
+def test_a_head_without_its_body_is_not_acknowledged():
+    source, owner = (build(*ids, cluster_version=CLUSTER_VERSION_MAX) for ids in (["n1"], ["n1", "n2"]))
+    members = [b"%01000d" % number for number in range(100)]
+    source.begin(update_for(b"key", [[b"sadd", b"key", *members]], 1 << 20), at(1))
+    head = without_change(source.store.stored(key_slot(b"key"), b"key"))
+    assert owner.serve(Operation.WRITE, (b"key", head), RING_ONE, at(1))[0] == Status.NO_BODY

@@ -142,6 +142,13 @@ def test_each_update_of_a_round_sees_the_earlier_changes_and_fails_alone():
     assert changes == [(True, False), (True, False), (False, True)]
 
 
+@pytest.mark.parametrize(("version", "is_compressed"), [(5, False), (6, True)])
+def test_an_update_compresses_only_if_all_members_can_read_that(version, is_compressed):
+    updater, value = Updater(Settings(), lambda *_: False, ClusterVersion(version)), b"text " * 2000
+    record = updater.apply(BaseValue(b""), [UpdateRequest(b"key", "put", value=value)], OTHER, NOW_UNIX_MS).record
+    assert (value not in record) is is_compressed
+
+
 def test_a_round_on_a_large_value_leaves_updates_to_the_next():
     requests = [UpdateRequest(b"key", "expire", ttl_ms=1)] * 1000
     _, outcomes = apply_updates(standing(bytes(1 << 20)), requests)
