@@ -101,8 +101,20 @@ def test_the_nodes_of_any_recent_map_cover_all_slots_through_changes_restarts_an
     ids=["peers tell nothing", "ten minutes"],
 )
 def test_without_one_of_the_rules_a_slot_is_missed(monkeypatch, mutation):
+    def listed_by_an_old_map():
+        """A client learns from b that a has all slots. They have long moved to b when it scans."""
+        world = ScannedNodes(0)
+        world.maps = dict.fromkeys(IDS, (b"old", {"a": ALL_SLOTS}))
+        world.wait(0)
+        world.fetch("b")
+        world.maps = dict.fromkeys(IDS, (b"new", {"b": ALL_SLOTS}))
+        world.wait(0)
+        world.wait(OLD_MAP_S)
+        return world.nodes["a"].covered(world.now_s, world.now_s)
+
+    assert listed_by_an_old_map() == ALL_SLOTS
     monkeypatch.setattr(*mutation)
-    assert any(missed_slots(seed) for seed in range(10))
+    assert listed_by_an_old_map() == 0
 
 
 def test_only_maps_that_a_client_has_got_cause_duplicates_and_only_for_about_an_hour():

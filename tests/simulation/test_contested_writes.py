@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.support.simulation.cluster import IDS
+from tests.support.simulation.directed import hold_calls, hold_ring_changes
 from tests.support.simulation.replication import owners_of
 from tests.support.simulation.updates import KEY, KeyClient, block, increment
 from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
@@ -146,6 +147,18 @@ def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
     client.deliver(client.second, client.third)
     assert client.succeeds()
     assert client.read(client.second) == b"later"
+
+
+@pytest.mark.thorough
+def test_a_write_that_a_round_has_overwritten_unseen_is_repeated():
+    client = DelayedWriteClient()
+    client.updates(client.first).outliers.unfit.add(client.third)  # So it is not read.
+    client.send(b"1000")
+    client.deliver(client.third)
+    assert record_value(client.cluster.ask(client.first, increment(quorum="all")).record) == b"1"
+    client.deliver(client.first, client.second)
+    assert client.succeeds()
+    assert client.value() == 1000
 
 
 def test_a_write_that_an_update_has_found_expired_is_not_repeated():
@@ -310,6 +323,37 @@ def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix, quoru
         assert client.value() == (1000100 if prefix != KEY else sum(value < 1000000 for value in counted))
 
 
+@pytest.mark.thorough
+def test_a_round_that_a_flush_interrupts_succeeds_and_leaves_nothing_of_the_old_value():
+    client = KeyClient()
+    cluster = client.cluster
+    cluster.ask(client.first, WriteRequest(KEY, b"1000", quorum="all"))
+    release = hold_calls(
+        cluster, client.first, lambda call: call.operation == Operation.WRITE and call.node_id == client.second
+    )
+    counted = cluster.submit(client.first, increment(quorum="all"))
+    cluster.wait(0.05)
+    version = cluster.node(client.outsider).clock.stamp(cluster.instant().unix_ms)
+    assert cluster.ask(client.outsider, FlushRequest(KEY, version, 5.0)).failure is None
+    release()
+    assert cluster.finish(counted).failure is None
+    assert cluster.ask(client.outsider, ReadRequest(KEY)).record is None
+
+
+@pytest.mark.thorough
+def test_a_flush_removes_a_value_that_is_updated_while_the_mark_is_on_its_way():
+    client = KeyClient()
+    cluster = client.cluster
+    version = cluster.ask(client.first, WriteRequest(KEY, b"1000", quorum="all"), wait_s=0.05).version
+    release = hold_ring_changes(cluster)
+    flushed = cluster.submit(client.outsider, FlushRequest(KEY, version, 5.0))
+    cluster.wait(0.6)
+    assert record_value(cluster.ask(client.first, increment(quorum="all")).record) == b"1001"
+    release()
+    assert cluster.finish(flushed).failure is None
+    assert cluster.ask(client.outsider, ReadRequest(KEY)).record is None
+
+
 @pytest.mark.parametrize("lookup_every", [1000, 3 * GENERATION_VERSIONS_MAX])
 def test_accepted_versions_are_bounded_however_often_they_are_looked_up(lookup_every):
     versions, table = [number.to_bytes(16) for number in range(2 * GENERATION_VERSIONS_MAX + 9)], AcceptedVersions()
@@ -329,14 +373,13 @@ def test_recent_versions_are_bounded_and_say_what_they_have_forgotten():
 
 # --- mutants ------------------------------------------------------------------------------------------
 
-FLUSH = test_a_flush_amid_updates_fails_none_and_removes_just_its_keys
 MUTANTS = {
     "a contested write is repeated": (
         PlainWrite, "_hand_over", lambda write, now, **_: write._restamp(now),
-        test_a_token_is_taken_once_and_no_request_fails,
+        lambda: test_a_write_that_was_taken_and_overwritten_is_not_repeated(False),
     ),
     "a contested write counts as applied": (
-        states, "is_applied", lambda *_: True, test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
+        states, "is_applied", lambda *_: True, test_a_write_that_a_round_has_overwritten_unseen_is_repeated,
     ),
     "owners forget what rounds built on": (
         WriteHistory, "note_use", lambda *_: None,
@@ -351,9 +394,13 @@ MUTANTS = {
     "a use report copies a new write": (
         WriteHistory, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
-    "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY, None)),
+    "a flush looks at versions": (
+        flush_marks, "record_origin", record_version,
+        test_a_flush_removes_a_value_that_is_updated_while_the_mark_is_on_its_way,
+    ),
     "a recovering round gives up": (
-        lineage.LineageQuery, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum"),
+        lineage.LineageQuery, "excludes_rivals", lambda *_: False,
+        test_a_round_that_a_flush_interrupts_succeeds_and_leaves_nothing_of_the_old_value,
     ),
 }  # fmt: skip
 

@@ -7,7 +7,7 @@ import pytest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.full_cache import ROOM, VALUE, full_settings
 from zephyr.chaos.sim.gossip_scenarios import Case
-from zephyr.chaos.sim.loss_scenarios import LossCluster, run_case
+from zephyr.chaos.sim.loss_scenarios import LossCluster, LossRun, run_case
 from zephyr.protocol.loss_report import RETENTION_MS, slot_share
 from zephyr.protocol.model import FlushRequest, WriteRequest
 from zephyr.protocol.peer import Operation
@@ -294,12 +294,31 @@ def test_the_reports_of_a_random_run_match_its_losses(seed):
     assert run_case(Case("losses", seed=seed, nodes=3 + seed % 3)).failure == ""
 
 
+class KillEpisode(LossRun):
+    """The episode of a random run in which nodes die at once, for chosen ones of three."""
+
+    def __init__(self, victims):
+        LossCluster.__init__(self, 1, 3)
+        self._has_etcd, self._owners = True, 3
+        self._some = lambda _at_most: self.ids[:victims]
+        self._wait_a_gap = lambda: None
+
+    def run(self):
+        self.heal()
+        self.write_to_majorities()
+        self._kill_at_once()
+
+
 @thorough
-@pytest.mark.parametrize(("verdict", "wrong"), [("at-risk", "intact"), ("lost", "at-risk"), ("intact", "at-risk")])
-def test_random_runs_catch_a_wrong_verdict(verdict, wrong, monkeypatch):
+@pytest.mark.parametrize(
+    ("victims", "verdict", "wrong"), [(2, "at-risk", "intact"), (3, "lost", "at-risk"), (1, "intact", "at-risk")]
+)
+def test_the_checks_of_random_runs_catch_a_wrong_verdict(victims, verdict, wrong, monkeypatch):
     def mutant(*arguments, judge=audit.judge, **options):
         found = judge(*arguments, **options)
         return wrong if found == verdict else found
 
+    KillEpisode(victims).run()
     monkeypatch.setattr(audit, "judge", mutant)
-    assert any(run_case(Case("losses", seed=seed, nodes=3)).failure for seed in range(1, 30))
+    with pytest.raises(AssertionError, match=r"lost other slots|hurt others"):
+        KillEpisode(victims).run()

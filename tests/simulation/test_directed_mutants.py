@@ -1,15 +1,24 @@
-"""Bugs that few random runs would meet. Each gets a short plan, whose history the usual checkers judge."""
+"""Bugs of the data plane. Each gets a short plan, whose history the usual checkers judge."""
 
-from dataclasses import replace
+from itertools import chain, repeat
+from unittest.mock import patch
 
 import pytest
 
-from zephyr.chaos.checks.checkers import Facts, check_acknowledged_lost, check_monotonic_reads, check_stale_reads
-from zephyr.chaos.checks.history import Run
+from tests.support.simulation.directed import recorded_cluster
+from tests.support.simulation.replication import owners_of
+from zephyr.chaos.checks.checkers import (
+    Facts,
+    check_acknowledged_lost,
+    check_monotonic_reads,
+    check_resurrections,
+    check_stale_reads,
+    check_versions,
+)
+from zephyr.chaos.sim import bulk_client
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.chaos.sim.recorded import RecordedSimulation
-from zephyr.config import SLOTS
+from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication import flush_versions, reads
 from zephyr.replication.queries import scan
@@ -17,6 +26,8 @@ from zephyr.replication.reads import OwnerCopy, QuorumRead
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.replication.repair.merkle import TreeWalk
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
+from zephyr.store.store import Store
 
 KEY = b"key"
 
@@ -25,39 +36,66 @@ class Plan:
     """A settled cluster in which all owners have an old value of `KEY`."""
 
     def __init__(self, count=3, **settings):
-        self.ids = [f"n{number}" for number in range(1, count + 1)]
-        run = Run(
-            scenario="directed",
-            nodes=tuple(self.ids),
-            replicas=3,
-            unix_ms_at_zero=0,
-            clock_skew_max_ms=0,
-            request_timeout_s=2,
-            settle_s=1,
-        )
-        self.simulation = RecordedSimulation(1, settings=replace(SETTINGS, **settings), run=run)
-        self.simulation.tick_etcd(0.5, 600)
-        for node_id in self.ids:
-            self.simulation.start(node_id)
-        self.wait(5)
+        self.simulation = recorded_cluster(count, **settings)
         self.ask("n1", WriteRequest(KEY, b"old", quorum="all"))
 
     def wait(self, duration_s):
         self.simulation.run_until(self.simulation.now_s + duration_s)
 
-    def ask(self, node_id, request, without=()):
+    def ask(self, node_id, request, without=(), wait_s=0.3):
         self.simulation.tcp_stalled = dict.fromkeys(without, True)
         self.simulation.ask_as("client", node_id, request)
-        self.wait(0.3)
+        self.wait(wait_s)
         self.simulation.tcp_stalled = {}
 
     def verdict(self, check):
         self.simulation.history.sort()
         return check(Facts(self.simulation.history))
 
-    def bulk_verdict(self, name, client):
-        verdicts = client.verdicts(keeps_data=lambda *_: True, has_one_ring=lambda *_: True)
+
+class DirectedBulkClient(BulkClient):
+    """Plays single rounds through chosen nodes."""
+
+    def play(self, writer, other, *, flushes):
+        self._pick = chain(repeat(writer, bulk_client.WRITES_PER_ROUND), repeat(other)).__next__
+        with patch.multiple(bulk_client, FLUSH_SHARE=float(flushes), FIRST_SLOT=0):
+            for sleep_s in self._rounds(self._simulation.now_s + 0.001):
+                self._simulation.wait(sleep_s)
+
+    def verdict(self, name):
+        verdicts = self.verdicts(keeps_data=lambda *_: True, has_one_ring=lambda *_: True)
         return next(verdict for verdict in verdicts if verdict.name == name)
+
+
+def an_owner_misses_a_value_and_is_asked_for_it():
+    plan = Plan()
+    plan.ask("n1", WriteRequest(KEY, b"new"), without=["n3"])
+    plan.ask("n3", ReadRequest(KEY))
+    return plan.verdict(check_stale_reads)
+
+
+def a_write_reaches_one_owner_and_the_others_are_read():
+    plan = Plan()
+    plan.ask("n1", WriteRequest(KEY, b"new", timeout_s=0.1), without=["n2", "n3"])
+    plan.ask("n2", ReadRequest(KEY), without=["n1"])
+    return plan.verdict(check_stale_reads)
+
+
+def an_owner_misses_a_deletion():
+    plan = Plan()
+    plan.ask("n1", WriteRequest(KEY, None), without=["n3"])
+    plan.ask("n3", ReadRequest(KEY))
+    plan.ask("n1", WriteRequest(KEY, b"new"))
+    plan.ask("n3", ReadRequest(KEY))  # The check judges only hits.
+    return plan.verdict(check_resurrections)
+
+
+def a_write_follows_one_from_a_clock_that_is_ahead():
+    plan = Plan()
+    plan.simulation.clock_offsets_ms["n1"] = 200
+    plan.ask("n1", WriteRequest(KEY, b"earlier"), wait_s=0.03)
+    plan.ask("n2", WriteRequest(KEY, b"later"))
+    return plan.verdict(check_versions)
 
 
 def an_owner_misses_a_value_that_then_expires():
@@ -79,31 +117,59 @@ def an_owner_misses_a_value_that_nobody_reads():
     plan = Plan()
     plan.ask("n1", WriteRequest(KEY, b"new"), without=["n3"])
     plan.wait(ROUND_S + 15)
-    assert plan.simulation.is_in_sync(plan.ids)
+    assert plan.simulation.is_in_sync([*plan.simulation.nodes])
     plan.simulation.take_stock([KEY])
     return plan.verdict(check_acknowledged_lost)
 
 
 def flushes_follow_writes_from_a_clock_that_is_ahead():
-    plan = Plan(7)
-    plan.simulation.clock_offsets_ms["n1"] = 200
-    client = BulkClient(plan.simulation)
-    client.start(6, 40)
-    plan.wait(36)
-    return plan.bulk_verdict("flushes", client)
+    """The owners that stamp the flush have seen none of the writes."""
+    cluster = recorded_cluster(7)
+    client, stampers = DirectedBulkClient(cluster), owners_of(cluster, bulk_client.PREFIX + b"\0")
+    keys = (bulk_client.PREFIX + b"%d" % number for number in range(1000))
+    client._keys = (key for key in keys if {*stampers}.isdisjoint(owners_of(cluster, key)))
+    writer = min(cluster.nodes.keys() - stampers)
+    cluster.clock_offsets_ms[writer] = 200
+    client.play(writer, stampers[0], flushes=True)
+    return client.verdict("flushes")
 
 
 def scans_go_through_a_node_that_reaches_no_other():
-    plan = Plan(request_timeout=0.1)
-    plan.simulation.tcp_stalled["n3"] = True
-    client = BulkClient(plan.simulation)
-    client.start(6, 20)
-    plan.wait(16)
-    return plan.bulk_verdict("scans", client)
+    cluster = recorded_cluster(request_timeout=0.1)
+    cluster.tcp_stalled["n3"] = True
+    client = DirectedBulkClient(cluster)
+    for scanner in ("n3", "n1"):
+        client.play("n1", scanner, flushes=False)
+    return client.verdict("scans")
+
+
+QUORUM = Settings.quorum
+
+
+def one_is_a_quorum(settings, text, replicas):
+    return 1 if text == "quorum" else QUORUM(settings, text, replicas)
+
+
+def without_tombstone(store, slot, key, record, standing):
+    if standing:
+        store.values.remove(slot, key, standing)
+
+
+def without_bump(_clock, version, unix_ms):
+    """Refuse versions from far ahead, but do not advance the clock."""
+    return int.from_bytes(version[:8], "big") >> 16 <= unix_ms + CLOCK_DRIFT_MAX_MS
 
 
 COUNT = QuorumRead._count
 MUTANTS = {
+    "one replica is a quorum": (Settings, "quorum", one_is_a_quorum, a_write_reaches_one_owner_and_the_others_are_read),
+    "deletes leave nothing": (Store, "_apply_tombstone", without_tombstone, an_owner_misses_a_deletion),
+    "newer stamps are not noted": (
+        HybridLogicalClock, "observe", without_bump, a_write_follows_one_from_a_clock_that_is_ahead,
+    ),
+    "a newer digest is not fetched": (
+        QuorumRead, "_holder_of_newest", lambda *_: "", an_owner_misses_a_value_and_is_asked_for_it,
+    ),
     "ghosts are ignored": (
         QuorumRead, "_count", lambda read, owner, copy: COUNT(read, owner, OwnerCopy(copy.version, b"", copy.counts)),
         an_owner_misses_a_value_that_then_expires,

@@ -1,8 +1,16 @@
-"""The explorer finds the mutants of the write path among the cases of a complete run. The seeded tests define them."""
+"""The explorer finds the mutants of the write path among the cases of a complete run. Other tests define them."""
+
+import tomllib
+from pathlib import Path
 
 import pytest
 
-from tests.simulation import test_claims, test_contested_writes, test_directed_mutants, test_mixed, test_update_rounds
+from tests.simulation import (
+    test_contested_writes,
+    test_directed_mutants,
+    test_mixed_mutants,
+    test_update_rounds,
+)
 from zephyr.chaos.explore.parts import PARTS
 from zephyr.chaos.explore.run import explore
 from zephyr.chaos.explore.scripts import replay
@@ -20,11 +28,10 @@ def find_any_revision(bodies, key, revision):
 
 
 CHANGES = {
-    **{name: [(mutant.owner, mutant.name, mutant.replacement)] for name, mutant in test_claims.MUTANTS.items()},
     **{name: [mutant[:3]] for name, mutant in test_contested_writes.MUTANTS.items()},
     **{name: [mutant[:3]] for name, mutant in test_directed_mutants.MUTANTS.items()},
     **{name: [mutant[:3]] for name, mutant in test_update_rounds.MUTANTS.items()},
-    **test_mixed.MUTANTS,
+    **{name: changes for name, (changes, _) in test_mixed_mutants.MUTANTS.items()},
     "a guess is not compared": [(replica, "confirms_base", lambda *_: True)],
     "a guess that a peer may have is decided anew": [(FastAccept, "may_be_applied", False)],
     "a restarted owner has promised nothing": [(Promises, "inherit", lambda *_: None)],
@@ -74,10 +81,19 @@ OUT_OF_REACH = {
     ],
     "from cluster version 3 on, it costs only a retry": ["a newer put is a conflict"],
 }  # fmt: skip
+COUNTEREXAMPLES = tomllib.loads(Path(__file__).with_name("counterexamples.toml").read_text())
 
 
 def test_each_mutant_is_found_or_has_a_reason():
     assert sorted(CHANGES) == sorted([*FOUND_BY, *(name for names in OUT_OF_REACH.values() for name in names)])
+
+
+@pytest.mark.parametrize("name", FOUND_BY)
+def test_a_counterexample_keeps_the_guarantees_and_breaks_them_with_its_mutant(name, monkeypatch):
+    assert replay(COUNTEREXAMPLES[name]).violation == ""
+    for change in CHANGES[name]:
+        monkeypatch.setattr(*change)
+    assert replay(COUNTEREXAMPLES[name]).violation.startswith("key: "), "renew it as counterexamples.toml says"
 
 
 @pytest.mark.thorough
@@ -92,6 +108,7 @@ def test_a_run_fails_with_the_mutant_and_its_script_passes_without(name, monkeyp
             changed.setattr(*change)
         failure = next((result for case in cases if (result := explore(case, part.bounds)).violation), None)
         assert failure is not None
+        print(failure.script)  # noqa: T201  # for counterexamples.toml
         assert failure.violation.startswith("key: "), "a check has found it, and no exception"
         assert replay(failure.script).violation == failure.violation
     assert replay(failure.script).violation == ""

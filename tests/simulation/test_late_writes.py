@@ -89,9 +89,17 @@ def test_clients_give_up_amid_faults(seed):
 
 @pytest.mark.slow
 def test_the_checker_rejects_a_node_that_applies_late_writes_while_their_connections_are_open(monkeypatch):
+    def give_up_and_write_again(key):
+        sent_s = cluster.pass_a_deadline()
+        cluster.do(cluster.operate(key, "write"))
+        cluster.do(cluster.abandoned("n1", key, ABANDONED["SET"], sent_s))
+        cluster.check()
+
+    cluster = Calm(3)
+    give_up_and_write_again(b"refused")
     monkeypatch.setattr(LateCluster, "deadline_s", lambda *_: inf)
     with pytest.raises(AssertionError, match="was undone"):
-        LateRun(1, 3).run()
+        give_up_and_write_again(b"applied")
 
 
 @pytest.mark.slow

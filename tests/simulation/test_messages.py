@@ -1,13 +1,18 @@
 """A subscriber gets each message or is disconnected, whatever happens to the nodes."""
 
 from collections import Counter
+from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
+from tests.support.simulation.directed import colour_of
 from tests.support.simulation.messages import messaging_cluster, publish, subscribe
+from zephyr.chaos.checks.messages import NOTICED_WITHIN_S, Subscription, check_messages
+from zephyr.chaos.sim import message_scenarios
 from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
-from zephyr.protocol.pubsub import CHANNEL
+from zephyr.protocol.pubsub import CHANNEL, PATTERN
 from zephyr.pubsub.deliveries import RECEIVER_WORK
 from zephyr.pubsub.inbox import Inbox
 from zephyr.pubsub.loss_detector import MessageLossDetector
@@ -151,24 +156,80 @@ def takes_any_messages_for_the_next(inbox, request, now_s):
     return RECEIVE(inbox, request, now_s)
 
 
+class DirectedRun(MessagesRun):
+    """Three nodes, and a subscriber of all channels at n1. The test publishes at n2, and makes the faults."""
+
+    def __init__(self):
+        super().__init__(0, nodes=3)
+        cluster = self.simulation
+        cluster.settings = replace(cluster.settings, shutdown_delay=0.0)
+        cluster.start_nodes(*self.ids)
+        cluster.wait(4)
+        cluster.until(lambda: cluster.ask("n1", SubscribeRequest(0, PATTERN, (b"*",))).existed)
+        self.subscription = Subscription("n1", message_scenarios.CHANNELS, cluster.now_s, frozenset(self.ids))
+        self.subscriptions[0] = self.subscription, cluster.nodes["n1"]
+        self.publisher = cluster.nodes["n2"]
+        cluster.wait(0.5)
+
+    def publish(self):
+        sent = self._new_message(self.publisher)
+        self._complete([sent], self.simulation.ask("n2", PublishRequest([(CHANNEL, sent.channel, sent.name.encode())])))
+
+    def verdicts_after(self, play):
+        play(self, self.simulation)
+        self.simulation.wait(NOTICED_WITHIN_S)
+        return check_messages([*self.messages.values()], [self.subscription], [], is_healthy=self.is_healthy)
+
+
+def an_answer_is_lost(run, cluster):
+    run.is_healthy = False
+    cluster.cuts["n1", "n2"] = True
+    run.publish()
+    cluster.heal()
+
+
+def the_publisher_dies_before_its_message_arrives(run, cluster):
+    run.is_healthy = False
+    cluster.cut("n1", "n2")
+    run.publish()
+    cluster.crash("n2")
+
+
+def the_publisher_leaves(run, cluster):
+    run.publish()
+    cluster.leave("n2")
+
+
+def the_publisher_leaves_during_a_slow_script(run, cluster):
+    sent = run._new_message(run.publisher)
+    with patch.multiple(message_scenarios, SLOW_SHARE=1.0, SLOW_S=2.5):
+        run._run_script(run.publisher, sent, go_on=lambda: None)
+        cluster.wait(0.1)
+    sent.is_owed = run._holders(sent.name.encode()) > 0
+    cluster.leave("n2")
+
+
+MUTANTS = {
+    "without numbers": ((Inbox, "receive", takes_any_messages_for_the_next), "at most once", an_answer_is_lost),
+    "without disconnections": (
+        (Subscribers, "missed", lambda *_: None), "no silent loss", the_publisher_dies_before_its_message_arrives,
+    ),
+    "without farewells": ((MessageLossDetector, "take_farewell", lambda *_: None), "undisturbed", the_publisher_leaves),
+    "an early farewell": (
+        (PubSubShutdown, "_is_settled", lambda _: True), "no silent loss", the_publisher_leaves_during_a_slow_script,
+    ),
+}  # fmt: skip
+
+
 @pytest.mark.thorough
-@pytest.mark.parametrize(
-    ("mutant", "seeds", "red"),
-    [
-        ((Inbox, "receive", takes_any_messages_for_the_next), (17, 35, 47, 19), "at most once"),
-        ((Subscribers, "missed", lambda *_: None), (19, 35, 47, 17), "no silent loss"),
-        ((MessageLossDetector, "take_farewell", lambda *_: None), (10, 24), "undisturbed"),
-    ],
-    ids=["without numbers", "without disconnections", "without farewells"],
-)
-def test_a_mutant_is_red(monkeypatch, mutant, seeds, red):
+@pytest.mark.parametrize(("mutant", "check", "play"), MUTANTS.values(), ids=MUTANTS)
+def test_a_mutant_is_red(monkeypatch, mutant, check, play):
+    assert colour_of(check, DirectedRun().verdicts_after(play)) == "green"
     monkeypatch.setattr(*mutant)
-    assert any(verdict.name == red for seed in seeds for verdict in MessagesRun(seed).run().red)
+    assert colour_of(check, DirectedRun().verdicts_after(play)) == "red"
 
 
 @pytest.mark.thorough
-def test_a_farewell_before_the_messages_of_slow_scripts_is_red(monkeypatch):
+def test_a_random_run_in_which_all_scripts_are_slow_is_green(monkeypatch):
     monkeypatch.setattr("zephyr.chaos.sim.message_scenarios.SLOW_SHARE", 1.0)
     assert not MessagesRun(30).run().red
-    monkeypatch.setattr(PubSubShutdown, "_is_settled", lambda _parting: True)
-    assert any(verdict.name == "no silent loss" for seed in (30, 56, 66) for verdict in MessagesRun(seed).run().red)

@@ -231,14 +231,47 @@ def test_each_named_cause_is_true_through_kills_restarts_and_rebalancing(seed):
     assert any(line.endswith(" crashed") for line in run.simulation.log)
 
 
+def an_update_finds_an_expired_key(run, cluster):
+    run._change("n1", WriteRequest(KEY, b"v", ttl_ms=100), [KEY], "written", 0.1)
+    cluster.wait(0.5)
+    cluster.ask("n1", commands("hdel k f"), wait_s=0.1)
+
+
+def a_write_after_a_flush_is_forgotten(run, cluster):
+    version = cluster.node("n1").clock.stamp(cluster.instant().unix_ms)
+    for kind, request in (("flushed", FlushRequest(KEY, version, 5.0)), ("written", WriteRequest(KEY, b"v"))):
+        run._change("n1", request, [KEY], kind)
+        cluster.wait(1)
+    cluster.evict(KEY)
+    for simulated in cluster.nodes.values():
+        for number in range(100):
+            simulated.node.store.discard(0, b"%d" % number, bytes(15) + b"\2")
+
+
+def wrong_causes_after(play):
+    run = CausesRun(0)
+    cluster = run.simulation
+    cluster.start_nodes("n1", "n2", "n3")
+    cluster.wait(5)
+    play(run, cluster)
+    run._read("n1", KEY)
+    cluster.wait(0.1)
+    assert run.named.total() == 1
+    return run.wrong
+
+
 MUTANTS = {
-    "each tombstone is a deletion": (updater, "retold", lambda _removal: updater.DELETION),
-    "a flush is blamed for forgotten writes": (ForgottenGhosts, "is_all_before", lambda *_: True),
-}
+    "each tombstone is a deletion": (updater, "retold", lambda _: updater.DELETION, an_update_finds_an_expired_key),
+    "a flush is blamed for forgotten writes": (
+        ForgottenGhosts, "is_all_before", lambda *_: True, a_write_after_a_flush_is_forgotten,
+    ),
+}  # fmt: skip
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_runs_catch_a_wrong_cause(name, monkeypatch):
-    monkeypatch.setattr(*MUTANTS[name])
-    assert any(CausesRun(seed, lasts_s=14.0).run().wrong for seed in range(11, 61, 5))
+    *change, play = MUTANTS[name]
+    assert wrong_causes_after(play) == []
+    monkeypatch.setattr(*change)
+    assert wrong_causes_after(play)

@@ -7,6 +7,7 @@ from math import inf
 import pytest
 from msgspec.structs import replace
 
+from tests.replication import test_slot_cleanup
 from tests.simulation import (
     test_cluster_identity,
     test_cluster_versions,
@@ -43,16 +44,6 @@ from zephyr.store.record import VERSION_ZERO
 def started(scenario: Callable[[Simulation], None]) -> Callable[[], None]:
     """Run a scenario on a fresh cluster."""
     return lambda: scenario(seeded_cluster())
-
-
-def seeded(scenario: Callable[[int], None]) -> Callable[[], None]:
-    """Run a scenario with several seeds: one that turns red is enough."""
-
-    def run() -> None:
-        for seed in range(1, 6):
-            scenario(seed)
-
-    return run
 
 
 @dataclass
@@ -250,7 +241,7 @@ MUTANTS = {
     ),
     "a node is always an owner": Mutant(
         OwnershipLease, "update", is_always_an_owner,
-        seeded(test_stale_owners.test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old),
+        test_stale_owners.test_a_long_lease_confirms_no_node_that_is_cut_off,
     ),
     "a lease is enough to be an owner": Mutant(
         OwnershipLease, "_by_etcd", trusts_its_lease,
@@ -270,7 +261,7 @@ MUTANTS = {
     ),
     "departed slots are dropped before the change is settled": Mutant(
         SlotCleanup, "ring_changed", drops_before_it_is_settled,
-        seeded(test_ring_changes.test_seven_nodes_that_join_three_at_once_lose_no_key_and_fail_no_request),
+        test_slot_cleanup.test_a_slot_that_is_owned_no_more_is_dropped_once_the_change_is_settled,
     ),
     "copying ends before the data is copied": Mutant(
         RingProposer, "_is_step_over", waits_for_no_copy,
@@ -302,7 +293,7 @@ MUTANTS = {
     ),
     "a node that is out of the ring drops its copies": Mutant(
         SlotCleanup, "ring_changed", drops_all_when_out,
-        seeded(test_outages.test_members_that_were_removed_while_they_lived_bring_their_copies_along),
+        test_slot_cleanup.test_a_node_that_is_out_of_the_ring_drops_nothing_and_brings_its_copies_along,
     ),
     "a flush does not wait for silent members": Mutant(
         admin_commands, "confirmed_for_s", lambda _: -inf,

@@ -2,9 +2,11 @@
 
 from dataclasses import replace
 from math import inf
+from types import SimpleNamespace
 
 import pytest
 
+from tests.support.simulation.directed import colour_of
 from tests.support.simulation.restarts import (
     KEY,
     OTHER,
@@ -20,7 +22,7 @@ from tests.support.simulation.restarts import (
     write,
     write_without,
 )
-from zephyr.chaos.sim import simulator
+from zephyr.chaos.sim import ledger, simulator
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.simulator import Simulation
@@ -29,6 +31,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, WriteRequest
 from zephyr.replication.repair import restore, restore_evidence
+from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
 
@@ -251,13 +254,33 @@ def test_a_random_run_is_green_and_plays_the_same_again():
     assert log_digest(first.simulation.log) == log_digest(second.simulation.log)
 
 
+def ledger_after_a_restart(stopped):
+    """Restart some of three nodes. If others keep running, they delete all keys meanwhile, and forget that."""
+    run = RestartsRun(0, nodes=3)
+    keys = ledger.Ledger(run.simulation, SimpleNamespace(choice=max), run._wait_until)  # It asks n3 if that runs.
+    run.simulation.start_nodes(*run.ids)
+    run.simulation.wait(4)
+    keys.fill()
+    run._stop(stopped)
+    if stopped != run.ids:
+        keys._write(dict.fromkeys(ledger.KEYS))
+        keys.delete_many()
+    run.simulation.restart(*stopped)
+    run._wait_for_sync()
+    keys.read_back(may_lose=False)
+    return keys.verdicts()
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    ("verdict", "check"), [(restore_evidence.IN_SYNC, "none-revived"), (restore_evidence.NOTHING, "none-lost")]
+    ("verdict", "check", "stopped"),
+    [(restore_evidence.IN_SYNC, "none-revived", ["n3"]), (restore_evidence.NOTHING, "none-lost", ["n1", "n2", "n3"])],
 )
-def test_random_runs_are_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, verdict, check):
+def test_the_ledger_is_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, verdict, check, stopped):
+    monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)  # Hints would bring the deletions.
+    assert colour_of(check, ledger_after_a_restart(stopped)) == "green"
     monkeypatch.setattr(restore, "weigh", lambda *_: verdict)
-    assert any(RestartsRun(seed).run().verdict(check).colour == "red" for seed in (11, 13, 1, 2, 3))
+    assert colour_of(check, ledger_after_a_restart(stopped)) == "red"
 
 
 @pytest.mark.slow

@@ -3,14 +3,17 @@
 import pytest
 
 from tests.support.contexts import pin_cluster_version
+from tests.support.replication.replicas import at, build, sends
 from tests.support.simulation.cluster import IDS
+from tests.support.simulation.directed import hold_calls
 from tests.support.simulation.replication import owners_of, stored_value
 from tests.support.simulation.updates import KEY, KeyClient, increment, passed_over
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.simulator import Simulation
-from zephyr.chaos.sim.update_client import UpdateClient
+from zephyr.chaos.sim.update_client import UpdateClient, _Increment
 from zephyr.protocol.events import LoopWorked
-from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.model import UNANSWERED, Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import writes
 from zephyr.replication.paxos import dispatch, outliers, states
 from zephyr.replication.paxos.dispatch import Update
@@ -20,6 +23,7 @@ from zephyr.replication.paxos.proposal import Proposal
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 from zephyr.updates import updater
+from zephyr.updates.codec import encode_outcome
 
 
 @pytest.mark.thorough
@@ -93,6 +97,66 @@ def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
     for verdict in bursts.verdicts(lambda *_: True):
         assert verdict.violations == []
         assert verdict.judged > 100
+
+
+class Duel(KeyClient):
+    """The first two owners both run rounds, and read the third. The checks of the random runs judge them."""
+
+    def __init__(self):
+        super().__init__()
+        self.updates(self.first).outliers.unfit.add(self.second)
+        self.updates(self.second).outliers.unfit.add(self.first)
+        self.checks = UpdateClient(self.cluster)
+
+    def hold_writes(self, caller, *owners):
+        return hold_calls(
+            self.cluster, caller, lambda call: call.operation == Operation.WRITE and call.node_id in owners
+        )
+
+    def count(self, node_id, quorum="quorum"):
+        [counter] = self.checks._counters
+        request = increment(4 ** len(counter), quorum=quorum)
+        counter.append(_Increment(request.step, self.cluster.now_s, self.cluster.submit(node_id, request), None))
+        self.cluster.wait(0.05)
+
+    def judge_after(self, *releases):
+        for release in releases:
+            release()
+            self.cluster.wait(0.1)
+        self.count(self.first)
+        assert {verdict.colour for verdict in self.checks.verdicts(lambda *_: True)} == {"green"}
+
+
+@pytest.mark.thorough
+def test_of_two_rounds_that_have_read_the_same_record_only_one_builds_on_it():
+    duel = Duel()
+    releases = [duel.hold_writes(owner, *IDS) for owner in (duel.first, duel.second)]
+    duel.count(duel.first)
+    duel.count(duel.second)
+    duel.judge_after(*releases)
+
+
+@pytest.mark.thorough
+def test_a_round_that_a_rival_has_built_on_is_neither_repeated_nor_refused():
+    duel = Duel()
+    release = duel.hold_writes(duel.first, duel.second)
+    duel.count(duel.first, "all")
+    duel.count(duel.second)
+    duel.judge_after(release)
+
+
+@pytest.mark.thorough
+def test_a_round_that_a_put_overtakes_succeeds_at_cluster_version_2():
+    client = KeyClient(version_max=2)
+    cluster = client.cluster
+    release = hold_calls(
+        cluster, client.first, lambda call: call.operation == Operation.WRITE and call.node_id == client.second
+    )
+    counted = cluster.submit(client.first, increment(quorum="all"))
+    cluster.wait(0.05)
+    assert cluster.ask(client.outsider, WriteRequest(KEY, b"7", quorum="all")).failure is None
+    release()
+    assert (cluster.finish(counted).failure, client.value()) == (None, 7)
 
 
 @pytest.mark.thorough
@@ -248,6 +312,21 @@ def test_no_owner_is_passed_over_when_a_load_slows_all_nodes(turn_s):
     assert {cluster.outcome(result).failure for result in results} == {None}
 
 
+@pytest.mark.parametrize("took_s", [0.5, 1.2], ids=["late", "beyond the usual deadline"])
+def test_slow_probes_pass_while_the_other_peers_are_slow_too(took_s):
+    coordinator = build("n1", "n2", "n3")
+    coordinator.latencies.usual_s = lambda **_: 0.1
+    coordinator.latencies.farthest_s = lambda: 0.005
+    detector = coordinator.updates.outliers
+    for second in range(0, 3 * outliers.LATE_MAX, 3):
+        detector.poll(at(second))
+        detector.doubt("n2", at(second))
+        [probe] = sends(coordinator.end_turn(at(second)))
+        detector.poll(at(second + took_s))
+        coordinator.replied(probe.call_id, Status.OK, encode_outcome(Outcome()).encode(), at(second + took_s))
+        assert not detector.unfit
+
+
 @pytest.mark.thorough
 def test_an_owner_is_not_passed_over_for_rare_stalls():
     client = KeyClient()
@@ -278,7 +357,9 @@ def forget_and_retry(round_, *arguments):
     RETRY(round_, *arguments)
 
 
-DUEL = test_owners_that_disagree_neither_lose_nor_repeat_an_increment
+SAME_BASE = test_of_two_rounds_that_have_read_the_same_record_only_one_builds_on_it
+BUILT_ON = test_a_round_that_a_rival_has_built_on_is_neither_repeated_nor_refused
+SLOW_PROBES = test_slow_probes_pass_while_the_other_peers_are_slow_too
 SILENT_OWNER = test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while
 MUTANTS = {
     "every change gets the stored ETag": (
@@ -289,13 +370,14 @@ MUTANTS = {
         states, "_strictest_quorum", lambda *_: None,
         test_a_round_needs_its_strictest_quorum_and_then_fails_for_all,
     ),
-    "a written round reports a refusal": (Update, "fail", Update.end, DUEL),
-    "a retry decides again": (states, "_retry", forget_and_retry, DUEL),
-    "a recovering round overwrites anything": (Proposal, "follows", lambda *_: True, DUEL),
-    "replicas promise nothing": (Promises, "add", lambda *_: None, DUEL),
-    "a newer round counts as an overwrite": (writes, "version_is_of_update", lambda _: False, DUEL),
+    "a written round reports a refusal": (Update, "fail", Update.end, BUILT_ON),
+    "a retry decides again": (states, "_retry", forget_and_retry, BUILT_ON),
+    "a recovering round overwrites anything": (Proposal, "follows", lambda *_: True, BUILT_ON),
+    "replicas promise nothing": (Promises, "add", lambda *_: None, SAME_BASE),
+    "a newer round counts as an overwrite": (writes, "version_is_of_update", lambda _: False, SAME_BASE),
     "a newer put is a conflict": (
-        writes, "version_is_of_update", lambda _: True, lambda: test_a_patch_succeeds_amid_puts(2),
+        writes, "version_is_of_update", lambda _: True,
+        test_a_round_that_a_put_overtakes_succeeds_at_cluster_version_2,
     ),
     "a put gives in to updates": (writes, "version_is_of_update", lambda _: False, test_a_put_outlasts_many_rounds),
     "an unknown update is offered again": (
@@ -306,12 +388,8 @@ MUTANTS = {
     ),
     "no owner is doubted": (OutlierDetector, "doubt", lambda *_: None, SILENT_OWNER),
     "one good probe is enough": (outliers, "PASSES_MIN", 1, SILENT_OWNER),
-    "load explains no delay": (
-        outliers, "LATE_LOADED_ROUND_TRIPS", 1, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.08),
-    ),
-    "load extends no deadline": (
-        outliers, "PROBE_LOADED_S", PROBE_S, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.2),
-    ),
+    "load explains no delay": (outliers, "LATE_LOADED_ROUND_TRIPS", 1, lambda: SLOW_PROBES(0.5)),
+    "load extends no deadline": (outliers, "PROBE_LOADED_S", PROBE_S, lambda: SLOW_PROBES(1.2)),
     "owners forward back": (Update, "choose_owner", forward_back, SILENT_OWNER),
 }  # fmt: skip
 
