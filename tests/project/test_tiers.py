@@ -16,6 +16,7 @@ import pytest
 import yaml
 
 from tests.project import selections
+from tests.support.tiers import CHOSEN_SIMULATIONS, SIMULATIONS
 
 ROOT = Path(__file__).parents[2]
 TOOLS = """actionlint apt-get chromium curl docker-compose go haproxy helm javac kube-apiserver kube-controller-manager
@@ -78,8 +79,19 @@ def test_each_test_is_selected_by_a_job(dry_run, tmp_path, figure):
     assert everything == change | night
     for name in FOR_EACH_CHANGE:
         assert set() < {test for test in everything if name in test} <= change, name
+    chosen = {f"tests/simulation/{module}.py::{name}" for module, names in CHOSEN_SIMULATIONS.items() for name in names}
+    assert chosen - change - {test.partition("[")[0] for test in change} == set(), "update each_change.toml"
     figure("for each change", len(change), "tests")
     figure("only at night", len(night - change), "tests")
+
+
+def test_each_file_of_thorough_simulations_has_a_choice_of_tests_that_exist():
+    sources = {path.stem: path.read_text() for path in SIMULATIONS.glob("test_*.py")}
+    thorough = {module for module, source in sources.items() if "mark.thorough" in source}
+    assert thorough == {*CHOSEN_SIMULATIONS}, "update each_change.toml"
+    for module, names in CHOSEN_SIMULATIONS.items():
+        defined = re.findall(r"def (test_\w+)", sources[module])
+        assert [name for name in names if name.partition("[")[0] not in defined] == [], "update each_change.toml"
 
 
 @pytest.mark.slow

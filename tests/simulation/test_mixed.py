@@ -21,8 +21,8 @@ def test_a_healthy_full_cache_answers_every_request_as_the_model_does():
     assert run.tally.answered > 100
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [14, pytest.param(2, marks=pytest.mark.thorough)])
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", [14, 2])
 def test_so_does_a_cache_with_room_also_under_faults_and_with_clocks_that_differ(seed):
     assert_green(MixedRun(seed))
 

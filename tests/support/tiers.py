@@ -1,12 +1,14 @@
-"""`--no-nightly` leaves out the tests that only `.ci/nightly` runs. That depends on a test's name and markers alone."""
+"""`--no-nightly` leaves out the tests that only `.ci/nightly` runs. Markers and one table decide that."""
 
-from zlib import crc32
+import tomllib
+from pathlib import Path
 
 import pytest
 
 NIGHTLY_MARKERS = {"chaos", "repetition"}
-SIMULATION_SHARES = 8
-"""Each change runs one in so many of the `thorough` simulations."""
+SIMULATIONS = Path(__file__).parents[1] / "simulation"
+CHOSEN_SIMULATIONS: dict[str, list[str]] = tomllib.loads((SIMULATIONS / "each_change.toml").read_text())
+"""Module -> those of its `thorough` tests that run for each change."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -15,8 +17,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def is_nightly(item: pytest.Item) -> bool:
     markers = {mark.name for mark in item.iter_markers()}
-    is_sampled = "thorough" in markers and item.path.parent.name == "simulation"
-    return bool(markers & NIGHTLY_MARKERS) or (is_sampled and crc32(item.nodeid.encode()) % SIMULATION_SHARES != 0)
+    if markers & NIGHTLY_MARKERS:
+        return True
+    if "thorough" not in markers or item.path.parent.name != SIMULATIONS.name:
+        return False
+    return {item.name, item.name.partition("[")[0]}.isdisjoint(CHOSEN_SIMULATIONS.get(item.path.stem, ()))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
