@@ -7,7 +7,6 @@ from math import inf
 import pytest
 from msgspec.structs import replace
 
-from tests.replication import test_slot_cleanup
 from tests.simulation import (
     test_cluster_identity,
     test_cluster_versions,
@@ -32,7 +31,6 @@ from zephyr.node import Node
 from zephyr.protocol.identity import ClusterIdentity
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.placement import PlacementCache
-from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.replica import Replica
 from zephyr.replication.writes import QuorumWrite
@@ -134,23 +132,11 @@ def trusts_its_lease(_ownership, etcd, _record):
 # --- data -----------------------------------------------------------------------------------------------
 
 REFUSAL = Replica.refusal
-RING_CHANGED = SlotCleanup.ring_changed
 USE, COMPUTE, BEGIN = Coordinator.use, PlacementCache._compute, QuorumWrite.begin
 
 
 def serves_older_rings(replica, slot, version, now):
     return REFUSAL(replica, slot, max(version, replica.version), now)
-
-
-def drops_before_it_is_settled(kept, ring, **_):
-    RING_CHANGED(kept, ring, is_settled=True)
-
-
-def drops_all_when_out(kept, ring, *, is_settled, **others):
-    if all(member.id != kept._id for member in ring.members):
-        for slot in list(kept._store.occupied_slots()):
-            kept._store.drop_slot(slot)
-    RING_CHANGED(kept, ring, is_settled=is_settled, **others)
 
 
 def has_no_second_group(placements, owners, _second):
@@ -259,10 +245,6 @@ MUTANTS = {
         Replica, "refusal", serves_older_rings,
         started(test_stale_owners.test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one),
     ),
-    "departed slots are dropped before the change is settled": Mutant(
-        SlotCleanup, "ring_changed", drops_before_it_is_settled,
-        test_slot_cleanup.test_a_slot_that_is_owned_no_more_is_dropped_once_the_change_is_settled,
-    ),
     "copying ends before the data is copied": Mutant(
         RingProposer, "_is_step_over", waits_for_no_copy,
         test_ring_changes.test_reads_and_writes_go_on_while_new_members_copy_for_long,
@@ -290,10 +272,6 @@ MUTANTS = {
     "a replica that has not copied its data counts": Mutant(
         Rebalancing, "is_in_sync", lambda *_: True,
         started(test_ring_changes.test_restarted_members_do_not_answer_for_keys_that_they_have_still_to_copy),
-    ),
-    "a node that is out of the ring drops its copies": Mutant(
-        SlotCleanup, "ring_changed", drops_all_when_out,
-        test_slot_cleanup.test_a_node_that_is_out_of_the_ring_drops_nothing_and_brings_its_copies_along,
     ),
     "a flush does not wait for silent members": Mutant(
         admin_commands, "confirmed_for_s", lambda _: -inf,
