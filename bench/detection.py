@@ -34,7 +34,7 @@ from rich.table import Table
 from bench.clusters import SYSTEMS, Change, Cluster, Place, loopback_places, network_places, private_network, wait_until
 from bench.idle import measure_idle
 from bench.rows import Measured, NotMeasurableError, row
-from zephyr.chaos.drivers.namespaces import Network
+from zephyr.chaos.drivers.namespaces import NODES_MAX, Network
 
 Mode: TypeAlias = Literal["kill", "silent", "stop"]
 
@@ -421,7 +421,9 @@ def table(mode: Mode, nodes: int, figures: dict[str, Figures]) -> Table:
 
 @click.command()
 @click.option("--mode", type=click.Choice([*get_args(Mode), "idle"]), default="kill", show_default=True)
-@click.option("--nodes", type=click.IntRange(2, 200), default=5, show_default=True)
+@click.option(
+    "--nodes", type=click.IntRange(2, 200), default=5, show_default=True, help=f"At most {NODES_MAX} in silent mode."
+)
 @click.option("--repetitions", type=click.IntRange(1, 1000), default=REPETITIONS, show_default=True)
 @click.option("--system", "systems", type=click.Choice(list(SYSTEMS)), multiple=True, help="Default: all.")
 @click.option("--seed", default=SEED, show_default=True)

@@ -136,6 +136,7 @@ async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
             if network is None:
                 nodes = loopback_nodes(count, tmp_path, has_redis=redis)
             else:
+                assert not redis, "redis=True works only on loopback, not with network="
                 nodes = [namespaced(network, number, tmp_path) for number in range(count)]
             for node in nodes:
                 node.program = program or node.program
