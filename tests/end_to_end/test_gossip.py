@@ -36,15 +36,11 @@ async def states(cluster, node) -> dict[str, str]:
     return {row["id"]: row["gossip"]["state"] for row in (await cluster.json(node, "/debug/views"))["members"]}
 
 
-def running(cluster) -> list:
-    return [node for node in cluster.nodes if node.process]
-
-
 async def until_all_say(cluster, member: str, state: str) -> float:
     """Wait until every running node but the member itself says so."""
     began_s = time.monotonic()
     while True:
-        said = [(await states(cluster, node)).get(member) for node in running(cluster) if node.id != member]
+        said = [(await states(cluster, node)).get(member) for node in cluster.running if node.id != member]
         if all(found == state for found in said):
             return time.monotonic() - began_s
         assert time.monotonic() - began_s < WAIT_MAX_S, f"{member} is {said}, not {state}"
@@ -72,7 +68,7 @@ async def test_all_know_of_a_killed_process_at_once_and_of_its_next_generation(s
     figure("killed process dead for all, by gossip", await until_all_say(cluster, "n3", "dead"))
     await until(lambda: len(deaths(cluster)) >= 4, "all have logged it")
     assert {member for _, member in deaths(cluster)} == {"n3"}
-    certificates = [await cluster.json(node, "/debug/certificate/n3") for node in running(cluster)]
+    certificates = [await cluster.json(node, "/debug/certificate/n3") for node in cluster.running]
     assert {page["cause"] for page in certificates if "suspicion" in page} == {"exit"}, "nobody waited out a silence"
     cluster.start(victim)
     await cluster.wait_ready(victim)

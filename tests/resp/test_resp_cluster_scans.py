@@ -10,8 +10,8 @@ import pytest
 from tests.support.contexts import pin_cluster_version
 from tests.support.processes.lone_process import get
 from tests.support.processes.three_nodes import three_nodes
-from tests.support.resp.slot_maps import NAMES, agreed_map, ask, node_with, row
-from tests.support.resp.wire import connected, serving
+from tests.support.resp.slot_maps import NAMES, agreed_map, node_with, row
+from tests.support.resp.wire import ask, connected, serving
 from tests.support.waiting import NEVER, until
 from zephyr.api.keyspace import CURSOR_END
 from zephyr.api.resp.cluster import maps_in_use

@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.processes import lone_process
 from tests.support.processes.three_nodes import three_nodes
-from tests.support.resp.cluster_port import CLUSTER_PORT, ask, owners_at
-from tests.support.resp.wire import connected, serving
+from tests.support.resp.cluster_port import CLUSTER_PORT, owners_at
+from tests.support.resp.wire import ask, connected, serving
 from tests.support.waiting import until
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot

@@ -5,8 +5,8 @@ from itertools import combinations, pairwise
 import pytest
 
 from tests.support.processes.three_nodes import three_nodes
-from tests.support.resp.slot_maps import NAMES, agreed_map, ask, node_with, row
-from tests.support.resp.wire import connected, serving
+from tests.support.resp.slot_maps import NAMES, agreed_map, node_with, row
+from tests.support.resp.wire import ask, connected, serving
 from tests.support.waiting import NEVER, until
 from zephyr.api.resp.cluster.slot_map import SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import Topology

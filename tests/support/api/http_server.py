@@ -70,7 +70,7 @@ def now() -> Instant:
 
 
 async def until(condition: Callable[[], Any], what: str) -> None:
-    """Wait for a condition."""
+    """Poll at a fixed pace, unlike `waiting.until`: tests act between short timers, or send a byte at each poll."""
     give_up_s = time.monotonic() + DEADLINE_S
     while not condition():
         assert time.monotonic() < give_up_s, f"not in time: {what}"

@@ -1,13 +1,8 @@
 """Finds a key's owners through the cluster port."""
 
-from tests.support.resp.wire import connected
+from tests.support.resp.wire import ask
 
 CLUSTER_PORT = ("--redis-cluster-port", "127.0.0.1:0", "--shutdown-delay", "2s")
-
-
-async def ask(port, *commands):
-    async with connected(port) as redis:
-        return await redis(*commands)
 
 
 async def owners_at(port):

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from tests.support.resp.wire import connected
+from tests.support.resp.wire import ask
 from tests.support.waiting import until
 from zephyr.config import Settings
 from zephyr.protocol.model import Member
@@ -28,11 +28,6 @@ def node_with(rows):
         live_owners=lambda _slot: (),
         readiness=tuple,
     )
-
-
-async def ask(port, *commands):
-    async with connected(port) as redis:
-        return await redis(*commands)
 
 
 async def agreed_map(ports, count):

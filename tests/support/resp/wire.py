@@ -66,6 +66,11 @@ async def connected(port, buffer_bytes=0, source="", **options):
         wire.writer.transport.abort()
 
 
+async def ask(port, *commands):
+    async with connected(port) as redis:
+        return await redis(*commands)
+
+
 class Served:
     """A node whose requests can be held back or failed, by key."""
 
