@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.support.simulation.directed import recorded_cluster
+from tests.support.simulation.mutants import one_is_a_quorum
 from tests.support.simulation.replication import owners_of
 from zephyr.chaos.checks.checkers import (
     Facts,
@@ -39,13 +40,10 @@ class Plan:
         self.simulation = recorded_cluster(count, **settings)
         self.ask("n1", WriteRequest(KEY, b"old", quorum="all"))
 
-    def wait(self, duration_s):
-        self.simulation.run_until(self.simulation.now_s + duration_s)
-
     def ask(self, node_id, request, without=(), wait_s=0.3):
         self.simulation.tcp_stalled = dict.fromkeys(without, True)
         self.simulation.ask_as("client", node_id, request)
-        self.wait(wait_s)
+        self.simulation.wait(wait_s)
         self.simulation.tcp_stalled = {}
 
     def verdict(self, check):
@@ -116,7 +114,7 @@ def a_write_reaches_one_owner_and_is_read_there_first():
 def an_owner_misses_a_value_that_nobody_reads():
     plan = Plan()
     plan.ask("n1", WriteRequest(KEY, b"new"), without=["n3"])
-    plan.wait(ROUND_S + 15)
+    plan.simulation.wait(ROUND_S + 15)
     assert plan.simulation.is_in_sync([*plan.simulation.nodes])
     plan.simulation.take_stock([KEY])
     return plan.verdict(check_acknowledged_lost)
@@ -141,13 +139,6 @@ def scans_go_through_a_node_that_reaches_no_other():
     for scanner in ("n3", "n1"):
         client.play("n1", scanner, flushes=False)
     return client.verdict("scans")
-
-
-QUORUM = Settings.quorum
-
-
-def one_is_a_quorum(settings, text, replicas):
-    return 1 if text == "quorum" else QUORUM(settings, text, replicas)
 
 
 def without_tombstone(store, slot, key, record, standing):
@@ -204,12 +195,12 @@ def test_a_check_is_green_with_the_safeguard_and_red_without(name, monkeypatch):
 def test_the_history_counts_a_node_as_lost_only_if_it_exits_before_its_hand_off_ends(stalled, recorded):
     plan = Plan()
     plan.simulation.start("n4")
-    plan.wait(5)
+    plan.simulation.wait(5)
     plan.simulation.tcp_stalled = stalled
     if stalled:
         plan.simulation.fault("stall", tuple(stalled), plan.simulation.now_s, plan.simulation.now_s + 1000)
     plan.simulation.leave("n1")
-    plan.wait(SETTINGS.drain_timeout + 2)
+    plan.simulation.wait(SETTINGS.drain_timeout + 2)
     assert plan.simulation.nodes["n1"].stopped
     plan.simulation.crash("n1")
     plan.simulation.start("n1")
