@@ -41,7 +41,7 @@ class Process:
 
     def is_lowered_at(self, private_mib):
         self.private_bytes, self.now_s = private_mib * MIB, self.now_s + 0.4
-        self.guard._adjust()
+        self.guard._adjust(self.guard._node.store_usage())
         return self.store.memory.limit_bytes < self.store.bytes_max
 
 

@@ -31,7 +31,7 @@ from typing import NamedTuple
 import structlog
 
 from zephyr.config import Settings
-from zephyr.node.view import NodeView
+from zephyr.node.view import NodeView, StoreUsage
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import excess_bytes
 from zephyr.resources.policy import resize, taken_from_store_bytes
@@ -153,12 +153,13 @@ class MemoryGuard:
         """Watch the process until the task is cancelled."""
         rest_s, compact_at_s = REST_MIN_S, 0.0
         while True:
-            self._return_restored()
-            is_pressed = self._adjust()
-            gaps_bytes = self._lasting_bytes - PRIVATE_BYTES - self._used_bytes()
+            store = self._node.store_usage()
+            self._return_restored(store.restored_bytes)
+            is_pressed = self._adjust(store)
+            gaps_bytes = self._lasting_bytes - PRIVATE_BYTES - store.bytes_used
             if is_pressed and gaps_bytes > self._gaps_bytes_min and monotonic_s() >= compact_at_s:
                 await self._compact(gaps_bytes)
-                rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust() else REST_MIN_S
+                rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust(self._node.store_usage()) else REST_MIN_S
                 compact_at_s = monotonic_s() + rest_s
             is_near = self._lasting_bytes + 2 * self._passing_bytes > self._limits.soft_bytes
             await asyncio.sleep(PRESSED_PERIOD_S if is_near else CALM_PERIOD_S)
@@ -166,17 +167,16 @@ class MemoryGuard:
     def _used_bytes(self) -> int:
         return self._node.store_usage().bytes_used
 
-    def _return_restored(self) -> None:
-        left_bytes = self._node.store_usage().restored_bytes
+    def _return_restored(self, left_bytes: int) -> None:
         freed_bytes = self._restored_bytes - left_bytes
         if freed_bytes > (TRIM_RESTORED_BYTES if left_bytes else 0):
             heap.trim()
             self._restored_bytes = left_bytes
         self._restored_bytes = max(self._restored_bytes, left_bytes)
 
-    def _adjust(self) -> bool:
+    def _adjust(self, store: StoreUsage) -> bool:
         """Set the limits of the store and of the buffers. Return whether the process is above its soft limit."""
-        store, total, limits = self._node.store_usage(), self._ledger.total, self._limits
+        total, limits = self._ledger.total, self._limits
         self._passing_bytes = self._recent_peak_bytes()
         if (private_bytes := self._measure()) is not None:
             self._private_bytes = private_bytes
@@ -220,7 +220,7 @@ class MemoryGuard:
             if (paused_s := monotonic_s()) >= pause_at_s:
                 self._allow_for_moving(max(0, self._moving_bytes + self._used_bytes() - used_bytes))
                 await asyncio.sleep(SLICE_PAUSE_S)
-                self._adjust()
+                self._adjust(self._node.store_usage())
                 used_bytes = self._used_bytes()
                 pause_at_s = monotonic_s() + min((monotonic_s() - paused_s) / 2, BURST_MAX_S)
         self._allow_for_moving(0)
