@@ -392,7 +392,7 @@ def test_renamenx_tells_an_eviction_of_the_old_key_from_its_expiry_and_follows_a
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_whichever_step_of_renamenx_fails_one_key_has_all_updates(version, form):
     keys, found = TypedKeysClient(version, form), set()
-    for at, is_applied in itertools.product(range(9), (False, True)):
+    for at, is_applied in itertools.product(range(10), (False, True)):
         old, new, total = keys.fresh(2), keys.fresh(), 2
         command = renamenx(keys, old, new)
         for _ in range(at):
