@@ -171,7 +171,9 @@ class SimulatedDriver(Driver):
         simulated = self._running(node_id)
         if simulated is None:
             return None
-        return views_page(NodeView(simulated.node), 0.0, Instant(0.0, EPOCH_UNIX_MS), self.simulation.instant(node_id))
+        return dict(
+            views_page(NodeView(simulated.node), 0.0, Instant(0.0, EPOCH_UNIX_MS), self.simulation.instant(node_id))
+        )
 
     async def is_ready(self, node_id: NodeId) -> bool:
         """Return whether the node reports that it is ready."""

@@ -8,9 +8,10 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.api.member_rows import a_row
-from zephyr.api.admin import gather
-from zephyr.api.admin.copies import LACKING, ReplicaCounter, lacking_page
+from zephyr.api.admin.copies import ReplicaCounter, lacking_page
 from zephyr.config import SLOTS
+from zephyr.documents.cluster import Lacking
+from zephyr.documents.peers import passed_on
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.ring.transition import SurvivingRing
 
@@ -34,7 +35,7 @@ def said(name, lacking=(), **values):
     return {
         "id": name, "answered": True, "views": {"ring": {"digest": VERSION[-6:].hex()}},
         "info": {"slots_pending": len(lacking)},
-        "lacking": gather._taken(lacking_page(a_node(lacking=lacking)), LACKING), **values,
+        "lacking": passed_on(lacking_page(a_node(lacking=lacking)), Lacking), **values,
     }  # fmt: skip
 
 
@@ -68,7 +69,7 @@ async def test_a_new_owner_is_a_copy_of_the_slots_that_it_is_known_to_have_fetch
         "silent": {"id": "n4", "answered": False},
         "an older release": said("n4", [1]) | {"lacking": None},
         "an older ring": said("n4", views={"ring": {"digest": "ff"}}),
-        "a damaged page": said("n4", [1]) | {"lacking": gather._taken({"slots": ["xyz", "0" * 256]}, LACKING)},
+        "a damaged page": said("n4", [1]) | {"lacking": passed_on({"slots": ["xyz", "0" * 256]}, Lacking)},
     }
     lacks = {"n1": set(own), "n2": set(others), "n3": set(), "n4": set(gained("n4"))}
     expected = counted(lambda slot: [name for name in after.owners(slot) if slot not in lacks[name]])

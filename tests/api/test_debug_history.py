@@ -7,9 +7,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from zephyr.api.admin import gather
 from zephyr.api.admin.history import RECENT_STEPS, STEP_S, STEPS_MAX, LoadHistory, seconds_to_next_step
-from zephyr.api.http import openapi
+from zephyr.documents.info import (
+    NodeHistory,
+)
+from zephyr.documents.peers import passed_on
 from zephyr.protocol.model import Instant
 from zephyr.telemetry.request_counts import GET, PAGE, RequestCounts
 
@@ -40,7 +42,7 @@ def test_the_history_is_bounded_and_a_peer_passes_all_of_it_on():
     page = {"id": "n1", "steps": list(history.steps)}
     assert [step["bytes"] for step in page["steps"]] == list(range(10, STEPS_MAX + 10))
     assert history.recent() == page["steps"][-RECENT_STEPS:]
-    assert gather._taken(page, openapi.HISTORY) == page
+    assert passed_on(page, NodeHistory) == page
 
 
 @pytest.mark.parametrize(("second", "next_second"), [(10.0, 12), (10.3, 12), (11.999, 14)])

@@ -20,7 +20,14 @@ from tests.support.ipv6 import needs_ipv6
 from tests.support.waiting import NEVER_S
 from zephyr.api.admin import gather
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
-from zephyr.api.http import openapi
+from zephyr.documents.certificate import Certificate
+from zephyr.documents.info import (
+    Info,
+    NodeHistory,
+)
+from zephyr.documents.peers import ITEMS_MAX, TEXT_CHARACTERS_MAX, passed_on
+from zephyr.documents.schema import schema_of
+from zephyr.documents.views import Views
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node import Node
 from zephyr.node.view import NodeView
@@ -86,11 +93,11 @@ async def test_every_member_says_what_it_believes_and_holds():
     )  # fmt: skip
     for name in ("node", "cluster", "authority", "ring", "disagreements"):
         assert said["views"][name] == other[name], name
-    for member, passed_on in zip(other["members"], said["views"]["members"], strict=True):
+    for member, relayed in zip(other["members"], said["views"]["members"], strict=True):
         for name in ("id", "in_ring", "routable", "verdict", "reason", "state", "epoch"):
-            assert passed_on[name] == member[name], name
-        assert passed_on["gossip"]["state"] == member["gossip"]["state"]
-        assert passed_on["etcd"]["state"] == member["etcd"]["state"]
+            assert relayed[name] == member[name], name
+        assert relayed["gossip"]["state"] == member["gossip"]["state"]
+        assert relayed["etcd"]["state"] == member["etcd"]["state"]
     for name in ("id", "version", "items", "bytes", "bytes_max", "slots_pending"):
         assert said["info"][name] == info[name], name
     assert said["info"]["requests"].keys() == info["requests"].keys()
@@ -170,7 +177,7 @@ async def test_a_cancelled_request_does_not_cancel_the_answer_for_the_others():
     gatherer = gather.StatusCollector("n1", NO_LINKS)
     async with listening(peer):
         node = a_node(a_row("n2", peer.address))
-        own = {"views": gather._taken({"node": "n1", "now_unix_ms": 1}, openapi.VIEWS), "info": {}}
+        own = {"views": passed_on({"node": "n1", "now_unix_ms": 1}, Views), "info": {}}
         asking = [
             asyncio.create_task(gatherer.cluster(node.view, own.copy, ReplicaCounter(lambda: NodeView(node))))
             for _ in range(2)
@@ -197,7 +204,7 @@ async def test_peers_tell_their_history_and_the_slots_that_they_lack_unless_they
 
     gatherer = gather.StatusCollector("n1", SimpleNamespace(reaches=lambda _member: True, read=read))
     node = a_node(a_row("n2", ""), a_row("n3", ""))
-    own = {"views": gather._taken({"node": "n1", "now_unix_ms": 1}, openapi.VIEWS), "info": {}}
+    own = {"views": passed_on({"node": "n1", "now_unix_ms": 1}, Views), "info": {}}
     _, new, old = (await gatherer.cluster(node.view, own.copy, ReplicaCounter(lambda: NodeView(node)))).nodes
     assert (new["lacking"], old["lacking"], old["answered"], old["reason"]) == (lacking, None, True, "")
     history = strict(await gatherer.history(node.view, lambda: {"id": "n1", "steps": []}))
@@ -332,7 +339,7 @@ async def test_only_what_is_known_and_of_the_right_kind_is_passed_on():
         "gossip": {"state": "alive", "phi": float("nan"), "since_s": 10**400},
         "etcd": "registered", "routable": "yes", "verdict": 7,
     }  # fmt: skip
-    rows = [member, {"id": "<script>"}, None, 5, *({"id": f"m{number}"} for number in range(gather.ITEMS_MAX * 2))]
+    rows = [member, {"id": "<script>"}, None, 5, *({"id": f"m{number}"} for number in range(ITEMS_MAX * 2))]
     views = {**VIEWS, "members": rows, "extra": [1], "authority": ["both"], "ring": {"owners": ["n2", "<b>", 3]}}
     info = {"items": 5, "bytes": "many", "requests": {"get": 3, "put": "x", "scan": 1}, "version": None}
     found = await what_is_said_of(Peer(answered(views), answered(info)))
@@ -349,11 +356,11 @@ async def test_only_what_is_known_and_of_the_right_kind_is_passed_on():
         "why": None,
         "drained": [],
     }
-    assert len(taken["members"]) < gather.ITEMS_MAX
+    assert len(taken["members"]) < ITEMS_MAX
     first = taken["members"][0]
     assert first["id"] == "n3"
     assert "secret" not in first
-    assert len(first["reason"]) == gather.TEXT_CHARACTERS_MAX
+    assert len(first["reason"]) == TEXT_CHARACTERS_MAX
     assert first["gossip"] == {"state": "alive", "since_s": None, "phi": None, "rtt_ms": None}
     assert first["etcd"] == {"state": None, "revision": None, "since_s": None}
     assert (first["in_ring"], first["routable"], first["verdict"]) == (True, None, None)
@@ -362,8 +369,8 @@ async def test_only_what_is_known_and_of_the_right_kind_is_passed_on():
     assert found["info"]["requests"] == {"get": 3, "scan": 1}
 
 
-MEMBER = openapi.VIEWS["properties"]["members"]["items"]["properties"]
-NAMES = st.sampled_from([*openapi.VIEWS["properties"], *MEMBER, "unknown"])
+MEMBER = schema_of(Views, is_passed_on=True)["properties"]["members"]["items"]["properties"]
+NAMES = st.sampled_from([*schema_of(Views, is_passed_on=True)["properties"], *MEMBER, "unknown"])
 ANYTHING = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(NAMES, inner),
@@ -374,11 +381,11 @@ ANYTHING = st.recursive(
 @pytest.mark.slow
 @given(ANYTHING)
 def test_the_result_has_its_schema_and_is_json_for_any_answer_of_a_peer(value):
-    for schema in (openapi.VIEWS, openapi.INFO, openapi.HISTORY, openapi.CERTIFICATE):
-        taken = gather._taken(value, schema)
-        assert taken.keys() == schema["properties"].keys()
+    for schema in (Views, Info, NodeHistory, Certificate):
+        taken = passed_on(value, schema)
+        assert taken.keys() == schema_of(schema, is_passed_on=True)["properties"].keys()
         strict(json.dumps(taken, allow_nan=False).encode())
-    views = gather._taken(value, openapi.VIEWS)
+    views = passed_on(value, Views)
     assert all(row["gossip"].keys() == MEMBER["gossip"]["properties"].keys() for row in views["members"])
 
 

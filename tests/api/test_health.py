@@ -10,9 +10,13 @@ import pytest
 
 from tests.support.api.http_server import on_both_loops, serving
 from tests.support.api.member_rows import Peer, a_node, a_row, answered, listening
-from zephyr.api.admin import gather, health
+from zephyr.api.admin import health
 from zephyr.api.admin.health import health_page
-from zephyr.api.http.openapi import INFO, VIEWS
+from zephyr.documents.info import (
+    Info,
+)
+from zephyr.documents.peers import passed_on
+from zephyr.documents.views import Views
 from zephyr.ring.record import NewerRecordError
 
 NAMES = ("n1", "n2", "n3")
@@ -40,8 +44,8 @@ def said(
         "ring": {"epoch": ring[0], "digest": ring[1], "owners": [*NAMES], "drained": [*drained]},
     }  # fmt: skip
     return {
-        "id": name, "answered": True, "reason": "", "views": gather._taken(views, VIEWS),
-        "info": gather._taken({"slots_pending": 0, "ready": True, **info}, INFO),
+        "id": name, "answered": True, "reason": "", "views": passed_on(views, Views),
+        "info": passed_on({"slots_pending": 0, "ready": True, **info}, Info),
     }  # fmt: skip
 
 

@@ -29,7 +29,11 @@ from tests.support.api.page_documents import (
     views,
 )
 from zephyr.api.admin import gather
-from zephyr.api.http.openapi import INFO, VIEWS
+from zephyr.documents.info import (
+    Info,
+)
+from zephyr.documents.peers import passed_on
+from zephyr.documents.views import Views
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
 
@@ -228,8 +232,8 @@ async def test_a_cluster_of_any_size_fits_the_screen(show, count, width, is_dark
 
 
 async def test_the_page_works_with_an_answer_that_leaves_out_most_fields(show):
-    hollow = gather._taken({"node": "n2", "members": [{"id": "n1"}, {"id": "n3"}]}, VIEWS)
-    nothing = gather._taken({}, INFO)
+    hollow = passed_on({"node": "n2", "members": [{"id": "n1"}, {"id": "n3"}]}, Views)
+    nothing = passed_on({}, Info)
     page, seen = await show(
         Backend(cluster(answer(views("n1", *THREE)), answer(hollow, nothing), answer(views("n3", *THREE))))
     )

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from zephyr.documents.info import (
+    SecurityInfo,
+)
+
 
 class ApiHost(Protocol):
     """The state of the other adapters. Only `are_peers_behind` is asked while the node starts."""
@@ -16,7 +20,7 @@ class ApiHost(Protocol):
         """Return the port for standalone Redis clients, if there is one."""
         ...
 
-    def security_status(self) -> dict[str, object]:
+    def security_status(self) -> SecurityInfo:
         """Return the fields `keyring` and `security` of `/info`."""
         ...
 

@@ -21,7 +21,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     ),
     "api.debug": ("api.admin.debug",),
     "api.events": ("api.admin.events",),
-    "api.gather": ("api.admin.gather",),
+    "api.gather": ("api.admin.gather", "documents.peers"),
     "api.health": ("api.admin.health",),
     "api.http": ("api.server", "api.http.connection", "api.http.exchanges", "api.listener"),
     "api.http.accounts": ("api.http.request_stats",),

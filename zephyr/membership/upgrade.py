@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
-from typing import Literal, NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from zephyr.protocol import features
-from zephyr.protocol.model import Instant, MemberView, NodeId, Registration
+from zephyr.protocol.model import Instant, MemberView, NodeId, Registration, UpgradeState
 from zephyr.ring.record import RingRecord
 
 ORDER_S = 10.0
@@ -22,8 +22,6 @@ ORDER_S = 10.0
 fail."""
 FALSE_START_MS = 60_000
 """Longest time that restarted nodes need to find their cluster again."""
-
-UpgradeState: TypeAlias = Literal["blocked", "ready", "finishing", "finished"]
 
 
 class UpgradeStatus(NamedTuple):

@@ -11,6 +11,9 @@ import structlog
 from zephyr.api.server import HttpApi
 from zephyr.api.tls import ServerTls, TlsCertificate, parse_certificate
 from zephyr.config import Settings
+from zephyr.documents.info import (
+    SecurityState,
+)
 from zephyr.errors import ConfigError
 from zephyr.protocol.tokens import TokenLine, parse_tokens
 from zephyr.system.watched_files import WatchedFiles
@@ -57,7 +60,7 @@ class ClientSecurity:
         self._api.listener.tls.context = certificate.context
         log.info("tls-certificate", serial=certificate.serial, expires=expiry_text(certificate))
 
-    def status(self, peer_plaintext: str) -> dict[str, object]:
+    def status(self, peer_plaintext: str) -> SecurityState:
         """Return the field `security` of `/info`. `peer_plaintext` is as in `exposures`."""
         certificate = self._certificate.value if self._certificate else None
         notices = [f"{file.problem}; the earlier content stays in use" for file in self._files if file.problem]

@@ -5,6 +5,9 @@ from __future__ import annotations
 import structlog
 
 from zephyr.config import Settings
+from zephyr.documents.info import (
+    KeyringState,
+)
 from zephyr.errors import ConfigError
 from zephyr.gossip.envelope import Envelope
 from zephyr.node.view import NodeView
@@ -40,7 +43,7 @@ class ClusterKeys:
         else:
             log.info("keyring", keys=0)
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> KeyringState:
         """Return the field `keyring` of `/info`."""
         keys = self._peers.keys
         problem = "" if self.file is None else self.file.problem

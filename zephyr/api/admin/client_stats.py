@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 from zephyr.api.errors import VALUE_TOO_LARGE
 from zephyr.api.http.targets import key_text
+from zephyr.documents.info import (
+    ClientRows,
+    ClientStats,
+    ErrorRow,
+    SentRequest,
+    SlowRow,
+)
 from zephyr.protocol.keys import key_database, key_name
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.redis.replies import TOO_LARGE
@@ -19,18 +25,18 @@ HIDDEN_COMMAND = "(unknown)"
 _QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
 
 
-def client_stats_fields(error_stats: ErrorStats, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
+def client_stats_fields(error_stats: ErrorStats, slow_log: SlowLog, now_s: float) -> ClientStats:
     """Return the fields `errors`, `errors_recent`, `troubles` (the error statistics) and `slow`."""
     rows = [_error_row(row, now_s) for row in error_stats.rows()]
     return {
-        "errors": sum(row["count"] for row in rows),
-        "errors_recent": sum(row["recent"] for row in rows),
-        "troubles": sorted(rows, key=lambda row: (-row["recent"], row["age_s"])),
+        "errors": sum(row["count"] or 0 for row in rows),
+        "errors_recent": sum(row["recent"] or 0 for row in rows),
+        "troubles": sorted(rows, key=lambda row: (-(row["recent"] or 0), row["age_s"])),
         "slow": _slow(slow_log, now_s),
     }
 
 
-def without_clients_text(info: dict[str, Any]) -> dict[str, Any]:
+def without_clients_text(info: ClientRows) -> ClientRows:
     """Return `troubles` and `slow` without keys, and without any text that could hold a key or a value."""
     return {
         "troubles": [
@@ -41,7 +47,7 @@ def without_clients_text(info: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _error_row(row: ErrorCount, now_s: float) -> dict[str, Any]:
+def _error_row(row: ErrorCount, now_s: float) -> ErrorRow:
     return {
         **_sender_fields(row.sender, row.command),
         "reason": row.reason,
@@ -69,17 +75,17 @@ def _shown(detail: str) -> str:
     return _QUOTATION.sub(lambda found: found[0] if len(found[0]) <= SECRET_CHARACTERS_MIN else "'...'", text)
 
 
-def _slow(slow_log: SlowLog, now_s: float) -> list[dict[str, Any]]:
+def _slow(slow_log: SlowLog, now_s: float) -> list[SlowRow]:
     rows = [
-        {**_slow_row(rank, now_s), "is_large": ranking is slow_log.largest}
+        _slow_row(rank, now_s, is_large=ranking is slow_log.largest)
         for ranking in (slow_log.slowest, slow_log.largest)
         for rank in ranking.ranks.values()
         if now_s - rank.last_s <= SLOW_SHOWN_S
     ]
-    return sorted(rows, key=lambda row: -row["took_s"])
+    return sorted(rows, key=lambda row: -(row["took_s"] or 0))
 
 
-def _slow_row(rank: Rank, now_s: float) -> dict[str, Any]:
+def _slow_row(rank: Rank, now_s: float, *, is_large: bool) -> SlowRow:
     entry = rank.entry
     return {
         **_sender_fields(entry.sender, entry.command),
@@ -87,11 +93,15 @@ def _slow_row(rank: Rank, now_s: float) -> dict[str, Any]:
         "database": 0 if entry.key is None else key_database(entry.key),
         "count": rank.count,
         "age_s": round(now_s - rank.last_s, 3),
-        **{name: round(getattr(entry, name), 6) for name in ("took_s", "wait_s", "run_s", "reply_s")},
+        "took_s": round(entry.took_s, 6),
+        "wait_s": round(entry.wait_s, 6),
+        "run_s": round(entry.run_s, 6),
+        "reply_s": round(entry.reply_s, 6),
         "request_bytes": entry.request_bytes,
         "reply_bytes": entry.reply_bytes,
+        "is_large": is_large,
     }
 
 
-def _sender_fields(sender: Sender, command: str) -> dict[str, str]:
+def _sender_fields(sender: Sender, command: str) -> SentRequest:
     return {"protocol": sender.protocol, "command": command, "client": sender.address, "client_name": sender.name}

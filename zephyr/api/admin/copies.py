@@ -15,20 +15,17 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from zephyr.config import SLOTS
+from zephyr.documents.cluster import PART_SLOTS, Lacking
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import MemberView, NodeId
 from zephyr.ring.transition import AnyRing
 
 ALL_SLOTS = (1 << SLOTS) - 1
-PART_SLOTS = 1024
-"""Slots in one time slice, which takes about 1 ms, and in one string of the `LACKING_PATH` document."""
 LACKING_PATH = "/debug/lacking"
 """The endpoint that lists the slots that a node has not fetched yet. Only peers can read it."""
-LACKING = {"properties": {"slots": {"items": {"type": "string", "pattern": f"[0-9a-f]{{{PART_SLOTS // 4}}}"}}}}
-"""The schema of that document: the bitmap as a hexadecimal number, in parts."""
 
 
-def lacking_page(node: NodeView) -> dict[str, Any]:
+def lacking_page(node: NodeView) -> Lacking:
     """Return the slots that this node has not fetched yet. While its state file is checked, all slots count."""
     slots = ALL_SLOTS if node.is_checking_state else _as_bits(node.lacking_slots())
     return {"slots": slots.to_bytes(SLOTS // 8).hex(" ", PART_SLOTS // 8).split()}
@@ -98,7 +95,7 @@ def slots_by_copies(held: Iterable[int], replicas: int) -> list[int]:
 
 
 async def _slots_by_owner(ring: AnyRing) -> dict[NodeId, int]:
-    """Return the slots of each member. This works in slices, because all at once would stall the loop."""
+    """Return the slots of each member. This works in slices of about 1 ms, so that the loop does not stall."""
     owned: defaultdict[NodeId, int] = defaultdict(int)
     for start in range(0, SLOTS, PART_SLOTS):
         for slot, owners in enumerate(ring.owners_of_range(range(start, start + PART_SLOTS)), start):

@@ -19,6 +19,12 @@ from zephyr import __version__
 from zephyr.api.admin.client_stats import without_clients_text
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
+from zephyr.documents.certificate import CertificateStub
+from zephyr.documents.info import (
+    CoreInfo,
+    Info,
+)
+from zephyr.documents.views import DataLoss, Loss, MemberRow, MemberVersions, RingSummary, UpgradeSummary, Views
 from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
@@ -40,10 +46,10 @@ DIGEST_BYTES = 6
 """Bytes of a ring's version that identify the ring in these documents."""
 
 
-def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> dict[str, Any]:
+def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> CoreInfo:
     """Return the identity of this process, its data, and its request counts."""
     status = node.status(now)
-    store, repair = status.store, status.repair
+    store, repair, tracking = status.store, status.repair, status.tracking
     return {
         "id": node.settings.id,
         "version": __version__,
@@ -74,6 +80,8 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
             "losses": list(status.state_file.losses),
             "waiting_values": status.state_file.waiting_values,
             "waiting_for": list(status.state_file.waiting_for),
+            "problems": [],
+            "notices": [],
         },
         "hints": {**repair.hints, "pending": repair.hints_pending},
         "requests_in_flight": status.requests.in_flight,
@@ -84,13 +92,20 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
         "miss_causes": counts.by_cause(),
         "evictions": store.evictions,
         "expired": store.expired,
-        "tracking": status.tracking._asdict() | {"lag_s": round(status.tracking.lag_s, 3)},
+        "tracking": {
+            "clients": tracking.clients,
+            "keys": tracking.keys,
+            "prefixes": tracking.prefixes,
+            "invalidations": tracking.invalidations,
+            "lag_s": round(tracking.lag_s, 3),
+            "unfollowed": list(tracking.unfollowed),
+        },
         "durations": counts.by_duration(),
         "hot_keys": {_hot_key_text(key): round(share, 3) for key, share in store.hot_keys[:HOT_KEYS]},
     }
 
 
-def without_key_names(info: dict[str, Any]) -> dict[str, Any]:
+def without_key_names(info: Info) -> Info:
     """Return `/info` as the role `monitor` sees it."""
     return {**info, "hot_keys": {}, **without_clients_text(info)}
 
@@ -105,7 +120,7 @@ def hot_keys_page(node: NodeStatus) -> dict[str, Any]:
     return {"node": node.settings.id, "keys": [{"key": _hot_key_text(key), "share": share} for key, share in hottest]}
 
 
-def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Instant) -> dict[str, Any]:
+def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Instant) -> Views:
     """Return each member's state in gossip and etcd, and the reconciler's `verdict`. `lag_s` is the event loop lag."""
     status = node.status(now)
     view, lease = status.view, status.lease
@@ -135,11 +150,11 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
     }
 
 
-def _data_loss(status: DataLossStatus) -> dict[str, Any]:
+def _data_loss(status: DataLossStatus) -> DataLoss:
     return {"assessed": status.is_assessed, "reports": [_loss_report(report) for report in status.reports]}
 
 
-def _loss_report(report: LossReport) -> dict[str, Any]:
+def _loss_report(report: LossReport) -> Loss:
     return {
         "first_unix_ms": report.first_unix_ms,
         "at_unix_ms": report.last_unix_ms,
@@ -156,7 +171,7 @@ def upgrade_page(upgrade: UpgradeStatus) -> dict[str, Any]:
     return {**_upgrade(upgrade), "obstacles": list(upgrade.obstacles), "members": members}
 
 
-def _upgrade(upgrade: UpgradeStatus) -> dict[str, Any]:
+def _upgrade(upgrade: UpgradeStatus) -> UpgradeSummary:
     return {
         "cluster_id": upgrade.cluster_id or None,
         "cluster_version": upgrade.cluster_version,
@@ -166,13 +181,11 @@ def _upgrade(upgrade: UpgradeStatus) -> dict[str, Any]:
     }
 
 
-def _versions(member: Member) -> dict[str, Any]:
-    """Return a member's versions. They are null for a member that is known only from the ring record."""
+def _versions(member: Member) -> MemberVersions:
     return {"release": release_of(member) or None, "version_max": member.version_max if member.peer else None}
 
 
-def _ring(node: NodeView) -> dict[str, Any]:
-    """Return a summary of the ring record: its number, the member that made it, and the reason."""
+def _ring(node: NodeView) -> RingSummary:
     view, record = node.view, node.record
     return {
         "epoch": str(view.number),
@@ -286,14 +299,14 @@ def view_event(view: ClusterView) -> dict[str, Any]:
 def certificate_page(held: DeathCertificate | ReportedDeath, scheme: str = "http") -> dict[str, Any]:
     """Return a member's last death certificate, or a stub with its URL if another node issued it."""
     url = f"{scheme}://{held.accuser_http}/debug/certificate/{quote(held.member.id, safe='')}"
-    stub = {
+    stub: CertificateStub = {
         "member": held.member.id,
         "accuser": held.accuser,
         "accuser_url": url if held.accuser_http else None,
         "declared_at_unix_ms": held.declared_unix_ms,
     }
     if isinstance(held, ReportedDeath):
-        return stub
+        return dict(stub)
     report = {
         **stub,
         "epoch": held.member.epoch,
@@ -317,11 +330,18 @@ def certificate_page(held: DeathCertificate | ReportedDeath, scheme: str = "http
     return dict(json.loads(msgspec.json.encode(report), parse_float=lambda number: round(float(number), 3)))
 
 
-def _member(gossip: GossipStatus, row: MemberView, started: Instant, now: Instant) -> dict[str, Any]:
+def _member(gossip: GossipStatus, row: MemberView, started: Instant, now: Instant) -> MemberRow:
     member = row.member
     phi, rtt_s = gossip.phi.get(member.id), gossip.rtt_s.get(member.id)
     return {
-        **msgspec.structs.asdict(member),
+        "id": member.id,
+        "http": member.http,
+        "peer": member.peer,
+        "epoch": member.epoch,
+        "weight": member.weight,
+        "zone": member.zone,
+        "state": member.state,
+        "protocol": list(member.protocol),
         "extensions": dict(member.extensions),
         **_versions(member),
         "gossip": {

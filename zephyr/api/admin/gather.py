@@ -11,7 +11,7 @@ The responses are not trusted:
 
 - Addresses come only from the member list, and redirects are not followed.
 - The size of a response is limited before it is parsed.
-- Only fields that `/openapi.json` describes enter the document, and only if they have the declared type.
+- Only fields that `zephyr.documents` declares enter the document, and only if they have the declared type.
 
 Many open debug pages cost no more than one: requests that arrive during a collection, or shortly after it, share its
 result (single flight, with a short-lived cache).
@@ -21,19 +21,25 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections.abc import Callable, Coroutine, Iterable
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
-from zephyr.api.admin.copies import LACKING, LACKING_PATH, ReplicaCounter
+from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
 from zephyr.api.admin.debug import without_key_names
 from zephyr.api.admin.health import disputed_members, health_page
 from zephyr.api.admin.misses import misses_summary
 from zephyr.api.admin.peer_pages import PeerPages
-from zephyr.api.http.openapi import CERTIFICATE, HISTORY, INFO, VIEWS
 from zephyr.compat.http_pages import HttpPages
+from zephyr.documents.certificate import Certificate
+from zephyr.documents.cluster import Lacking
+from zephyr.documents.info import (
+    Info,
+    NodeHistory,
+)
+from zephyr.documents.peers import TEXT_CHARACTERS_MAX, passed_on
+from zephyr.documents.views import Views
 from zephyr.errors import NoAnswerError
 from zephyr.protocol.model import VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.operations import PageText, Refusal
@@ -51,12 +57,6 @@ KEPT_S, KEPT_PER_PEER_S = 0.5, 0.03
 
 Each collection costs every member some work.
 """
-ITEMS_MAX = 256
-"""Limit of a list's length. It allows for a full ring, and for some members that have left or died."""
-TEXT_CHARACTERS_MAX = 300
-"""Limit of one text. Reasons are half as long."""
-NUMBER_MAX = 2**53
-"""Larger integers are not exact in a browser."""
 _GONE = {"dead": "gossip has declared it dead", "left": "it has left the cluster"}
 """Why a member in these states does not answer. The error of its connection is only a consequence."""
 
@@ -146,7 +146,7 @@ class StatusCollector:
 
         return await self._disagreements.answer(ask_all, len(asked)), left_out
 
-    async def history(self, view: ClusterView, own: Callable[[], Document]) -> bytes:
+    async def history(self, view: ClusterView, own: Callable[[], NodeHistory]) -> bytes:
         """Return the load history of all members as JSON, without those that are silent or keep no history."""
         asked = [row.member for row in _chosen(view, self._node_id)[0]]
 
@@ -156,14 +156,14 @@ class StatusCollector:
 
         return await self._histories.answer(ask_all, len(asked))
 
-    async def certificate(self, view: ClusterView, accuser: NodeId, node_id: NodeId) -> Document | None:
+    async def certificate(self, view: ClusterView, accuser: NodeId, node_id: NodeId) -> Certificate | None:
         """Return the accuser's death certificate for a member, or None if it is not available now."""
         member = next((row.member for row in view.members if row.member.id == accuser), None)
         if member is None:
             return None
         try:
             document = await self._get(
-                _QueriedMember(member), f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE
+                _QueriedMember(member), f"/debug/certificate/{quote(node_id, safe='')}", Certificate
             )
         except (NoAnswerError, TimeoutError):
             return None
@@ -218,7 +218,9 @@ class StatusCollector:
         if not self.links.reaches(member):  # A release without pages for peers keeps none.
             return ""
         try:
-            return json.dumps({**await self._get(_QueriedMember(member), "/debug/history", HISTORY), "id": member.id})
+            return json.dumps(
+                {**await self._get(_QueriedMember(member), "/debug/history", NodeHistory), "id": member.id}
+            )
         except (NoAnswerError, TimeoutError):
             return ""
 
@@ -241,22 +243,22 @@ class StatusCollector:
             return entry | {"reason": VERDICT_RESTARTING}
         asked = _QueriedMember(member)
         try:
-            views = _taken(narrow(await self._read(asked, "/debug/views")), VIEWS)
+            views = passed_on(narrow(await self._read(asked, "/debug/views")), Views)
             if views["node"] != member.id:
                 raise NoAnswerError(f"identifies itself as {views['node']}")  # noqa: TRY301  # as other reasons
             entry |= {"answered": True, "views": views}
-            entry["info"] = await self._get(asked, "/info", INFO)
+            entry["info"] = await self._get(asked, "/info", Info)
             if entry["info"]["slots_pending"] and self.links.reaches(member):
-                entry["lacking"] = await self._get(asked, LACKING_PATH, LACKING)
+                entry["lacking"] = await self._get(asked, LACKING_PATH, Lacking)
         except (TimeoutError, NoAnswerError) as error:
             if not entry["answered"]:
                 failure = str(error) or f"no response within {ANSWER_MAX_S:g} s"
                 entry["reason"] = _GONE.get(row.gossip, failure)
         return entry | {"took_ms": _ms_since(began_s)}
 
-    async def _get(self, asked: _QueriedMember, path: str, schema: Document) -> Document:
-        """Return the parts of a member's document that match this schema. Raises `NoAnswerError` or TimeoutError."""
-        return _taken(await self._read(asked, path), schema)  # type: ignore[no-any-return]  # the schema of an object
+    async def _get(self, asked: _QueriedMember, path: str, document: type[_Answer]) -> _Answer:
+        """Return the parts of a member's document that match its type. Raises `NoAnswerError` or TimeoutError."""
+        return passed_on(await self._read(asked, path), document)
 
     async def _read(self, asked: _QueriedMember, path: str) -> Document:
         member, began_s = asked.member, monotonic_s()
@@ -321,39 +323,3 @@ def _http_of(view: ClusterView, node_id: NodeId) -> Address:
 
 def _ms_since(began_s: float) -> float:
     return round((monotonic_s() - began_s) * 1000, 1)
-
-
-# --- the parts to pass on ---------------------------------------------------------------------------------
-
-
-def _taken(value: Any, schema: Document) -> Any:
-    """Return the parts of a decoded value that match a schema of `zephyr.api.http.openapi`.
-
-    The result has every name of the schema. A missing value, or one of another type, becomes null, or an empty object
-    or list. Unknown names are left out, and lists are cut at their limit.
-    """
-    if "properties" in schema:
-        known = value if isinstance(value, dict) else {}
-        return {name: _taken(known.get(name), inner) for name, inner in schema["properties"].items()}
-    if "additionalProperties" in schema:
-        pairs = list(value.items())[:ITEMS_MAX] if isinstance(value, dict) else []
-        counts = {name[:TEXT_CHARACTERS_MAX]: _scalar(count, schema["additionalProperties"]) for name, count in pairs}
-        return {name: count for name, count in counts.items() if count is not None}
-    if "items" in schema:
-        items = [_taken(item, schema["items"]) for item in value[:ITEMS_MAX]] if isinstance(value, list) else []
-        # An item without a valid id cannot be shown.
-        return [item for item in items if (item.get("id", "") if isinstance(item, dict) else item) is not None]
-    return _scalar(value, schema)
-
-
-def _scalar(value: Any, schema: Document) -> str | float | None:
-    """Return a text, number or flag of the schema's type, or None."""
-    schema = schema.get("anyOf", [schema])[0]  # The second one is null.
-    kind = schema.get("type", "string")  # An enumeration has no type. A later version may have more values.
-    if isinstance(value, str):
-        is_valid = kind == "string" and ("pattern" not in schema or re.fullmatch(schema["pattern"], value))
-        return value[:TEXT_CHARACTERS_MAX] if is_valid else None
-    if isinstance(value, bool):
-        return value if kind == "boolean" else None
-    is_number = kind in {"integer", "number"} and isinstance(value, int | float)
-    return value if is_number and abs(value) <= NUMBER_MAX else None  # NaN fails this comparison.

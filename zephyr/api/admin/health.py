@@ -138,7 +138,8 @@ def _of_errors(answered: Iterable[NodeEntry], *, sees_keys: bool) -> Iterable[st
     """Name the most frequent errors if there are many. This is only a notice: the application may be at fault."""
     counts: Counter[str] = Counter()
     for node in answered:
-        for row in (_info(node) if sees_keys else without_clients_text(_info(node))).get("troubles", ()):
+        info: Any = _info(node)
+        for row in (info if sees_keys else without_clients_text(info)).get("troubles", ()):
             counts[f"{row['command']}, {row.get('summary') or row['reason']}"] += row["recent"] or 0
     if counts.total() >= MANY_ERRORS:
         named = "; ".join(f"{name}: {count}" for name, count in (+counts).most_common(ERRORS_NAMED_MAX))

@@ -12,8 +12,11 @@ import gc
 import json
 from collections import Counter, deque
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from zephyr.documents.info import (
+    LoadStep,
+)
 from zephyr.node.view import NodeView, StoreUsage
 from zephyr.protocol.model import Instant
 from zephyr.telemetry.request_counts import RequestCounts
@@ -40,7 +43,7 @@ class LoadHistory:
     """Samples this process's load, and keeps the latest samples as JSON objects, the oldest first."""
 
     def __init__(self, counts: RequestCounts) -> None:
-        self.steps: deque[dict[str, Any]] = deque(maxlen=STEPS_MAX)
+        self.steps: deque[LoadStep] = deque(maxlen=STEPS_MAX)
         self._counts = counts
         self._last: _CounterReading | None = None
         self._causes: deque[dict[str, int]] = deque(maxlen=MINUTE_STEPS)
@@ -51,7 +54,7 @@ class LoadHistory:
         before = self._causes[0] if self._causes else {}
         return {cause: count - before.get(cause, 0) for cause, count in self._counts.by_cause().items()}
 
-    def recent(self) -> list[dict[str, Any]]:
+    def recent(self) -> list[LoadStep]:
         """Return the last few samples."""
         return list(self.steps)[-RECENT_STEPS:]
 

@@ -12,8 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
-from typing import Any, Literal, TypeAlias
+from typing import Literal, TypeAlias, cast
 
+from zephyr.documents.info import (
+    Incident,
+)
 from zephyr.protocol.model import NodeId, TimelineEntry
 
 SIGNS_APART_MAX_MS = 2000
@@ -58,12 +61,12 @@ class _MemberTimes:
         return suspected
 
 
-def latest_incident(timeline: Iterable[TimelineEntry]) -> dict[str, Any]:
+def latest_incident(timeline: Iterable[TimelineEntry]) -> Incident:
     """Return the field `incident`. Its `kind` is null if there was no incident."""
     reader = _TimelineReader()
     for entry in timeline:
         reader.read(entry)
-    return asdict(reader.incident())
+    return cast("Incident", asdict(reader.incident()))
 
 
 class _TimelineReader:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
+from typing import Literal
 
+from zephyr.documents.cluster import Misses
+from zephyr.documents.info import (
+    Info,
+)
 from zephyr.store.removals import CAUSES
 
 MISSES_MIN = 10
@@ -19,7 +23,7 @@ CONCLUSIONS = (
 """(cause, minimum share of the misses, text). The first row that applies is used."""
 
 
-def misses_summary(infos: Iterable[Mapping[str, Any] | None]) -> dict[str, Any]:
+def misses_summary(infos: Iterable[Info | None]) -> Misses:
     """Add up the `/info` of the nodes: the misses of the last minute, or all since startup if those are too few."""
     known = [info for info in infos if info]
     recent, ever = _total(known, "miss_causes_recent"), _total(known, "miss_causes")
@@ -29,7 +33,7 @@ def misses_summary(infos: Iterable[Mapping[str, Any] | None]) -> dict[str, Any]:
     return {"is_recent": is_recent, "causes": causes, "conclusion": conclusion, "needs_memory": cause == "evicted"}
 
 
-def _total(infos: list[Mapping[str, Any]], field: str) -> dict[str, int]:
+def _total(infos: list[Info], field: Literal["miss_causes", "miss_causes_recent"]) -> dict[str, int]:
     return {cause: sum(max(0, int(info.get(field, {}).get(cause, 0))) for info in infos) for cause in CAUSES}
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
@@ -50,6 +50,11 @@ from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, RequestTarget, k
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
 from zephyr.config import MEMBERS_MAX, Settings
+from zephyr.documents.info import (
+    Info,
+    NodeHistory,
+)
+from zephyr.documents.views import Views
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node.shutdown import ORDER_KEPT_S
 from zephyr.node.view import NodeView
@@ -296,28 +301,33 @@ class AdminEndpoints:
                 return debug.certificate_page(held, self.settings.scheme)
         return None
 
-    def _own_info(self) -> dict[str, Any]:
+    def _own_info(self) -> Info:
         node, now = self.served_node(), self.now()
         page = debug.info_page(node, self.metrics.requests, os.getpid(), self._started, now)
         problems, notices = self.disk.status()
         page["state_file"] |= {"problems": problems, "notices": notices}
-        page["problems"] = self.host.problems()
         events = node.timeline().entries
-        page["notices"] = [
-            *self.host.notices(),
-            *of_load(self.history.steps, page["items"]),
-            *of_events(events, now.unix_ms),
-            *node.tracking_notices(now),
-        ]
-        page["incident"] = latest_incident(events)
-        page |= client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s())
-        recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}
-        return {**page, "redis_port": self.host.redis_port(), **recent, **self.host.security_status()}
+        return {
+            **page,
+            "problems": self.host.problems(),
+            "notices": [
+                *self.host.notices(),
+                *of_load(self.history.steps, page["items"] or 0),
+                *of_events(events, now.unix_ms),
+                *node.tracking_notices(now),
+            ],
+            "incident": latest_incident(events),
+            **client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s()),
+            "redis_port": self.host.redis_port(),
+            "recent": self.history.recent(),
+            "miss_causes_recent": self.history.recent_causes(),
+            **self.host.security_status(),
+        }
 
-    def _own_history(self) -> dict[str, Any]:
+    def _own_history(self) -> NodeHistory:
         return {"id": self.settings.id, "steps": list(self.history.steps)}
 
-    def _own_views(self) -> dict[str, Any]:
+    def _own_views(self) -> Views:
         return debug.views_page(self.served_node(), self.metrics.event_loop_lag_s, self._started, self.now())
 
     async def _info(self, request: web.Request) -> web.Response:
@@ -510,7 +520,7 @@ class AdminEndpoints:
         self.backend.dispatch(UpgradeRequested())
         return self._json(debug.upgrade_page(upgrade), 202)
 
-    def _json(self, document: dict[str, Any], status: int = 200) -> web.Response:
+    def _json(self, document: Mapping[str, object], status: int = 200) -> web.Response:
         return self._page(json.dumps(document).encode() + b"\n", b"application/json", status)
 
     def _page(self, body: bytes, content_type: bytes, status: int = 200) -> web.Response:

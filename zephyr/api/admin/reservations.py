@@ -18,8 +18,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from zephyr.api.admin.gather import TEXT_CHARACTERS_MAX
 from zephyr.api.admin.peer_pages import NO_SUCH_PAGE, PeerPages
+from zephyr.documents.peers import TEXT_CHARACTERS_MAX
 from zephyr.node.shutdown import ORDER_KEPT_S
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import Member, NodeId

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 from zephyr.api.admin.history import MINUTE_STEPS
+from zephyr.documents.info import (
+    LoadStep,
+)
 from zephyr.protocol.model import TimelineEntry
 
 SLOW_S = 0.1
@@ -20,7 +22,7 @@ SUSPICIONS = 10
 RESTARTS = 3
 
 
-def of_load(steps: Iterable[dict[str, Any]], items: int) -> Iterator[str]:
+def of_load(steps: Iterable[LoadStep], items: int) -> Iterator[str]:
     """Yield what is wrong with the last minute of a node's history. `items` is the number of its entries."""
     minute = list(steps)[-MINUTE_STEPS:]
     durations = sum((Counter(step["durations"]) for step in minute), Counter[str]())
@@ -28,9 +30,10 @@ def of_load(steps: Iterable[dict[str, Any]], items: int) -> Iterator[str]:
     if slow > max(SLOW_COUNT, SLOW_SHARE * durations.total()):
         share = slow / durations.total()
         yield f"{share:.0%} of its requests in the last minute took over {SLOW_S * 1000:.0f} ms; see zephyr top"
-    seconds, hits, misses, evictions = (
-        sum(step[name] for step in minute) for name in ("seconds", "hits", "misses", "evictions")
-    )
+    seconds = sum(step["seconds"] or 0 for step in minute)
+    hits = sum(step["hits"] or 0 for step in minute)
+    misses = sum(step["misses"] or 0 for step in minute)
+    evictions = sum(step["evictions"] or 0 for step in minute)
     if misses > hits and items * seconds < LIFETIME_S * evictions:
         yield f"it evicts all of its entries within {LIFETIME_S // 60} minutes, and most reads miss; add memory"
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Literal, get_type_hints
 
-import msgspec
 from msgspec import Meta
 
 from zephyr import __version__
@@ -21,14 +20,19 @@ from zephyr.api.http.parameters import PARAMETERS, QueryOptions
 from zephyr.api.http.roles import role_of
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
-from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
-from zephyr.membership.upgrade import UpgradeState
+from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS, Settings
+from zephyr.documents.certificate import Certificate, CertificateStub
+from zephyr.documents.cluster import ClusterSummary, Health, NodeEntry
+from zephyr.documents.fields import Id, Share
+from zephyr.documents.info import (
+    Info,
+    NodeHistory,
+)
+from zephyr.documents.schema import schema_of
+from zephyr.documents.views import DataLoss, Loss, MemberVersions, UpgradeSummary, Views
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
 from zephyr.protocol.model import (
-    Authority,
-    EtcdMemberState,
-    EtcdState,
     Failure,
     GossipMemberState,
     ReplicaState,
@@ -289,7 +293,7 @@ def _admin_commands() -> dict[str, Json]:
         problems = (errors.CROSS_ORIGIN, errors.NOT_READY, errors.UNKNOWN_MEMBER, problem)
         return _operation("orders", name, summary, answers, *problems, parameters=("id",))
 
-    evicted, drained = _object(member=_Id, proposed=Literal[True]), _object(member=_Id, drained=bool, proposed=bool)
+    evicted, drained = _object(member=Id, proposed=Literal[True]), _object(member=Id, drained=bool, proposed=bool)
     evict = command("evict", "Propose that a member be removed", evicted, errors.CANNOT_EVICT)
     drain = command("drain", "Empty a member and keep it running", drained, errors.CANNOT_DRAIN)
     end_drain = command("endDrain", "Let a drained member own data again", drained, errors.CANNOT_DRAIN)
@@ -301,7 +305,7 @@ def _admin_commands() -> dict[str, Json]:
         "orders", "finishUpgrade", "Raise the cluster version; this cannot be undone", {"202": upgrade},
         errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_UPGRADE,
     )  # fmt: skip
-    stopping = _json("The ring record has the full stop.", _object(members=list[_Id], hold=bool, warnings=list[str]))
+    stopping = _json("The ring record has the full stop.", _object(members=list[Id], hold=bool, warnings=list[str]))
     stop = _operation(
         "orders", "stop", "Let all members save their data and stop", {"202": stopping},
         errors.BAD_PARAMETER, errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_STOP, parameters=("hold", "force"),
@@ -405,7 +409,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
     above_members = "503 if the cluster has fewer members now."
     parameters = {
         "key": _parameter("path", key, f"Any bytes, percent-encoded; 1 to {KEY_BYTES_MAX} once decoded."),
-        "id": _parameter("path", _Id, "Id of a member."),
+        "id": _parameter("path", Id, "Id of a member."),
         "ttl": _parameter("query", ttl, f"How long the value is kept: {deadline}, at most ten years; or `none`."),
         "ttlOrNone": _parameter(
             "query", ttl, f"From now on: {deadline}, at most ten years; or `none`.", name="ttl", required=True,
@@ -427,7 +431,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         "cursor": _parameter("query", cursor, "Cursor of the previous page, from any node.", allowEmptyValue=True),
         "database": _parameter("query", Annotated[int, Meta(ge=0, le=DATABASES - 1)], "Redis database. Default: 0."),
         "add": _parameter("query", Annotated[int, Meta(ge=1, le=MEMBERS_MAX)], "How many new members of weight 1."),
-        "remove": _parameter("query", list[_Id], "Ids of members that leave; one or both are needed."),
+        "remove": _parameter("query", list[Id], "Ids of members that leave; one or both are needed."),
         "hold": _parameter(
             "query", {"type": "boolean", "default": False}, "Each member waits for SIGTERM after it has saved.",
         ),
@@ -489,93 +493,25 @@ def _schema(shape: Any) -> Json:
     """Return the JSON schema of a Python type, or of a list with one shape for all items. A schema stays as it is."""
     if isinstance(shape, list):
         return {"type": "array", "items": _schema(shape[0])}
-    return shape if isinstance(shape, dict) else msgspec.json.schema(shape)
+    return shape if isinstance(shape, dict) else schema_of(shape)
 
 
-def _object(base: Json | None = None, /, **shapes: Any) -> Json:
+def _object(base: Any = None, /, **shapes: Any) -> Json:
     """Describe an object that has the names of `base` and all these, and may have others."""
-    properties = (base["properties"] if base else {}) | {name: _schema(shape) for name, shape in shapes.items()}
+    properties = (_schema(base)["properties"] if base else {}) | {
+        name: _schema(shape) for name, shape in shapes.items()
+    }
     return {"type": "object", "required": list(properties), "properties": properties}
 
 
-_Id = Annotated[str, Meta(pattern=f"^{NODE_ID_PATTERN.pattern}$")]
 _Key = Annotated[str, Meta(min_length=1, description="Percent-encoded.")]
 _Slot = Annotated[int, Meta(ge=0, lt=SLOTS)]
-_Share = Annotated[float, Meta(ge=0, le=1)]
 _Version = Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
 _Tag = Annotated[str, Meta(pattern=ETAG_PATTERN)]
-_Incarnation = Annotated[list[int], Meta(min_length=2, max_length=2)]
 _ProblemType = Annotated[str, Meta(pattern=f"^{errors.PROBLEM_TYPE_PREFIX}[a-z-]+$")]
 _Retryable = Annotated[bool, Meta(description="The same request may be sent again, and may then succeed.")]
 
-_GOSSIP = _object(state=GossipMemberState, since_s=float | None, phi=float | None, rtt_ms=float | None)
-_ETCD = _object(state=EtcdMemberState, revision=int, since_s=float)
-_MEMBER = _object(
-    id=_Id, state=str, epoch=int, gossip=_GOSSIP, etcd=_ETCD, in_ring=bool, routable=bool, verdict=str, reason=str
-)
-_UPGRADE = _object(cluster_id=str | None, cluster_version=int, target_version=int, state=UpgradeState, summary=str)
-_LOSS = _object(
-    first_unix_ms=int, at_unix_ms=int, nodes=list[_Id], lost_share=_Share, at_risk_share=_Share, summary=str
-)
-_DATA_LOSS = _object(assessed=bool, reports=[_LOSS])
-VIEWS = _object(
-    node=_Id, cluster=str, now_unix_ms=int, authority=Authority, authority_since_s=float,
-    etcd=_object(state=EtcdState, revision=int, lease_ttl_s=float | None, reason=str),
-    gossip=_object(health=int, probe_interval_s=float, event_loop_lag_s=float | None),
-    ring=_object(epoch=str, digest=str, owners=list[_Id], step=str, by=str, why=str, drained=list[_Id]),
-    disagreements=int, members=[_MEMBER], upgrade=_UPGRADE, data_loss=_DATA_LOSS,
-)  # fmt: skip
-"""The part of `/debug/views` that other nodes pass on. They select it by this schema."""
-_MISS = _object(cause={"enum": list(CAUSES)}, unix_ms=int | None, node=_Id | None)
-_STEP = _object(
-    until_unix_ms=int, seconds=float, requests=int, hits=int, misses=int, evictions=int, bytes=int,
-    durations=dict[str, int],
-)  # fmt: skip
-HISTORY = _object(id=_Id, steps=[_STEP])
-"""One node's part of `/debug/history`."""
-_SENT = _object(protocol=str, command=str, client=str, client_name=str, count=int, age_s=float)
-_ERROR_ROW = _object(_SENT, reason=str, summary=str, recent=int, detail=str, is_public=bool)
-_SLOW = _object(
-    _SENT, key=str | None, database=int, took_s=float, wait_s=float, run_s=float, reply_s=float, request_bytes=int,
-    reply_bytes=int, is_large=bool,
-)  # fmt: skip
-INFO = _object(
-    id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
-    bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
-    requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
-    bytes_withheld=int, bytes_saved=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
-    slots_pending_first=int, recent=[_STEP], evictions=int, expired=int, errors=int, errors_recent=int,
-    troubles=[_ERROR_ROW], slow=[_SLOW], miss_causes=dict[str, int], miss_causes_recent=dict[str, int],
-    problems=list[str], notices=list[str],
-    items_by_database=dict[str, int],
-    incident=_object(
-        kind=str | None, members=list[_Id], began_unix_ms=int | None, last_began_unix_ms=int | None,
-        gossip_s=float | None, etcd_s=float | None, back_s=float | None, healed_s=float | None, owners_left=int | None,
-    ),
-    state_file=_object(
-        losses=list[str], waiting_values=int, waiting_for=list[_Id], problems=list[str], notices=list[str]
-    ),
-    tracking=_object(
-        clients=int, keys=int, prefixes=int, invalidations=dict[str, int], lag_s=float, unfollowed=list[_Id]
-    ),
-    keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
-    security=_object(tokens=int | None, tls=str, certificate_serial=str | None, exposures=list[str], notices=list[str]),
-)  # fmt: skip
-"""The part of `/info` that other nodes pass on."""
-CERTIFICATE = _object(
-    member=_Id, epoch=int, incarnation=int, accuser=_Id, accuser_url=str | None, cause=str, suspected_at_unix_ms=int,
-    declared_at_unix_ms=int, accusers=list[_Id],
-    probes=[
-        _object(at_unix_ms=int, direct_timeout_s=float | None, helpers=list[_Id], nacks=list[_Id], tcp_tried=bool)
-    ],
-    exit=_object(refused=bool, udp_silent=bool, observers=list[_Id], timeout_s=float | None),
-    suspicion=_object(
-        min_s=float, max_s=float, confirmations_expected=int,
-        timeouts=[_object(at_unix_ms=int, accuser=_Id, timeout_s=float)], timeout_s=float, own_pause_s=float,
-    ),
-    phi=float, rtt_ms=float | None, local_health=int, event_loop_lag_s=float | None, members_live=int,
-)  # fmt: skip
-"""The accuser's report."""
+_MISS = _object(cause={"enum": list(CAUSES)}, unix_ms=int | None, node=Id | None)
 
 
 def _batch_operation() -> Json:
@@ -601,20 +537,18 @@ def _schemas() -> dict[str, Json]:
     problem = _object(type=_ProblemType, title=str, status=int, detail=str, retryable=_Retryable)
     row = _object(key=str | None, status=int, value=bytes | None, etag=_Tag | None)
     more = _object(
-        text=str, content_type=str, content_encoding=str, hinted=list[_Id], authority=Literal["unconfirmed"],
+        text=str, content_type=str, content_encoding=str, hinted=list[Id], authority=Literal["unconfirmed"],
         warning=str,
     )  # fmt: skip
     row["properties"] = problem["properties"] | more["properties"] | row["properties"]
     row["description"] = "An error also has the members of a problem."
-    key_owners = _object(key=_Key, slot=_Slot, owners=list[_Id])
-    gossip = _object(_GOSSIP, incarnation=_Incarnation | None)
-    versions: Json = {"release": str | None, "version_max": int | None}
-    member = _object(_MEMBER, **versions, http=str, peer=str, zone=str, weight=float, gossip=gossip)
-    owner = _object(id=_Id, share=_Share, replica_share=_Share, tokens=Annotated[int, Meta(ge=1)])
+    key_owners = _object(key=_Key, slot=_Slot, owners=list[Id])
+    owner = _object(id=Id, share=Share, replica_share=Share, tokens=Annotated[int, Meta(ge=1)])
     browsed = _object(key=_Key, type=str | None, size_bytes=int | None, ttl_ms=int | None)
     estimate = _object(keys=int, memory_bytes=int)
-    page = dict[str, Any] | None
-    entry = _object(id=_Id, http=str, answered=bool, reason=str, took_ms=float, views=page, info=page)
+    page = dict[str, Any] | None  # A peer's document may have nulls that its schema does not allow.
+    fields = get_type_hints(NodeEntry, include_extras=True) | {"views": page, "info": page}
+    entry = _object(**{name: shape for name, shape in fields.items() if name in NodeEntry.__required_keys__})
     return {
         "Problem": problem,
         "BatchOperation": _batch_operation(),
@@ -626,45 +560,34 @@ def _schemas() -> dict[str, Json]:
         "Explanation": _object(
             key_owners,
             database=int,
-            data_loss=_object(_DATA_LOSS, reports=[_object(_LOSS, slot_state=Literal["lost", "at-risk"])]),
+            data_loss=_object(DataLoss, reports=[_object(Loss, slot_state=Literal["lost", "at-risk"])]),
             miss={"anyOf": [_MISS, {"type": "null"}]},
             replicas=[
                 _object(
-                    node=_Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],
-                    version=_Version | None, expires_unix_ms=int | None, hinted=list[_Id], type=str | None,
+                    node=Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],
+                    version=_Version | None, expires_unix_ms=int | None, hinted=list[Id], type=str | None,
                     size_bytes=int | None,
                     **old_routes.old_replica_fields(bool),
                 )
             ],
         ),
         "KeyOwners": _object(key_owners, explain=str),
-        "Info": _object(
-            INFO, build=str, pid=int, cluster=str, tombstone_bytes=int, ghosts=int, hints=dict[str, int],
-            redis_port=int | None,
-        ),
-        "Views": _object(VIEWS, members=[member]),
-        "Cluster": _object(
-            node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[entry], slots_by_copies=list[int],
-            misses=_object(is_recent=bool, causes=dict[str, int], conclusion=str, needs_memory=bool),
-            problems=list[str], notices=list[str],
-        ),
-        "History": _object(nodes=[HISTORY]),
-        "Health": _object(
-            node=_Id, healthy=bool, problems=list[str], ring=_object(epoch=str, digest=str, owners=int),
-            copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
-            copies_left_out=int, not_asked=list[_Id], notices=list[str], restarting=list[_Id], data_loss=_DATA_LOSS,
-        ),
+        "Info": _schema(Info),
+        "Views": _schema(Views),
+        "Cluster": _object(ClusterSummary, nodes=[entry]),
+        "History": _object(nodes=list[NodeHistory]),
+        "Health": _schema(Health),
         "Upgrade": _object(
-            _UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipMemberState, **versions)]
+            UpgradeSummary, obstacles=list[str], members=[_object(MemberVersions, id=Id, gossip=GossipMemberState)]
         ),
         "Plan": _object(
-            node=_Id, epoch=str, replicas=int, gained=int, bytes_gained=int | None,
+            node=Id, epoch=str, replicas=int, gained=int, bytes_gained=int | None,
             members=[_object(**get_type_hints(SlotMove), bytes_gained=int | None)],
         ),
-        "Ring": _object(epoch=str, digest=str, virtual_nodes=int, owners=[owner], pending=list[_Id]),
+        "Ring": _object(epoch=str, digest=str, virtual_nodes=int, owners=[owner], pending=list[Id]),
         "RingOrKey": {"oneOf": [_ref("schemas", "Ring"), _ref("schemas", "KeyOwners")]},
-        "HotKeys": _object(node=_Id, keys=[_object(key=_Key, share=_Share)]),
-        "BrowsedKeys": _object(keys=[browsed], cursor=str | None, searched=_Share, detailed=bool),
+        "HotKeys": _object(node=Id, keys=[_object(key=_Key, share=Share)]),
+        "BrowsedKeys": _object(keys=[browsed], cursor=str | None, searched=Share, detailed=bool),
         "Preview": _object(
             browsed, length=int | None,
             items=[{"type": "object", "additionalProperties": _object(text=str, size_bytes=int)}],
@@ -672,8 +595,8 @@ def _schemas() -> dict[str, Json]:
         "Prefixes": _object(estimate, sampled=int, slots=int, prefixes=[_object(estimate, prefix=_Key)]),
         "Timeline": _object(events=[_object(**get_type_hints(TimelineEntry), sequence=int)]),
         "Certificate": {
-            **CERTIFICATE,
-            "required": ["member", "accuser", "accuser_url", "declared_at_unix_ms"],
+            **_schema(Certificate),
+            "required": _schema(CertificateStub)["required"],
             "description": "The accuser's report. Another node only names the accuser.",
         },
     }  # fmt: skip

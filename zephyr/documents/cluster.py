@@ -1,0 +1,109 @@
+"""`/debug/cluster` and `/cluster/health`: what one node has collected from all members, and its conclusions."""
+
+from typing import Annotated, Literal, NotRequired, TypeAlias, TypedDict
+
+from msgspec import Meta
+
+from zephyr.documents.fields import Id, Reported
+from zephyr.documents.info import Info
+from zephyr.documents.views import DataLoss, Views
+
+PART_SLOTS = 1024
+"""Slots in one string of `Lacking`."""
+
+Severity: TypeAlias = Literal["critical", "warning", "info"]
+
+
+class Lacking(TypedDict):
+    """The slots that a node has not fetched yet: a bitmap as a hexadecimal number, in parts. Only peers read it."""
+
+    slots: list[Annotated[str, Meta(pattern=f"[0-9a-f]{{{PART_SLOTS // 4}}}")]]
+
+
+class NodeEntry(TypedDict):
+    """One node's documents, or the reason why they are missing."""
+
+    id: Id
+    http: str
+    answered: bool
+    reason: str
+    took_ms: float
+    views: Views | None
+    info: Info | None
+    lacking: NotRequired[Lacking | None]
+    """It stays inside the collecting node."""
+
+
+class Finding(TypedDict):
+    """One cause of trouble, however many symptoms and observers it has."""
+
+    code: str
+    severity: Severity
+    nodes: list[Id]
+    """The members that it blames."""
+    sides: list[list[Id]]
+    """Of a partition: the members that are reached from here, and the others. Otherwise empty."""
+    summary: str
+    evidence: list[str]
+    impact: str
+    """What it means for applications."""
+    next_step: str
+    runbook: str
+    """The anchor of its entry in the runbook."""
+    since_unix_ms: int | None
+    past: bool
+
+
+class Misses(TypedDict):
+    """The misses of all nodes by cause."""
+
+    is_recent: bool
+    causes: dict[str, int]
+    conclusion: str
+    needs_memory: bool
+
+
+class ClusterSummary(TypedDict):
+    """`/debug/cluster` without the entries of the nodes."""
+
+    node: Id
+    now_unix_ms: int
+    slots_by_copies: list[int]
+    misses: Misses
+    took_ms: float
+    not_asked: list[Id]
+    problems: list[str]
+    notices: list[str]
+
+
+class Cluster(ClusterSummary):
+    """`/debug/cluster`."""
+
+    nodes: list[NodeEntry]
+
+
+class HealthRing(TypedDict):
+    """The ring of the node that was asked."""
+
+    epoch: Reported[str]
+    digest: Reported[str]
+    owners: int
+
+
+class Health(TypedDict):
+    """`/cluster/health`."""
+
+    node: Id
+    healthy: bool
+    problems: list[str]
+    notices: list[str]
+    ring: HealthRing
+    data_loss: DataLoss
+    copies_missing: int
+    copies_left_out: int
+    copying: dict[str, int]
+    drained: list[Id]
+    restarting: list[Id]
+    answered: list[Id]
+    silent: list[Id]
+    not_asked: list[Id]

@@ -1,0 +1,190 @@
+"""`/info`: what one process is, holds and serves. `/debug/history` has more samples of its load."""
+
+from typing import NotRequired, TypedDict
+
+from zephyr.documents.fields import Id, Reported
+
+
+class LoadStep(TypedDict):
+    """One sample of a node's load."""
+
+    until_unix_ms: Reported[int]
+    seconds: Reported[float]
+    requests: Reported[int]
+    hits: Reported[int]
+    misses: Reported[int]
+    evictions: Reported[int]
+    bytes: Reported[int]
+    durations: dict[str, int]
+
+
+class NodeHistory(TypedDict):
+    """One node's part of `/debug/history`."""
+
+    id: Reported[Id]
+    steps: list[LoadStep]
+
+
+class SentRequest(TypedDict):
+    """A command, and the client that sent it."""
+
+    protocol: Reported[str]
+    command: Reported[str]
+    client: Reported[str]
+    client_name: Reported[str]
+
+
+class ErrorRow(SentRequest):
+    """The errors of one command and reason."""
+
+    reason: Reported[str]
+    summary: Reported[str]
+    count: Reported[int]
+    recent: Reported[int]
+    age_s: Reported[float]
+    detail: Reported[str]
+    is_public: Reported[bool]
+
+
+class SlowRow(SentRequest):
+    """The slowest or the largest request of one command and key."""
+
+    key: str | None
+    database: Reported[int]
+    count: Reported[int]
+    age_s: Reported[float]
+    took_s: Reported[float]
+    wait_s: Reported[float]
+    run_s: Reported[float]
+    reply_s: Reported[float]
+    request_bytes: Reported[int]
+    reply_bytes: Reported[int]
+    is_large: Reported[bool]
+
+
+class ClientRows(TypedDict):
+    """The fields that hold text from clients."""
+
+    troubles: list[ErrorRow]
+    slow: list[SlowRow]
+
+
+class ClientStats(ClientRows):
+    """The requests that went wrong."""
+
+    errors: Reported[int]
+    errors_recent: Reported[int]
+
+
+class Incident(TypedDict):
+    """The latest death of members, or outage of etcd."""
+
+    kind: str | None
+    members: list[Id]
+    began_unix_ms: int | None
+    last_began_unix_ms: int | None
+    gossip_s: float | None
+    etcd_s: float | None
+    back_s: float | None
+    healed_s: float | None
+    owners_left: int | None
+
+
+class StateFile(TypedDict):
+    """The saved data, and the folder that holds it."""
+
+    losses: list[str]
+    waiting_values: Reported[int]
+    waiting_for: list[Id]
+    problems: list[str]
+    notices: list[str]
+
+
+class Tracking(TypedDict):
+    """What the node's clients cache."""
+
+    clients: Reported[int]
+    keys: Reported[int]
+    prefixes: Reported[int]
+    invalidations: dict[str, int]
+    lag_s: Reported[float]
+    unfollowed: list[Id]
+
+
+class KeyringState(TypedDict):
+    """The encryption between peers."""
+
+    fingerprints: list[str]
+    plaintext: Reported[str]
+    problem: Reported[str]
+
+
+class SecurityState(TypedDict):
+    """The protection of the client ports."""
+
+    tokens: int | None
+    tls: Reported[str]
+    certificate_serial: str | None
+    exposures: list[str]
+    notices: list[str]
+
+
+class SecurityInfo(TypedDict):
+    """The fields on the protection of all ports."""
+
+    keyring: KeyringState
+    security: SecurityState
+
+
+class CoreInfo(TypedDict):
+    """The fields that come from the core and the request counts."""
+
+    id: Reported[Id]
+    version: Reported[str]
+    build: NotRequired[str]
+    pid: NotRequired[int]
+    uptime_s: Reported[float]
+    cluster: NotRequired[str]
+    epoch: Reported[int]
+    zone: Reported[str]
+    weight: Reported[float]
+    replicas: Reported[int]
+    ready: Reported[bool]
+    items: Reported[int]
+    items_by_database: dict[str, int]
+    bytes: Reported[int]
+    bytes_max: Reported[int]
+    bytes_withheld: Reported[int]
+    bytes_saved: Reported[int]
+    resident_bytes: int | None
+    tombstones: Reported[int]
+    tombstone_bytes: NotRequired[int]
+    ghosts: NotRequired[int]
+    slots_pending: Reported[int]
+    slots_pending_first: Reported[int]
+    copies_left_out: Reported[int]
+    copied_in_s: float | None
+    state_file: StateFile
+    hints: NotRequired[dict[str, int]]
+    requests_in_flight: Reported[int]
+    requests: dict[str, int]
+    shed: dict[str, int]
+    hits: Reported[int]
+    misses: Reported[int]
+    miss_causes: dict[str, int]
+    evictions: Reported[int]
+    expired: Reported[int]
+    tracking: Tracking
+    durations: dict[str, int]
+    hot_keys: dict[str, float]
+
+
+class Info(CoreInfo, ClientStats, SecurityInfo):
+    """The whole document."""
+
+    problems: list[str]
+    notices: list[str]
+    incident: Incident
+    redis_port: NotRequired[int | None]
+    recent: list[LoadStep]
+    miss_causes_recent: dict[str, int]

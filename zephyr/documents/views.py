@@ -1,0 +1,127 @@
+"""`/debug/views`: what one node believes about each member, by gossip and by etcd."""
+
+from typing import Annotated, NotRequired, TypedDict
+
+from msgspec import Meta
+
+from zephyr.documents.fields import Id, Reported, Share
+from zephyr.protocol.model import Authority, EtcdMemberState, EtcdState, GossipMemberState, UpgradeState
+
+
+class MemberGossip(TypedDict):
+    """A member's state in gossip."""
+
+    state: Reported[GossipMemberState]
+    incarnation: NotRequired[Annotated[list[int], Meta(min_length=2, max_length=2)] | None]
+    since_s: float | None
+    phi: float | None
+    rtt_ms: float | None
+
+
+class MemberEtcd(TypedDict):
+    """A member's state in etcd."""
+
+    state: Reported[EtcdMemberState]
+    revision: Reported[int]
+    since_s: Reported[float]
+
+
+class MemberVersions(TypedDict):
+    """A member's versions. They are null if it is known only from the ring record."""
+
+    release: NotRequired[str | None]
+    version_max: NotRequired[int | None]
+
+
+class MemberRow(MemberVersions):
+    """One member, and the reconciler's verdict on it."""
+
+    id: Id
+    http: NotRequired[str]
+    peer: NotRequired[str]
+    epoch: Reported[int]
+    weight: NotRequired[float]
+    zone: NotRequired[str]
+    state: Reported[str]
+    protocol: NotRequired[list[int]]
+    extensions: NotRequired[dict[str, str]]
+    gossip: MemberGossip
+    etcd: MemberEtcd
+    in_ring: Reported[bool]
+    routable: Reported[bool]
+    verdict: Reported[str]
+    reason: Reported[str]
+
+
+class OwnEtcd(TypedDict):
+    """The node's connection to etcd."""
+
+    state: Reported[EtcdState]
+    revision: Reported[int]
+    lease_ttl_s: float | None
+    reason: Reported[str]
+
+
+class OwnGossip(TypedDict):
+    """The node's failure detector."""
+
+    health: Reported[int]
+    probe_interval_s: Reported[float]
+    event_loop_lag_s: float | None
+
+
+class RingSummary(TypedDict):
+    """The ring record: its number, the member that made it, and the reason."""
+
+    epoch: Reported[str]
+    digest: Reported[str]
+    owners: list[Id]
+    step: Reported[str]
+    by: Reported[str]
+    why: Reported[str]
+    drained: list[Id]
+
+
+class UpgradeSummary(TypedDict):
+    """The cluster version, and whether it can rise."""
+
+    cluster_id: str | None
+    cluster_version: Reported[int]
+    target_version: Reported[int]
+    state: Reported[UpgradeState]
+    summary: Reported[str]
+
+
+class Loss(TypedDict):
+    """One report of lost data."""
+
+    first_unix_ms: Reported[int]
+    at_unix_ms: Reported[int]
+    nodes: list[Id]
+    lost_share: Reported[Share]
+    at_risk_share: Reported[Share]
+    summary: Reported[str]
+
+
+class DataLoss(TypedDict):
+    """The reports of the last day, the oldest first."""
+
+    assessed: Reported[bool]
+    reports: list[Loss]
+
+
+class Views(TypedDict):
+    """The whole document."""
+
+    node: Reported[Id]
+    cluster: Reported[str]
+    now_unix_ms: Reported[int]
+    authority: Reported[Authority]
+    authority_since_s: Reported[float]
+    etcd: OwnEtcd
+    gossip: OwnGossip
+    ring: RingSummary
+    upgrade: UpgradeSummary
+    data_loss: DataLoss
+    disagreements: Reported[int]
+    members: list[MemberRow]
