@@ -140,6 +140,7 @@ class CoreInfo(TypedDict):
     """The fields that come from the core and the request counts."""
 
     id: Reported[Id]
+    name: Reported[str]
     version: Reported[str]
     build: NotRequired[str]
     pid: NotRequired[int]

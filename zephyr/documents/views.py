@@ -37,6 +37,8 @@ class MemberRow(MemberVersions):
     """One member, and the reconciler's verdict on it."""
 
     id: Id
+    name: Reported[str]
+    """The display name, or else the id. No two members of one view have the same."""
     http: NotRequired[str]
     peer: NotRequired[str]
     epoch: Reported[int]
@@ -100,6 +102,8 @@ class Loss(TypedDict):
     nodes: list[Id]
     lost_share: Reported[Share]
     at_risk_share: Reported[Share]
+    started_empty: Reported[bool]
+    """There is evidence that all nodes had stopped gracefully and without state folders."""
     summary: Reported[str]
 
 

@@ -52,6 +52,7 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
     store, repair, tracking = status.store, status.repair, status.tracking
     return {
         "id": node.settings.id,
+        "name": node.settings.id,
         "version": __version__,
         "build": BUILD,
         "pid": pid,
@@ -161,6 +162,7 @@ def _loss_report(report: LossReport) -> Loss:
         "nodes": list(report.nodes),
         "lost_share": slot_share(report.lost),
         "at_risk_share": slot_share(report.at_risk),
+        "started_empty": False,
         "summary": report.summary(),
     }
 
@@ -335,6 +337,7 @@ def _member(gossip: GossipStatus, row: MemberView, started: Instant, now: Instan
     phi, rtt_s = gossip.phi.get(member.id), gossip.rtt_s.get(member.id)
     return {
         "id": member.id,
+        "name": member.id,
         "http": member.http,
         "peer": member.peer,
         "epoch": member.epoch,
