@@ -8,9 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from zephyr.api.admin.history import RECENT_STEPS, STEP_S, STEPS_MAX, LoadHistory, seconds_to_next_step
-from zephyr.documents.info import (
-    NodeHistory,
-)
+from zephyr.documents.info import NodeHistory
 from zephyr.documents.peers import passed_on
 from zephyr.protocol.model import Instant
 from zephyr.telemetry.request_counts import GET, PAGE, RequestCounts

@@ -21,10 +21,7 @@ from tests.support.waiting import NEVER_S
 from zephyr.api.admin import gather
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
 from zephyr.documents.certificate import Certificate
-from zephyr.documents.info import (
-    Info,
-    NodeHistory,
-)
+from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.peers import ITEMS_MAX, TEXT_CHARACTERS_MAX, passed_on
 from zephyr.documents.schema import schema_of
 from zephyr.documents.views import Views

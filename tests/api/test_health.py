@@ -12,9 +12,7 @@ from tests.support.api.http_server import on_both_loops, serving
 from tests.support.api.member_rows import Peer, a_node, a_row, answered, listening
 from zephyr.api.admin import health
 from zephyr.api.admin.health import health_page
-from zephyr.documents.info import (
-    Info,
-)
+from zephyr.documents.info import Info
 from zephyr.documents.peers import passed_on
 from zephyr.documents.views import Views
 from zephyr.ring.record import NewerRecordError

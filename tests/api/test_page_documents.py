@@ -29,9 +29,7 @@ from tests.support.api.page_documents import (
     views,
 )
 from zephyr.api.admin import gather
-from zephyr.documents.info import (
-    Info,
-)
+from zephyr.documents.info import Info
 from zephyr.documents.peers import passed_on
 from zephyr.documents.views import Views
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from zephyr.documents.info import (
-    SecurityInfo,
-)
+from zephyr.documents.info import SecurityInfo
 
 
 class ApiHost(Protocol):

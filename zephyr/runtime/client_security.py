@@ -11,9 +11,7 @@ import structlog
 from zephyr.api.server import HttpApi
 from zephyr.api.tls import ServerTls, TlsCertificate, parse_certificate
 from zephyr.config import Settings
-from zephyr.documents.info import (
-    SecurityState,
-)
+from zephyr.documents.info import SecurityState
 from zephyr.errors import ConfigError
 from zephyr.protocol.tokens import TokenLine, parse_tokens
 from zephyr.system.watched_files import WatchedFiles

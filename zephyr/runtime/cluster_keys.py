@@ -5,9 +5,7 @@ from __future__ import annotations
 import structlog
 
 from zephyr.config import Settings
-from zephyr.documents.info import (
-    KeyringState,
-)
+from zephyr.documents.info import KeyringState
 from zephyr.errors import ConfigError
 from zephyr.gossip.envelope import Envelope
 from zephyr.node.view import NodeView

@@ -6,13 +6,7 @@ import re
 
 from zephyr.api.errors import VALUE_TOO_LARGE
 from zephyr.api.http.targets import key_text
-from zephyr.documents.info import (
-    ClientRows,
-    ClientStats,
-    ErrorRow,
-    SentRequest,
-    SlowRow,
-)
+from zephyr.documents.info import ClientRows, ClientStats, ErrorRow, SentRequest, SlowRow
 from zephyr.protocol.keys import key_database, key_name
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.redis.replies import TOO_LARGE

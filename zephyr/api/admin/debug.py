@@ -20,10 +20,7 @@ from zephyr.api.admin.client_stats import without_clients_text
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
 from zephyr.documents.certificate import CertificateStub
-from zephyr.documents.info import (
-    CoreInfo,
-    Info,
-)
+from zephyr.documents.info import CoreInfo, Info
 from zephyr.documents.views import DataLoss, Loss, MemberRow, MemberVersions, RingSummary, UpgradeSummary, Views
 from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.installation import BUILD

@@ -34,10 +34,7 @@ from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.compat.http_pages import HttpPages
 from zephyr.documents.certificate import Certificate
 from zephyr.documents.cluster import Lacking
-from zephyr.documents.info import (
-    Info,
-    NodeHistory,
-)
+from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.peers import TEXT_CHARACTERS_MAX, passed_on
 from zephyr.documents.views import Views
 from zephyr.errors import NoAnswerError

@@ -14,9 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from zephyr.documents.info import (
-    LoadStep,
-)
+from zephyr.documents.info import LoadStep
 from zephyr.node.view import NodeView, StoreUsage
 from zephyr.protocol.model import Instant
 from zephyr.telemetry.request_counts import RequestCounts

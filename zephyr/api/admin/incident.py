@@ -14,9 +14,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from typing import Literal, TypeAlias, cast
 
-from zephyr.documents.info import (
-    Incident,
-)
+from zephyr.documents.info import Incident
 from zephyr.protocol.model import NodeId, TimelineEntry
 
 SIGNS_APART_MAX_MS = 2000

@@ -6,9 +6,7 @@ from collections.abc import Iterable
 from typing import Literal
 
 from zephyr.documents.cluster import Misses
-from zephyr.documents.info import (
-    Info,
-)
+from zephyr.documents.info import Info
 from zephyr.store.removals import CAUSES
 
 MISSES_MIN = 10

@@ -11,7 +11,6 @@ import json
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, cast
 from urllib.parse import quote
 
@@ -46,24 +45,17 @@ from zephyr.api.http.request_stats import OTHER_PATH, count_problems
 from zephyr.api.http.response import HttpResponse
 from zephyr.api.http.responses import CLOSE, ResponseBuilder
 from zephyr.api.http.roles import KEY_NAMES_ROLE, role_of
+from zephyr.api.http.routes import ROUTES
 from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, RequestTarget, key_text, parse_key, parse_node_id
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
 from zephyr.config import MEMBERS_MAX, Settings
-from zephyr.documents.info import (
-    Info,
-    NodeHistory,
-)
+from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.views import Views
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node.shutdown import ORDER_KEPT_S
 from zephyr.node.view import NodeView
-from zephyr.protocol.events import (
-    DrainRequested,
-    EvictionRequested,
-    StopRequested,
-    UpgradeRequested,
-)
+from zephyr.protocol.events import DrainRequested, EvictionRequested, StopRequested, UpgradeRequested
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import ExplainRequest, Failure, Instant, NodeId
 from zephyr.ring.plan import RebalancePlan, newcomers
@@ -77,6 +69,7 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 STOP_LOOK_S = 0.02
 """Interval at which a request for a full stop polls the ring record."""
+_PATH_PATTERNS = {"id": "{id:[^/]*}", "key": "{key:(?s:.*)}"}  # A key may contain line breaks.
 _EVENT_STREAM = {
     "Content-Type": "text/event-stream",
     "Cache-Control": "no-store",
@@ -114,7 +107,7 @@ class AdminEndpoints:
         self._copies = ReplicaCounter(self.served_node)
         self._reservations = DiskReservations(self.served_node, self.disk, self.links)
         self._stop_lock = asyncio.Lock()
-        browser = KeyBrowser(self.backend, self.now, self.served_node)
+        self._browser = KeyBrowser(self.backend, self.now, self.served_node)
         self.application = web.Application(middlewares=[self._answer])
         self.application.on_response_prepare.append(_hide_server)
         # The connection has already checked the size of the headers.
@@ -124,39 +117,11 @@ class AdminEndpoints:
             max_field_size=line_bytes_max,
         )  # fmt: skip
         self.application.add_routes(
-            [
-                web.get("/", self._root),
-                web.get("/healthz", self._alive),
-                web.get("/livez", self._alive),
-                web.get("/readyz", self._ready),
-                web.get("/info", self._info),
-                web.get("/metrics", self._show_metrics),
-                *(web.get(path.decode(), self._asset) for path in assets()),
-                web.get("/debug/cluster", self._cluster),
-                web.get("/debug/history", self._history),
-                web.get("/cluster/health", self._health),
-                web.get("/cluster/plan", self._plan),
-                web.get("/debug/cluster/certificate/{id:[^/]*}", self._cluster_certificate),
-                web.get("/openapi.json", self._openapi),
-                web.get("/debug/views", self._views),
-                web.get("/debug/ring", self._ring),
-                web.get("/debug/timeline", self._timeline),
-                web.get("/debug/hotkeys", self._hot_keys),
-                web.get("/debug/keys", partial(self._browse, browser.keys)),
-                web.get("/debug/value", partial(self._browse, browser.value)),
-                web.get("/debug/prefixes", partial(self._browse, browser.prefixes)),
-                web.get("/debug/certificate/{id:[^/]*}", self._certificate),
-                web.get("/debug/events", self._events),
-                web.get(EXPLAIN_PREFIX + "{key:(?s:.*)}", self._explain),  # A key may contain line breaks.
-                web.get("/cluster/upgrade", self._upgrade),
-                web.post("/cluster/upgrade", self._finish_upgrade),
-                web.post("/cluster/stop", self._stop),
-                web.post(old_routes.RELEASE_PATH, old_routes.release),
-                web.post("/cluster/evict/{id:[^/]*}", self._evict),
-                web.post("/cluster/drain/{id:[^/]*}", self._drain),
-                web.delete("/cluster/drain/{id:[^/]*}", self._drain),
-            ]
+            web.route(route.method, route.path.format_map(_PATH_PATTERNS), getattr(self, route.handler))
+            for route in ROUTES
+            if route.handler is not None
         )
+        self.application.add_routes(web.get(path.decode(), self._asset) for path in assets() if path != PAGE_PATH)
 
     async def start(self) -> None:
         """Start serving requests."""
@@ -386,8 +351,14 @@ class AdminEndpoints:
     async def _hot_keys(self, _request: web.Request) -> web.Response:
         return self._json(debug.hot_keys_page(self.served_node().status(self.now())))
 
-    async def _browse(self, make: Callable[[bytes], Awaitable[dict[str, Any]]], request: web.Request) -> web.Response:
-        return self._json(await make(_target(request).query))
+    async def _browse_keys(self, request: web.Request) -> web.Response:
+        return self._json(await self._browser.keys(_target(request).query))
+
+    async def _preview_value(self, request: web.Request) -> web.Response:
+        return self._json(await self._browser.value(_target(request).query))
+
+    async def _prefixes(self, request: web.Request) -> web.Response:
+        return self._json(await self._browser.prefixes(_target(request).query))
 
     async def _timeline(self, request: web.Request) -> web.Response:
         node = self.served_node()
@@ -449,6 +420,8 @@ class AdminEndpoints:
         return b""
 
     # --- admin commands -----------------------------------------------------------------------------
+
+    _release = staticmethod(old_routes.release)
 
     async def _evict(self, request: web.Request) -> web.Response:
         node_id, node = _named(request), self.served_node()

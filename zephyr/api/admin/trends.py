@@ -9,9 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from zephyr.api.admin.history import MINUTE_STEPS
-from zephyr.documents.info import (
-    LoadStep,
-)
+from zephyr.documents.info import LoadStep
 from zephyr.protocol.model import TimelineEntry
 
 SLOW_S = 0.1

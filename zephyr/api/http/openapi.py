@@ -1,12 +1,12 @@
 """The OpenAPI 3.1 document of the HTTP API, at `/openapi.json`.
 
-It describes the routes of this package and of `zephyr.api.admin`, and takes every problem and limit from the module
+It describes the rows of `zephyr.api.http.routes`, and takes every problem and limit from the module
 that defines it. Later releases may add fields to responses, so the schemas allow unknown names. The module is pure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Annotated, Any, Literal, get_type_hints
 
 from msgspec import Meta
@@ -14,30 +14,22 @@ from msgspec import Meta
 from zephyr import __version__
 from zephyr.api import errors
 from zephyr.api.batch import VALUES_BYTES_MAX
-from zephyr.api.errors import FAILURES, Problem
+from zephyr.api.errors import Problem
 from zephyr.api.http import batch, cache_control, scan
-from zephyr.api.http.parameters import PARAMETERS, QueryOptions
-from zephyr.api.http.roles import role_of
+from zephyr.api.http.parameters import QueryOptions
+from zephyr.api.http.routes import KEY_ROUTE, ROUTES_BY_TAG, Route
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS, Settings
 from zephyr.documents.certificate import Certificate, CertificateStub
 from zephyr.documents.cluster import ClusterSummary, Health, NodeEntry
 from zephyr.documents.fields import Id, Share
-from zephyr.documents.info import (
-    Info,
-    NodeHistory,
-)
+from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.schema import schema_of
 from zephyr.documents.views import DataLoss, Loss, MemberVersions, UpgradeSummary, Views
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
-from zephyr.protocol.model import (
-    Failure,
-    GossipMemberState,
-    ReplicaState,
-    TimelineEntry,
-)
+from zephyr.protocol.model import GossipMemberState, ReplicaState, TimelineEntry
 from zephyr.ring.plan import SlotMove
 from zephyr.store.removals import CAUSES
 
@@ -50,18 +42,9 @@ Json = dict[str, Any]
 _EVERYWHERE = (
     errors.MALFORMED, errors.TOO_SLOW, errors.KEY_TOO_LONG, errors.HEADERS_TOO_LARGE,
     errors.TOO_MANY_CONNECTIONS, errors.DEADLINE_PASSED, errors.TLS_REQUIRED,
-    errors.UNAUTHORIZED, errors.FORBIDDEN, errors.HOST_NOT_ALLOWED,
 )  # fmt: skip
 """Refusals that any request may get before the node knows its purpose."""
-_WITH_BODY = (errors.TOO_MANY_BODIES, errors.EXPECTATION_FAILED, errors.NOT_SUPPORTED)
-_ON_BROWSING = (errors.BAD_PARAMETER, errors.OVERLOADED, FAILURES[Failure.UNAVAILABLE])
-_ON_READ = tuple(FAILURES[kind] for kind in (Failure.UNAVAILABLE, Failure.UNKNOWN, Failure.OVERLOADED))
-_ON_WRITE = (*_ON_READ, *(FAILURES[kind] for kind in (Failure.TOO_LARGE, Failure.CLOCK_SKEW)))
-_ON_KEY = (
-    errors.BAD_KEY, errors.BAD_PARAMETER, errors.BAD_HEADER, errors.UNKNOWN_PAGE, errors.NOT_SUPPORTED,
-    errors.NOT_READY, errors.PRECONDITION_FAILED,
-)  # fmt: skip
-"""Refusals of any request under `/kv/`, whatever its method."""
+_WITH_ROLE = (errors.UNAUTHORIZED, errors.FORBIDDEN, errors.HOST_NOT_ALLOWED)
 
 
 def document(settings: Settings) -> Json:
@@ -83,9 +66,7 @@ def document(settings: Settings) -> Json:
             {"name": "pages", "description": "What a node is, what it believes, and what happened."},
             {"name": "orders", "description": "What operators may ask of a node."},
         ],
-        "paths": _with_roles(
-            {"/kv/{key}": _values(settings), **_many_values(), **_pages(), **_admin_commands()}, settings
-        ),
+        "paths": _paths(settings),
         "components": {
             "parameters": _parameters(settings),
             "headers": _headers(),
@@ -93,20 +74,6 @@ def document(settings: Settings) -> Json:
             "securitySchemes": _SECURITY_SCHEMES,
         },
     }
-
-
-def _with_roles(paths: dict[str, Json], settings: Settings) -> dict[str, Json]:
-    """Add the role of each operation. An open node names it too, but requires no token."""
-    for path, item in paths.items():
-        for method in item.keys() - {"parameters"}:
-            operation, role = item[method], role_of(method.upper(), path)
-            operation["x-role"] = str(role)
-            if not role:
-                for problem in (errors.UNAUTHORIZED, errors.FORBIDDEN, errors.HOST_NOT_ALLOWED):
-                    del operation["responses"][str(problem.status)]
-            elif settings.tokens:
-                operation["security"] = [{scheme: [str(role)]} for scheme in _SECURITY_SCHEMES]
-    return paths
 
 
 _SECURITY_SCHEMES = {
@@ -127,227 +94,110 @@ value are accepted too, such as `ALL`, `True`, `5 min`, base64url, or null for a
 # --- operations -----------------------------------------------------------------------------------------
 
 
-def _values(settings: Settings) -> Json:
-    conditions = ("If-Match", "If-None-Match", "X-Zephyr-Trace")
-    known = {method: (*names, *conditions) for method, names in PARAMETERS.items()}
-    value = {
-        "description": f"The value: any bytes, at most {settings.value_max}; its Content-Type is kept.",
-        "content": _content({"*/*": _BYTES, "application/octet-stream": _BYTES}),
-    }
-    found = _answer("The value, with the Content-Type that it was written with.", *_VALIDATORS, content={"*/*": _BYTES})
-    written = {"201": _answer("It was created.", *_CHANGED), "204": _answer("It replaced a value.", *_CHANGED)}
-    number = {"text/plain": Annotated[str, Meta(pattern="^-?[0-9]{1,19}$")]}
-    problems = (errors.CROSS_ORIGIN, *_ON_KEY, *_ON_WRITE, FAILURES[Failure.CONFLICT])
-    return {
-        "parameters": [_ref("parameters", "key")],
-        **_read(
-            "values", "readValue", "Read a value",
-            {"200": found, "304": _answer("The client already has the current version.", *_VALIDATORS)},
-            *_ON_KEY, *_ON_READ, errors.NOT_FOUND, errors.WRONG_TYPE, parameters=known["GET"],
-        ),
-        "put": _operation(
-            "values", "writeValue", "Write a value", written, *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE,
-            parameters=known["PUT"], requestBody=value,
-        ),
-        "post": _operation(
-            "values", "postValue", "Write a value, or with `incr` add to a number",
-            written | {"200": _answer("With `incr`: the new number.", *_CHANGED, content=number)},
-            *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE, FAILURES[Failure.NOT_A_NUMBER], errors.WRONG_TYPE,
-            parameters=known["POST"], requestBody=value,
-            description="With `incr`, the request has no body, and returns the new number. An absent key starts "
-            "at 0, and only then `ttl` counts.",
-        ),
-        "delete": _operation(
-            "values", "deleteValue", "Delete a value, whether it is there or not",
-            {"204": _answer("There is no value now.", *_ORIGIN, "X-Zephyr-Hinted")}, *problems,
-            parameters=known["DELETE"],
-        ),
-        "patch": _operation(
-            "values", "setDeadline", "Set or remove the expiry of a value",
-            {"204": _answer("The value has the new expiry, and a new version.", *_CHANGED)},
-            *problems, *_WITH_BODY, errors.NOT_FOUND, parameters=("ttlOrNone", *known["PATCH"][1:]),
-        ),
-    }  # fmt: skip
+def _paths(settings: Settings) -> dict[str, Json]:
+    responses, bodies = _key_responses() | _admin_responses(), _bodies(settings)
+    paths: dict[str, Json] = {KEY_ROUTE: {"parameters": [_ref("parameters", "key")]}}
+    for tag, routes in ROUTES_BY_TAG.items():
+        for route in routes:
+            plain = {"200": _json(route.summary + ".", _ref("schemas", route.response))}
+            operation = _operation(route, tag, responses.get(route.response, plain))
+            if route.body:
+                operation["requestBody"] = bodies[route.body]
+            if route.role and settings.tokens:  # An open node names the role too, but requires no token.
+                operation["security"] = [{scheme: [str(route.role)]} for scheme in _SECURITY_SCHEMES]
+            paths.setdefault(route.path, {})[route.method.lower()] = operation
+            if route.method == "GET":
+                paths[route.path]["head"] = _head(operation)
+    return paths
 
 
-def _many_values() -> dict[str, Json]:
-    operations = {**_schema([_ref("schemas", "BatchOperation")]), "maxItems": batch.OPERATIONS_MAX}
-    body = {
-        "required": True,
-        "description": f"At most {batch.OPERATIONS_MAX} operations and {batch.BODY_BYTES_MAX} bytes. Operations on "
-        "one key are done in their order; a malformed one has status 400 of its own. The query holds for all; "
-        f"`timeout` for the whole. Values of more than {VALUES_BYTES_MAX} bytes in all are not answered.",
-        "content": _content({"application/json": operations}),
-    }
-    rows = _json("A row for each operation, in the same order.", [_ref("schemas", "BatchRow")])
-    page = _json("Keys, and where to go on.", _ref("schemas", "ScanPage"))
-    flushed = _json("All keys with the prefix and an older version are removed.", _ref("schemas", "Flush"))
-    return {
-        "/batch": {
-            "post": _operation(
-                "many", "batch", "Many operations at once", {"200": rows}, errors.CROSS_ORIGIN, errors.BAD_PARAMETER,
-                errors.NOT_READY, errors.UNSUPPORTED_ENCODING, batch.BATCH_TOO_LARGE, errors.OVERLOADED, *_WITH_BODY,
-                parameters=PARAMETERS["/batch"], requestBody=body,
-            )
-        },
-        "/scan": _read(
-            "many", "scan", "List keys", {"200": page}, errors.BAD_PARAMETER, errors.NOT_READY, *_ON_READ,
-            parameters=PARAMETERS["/scan"],
-            description="A key that exists during the whole listing is listed at least once. A page may have fewer "
-            "keys than requested, or none, and still a cursor.",
-        ),
-        "/kv/": {
-            "delete": _operation(
-                "many", "flush", "Remove all keys with a prefix, without a tombstone for each", {"200": flushed},
-                errors.CROSS_ORIGIN, errors.BAD_PARAMETER, errors.NOT_SUPPORTED, errors.NOT_READY, *_ON_WRITE,
-                *errors.FLUSH_FAILURES.values(), parameters=("flushPrefix", "timeout", "database"),
-            )
-        },
-    }  # fmt: skip
-
-
-def _pages() -> dict[str, Json]:
-    def page(name: str, summary: str, schema: str, *problems: Problem, parameters: Sequence[str] = ()) -> Json:
-        answers = {"200": _json(summary + ".", _ref("schemas", schema))}
-        return _read("pages", name, summary, answers, errors.NOT_READY, *problems, parameters=parameters)
-
-    def text(description: str, *media: str) -> Json:
-        return {"200": _page(description, dict.fromkeys(media, str))}
-
-    alive = text("The event loop works.", "text/plain")
-    markup = {
-        "200": _answer("The page.", "ETag", "Cache-Control", content={"text/html": str}),
-        "304": _answer("The client already has the current version.", "ETag"),
-    }
-    itself = {"200": _json("This document.", {"type": "object", "required": ["openapi", "paths"]})}
-    redirect = {"302": _answer("Go to `/debug`.", "Location", "Cache-Control", content={"text/plain": str})}
-    return {
-        "/": _read("pages", "root", "Redirect to the debug page", redirect),
-        "/healthz": _read("probes", "healthz", "Whether the event loop works", alive),
-        "/livez": _read("probes", "livez", "Whether the event loop works", alive),
-        "/readyz": _read(
-            "probes", "readyz", "Whether this node is ready", text("Joined, in sync and not draining.", "text/plain"),
-            errors.NOT_READY,
-        ),
-        "/metrics": _read(
-            "pages", "metrics", "Metrics for Prometheus",
-            text("All metrics.", "text/plain", "application/openmetrics-text"),
-        ),
-        "/openapi.json": _read("pages", "openapi", "This document", itself),
-        "/info": page("info", "What this process is and holds", "Info"),
-        "/debug": _read("pages", "page", "The debug page", markup),
-        "/debug/cluster": page("cluster", "The status of all nodes, collected by this one", "Cluster"),
-        "/debug/cluster/certificate/{id}": page(
-            "clusterCertificate", "Why a member was last declared dead, as its accuser reports it", "Certificate",
-            errors.UNKNOWN_MEMBER, errors.NO_CERTIFICATE, parameters=("id",),
-        ),
-        "/debug/history": page("history", "The load of all nodes in the last minutes", "History"),
-        "/debug/views": page("views", "The state of each member by gossip and etcd, and the verdict", "Views"),
-        "/debug/ring": page(
-            "ring", "Each owner's share of the slots, or with `key` the owners of that key", "RingOrKey",
-            errors.BAD_PARAMETER, errors.UNKNOWN_PAGE, parameters=("ringKey",),
-        ),
-        "/debug/timeline": page(
-            "timeline", "What happened, the oldest first", "Timeline", errors.BAD_PARAMETER, parameters=("since",)
-        ),
-        "/debug/hotkeys": page("hotKeys", "Which of this node's keys are used most", "HotKeys"),
-        "/debug/keys": page(
-            "browseKeys", "Keys with their types, sizes and TTLs", "BrowsedKeys", *_ON_BROWSING,
-            parameters=("prefix", "database", "browseLimit", "cursor"),
-        ),
-        "/debug/value": page(
-            "previewValue", "The beginning of a value, without using it", "Preview", *_ON_BROWSING, errors.NOT_FOUND,
-            parameters=("previewKey", "database"),
-        ),
-        "/debug/prefixes": page(
-            "prefixes", "Keys and memory by prefix, estimated from a sample", "Prefixes", *_ON_BROWSING,
-            parameters=("prefix", "database"),
-        ),
-        "/debug/events": _read(
-            "pages", "events", "What happens, as it happens (Server-Sent Events)",
-            text("An event stream.", "text/event-stream"), errors.NOT_READY, errors.TOO_MANY_STREAMS,
-            parameters=("Last-Event-ID",),
-        ),
-        "/debug/certificate/{id}": page(
-            "certificate", "Why a member was last declared dead", "Certificate", errors.UNKNOWN_MEMBER,
-            errors.NO_CERTIFICATE, parameters=("id",),
-        ),
-        "/cluster/health": page("health", "Whether the whole cluster is healthy, and its problems", "Health"),
-        "/cluster/plan": page(
-            "plan", "What would move if members joined or left", "Plan", errors.BAD_PARAMETER,
-            errors.UNKNOWN_MEMBER, parameters=("add", "remove"),
-        ),
-        "/cluster/explain/{key}": page(
-            "explain", "The state of a key at each node", "Explanation", errors.BAD_KEY, errors.UNKNOWN_PAGE,
-            errors.BAD_PARAMETER, FAILURES[Failure.OVERLOADED], FAILURES[Failure.UNAVAILABLE],
-            parameters=("key", "database"),
-        ),
-    }  # fmt: skip
-
-
-def _admin_commands() -> dict[str, Json]:
-    """Describe the admin commands by path, then by method."""
-
-    def command(name: str, summary: str, done: Json, problem: Problem) -> Json:
-        answers = {"202": _json("The admin command was accepted.", done)}
-        problems = (errors.CROSS_ORIGIN, errors.NOT_READY, errors.UNKNOWN_MEMBER, problem)
-        return _operation("orders", name, summary, answers, *problems, parameters=("id",))
-
-    evicted, drained = _object(member=Id, proposed=Literal[True]), _object(member=Id, drained=bool, proposed=bool)
-    evict = command("evict", "Propose that a member be removed", evicted, errors.CANNOT_EVICT)
-    drain = command("drain", "Empty a member and keep it running", drained, errors.CANNOT_DRAIN)
-    end_drain = command("endDrain", "Let a drained member own data again", drained, errors.CANNOT_DRAIN)
-    upgrade = _json("The state of the upgrade when the request arrived.", _ref("schemas", "Upgrade"))
-    status = _read(
-        "pages", "upgrade", "The versions of the cluster and its members", {"200": upgrade}, errors.NOT_READY
-    )
-    finish = _operation(
-        "orders", "finishUpgrade", "Raise the cluster version; this cannot be undone", {"202": upgrade},
-        errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_UPGRADE,
-    )  # fmt: skip
-    stopping = _json("The ring record has the full stop.", _object(members=list[Id], hold=bool, warnings=list[str]))
-    stop = _operation(
-        "orders", "stop", "Let all members save their data and stop", {"202": stopping},
-        errors.BAD_PARAMETER, errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_STOP, parameters=("hold", "force"),
-    )  # fmt: skip
-    refusals = (errors.CROSS_ORIGIN, old_routes.NOTHING_HELD)
-    release = _operation("orders", "release", "Obsolete: a ring is never held", {}, *refusals, deprecated=True)
-    return {
-        old_routes.RELEASE_PATH: {"post": release},
-        "/cluster/evict/{id}": {"post": evict},
-        "/cluster/drain/{id}": {"post": drain, "delete": end_drain},
-        "/cluster/stop": {"post": stop},
-        "/cluster/upgrade": {**status, "post": finish},
-    }
-
-
-def _operation(
-    tag: str, name: str, summary: str, answers: Json, *problems: Problem, parameters: Sequence[str] = (), **more: Any
-) -> Json:
-    """Describe one method of one path, by status, with the problems that any request may have."""
+def _operation(route: Route, tag: str, answers: Json) -> Json:
+    """Describe one route, with the problems that any request may have."""
     by_status: dict[int, list[Problem]] = {}
-    for problem in dict.fromkeys((*_EVERYWHERE, *problems)):
+    for problem in dict.fromkeys((*_EVERYWHERE, *(_WITH_ROLE if route.role else ()), *route.problems)):
         by_status.setdefault(problem.status, []).append(problem)
     responses = answers | {str(status): _refusal(status, kinds) for status, kinds in by_status.items()}
+    optional = {"description": route.description, "deprecated": route.is_deprecated}
     return {
-        "operationId": name,
+        "operationId": route.operation_id,
         "tags": [tag],
-        "summary": summary,
-        "parameters": [_ref("parameters", parameter) for parameter in parameters],
+        "summary": route.summary,
+        "parameters": [_ref("parameters", parameter) for parameter in route.parameters],
         "responses": dict(sorted(responses.items())),
-        **more,
+        "x-role": str(route.role),
+        **{name: value for name, value in optional.items() if value},
     }
 
 
-def _read(tag: str, name: str, summary: str, answers: Json, *problems: Problem, **more: Any) -> Json:
-    """Describe GET, and HEAD with the same responses without their bodies."""
-    get = _operation(tag, name, summary, answers, *problems, **more)
+def _head(get: Json) -> Json:
+    """Describe HEAD, which has the responses of GET without their bodies."""
     responses = {
         status: {"description": answer["description"], "headers": answer["headers"]}
         for status, answer in get["responses"].items()
     }
-    summary = f"{summary}: the headers alone"
-    return {"get": get, "head": {**get, "operationId": f"{name}Head", "summary": summary, "responses": responses}}
+    summary = f"{get['summary']}: the headers alone"
+    return {**get, "operationId": f"{get['operationId']}Head", "summary": summary, "responses": responses}
+
+
+def _bodies(settings: Settings) -> dict[str, Json]:
+    operations = {**_schema([_ref("schemas", "BatchOperation")]), "maxItems": batch.OPERATIONS_MAX}
+    return {
+        "value": {
+            "description": f"The value: any bytes, at most {settings.value_max}; its Content-Type is kept.",
+            "content": _content({"*/*": _BYTES, "application/octet-stream": _BYTES}),
+        },
+        "operations": {
+            "required": True,
+            "description": f"At most {batch.OPERATIONS_MAX} operations and {batch.BODY_BYTES_MAX} bytes. Operations on "
+            "one key are done in their order; a malformed one has status 400 of its own. The query holds for all; "
+            f"`timeout` for the whole. Values of more than {VALUES_BYTES_MAX} bytes in all are not answered.",
+            "content": _content({"application/json": operations}),
+        },
+    }
+
+
+def _key_responses() -> dict[str, Json]:
+    found = _answer("The value, with the Content-Type that it was written with.", *_VALIDATORS, content={"*/*": _BYTES})
+    written = {"201": _answer("It was created.", *_CHANGED), "204": _answer("It replaced a value.", *_CHANGED)}
+    number = {"text/plain": Annotated[str, Meta(pattern="^-?[0-9]{1,19}$")]}
+    flushed = _json("All keys with the prefix and an older version are removed.", _ref("schemas", "Flush"))
+    return {
+        "value": {"200": found, "304": _answer("The client already has the current version.", *_VALIDATORS)},
+        "written": written,
+        "written or number": written | {"200": _answer("With `incr`: the new number.", *_CHANGED, content=number)},
+        "deleted": {"204": _answer("There is no value now.", *_ORIGIN, "X-Zephyr-Hinted")},
+        "new expiry": {"204": _answer("The value has the new expiry, and a new version.", *_CHANGED)},
+        "rows": {"200": _json("A row for each operation, in the same order.", [_ref("schemas", "BatchRow")])},
+        "keys": {"200": _json("Keys, and where to go on.", _ref("schemas", "ScanPage"))},
+        "flushed": {"200": flushed},
+    }
+
+
+def _admin_responses() -> dict[str, Json]:
+    def text(description: str, *media: str) -> Json:
+        return {"200": _page(description, dict.fromkeys(media, str))}
+
+    accepted = "The admin command was accepted."
+    upgrade = _json("The state of the upgrade when the request arrived.", _ref("schemas", "Upgrade"))
+    stopping = _json("The ring record has the full stop.", _object(members=list[Id], hold=bool, warnings=list[str]))
+    return {
+        "alive": text("The event loop works.", "text/plain"),
+        "ready": text("Joined, in sync and not draining.", "text/plain"),
+        "metrics": text("All metrics.", "text/plain", "application/openmetrics-text"),
+        "stream": text("An event stream.", "text/event-stream"),
+        "redirect": {"302": _answer("Go to `/debug`.", "Location", "Cache-Control", content={"text/plain": str})},
+        "itself": {"200": _json("This document.", {"type": "object", "required": ["openapi", "paths"]})},
+        "markup": {
+            "200": _answer("The page.", "ETag", "Cache-Control", content={"text/html": str}),
+            "304": _answer("The client already has the current version.", "ETag"),
+        },
+        "upgrade state": {"200": upgrade},
+        "upgrading": {"202": upgrade},
+        "evicting": {"202": _json(accepted, _object(member=Id, proposed=Literal[True]))},
+        "draining": {"202": _json(accepted, _object(member=Id, drained=bool, proposed=bool))},
+        "stopping": {"202": stopping},
+        "none": {},
+    }
 
 
 def _refusal(status: int, kinds: list[Problem]) -> Json:

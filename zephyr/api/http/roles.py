@@ -1,4 +1,4 @@
-"""The role that each HTTP route needs. A route that is not listed here is refused for everybody."""
+"""The role that each HTTP route needs. A route that is not in `ROUTES` is refused for everybody."""
 
 from __future__ import annotations
 
@@ -6,33 +6,11 @@ from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
-from zephyr.compat.routes import RELEASE_PATH
+from zephyr.api.http.routes import ROUTES
 from zephyr.protocol.tokens import Role
 
-KEY_ROUTE: Final = "/kv/{key}"
-_PATHS: Final = {
-    ("GET", Role.NONE): ("/healthz", "/readyz"),
-    ("GET", Role.MONITOR): (
-        "/", "/livez", "/info", "/metrics", "/openapi.json", "/cluster/health", "/cluster/plan", "/cluster/upgrade",
-        "/debug", "/debug/cluster", "/debug/views", "/debug/ring", "/debug/timeline", "/debug/events",
-        "/debug/certificate/{id}", "/debug/cluster/certificate/{id}", "/debug/history",
-    ),
-    ("GET", Role.READ): (
-        KEY_ROUTE, "/scan", "/debug/hotkeys", "/debug/keys", "/debug/value", "/debug/prefixes",
-        "/cluster/explain/{key}",
-    ),
-    ("POST", Role.READ): ("/batch",),  # The command layer checks each of its operations.
-    ("PUT", Role.WRITE): (KEY_ROUTE,),
-    ("POST", Role.WRITE): (KEY_ROUTE,),
-    ("PATCH", Role.WRITE): (KEY_ROUTE,),
-    ("DELETE", Role.WRITE): (KEY_ROUTE, "/kv/"),
-    ("POST", Role.ADMIN): (
-        "/cluster/upgrade", "/cluster/stop", "/cluster/evict/{id}", "/cluster/drain/{id}", RELEASE_PATH,
-    ),
-    ("DELETE", Role.ADMIN): ("/cluster/drain/{id}",),
-}  # fmt: skip
-ROUTE_ROLES: Final = {(method, path): role for (method, role), paths in _PATHS.items() for path in paths}
-PROBE_PATHS: Final = frozenset(path.encode() for path in _PATHS["GET", Role.NONE])
+ROUTE_ROLES: Final = {(route.method, route.path): route.role for route in ROUTES}
+PROBE_PATHS: Final = frozenset(route.path.encode() for route in ROUTES if route.role is Role.NONE)
 KEY_NAMES_ROLE: Final = Role.READ
 """Admin endpoints leave out the names of keys for lower roles."""
 

@@ -1,0 +1,158 @@
+"""Every HTTP route, in one table. The router, the check of roles and `/openapi.json` all read it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from zephyr.api import errors
+from zephyr.api.errors import FAILURES, NOT_READY, Problem
+from zephyr.api.http.batch import BATCH_TOO_LARGE
+from zephyr.api.http.parameters import PARAMETERS
+from zephyr.compat.routes import NOTHING_HELD, RELEASE_PATH
+from zephyr.protocol.model import Failure
+from zephyr.protocol.tokens import Role
+
+KEY_ROUTE: Final = "/kv/{key}"
+
+
+@dataclass(frozen=True)
+class Route:
+    """One method of one path. GET includes HEAD. Responses, parameters and bodies are names that `openapi` defines."""
+
+    method: str
+    path: str
+    role: Role
+    handler: str | None
+    """The method of `AdminEndpoints`. Requests for keys bypass its router: see `zephyr.api.http.exchanges`."""
+    operation_id: str
+    summary: str
+    response: str
+    """The schema of a 200 response in JSON, or else a set of responses."""
+    problems: Sequence[Problem] = (NOT_READY,)
+    """The refusals beyond those that any request may get."""
+    parameters: Sequence[str] = ()
+    body: str = ""
+    description: str = ""
+    is_deprecated: bool = False
+
+
+_WITH_BODY = (errors.TOO_MANY_BODIES, errors.EXPECTATION_FAILED, errors.NOT_SUPPORTED)
+_ON_BROWSING = (NOT_READY, errors.BAD_PARAMETER, errors.OVERLOADED, FAILURES[Failure.UNAVAILABLE])
+_ON_READ = tuple(FAILURES[kind] for kind in (Failure.UNAVAILABLE, Failure.UNKNOWN, Failure.OVERLOADED))
+_ON_WRITE = (*_ON_READ, *(FAILURES[kind] for kind in (Failure.TOO_LARGE, Failure.CLOCK_SKEW)))
+_ON_KEY = (
+    errors.BAD_KEY, errors.BAD_PARAMETER, errors.BAD_HEADER, errors.UNKNOWN_PAGE, errors.NOT_SUPPORTED,
+    NOT_READY, errors.PRECONDITION_FAILED,
+)  # fmt: skip
+"""Refusals of any request under `/kv/`, whatever its method."""
+_ON_CHANGE = (errors.CROSS_ORIGIN, *_ON_KEY, *_ON_WRITE, FAILURES[Failure.CONFLICT])
+_ON_CERTIFICATE = (NOT_READY, errors.UNKNOWN_MEMBER, errors.NO_CERTIFICATE)
+_ON_COMMAND = (errors.CROSS_ORIGIN, NOT_READY)
+_KEY_HEADERS = ("If-Match", "If-None-Match", "X-Zephyr-Trace")
+
+ROUTES_BY_TAG: Final[dict[str, list[Route]]] = {
+    "values": [
+        Route("GET", KEY_ROUTE, Role.READ, None, "readValue", "Read a value", "value",
+              (*_ON_KEY, *_ON_READ, errors.NOT_FOUND, errors.WRONG_TYPE), (*PARAMETERS["GET"], *_KEY_HEADERS)),
+        Route("PUT", KEY_ROUTE, Role.WRITE, None, "writeValue", "Write a value", "written",
+              (*_ON_CHANGE, *_WITH_BODY, errors.VALUE_TOO_LARGE), (*PARAMETERS["PUT"], *_KEY_HEADERS), body="value"),
+        Route("POST", KEY_ROUTE, Role.WRITE, None, "postValue",
+              "Write a value, or with `incr` add to a number", "written or number",
+              (*_ON_CHANGE, *_WITH_BODY, errors.VALUE_TOO_LARGE, FAILURES[Failure.NOT_A_NUMBER], errors.WRONG_TYPE),
+              (*PARAMETERS["POST"], *_KEY_HEADERS), body="value",
+              description="With `incr`, the request has no body, and returns the new number. An absent key starts "
+              "at 0, and only then `ttl` counts."),
+        Route("DELETE", KEY_ROUTE, Role.WRITE, None, "deleteValue",
+              "Delete a value, whether it is there or not", "deleted",
+              _ON_CHANGE, (*PARAMETERS["DELETE"], *_KEY_HEADERS)),
+        Route("PATCH", KEY_ROUTE, Role.WRITE, None, "setDeadline", "Set or remove the expiry of a value", "new expiry",
+              (*_ON_CHANGE, *_WITH_BODY, errors.NOT_FOUND), ("ttlOrNone", *PARAMETERS["PATCH"][1:], *_KEY_HEADERS)),
+    ],
+    "many": [
+        # The command layer checks the role of each operation in a batch.
+        Route("POST", "/batch", Role.READ, None, "batch", "Many operations at once", "rows",
+              (errors.CROSS_ORIGIN, errors.BAD_PARAMETER, NOT_READY, errors.UNSUPPORTED_ENCODING, BATCH_TOO_LARGE,
+               errors.OVERLOADED, *_WITH_BODY), PARAMETERS["/batch"], body="operations"),
+        Route("GET", "/scan", Role.READ, None, "scan", "List keys", "keys",
+              (errors.BAD_PARAMETER, NOT_READY, *_ON_READ), PARAMETERS["/scan"],
+              description="A key that exists during the whole listing is listed at least once. A page may have fewer "
+              "keys than requested, or none, and still a cursor."),
+        Route("DELETE", "/kv/", Role.WRITE, None, "flush",
+              "Remove all keys with a prefix, without a tombstone for each", "flushed",
+              (errors.CROSS_ORIGIN, errors.BAD_PARAMETER, errors.NOT_SUPPORTED, NOT_READY, *_ON_WRITE,
+               *errors.FLUSH_FAILURES.values()), ("flushPrefix", "timeout", "database")),
+    ],
+    "probes": [
+        Route("GET", "/healthz", Role.NONE, "_alive", "healthz", "Whether the event loop works", "alive", ()),
+        Route("GET", "/livez", Role.MONITOR, "_alive", "livez", "Whether the event loop works", "alive", ()),
+        Route("GET", "/readyz", Role.NONE, "_ready", "readyz", "Whether this node is ready", "ready"),
+    ],
+    "pages": [
+        Route("GET", "/", Role.MONITOR, "_root", "root", "Redirect to the debug page", "redirect", ()),
+        Route("GET", "/metrics", Role.MONITOR, "_show_metrics", "metrics", "Metrics for Prometheus", "metrics", ()),
+        Route("GET", "/openapi.json", Role.MONITOR, "_openapi", "openapi", "This document", "itself", ()),
+        Route("GET", "/info", Role.MONITOR, "_info", "info", "What this process is and holds", "Info"),
+        Route("GET", "/debug", Role.MONITOR, "_asset", "page", "The debug page", "markup", ()),
+        Route("GET", "/debug/cluster", Role.MONITOR, "_cluster", "cluster",
+              "The status of all nodes, collected by this one", "Cluster"),
+        Route("GET", "/debug/cluster/certificate/{id}", Role.MONITOR, "_cluster_certificate", "clusterCertificate",
+              "Why a member was last declared dead, as its accuser reports it", "Certificate",
+              _ON_CERTIFICATE, ("id",)),
+        Route("GET", "/debug/history", Role.MONITOR, "_history", "history",
+              "The load of all nodes in the last minutes", "History"),
+        Route("GET", "/debug/views", Role.MONITOR, "_views", "views",
+              "The state of each member by gossip and etcd, and the verdict", "Views"),
+        Route("GET", "/debug/ring", Role.MONITOR, "_ring", "ring",
+              "Each owner's share of the slots, or with `key` the owners of that key", "RingOrKey",
+              (NOT_READY, errors.BAD_PARAMETER, errors.UNKNOWN_PAGE), ("ringKey",)),
+        Route("GET", "/debug/timeline", Role.MONITOR, "_timeline", "timeline",
+              "What happened, the oldest first", "Timeline", (NOT_READY, errors.BAD_PARAMETER), ("since",)),
+        Route("GET", "/debug/hotkeys", Role.READ, "_hot_keys", "hotKeys",
+              "Which of this node's keys are used most", "HotKeys"),
+        Route("GET", "/debug/keys", Role.READ, "_browse_keys", "browseKeys",
+              "Keys with their types, sizes and TTLs", "BrowsedKeys",
+              _ON_BROWSING, ("prefix", "database", "browseLimit", "cursor")),
+        Route("GET", "/debug/value", Role.READ, "_preview_value", "previewValue",
+              "The beginning of a value, without using it", "Preview",
+              (*_ON_BROWSING, errors.NOT_FOUND), ("previewKey", "database")),
+        Route("GET", "/debug/prefixes", Role.READ, "_prefixes", "prefixes",
+              "Keys and memory by prefix, estimated from a sample", "Prefixes", _ON_BROWSING, ("prefix", "database")),
+        Route("GET", "/debug/events", Role.MONITOR, "_events", "events",
+              "What happens, as it happens (Server-Sent Events)", "stream",
+              (NOT_READY, errors.TOO_MANY_STREAMS), ("Last-Event-ID",)),
+        Route("GET", "/debug/certificate/{id}", Role.MONITOR, "_certificate", "certificate",
+              "Why a member was last declared dead", "Certificate", _ON_CERTIFICATE, ("id",)),
+        Route("GET", "/cluster/health", Role.MONITOR, "_health", "health",
+              "Whether the whole cluster is healthy, and its problems", "Health"),
+        Route("GET", "/cluster/plan", Role.MONITOR, "_plan", "plan",
+              "What would move if members joined or left", "Plan",
+              (NOT_READY, errors.BAD_PARAMETER, errors.UNKNOWN_MEMBER), ("add", "remove")),
+        Route("GET", "/cluster/explain/{key}", Role.READ, "_explain", "explain",
+              "The state of a key at each node", "Explanation",
+              (NOT_READY, errors.BAD_KEY, errors.UNKNOWN_PAGE, errors.BAD_PARAMETER, FAILURES[Failure.OVERLOADED],
+               FAILURES[Failure.UNAVAILABLE]), ("key", "database")),
+        Route("GET", "/cluster/upgrade", Role.MONITOR, "_upgrade", "upgrade",
+              "The versions of the cluster and its members", "upgrade state"),
+    ],
+    "orders": [
+        Route("POST", RELEASE_PATH, Role.ADMIN, "_release", "release", "Obsolete: a ring is never held", "none",
+              (errors.CROSS_ORIGIN, NOTHING_HELD), is_deprecated=True),
+        Route("POST", "/cluster/evict/{id}", Role.ADMIN, "_evict", "evict",
+              "Propose that a member be removed", "evicting",
+              (*_ON_COMMAND, errors.UNKNOWN_MEMBER, errors.CANNOT_EVICT), ("id",)),
+        Route("POST", "/cluster/drain/{id}", Role.ADMIN, "_drain", "drain",
+              "Empty a member and keep it running", "draining",
+              (*_ON_COMMAND, errors.UNKNOWN_MEMBER, errors.CANNOT_DRAIN), ("id",)),
+        Route("DELETE", "/cluster/drain/{id}", Role.ADMIN, "_drain", "endDrain",
+              "Let a drained member own data again", "draining",
+              (*_ON_COMMAND, errors.UNKNOWN_MEMBER, errors.CANNOT_DRAIN), ("id",)),
+        Route("POST", "/cluster/stop", Role.ADMIN, "_stop", "stop",
+              "Let all members save their data and stop", "stopping",
+              (errors.BAD_PARAMETER, *_ON_COMMAND, errors.CANNOT_STOP), ("hold", "force")),
+        Route("POST", "/cluster/upgrade", Role.ADMIN, "_finish_upgrade", "finishUpgrade",
+              "Raise the cluster version; this cannot be undone", "upgrading", (*_ON_COMMAND, errors.CANNOT_UPGRADE)),
+    ],
+}  # fmt: skip
+ROUTES: Final = [route for routes in ROUTES_BY_TAG.values() for route in routes]
