@@ -15,7 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import click
 
@@ -25,6 +25,8 @@ from zephyr.cli.options import AnyCaseChoice
 from zephyr.cli.output import CliError, print_json, print_table, printable, ring_summary
 from zephyr.cli.top_clients import Errors, Slow, error_lines, errors_of, slow_lines, slow_of
 from zephyr.cli.top_figures import number, percent, seconds
+from zephyr.documents.cluster import Cluster, NodeEntry
+from zephyr.documents.views import MemberGossip
 from zephyr.text.redact import redact
 
 DATA_OPERATIONS = ("get", "head", "put", "delete", "incr", "patch", "batch", "scan")
@@ -82,14 +84,14 @@ COLUMNS: dict[str, Column] = {
 _BY_KEY = {column.key: field for field, column in COLUMNS.items()}
 
 
-def rows_of(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> list[NodeRow]:
+def rows_of(now: Cluster, before: Cluster | None) -> list[NodeRow]:
     """Compare two responses to `/debug/cluster`. Without an earlier one, rows have no rates."""
     elapsed_s = 0.0 if before is None else (now["now_unix_ms"] - before["now_unix_ms"]) / 1000
     earlier = {} if before is None else {entry["id"]: entry for entry in before["nodes"] if entry.get("info")}
     return [_row(entry, earlier.get(entry["id"]), elapsed_s) for entry in now["nodes"]]
 
 
-def _row(entry: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: float) -> NodeRow:
+def _row(entry: NodeEntry, before: NodeEntry | None, elapsed_s: float) -> NodeRow:
     views, info = entry["views"], entry["info"]
     if not views or not info:
         return NodeRow(entry["id"], silence=entry["reason"] or "no data in the response")
@@ -102,11 +104,12 @@ def _row(entry: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: 
         ring=views["authority"] or "",
         lag_s=views["gossip"]["event_loop_lag_s"],
     )
-    if before is None or before["info"]["epoch"] != info["epoch"] or elapsed_s <= 0:
+    then = before["info"] if before else None
+    if then is None or then["epoch"] != info["epoch"] or elapsed_s <= 0:
         return row  # The counters of a restarted node begin at 0.
-    then = before["info"]
     requests = sum(info["requests"].get(name, 0) - then["requests"].get(name, 0) for name in DATA_OPERATIONS)
-    hits, misses = ((info[name] or 0) - (then[name] or 0) for name in ("hits", "misses"))
+    hits = (info["hits"] or 0) - (then["hits"] or 0)
+    misses = (info["misses"] or 0) - (then["misses"] or 0)
     durations = {bound: count - then["durations"].get(bound, 0) for bound, count in info["durations"].items()}
     return row._replace(
         requests_s=requests / elapsed_s,
@@ -115,11 +118,10 @@ def _row(entry: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: 
     )
 
 
-def miss_lines(now: Mapping[str, Any]) -> list[str]:
+def miss_lines(now: Cluster) -> list[str]:
     """Return the shares of the causes of misses, and the node's conclusion. Earlier releases tell neither."""
-    misses = now.get("misses") or {"causes": {}}
-    total = sum(misses["causes"].values())
-    if not total:
+    misses = now.get("misses")
+    if not misses or not (total := sum(misses["causes"].values())):
         return []
     shares = ", ".join(
         f"{percent(count / total)} {'not known' if cause == 'unknown' else cause}"
@@ -146,16 +148,16 @@ def quantile_s(durations: Mapping[str, float]) -> float | None:
     return None
 
 
-def hot_keys_of(now: Mapping[str, Any]) -> list[tuple[float, str, str]]:
+def hot_keys_of(now: Cluster) -> list[tuple[float, str, str]]:
     """Return (share, key, node) of the hottest keys. Only the owner with the largest share of a key counts."""
     found: dict[str, tuple[float, str, str]] = {}
     for entry in now["nodes"]:
-        for key, share in (entry["info"] or {}).get("hot_keys", {}).items():
+        for key, share in entry["info"].get("hot_keys", {}).items() if entry["info"] else ():
             found[key] = max(found.get(key, (0.0, key, "")), (share, key, entry["id"]))
     return sorted(found.values(), reverse=True)[:HOT_KEYS]
 
 
-def _has_died_lately(gossip: Mapping[str, Any]) -> bool:
+def _has_died_lately(gossip: MemberGossip) -> bool:
     return gossip["state"] == "dead" and (gossip["since_s"] or 0) < DEATH_SHOWN_S
 
 
@@ -198,7 +200,7 @@ class NodeTable:
             self._sorted_by = _BY_KEY[key]
         return key != "q" or self._is_typing
 
-    def take(self, now: Mapping[str, Any], before: Mapping[str, Any] | None) -> None:
+    def take(self, now: Cluster, before: Cluster | None) -> None:
         """Replace the contents with a new response of `/debug/cluster`."""
         self.rows, self.errors, self.slow = rows_of(now, before), errors_of(now), slow_of(now)
         self.misses = miss_lines(now)
@@ -211,7 +213,8 @@ class NodeTable:
         views = next((entry["views"] for entry in now["nodes"] if entry["id"] == now["node"]), None)
         ring = f"{ring_summary(views['ring'])}; " if views else ""
         not_asked = f", {len(now['not_asked'])} not asked" if now["not_asked"] else ""
-        dead = [row["id"] for row in (views or {}).get("members", ()) if _has_died_lately(row["gossip"])]
+        members = views.get("members", []) if views else []
+        dead = [row["id"] for row in members if _has_died_lately(row["gossip"])]
         died = f", {dead[0] if len(dead) == 1 else len(dead)} died" if dead else ""
         self.summary = (
             f"{len(answered)} of {len(self.rows)} nodes respond{not_asked}{died}; {ring}"
@@ -281,10 +284,10 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
     """Show live request rates, latency, hits and memory per node, errors and slow requests. In a pipe, print once."""
     context = click.get_current_context()
 
-    def look() -> dict[str, Any]:
+    def look() -> Cluster:
         with context.scope(cleanup=False):  # It holds the client, and another thread does not inherit it.
             response = ask(urls, timeout_s, "GET", "/debug/cluster")
-        return document_of(response, "node", "nodes", "now_unix_ms", "not_asked")
+        return cast("Cluster", document_of(response, "node", "nodes", "now_unix_ms", "not_asked"))
 
     first = look()
     if show == "errors":
@@ -315,7 +318,7 @@ def _print(fields: Sequence[str], rows: Sequence[Sequence[Any]], output: str) ->
         print_table(fields, rows)
 
 
-def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interval_s: float) -> None:
+def _show_live(first: Cluster, look: Callable[[], Cluster], interval_s: float) -> None:
     """Show the table until the user quits. A second thread waits for responses, so that keys act at once."""
     from rich.console import Console, Group  # noqa: PLC0415  # slow, and only needed for a terminal
     from rich.live import Live  # noqa: PLC0415

@@ -1,12 +1,13 @@
-"""Merges the errors and the slow requests of all nodes in `/debug/cluster`, for `zephyr top`."""
+"""The errors and the slow requests in `zephyr top`. It merges the nodes' rows itself, because older nodes do not."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from zephyr.cli.keys import reprinted
 from zephyr.cli.top_figures import number, seconds, size
+from zephyr.documents.cluster import Cluster
+from zephyr.documents.merges import merged_errors, merged_slow
 
 REASON_WIDTH_MIN = 19
 ERROR_SHOWN_S = 600.0
@@ -51,38 +52,27 @@ class Slow(NamedTuple):
     client_name: str
 
 
-def _rows(now: Mapping[str, Any], field: str, row_type: type[Errors | Slow]) -> Iterator[dict[str, Any]]:
-    """Yield the rows of all nodes. An older node has none, and any value of a peer may be null."""
-    for entry in now["nodes"]:
-        for row in (entry["info"] or {}).get(field, ()):
-            known = {**row, "node": entry["id"], "total": row["count"], "times": row["count"]}
-            texts = {"protocol", "command", "reason", "key", "node", "client", "client_name", "detail", "summary"}
-            empty = {name: "" if name in texts else 0 for name in row_type._fields}
-            yield {name: nothing if known.get(name) is None else known[name] for name, nothing in empty.items()}
-
-
-def errors_of(now: Mapping[str, Any]) -> list[Errors]:
+def errors_of(now: Cluster) -> list[Errors]:
     """Return the errors of the cluster, the most frequent recent ones first."""
-    found: dict[tuple[str, ...], Errors] = {}
-    for row in (Errors(**fields) for fields in _rows(now, "troubles", Errors)):
-        other = found.get(row[:3], row._replace(recent=0, total=0))
-        last = min(row, other, key=lambda item: item.age_s)
-        found[row[:3]] = last._replace(recent=row.recent + other.recent, total=row.total + other.total)
-    return sorted(found.values(), key=lambda row: (-row.recent, row.age_s))
+    return [
+        Errors(
+            row["protocol"], row["command"], row["reason"], row["recent"], row["count"], row["age_s"], row["node"],
+            row["client"], row["client_name"], row["detail"], row["summary"],
+        )
+        for row in merged_errors(now["nodes"])
+    ]  # fmt: skip
 
 
-def slow_of(now: Mapping[str, Any]) -> list[Slow]:
+def slow_of(now: Cluster) -> list[Slow]:
     """Return the slow requests of the cluster. Large ones come first, because they may be why others are slow."""
-    found: dict[tuple[object, ...], Slow] = {}
-    for row in (Slow(**fields) for fields in _rows(now, "slow", Slow)):
-        other = found.get(row[:4], row._replace(times=0))
-        worst = max(row, other, key=_weight)
-        found[row[:4]] = worst._replace(times=row.times + other.times, age_s=min(row.age_s, other.age_s))
-    return sorted(found.values(), key=_weight, reverse=True)
-
-
-def _weight(row: Slow) -> tuple[bool, float]:
-    return row.is_large, row.took_s
+    return [
+        Slow(
+            row["protocol"], row["command"], row["key"] or "", row["database"], row["count"], row["age_s"],
+            row["took_s"], row["wait_s"], row["run_s"], row["reply_s"], row["request_bytes"], row["reply_bytes"],
+            row["is_large"], row["node"], row["client"], row["client_name"],
+        )
+        for row in sorted(merged_slow(now["nodes"]), key=lambda row: not row["is_large"])
+    ]  # fmt: skip
 
 
 def error_lines(errors: list[Errors]) -> list[tuple[str, str]]:

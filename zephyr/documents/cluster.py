@@ -20,6 +20,13 @@ class Lacking(TypedDict):
     slots: list[Annotated[str, Meta(pattern=f"[0-9a-f]{{{PART_SLOTS // 4}}}")]]
 
 
+class OwnDocuments(TypedDict):
+    """The documents of the collecting node."""
+
+    views: Views
+    info: Info
+
+
 class NodeEntry(TypedDict):
     """One node's documents, or the reason why they are missing."""
 
@@ -63,6 +70,42 @@ class Misses(TypedDict):
     needs_memory: bool
 
 
+class MergedRow(TypedDict):
+    """The rows of all nodes on one kind of request. `node` and the client are those of the row that stands for all."""
+
+    protocol: str
+    command: str
+    count: int
+    age_s: float
+    nodes: list[Id]
+    node: Id
+    client: str
+    client_name: str
+
+
+class MergedError(MergedRow):
+    """The errors of one command and reason, with the details of the latest."""
+
+    reason: str
+    summary: str
+    recent: int
+    detail: str
+
+
+class MergedSlow(MergedRow):
+    """The slow, or the large, requests of one command and key, with the details of the slowest."""
+
+    key: str | None
+    database: int
+    is_large: bool
+    took_s: float
+    wait_s: float
+    run_s: float
+    reply_s: float
+    request_bytes: int
+    reply_bytes: int
+
+
 class ClusterSummary(TypedDict):
     """`/debug/cluster` without the entries of the nodes."""
 
@@ -70,6 +113,8 @@ class ClusterSummary(TypedDict):
     now_unix_ms: int
     slots_by_copies: list[int]
     misses: Misses
+    troubles: list[MergedError]
+    slow: list[MergedSlow]
     took_ms: float
     not_asked: list[Id]
     problems: list[str]

@@ -6,7 +6,7 @@ import re
 
 from zephyr.api.errors import VALUE_TOO_LARGE
 from zephyr.api.http.targets import key_text
-from zephyr.documents.info import ClientRows, ClientStats, ErrorRow, SentRequest, SlowRow
+from zephyr.documents.info import ClientStats, ErrorRow, SentRequest, SlowRow
 from zephyr.protocol.keys import key_database, key_name
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.redis.replies import TOO_LARGE
@@ -15,7 +15,6 @@ from zephyr.telemetry.slow_log import Rank, SlowLog
 
 SLOW_SHOWN_S = 300.0
 """Older entries are only in SLOWLOG."""
-HIDDEN_COMMAND = "(unknown)"
 _QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
 
 
@@ -27,17 +26,6 @@ def client_stats_fields(error_stats: ErrorStats, slow_log: SlowLog, now_s: float
         "errors_recent": sum(row["recent"] or 0 for row in rows),
         "troubles": sorted(rows, key=lambda row: (-(row["recent"] or 0), row["age_s"])),
         "slow": _slow(slow_log, now_s),
-    }
-
-
-def without_clients_text(info: ClientRows) -> ClientRows:
-    """Return `troubles` and `slow` without keys, and without any text that could hold a key or a value."""
-    return {
-        "troubles": [
-            {**row, "command": row["command"] if row["is_public"] else HIDDEN_COMMAND, "detail": ""}
-            for row in info.get("troubles", ())
-        ],
-        "slow": [{**row, "key": None} for row in info.get("slow", ())],
     }
 
 

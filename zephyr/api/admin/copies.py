@@ -12,10 +12,9 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
 
 from zephyr.config import SLOTS
-from zephyr.documents.cluster import PART_SLOTS, Lacking
+from zephyr.documents.cluster import PART_SLOTS, Lacking, NodeEntry
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import MemberView, NodeId
 from zephyr.ring.transition import AnyRing
@@ -45,7 +44,7 @@ class ReplicaCounter:
         self._node = node
         self._owned: dict[AnyRing, dict[NodeId, int]] = {}
 
-    async def count(self, nodes: Sequence[dict[str, Any]]) -> list[int]:
+    async def count(self, nodes: Sequence[NodeEntry]) -> list[int]:
         """Return the number of slots with no live copy, with one, and so on up to the replication factor.
 
         `nodes` are the entries of the members, as in `ClusterSnapshot.nodes`.
@@ -71,9 +70,9 @@ def _is_live(row: MemberView, *, has_answered: bool) -> bool:
     return not row.is_restarting and (has_answered or row.gossip in ("alive", "suspect"))
 
 
-def _lacks(entry: dict[str, Any] | None, gained: int, ring_version: bytes) -> int:
+def _lacks(entry: NodeEntry | None, gained: int, ring_version: bytes) -> int:
     """Return the slots that a member may lack. `gained` are those that the present change of the ring gives it."""
-    if entry is None or not entry["info"]:
+    if entry is None or not entry["views"] or not entry["info"]:
         return gained
     digest = entry["views"]["ring"]["digest"]
     unknown_to_it = 0 if digest and ring_version.hex().endswith(digest) else gained

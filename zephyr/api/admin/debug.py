@@ -16,11 +16,10 @@ from urllib.parse import quote
 import msgspec
 
 from zephyr import __version__
-from zephyr.api.admin.client_stats import without_clients_text
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
 from zephyr.documents.certificate import CertificateStub
-from zephyr.documents.info import CoreInfo, Info
+from zephyr.documents.info import CoreInfo
 from zephyr.documents.views import DataLoss, Loss, MemberRow, MemberVersions, RingSummary, UpgradeSummary, Views
 from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.installation import BUILD
@@ -101,11 +100,6 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
         "durations": counts.by_duration(),
         "hot_keys": {_hot_key_text(key): round(share, 3) for key, share in store.hot_keys[:HOT_KEYS]},
     }
-
-
-def without_key_names(info: Info) -> Info:
-    """Return `/info` as the role `monitor` sees it."""
-    return {**info, "hot_keys": {}, **without_clients_text(info)}
 
 
 def _hot_key_text(key: Key) -> str:

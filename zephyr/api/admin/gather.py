@@ -27,15 +27,16 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
-from zephyr.api.admin.debug import without_key_names
 from zephyr.api.admin.health import disputed_members, health_page
 from zephyr.api.admin.misses import misses_summary
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.compat.http_pages import HttpPages
 from zephyr.documents.certificate import Certificate
-from zephyr.documents.cluster import Lacking
+from zephyr.documents.cluster import ClusterSummary, Lacking, NodeEntry, OwnDocuments
 from zephyr.documents.info import Info, NodeHistory
+from zephyr.documents.merges import merged_errors, merged_slow
 from zephyr.documents.peers import TEXT_CHARACTERS_MAX, passed_on
+from zephyr.documents.redaction import for_monitor
 from zephyr.documents.views import Views
 from zephyr.errors import NoAnswerError
 from zephyr.protocol.model import VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
@@ -58,6 +59,7 @@ _GONE = {"dead": "gossip has declared it dead", "left": "it has left the cluster
 """Why a member in these states does not answer. The error of its connection is only a consequence."""
 
 Document: TypeAlias = dict[str, Any]
+"""A response that has not been filtered yet."""
 _Answer = TypeVar("_Answer")
 
 
@@ -66,7 +68,7 @@ class ClusterSnapshot(NamedTuple):
 
     document: bytes
     """The entries of all members in one JSON document."""
-    nodes: list[Document]
+    nodes: list[NodeEntry]
     """The same entries, sorted by id. A peer's view keeps only its disputed members, because all would take megabytes.
 
     An entry also has the slots that its member is `lacking`, if the member reported them.
@@ -119,10 +121,12 @@ class StatusCollector:
         self._next_to_parse = asyncio.Lock()
         """Lets one response be parsed per turn of the event loop. A burst would delay gossip and lease renewal."""
         self._states = _SingleFlight[ClusterSnapshot]()
-        self._disagreements = _SingleFlight[list[Document]]()
+        self._disagreements = _SingleFlight[list[NodeEntry]]()
         self._histories = _SingleFlight[bytes]()
 
-    async def cluster(self, view: ClusterView, own: Callable[[], Document], copies: ReplicaCounter) -> ClusterSnapshot:
+    async def cluster(
+        self, view: ClusterView, own: Callable[[], OwnDocuments], copies: ReplicaCounter
+    ) -> ClusterSnapshot:
         """Return the status of all members of the view.
 
         `own` returns the `views` and the `info` of this node. It is called when the other members are asked, so that
@@ -132,12 +136,12 @@ class StatusCollector:
         asked, left_out = _chosen(view, self._node_id)
         return await self._states.answer(lambda: self._ask_all(view, asked, left_out, own, copies), len(asked))
 
-    async def doubts(self, view: ClusterView, own: Callable[[], Document]) -> tuple[list[Document], list[NodeId]]:
+    async def doubts(self, view: ClusterView, own: Callable[[], OwnDocuments]) -> tuple[list[NodeEntry], list[NodeId]]:
         """Return only the `nodes` and `not_asked` of `cluster`, at a small part of its cost."""
         asked, left_out = _chosen(view, self._node_id)
 
-        async def ask_all() -> list[Document]:
-            mine = self._own_entry(view, own)
+        async def ask_all() -> list[NodeEntry]:
+            mine = self._own_entry(view, own())
             others = await asyncio.gather(*(self._entry(row, _without_agreed) for row in asked))
             return sorted([mine, *others], key=itemgetter("id"))
 
@@ -180,35 +184,43 @@ class StatusCollector:
         view: ClusterView,
         asked: list[MemberView],
         left_out: list[NodeId],
-        own: Callable[[], Document],
+        own: Callable[[], OwnDocuments],
         copies: ReplicaCounter,
     ) -> ClusterSnapshot:
         began_s = monotonic_s()
-        mine = self._own_entry(view, own)
+        documents = own()
+        mine = self._own_entry(view, documents)
         status = await asyncio.gather(*(self._ask(row) for row in asked))
         # Each part became JSON when it arrived. With many members, all at once would block the loop.
         status = sorted([(mine, *_texts(mine)), *status], key=lambda entry: entry[0]["id"])
         nodes, with_keys, without_keys = zip(*status, strict=True)
-        rest = {
-            "node": self._node_id,
-            "now_unix_ms": mine["views"]["now_unix_ms"],
-            "slots_by_copies": await copies.count(nodes),
-            "misses": misses_summary(status["info"] for status in nodes),
-            "took_ms": _ms_since(began_s),
-            "not_asked": left_out,
-        }
+        slots_by_copies = await copies.count(nodes)
+        took_ms = _ms_since(began_s)
 
         def document(texts: Iterable[str], *, sees_keys: bool) -> bytes:
+            shown = nodes if sees_keys else [for_monitor(entry) for entry in nodes]
             health = health_page(self._node_id, nodes, left_out, sees_keys=sees_keys)
-            head = json.dumps({**rest, "problems": health["problems"], "notices": health["notices"]})
-            return f'{head[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode()
+            summary: ClusterSummary = {
+                "node": self._node_id,
+                "now_unix_ms": documents["views"]["now_unix_ms"] or 0,
+                "slots_by_copies": slots_by_copies,
+                "misses": misses_summary(entry["info"] for entry in nodes),
+                "troubles": merged_errors(shown),
+                "slow": merged_slow(shown),
+                "took_ms": took_ms,
+                "not_asked": left_out,
+                "problems": health["problems"],
+                "notices": health["notices"],
+            }
+            return f'{json.dumps(summary)[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode()
 
         return ClusterSnapshot(
             document(with_keys, sees_keys=True), list(nodes), left_out, document(without_keys, sees_keys=False)
         )
 
-    def _own_entry(self, view: ClusterView, own: Callable[[], Document]) -> Document:
-        return {**_unanswered_entry(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
+    def _own_entry(self, view: ClusterView, own: OwnDocuments) -> NodeEntry:
+        entry = _unanswered_entry(self._node_id, _http_of(view, self._node_id))
+        return {**entry, "answered": True, "views": own["views"], "info": own["info"]}
 
     async def _ask_history(self, member: Member) -> str:
         """Return the history of one member as JSON, or nothing."""
@@ -221,18 +233,18 @@ class StatusCollector:
         except (NoAnswerError, TimeoutError):
             return ""
 
-    async def _ask(self, row: MemberView) -> tuple[Document, str, str]:
+    async def _ask(self, row: MemberView) -> tuple[NodeEntry, str, str]:
         """Return the entry of one member, for `ClusterSnapshot.nodes` and as JSON."""
         entry = await self._entry(row, dict)
         lacking = entry.pop("lacking", None)
         texts = _texts(entry)
-        if entry["answered"]:
+        if entry["views"] is not None:
             disputed = disputed_members(entry)
             entry["views"]["members"] = [item for item in entry["views"]["members"] if item["id"] in disputed]
             entry["lacking"] = lacking
         return entry, *texts
 
-    async def _entry(self, row: MemberView, narrow: Callable[[Document], Document]) -> Document:
+    async def _entry(self, row: MemberView, narrow: Callable[[Document], Document]) -> NodeEntry:
         """Return a member's status, or the reason why it is missing. `narrow` filters its views before validation."""
         began_s, member = monotonic_s(), row.member
         entry = _unanswered_entry(member.id, member.http)
@@ -244,8 +256,8 @@ class StatusCollector:
             if views["node"] != member.id:
                 raise NoAnswerError(f"identifies itself as {views['node']}")  # noqa: TRY301  # as other reasons
             entry |= {"answered": True, "views": views}
-            entry["info"] = await self._get(asked, "/info", Info)
-            if entry["info"]["slots_pending"] and self.links.reaches(member):
+            info = entry["info"] = await self._get(asked, "/info", Info)
+            if info["slots_pending"] and self.links.reaches(member):
                 entry["lacking"] = await self._get(asked, LACKING_PATH, Lacking)
         except (TimeoutError, NoAnswerError) as error:
             if not entry["answered"]:
@@ -282,9 +294,9 @@ def _without_agreed(views: Document) -> Document:
     return views | {"members": [row for row in rows if isinstance(row, dict) and row.get("verdict") != VERDICT_AGREED]}
 
 
-def _texts(entry: Document) -> tuple[str, str]:
+def _texts(entry: NodeEntry) -> tuple[str, str]:
     """Return a node's entry as JSON, with and without the names of keys."""
-    return json.dumps(entry), json.dumps({**entry, "info": entry["info"] and without_key_names(entry["info"])})
+    return json.dumps(entry), json.dumps(for_monitor(entry))
 
 
 def _body_of(page: PageText | Refusal) -> bytes:
@@ -309,7 +321,7 @@ def _is_gone(row: MemberView) -> bool:
     return row.gossip in ("dead", "left") and not row.in_ring and row.etcd != "registered"
 
 
-def _unanswered_entry(node_id: NodeId, http: Address) -> Document:
+def _unanswered_entry(node_id: NodeId, http: Address) -> NodeEntry:
     """Return the entry of a node that has not answered yet."""
     return {"id": node_id, "http": http, "answered": False, "reason": "", "took_ms": 0.0, "views": None, "info": None}
 

@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from zephyr.api.admin.client_stats import without_clients_text
 from zephyr.api.admin.zones import overloaded
+from zephyr.documents.redaction import without_clients_text
 from zephyr.etcd.lease import REASON_AT_START
 from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
 from zephyr.ring.ring import RingMember
@@ -26,7 +26,7 @@ MANY_ERRORS = 30
 ERRORS_NAMED_MAX = 3
 MEMBERS_NAMED_MAX = 5
 
-NodeEntry: TypeAlias = dict[str, Any]
+NodeEntry: TypeAlias = Mapping[str, Any]
 """One node's entry in `/debug/cluster`."""
 
 

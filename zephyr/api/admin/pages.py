@@ -50,7 +50,9 @@ from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, RequestTarget, k
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
 from zephyr.config import MEMBERS_MAX, Settings
+from zephyr.documents.cluster import OwnDocuments
 from zephyr.documents.info import Info, NodeHistory
+from zephyr.documents.redaction import without_key_names
 from zephyr.documents.views import Views
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node.shutdown import ORDER_KEPT_S
@@ -233,7 +235,7 @@ class AdminEndpoints:
         nodes, not_asked = await self.collector.doubts(self.served_node().view, self._own_entry)
         return self._json(health_page(self.settings.id, nodes, not_asked, sees_keys=_sees_keys(request)))
 
-    def _own_entry(self) -> dict[str, Any]:
+    def _own_entry(self) -> OwnDocuments:
         return {"views": self._own_views(), "info": self._own_info()}
 
     async def _history(self, _request: web.Request) -> web.Response:
@@ -297,7 +299,7 @@ class AdminEndpoints:
 
     async def _info(self, request: web.Request) -> web.Response:
         info = self._own_info()
-        return self._json(info if _sees_keys(request) else debug.without_key_names(info))
+        return self._json(info if _sees_keys(request) else without_key_names(info))
 
     async def _show_metrics(self, request: web.Request) -> web.Response:
         body, content_type = self.metrics.exposition(request.headers.get("Accept", ""))
