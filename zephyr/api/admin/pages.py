@@ -25,7 +25,7 @@ from zephyr.api.admin.browser import KeyBrowser
 from zephyr.api.admin.client_stats import client_stats_fields
 from zephyr.api.admin.copies import ReplicaCounter, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, EventStreamCursor
-from zephyr.api.admin.gather import StatusCollector
+from zephyr.api.admin.gather import ClusterSnapshot, StatusCollector
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import LoadHistory
 from zephyr.api.admin.incident import latest_incident
@@ -228,12 +228,20 @@ class AdminEndpoints:
         return _written(asset.response(request.headers.get("If-None-Match", "").encode("utf-8", "surrogateescape")))
 
     async def _cluster(self, request: web.Request) -> web.Response:
-        gathered = await self.collector.cluster(self.served_node().view, self._own_entry, self._copies)
+        gathered = await self.cluster_snapshot()
         return self._page(gathered.document if _sees_keys(request) else gathered.without_keys, b"application/json")
 
     async def _health(self, request: web.Request) -> web.Response:
+        return self._json(await self.cluster_health(sees_keys=_sees_keys(request)))
+
+    async def cluster_snapshot(self) -> ClusterSnapshot:
+        """Collect the status of all members, for `/debug/cluster`."""
+        return await self.collector.cluster(self.served_node().view, self._own_entry, self._copies)
+
+    async def cluster_health(self, *, sees_keys: bool) -> dict[str, Any]:
+        """Return the document of `/cluster/health`."""
         nodes, not_asked = await self.collector.doubts(self.served_node().view, self._own_entry)
-        return self._json(health_page(self.settings.id, nodes, not_asked, sees_keys=_sees_keys(request)))
+        return health_page(self.settings.id, nodes, not_asked, sees_keys=sees_keys)
 
     def _own_entry(self) -> OwnDocuments:
         return {"views": self._own_views(), "info": self._own_info()}
