@@ -40,6 +40,25 @@ def test_a_silent_member_that_answers_keeps_its_place():
     assert side.poll(1 + ANSWER_S, n4="remove") is None
 
 
+def test_packets_of_a_member_that_can_only_send_are_no_answer():
+    side = ProposingMember(*IDS)
+    side.poll(1, n4="remove")
+    side.gossip.answer(1.1, "n2", "n3")
+    side.gossip.says("n4", "dead", heard_s=1.1)
+    assert side.poll(1 + ANSWER_S, n4="remove").ids == ("n1", "n2", "n3")
+
+
+def test_a_member_that_answered_once_and_stays_dead_is_asked_again():
+    side = ProposingMember(*IDS)
+    side.poll(1, n4="remove")
+    side.gossip.answer(1.1, "n2", "n3", "n4")
+    side.poll(1 + ANSWER_S, n4="remove")
+    assert side.proposer.deadline() == 1 + ASK_AGAIN_S
+    side.poll(1 + ASK_AGAIN_S, n4="remove")
+    side.gossip.answer(2.1, "n2", "n3")
+    assert side.poll(1 + ASK_AGAIN_S + ANSWER_S, n4="remove").ids == ("n1", "n2", "n3")
+
+
 @pytest.mark.parametrize(("answers", "is_removed"), [((), False), (("n2",), True)])
 def test_half_of_the_ring_must_answer_the_question(answers, is_removed):
     side = ProposingMember(*IDS)

@@ -59,3 +59,11 @@ def test_a_look_does_not_change_the_run(cluster):
     cluster.wait(5.0)
     other.wait(5.0)
     assert (cluster.log, cluster.rng.random()) == (other.log, other.rng.random())
+
+
+@pytest.mark.slow
+def test_a_node_that_can_only_send_leaves_the_ring_like_a_silent_one():
+    cluster = start_cluster(5, kind=MachineSimulation)
+    cluster.wait(3.0)
+    cluster.deafen("n5")
+    cluster.until(lambda: "n5" not in cluster.node("n1").view.owners, within_s=15.0, poll_s=0.5)

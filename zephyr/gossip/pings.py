@@ -92,19 +92,19 @@ class PingHandler:
             del self._pinged_all[expired]
         for node_id in silent:
             if (dead := self._table.members.get(node_id)) is not None:
-                ping = self.messages(dead, self._outbox.next_sequence())
-                self._outbox.send(dead.member.gossip, ping, with_broadcasts=False)
-                if len(self._outbox.streams) < PING_ALL_STREAMS_MAX:
-                    self._outbox.open_stream(dead.member.gossip, ping, self._pace.probe_interval_s, self.on_heartbeat)
+                self._ping_in_round(dead, now, is_silent=True)
         live = self._table.some(PING_ALL_MAX) if among is None else self._table.live
         for record in [item for item in live if among is None or item.member.id in among][:PING_ALL_MAX]:
-            sequence = self._outbox.next_sequence()
-            ping = self.messages(record, sequence)
-            self._pinged_all[sequence] = (record.member.id, now.monotonic_s)
-            self._outbox.send(record.member.gossip, ping)
-            if record.is_udp_blocked and len(self._outbox.streams) < PING_ALL_STREAMS_MAX:
-                done = partial(self._on_ping_all_stream, sequence)
-                self._outbox.open_stream(record.member.gossip, ping, self._pace.probe_interval_s, done)
+            self._ping_in_round(record, now, is_silent=False)
+
+    def _ping_in_round(self, record: MemberEntry, now: Instant, *, is_silent: bool) -> None:
+        sequence = self._outbox.next_sequence()
+        ping = self.messages(record, sequence)
+        self._pinged_all[sequence] = (record.member.id, now.monotonic_s)
+        self._outbox.send(record.member.gossip, ping, with_broadcasts=not is_silent)
+        if (is_silent or record.is_udp_blocked) and len(self._outbox.streams) < PING_ALL_STREAMS_MAX:
+            done = partial(self._on_ping_all_stream, sequence)
+            self._outbox.open_stream(record.member.gossip, ping, self._pace.probe_interval_s, done)
 
     def request_heartbeat(self, now: Instant) -> None:
         """Ping all members, and a few of them by TCP too, to find out whether any member answers at all.

@@ -24,6 +24,11 @@ class MemberLiveness:
         status = self._swim.status(node_id)
         return node_id == self._own_id or (status is not None and status.heard_s >= asked_s)
 
+    def has_acked(self, node_id: NodeId, asked_s: float) -> bool:
+        """Return whether a member has replied to a ping of this monotonic second or later, and so can also receive."""
+        status = self._swim.status(node_id)
+        return node_id == self._own_id or (status is not None and status.payload_s >= asked_s)
+
     def hears_half(self, record: RingRecord) -> bool:
         """Return whether at least half of the voters are heard."""
         return 2 * sum(map(self.is_heard, record.voters)) >= len(record.voters)

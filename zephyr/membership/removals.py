@@ -1,8 +1,9 @@
 """Decides when members lose their places: those that leave or are evicted, and those that are silent.
 
 Before a silent member is removed, the proposer pings all members once more, the silent one included. The silent member
-keeps its place if it answers. If the policy requires half of the ring, half of its members must have answered this very
-round. Otherwise, the proposer may be the one that is cut off.
+keeps its place until the next round if it acks. Its other packets do not count, because it may be able only to send.
+If the policy requires half of the ring, half of its members must have answered this very round. Otherwise, the proposer
+may be the one that is cut off.
 """
 
 from __future__ import annotations
@@ -94,14 +95,14 @@ class MemberRemovals:
             return willing, [], []
         last = self._round
         has_half = last.heard_half and self._liveness.has_half_answered(record, last.asked_s)
-        is_open = not has_half or not last.silent.issuperset(silent)
+        still = [item for item in silent if item in last.silent and not self._liveness.has_acked(item, last.asked_s)]
+        is_open = not has_half or not last.silent.issuperset(silent) or not still
         if is_open and not self._turns.wait_until(last.asked_s + ASK_AGAIN_S, now):
             self._round = _PingRound(now.monotonic_s, frozenset(silent), hears_half)
             self._turns.wait_until(now.monotonic_s + ANSWER_S, now)
             return willing, [], self._progress.ask_now(now, silent=silent)
         if self._turns.wait_until(last.asked_s + ANSWER_S, now):
             return willing, [], []
-        still = [item for item in silent if item in last.silent and not self._liveness.has_answered(item, last.asked_s)]
         return willing, [item for item in still if has_half or proposals.get(item) == "remove by any"], []
 
     def _has_ended(self, node_id: NodeId) -> bool:

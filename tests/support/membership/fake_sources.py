@@ -61,7 +61,7 @@ class Gossip:
 
     def answer(self, second: float, *ids: NodeId) -> None:
         for node_id in ids:
-            self.change(node_id, heard_s=second)
+            self.change(node_id, heard_s=second, payload_s=second)
 
     def show(self, record: RingRecord, second: float, *ids: NodeId) -> None:
         for node_id in ids:
