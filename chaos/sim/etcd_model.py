@@ -51,6 +51,7 @@ class EtcdModel:
     watchers: dict[str, Deliver] = field(default_factory=dict)
     """Watcher's name -> the function that gets its events. Each name has one watch."""
     lease_count: int = 0
+    raft_term: int = 1
     is_read_only: bool = False
     """Whether it refuses writes, like an etcd without space."""
     compacted: int = 0
@@ -65,7 +66,7 @@ class EtcdModel:
                 return EtcdSnapshotRead(self.revision, tuple(self.pairs[key] for key in sorted(self.pairs)))
             case CheckKeys():
                 keys = tuple((key, self.pairs[key].mod_revision) for key in sorted(self.pairs))
-                return EtcdKeysChecked(self.revision, keys)
+                return EtcdKeysChecked(self.revision, keys, self.raft_term)
             case WatchKeys(watch_id, revision):
                 self._watch(name, watch_id, revision, deliver)
                 return None
@@ -130,6 +131,7 @@ class EtcdModel:
 
     def elect(self, now_s: float) -> None:
         """Elect a new leader, which gives every lease its full time again."""
+        self.raft_term += 1
         self.leases = {lease_id: (ttl_s, now_s + ttl_s) for lease_id, (ttl_s, _) in self.leases.items()}
 
     def wipe(self) -> None:

@@ -117,7 +117,7 @@ async def test_each_call_is_answered_by_its_own_event(dialogue):
     assert (await dialogue.ask(again, EtcdTransactionDone)).succeeded
     [pair] = (await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)).pairs
     assert (pair.key, pair.value, pair.mod_revision, pair.lease_id) == (KEY, b"other", 3, lease.lease_id)
-    assert await dialogue.ask(CheckKeys(), EtcdKeysChecked) == EtcdKeysChecked(3, ((KEY, 3),))
+    assert await dialogue.ask(CheckKeys(), EtcdKeysChecked) == EtcdKeysChecked(3, ((KEY, 3),), raft_term=2)
     assert (await dialogue.ask(KeepLeaseAlive(lease.lease_id), LeaseKeptAlive)).ttl_s == 30
     await dialogue.ask(RevokeLease(lease.lease_id), LeaseRevoked)
     assert (await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)).pairs == ()

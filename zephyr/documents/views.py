@@ -114,6 +114,42 @@ class DataLoss(TypedDict):
     reports: list[Loss]
 
 
+class PeerSigns(TypedDict):
+    """The signs of trouble with one member."""
+
+    id: Id
+    exited: Reported[bool]
+    """It is dead, and its process was seen to exit."""
+    exit_ages_s: list[float]
+    """Its latest exits without an announcement, the oldest first."""
+    unheard_s: float | None
+    """The age of its last packet of gossip."""
+    disconnected_s: float | None
+    """For how long no connection to its peer port has succeeded."""
+    outlived_verdict: Reported[bool]
+    """It has renewed its lease after gossip declared it dead."""
+    outlived_connection: Reported[bool]
+    """It has renewed its lease after the connection was lost."""
+
+
+class Probe(TypedDict):
+    """A probe that a member has answered."""
+
+    id: Id
+    age_s: Reported[float]
+    delay_s: float | None
+    """Time until its direct ack by UDP. Null if it answered only by TCP, or through another member."""
+
+
+class Observations(TypedDict):
+    """The evidence for the diagnosis."""
+
+    peers: list[PeerSigns]
+    """Only the members that show any sign."""
+    probes: list[Probe]
+    """Those of the last minute."""
+
+
 class Views(TypedDict):
     """The whole document."""
 
@@ -129,3 +165,4 @@ class Views(TypedDict):
     data_loss: DataLoss
     disagreements: Reported[int]
     members: list[MemberRow]
+    observations: Observations

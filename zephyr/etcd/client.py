@@ -481,7 +481,7 @@ class EtcdClient:
             case CheckKeys():
                 response = await self._list(connection, options, keys_only=True)
                 keys = tuple((pair.key, pair.mod_revision) for pair in response.kvs)
-                return EtcdKeysChecked(response.header.revision, keys)
+                return EtcdKeysChecked(response.header.revision, keys, response.header.raft_term)
             case GrantLease(ttl_s):
                 response = await stubs.LeaseStub(channel).LeaseGrant(messages.LeaseGrantRequest(TTL=ttl_s), **options)
                 return LeaseGranted(response.ID, response.TTL, sent_s)

@@ -51,6 +51,8 @@ PROBE_AFTER_S = 2 * RETRY_MAX_S
 NO_REVISION = -1
 LEAVE_MAX_S = 1.0
 """Time that a leaving node waits for etcd. If etcd does not answer, the lease still ends after its TTL."""
+EXPIRY_LATE_S = 2.0
+"""Time by which a lease may outlast its TTL. etcd looks twice a second, and a new leader adds its election time-out."""
 SILENCE_MIN_S = 4.0
 """Shortest time after which gossip declares a silent member dead: one probe interval and the shortest suspicion."""
 
@@ -160,6 +162,14 @@ class EtcdMembership:
     def is_awaited(self) -> bool:
         """Whether this process has neither read etcd nor failed to."""
         return not self.listed and self._reason == REASON_AT_START
+
+    def renewed_after_s(self, node_id: NodeId) -> float:
+        """Return a monotonic second after which a member must have renewed its lease; -inf without such proof.
+
+        The member's TTL is taken to be that of this node.
+        """
+        at_s = self.verified_sent_s - self.settings.lease_ttl_s - EXPIRY_LATE_S
+        return at_s if self.reachable and at_s > self.mirror.leased_since_s(node_id) else -inf
 
     def status(self) -> EtcdStatus:
         """Return the state of this node's contact with etcd, for views and admin endpoints."""

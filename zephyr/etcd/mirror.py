@@ -66,6 +66,9 @@ class EtcdMirror:
         self._check_interval_s = check_interval_s
         self._keys: dict[bytes, int] = {}
         """Key -> revision of its last change."""
+        self._leased_s: dict[NodeId, float] = {}
+        """Since when each registration is known to have its lease, without an election that would have extended it."""
+        self._raft_term = 0
         self._watch_id = 0
         self._revision_when_sent = 0
 
@@ -73,6 +76,13 @@ class EtcdMirror:
     def ring_revision(self) -> int:
         """Revision of the ring record's last change; 0 if etcd has no such key."""
         return self._keys.get(self.keyspace.ring, 0)
+
+    def leased_since_s(self, node_id: NodeId) -> float:
+        """Return since when only the member itself can have extended its registration. Infinite without one."""
+        return self._leased_s.get(node_id, inf) if node_id in self.registrations else inf
+
+    def _assume_election(self, now: Instant) -> None:
+        self._leased_s = dict.fromkeys(self.registrations, now.monotonic_s)
 
     def invalidate(self) -> None:
         """Distrust the mirror until the next snapshot."""
@@ -116,6 +126,7 @@ class EtcdMirror:
                 notes.append(self._gone(previous[node_id].member, now))
         self.revision = event.revision
         self.verified_sent_s = self.snapshot.sent_s
+        self._assume_election(now)
         if self.went_back(event.revision) or version_of(self.record) < version:
             self.wiped_s = now.monotonic_s
         self._watch_id += 1
@@ -140,6 +151,9 @@ class EtcdMirror:
     def on_checked(self, event: EtcdKeysChecked, now: Instant) -> None:
         """Compare a linearizable listing of the keys with the mirror."""
         self._plan_check(now)
+        if event.raft_term != self._raft_term:
+            self._raft_term = event.raft_term
+            self._assume_election(now)
         differs = self.revision <= event.revision and dict(event.keys) != self._keys
         if self.went_back(event.revision) or differs:
             self.is_synced = False
@@ -189,6 +203,8 @@ class EtcdMirror:
     def _take_member(self, name: str, pair: KeyValue, before: Registration | None, now: Instant) -> list[Effect]:
         self.registrations[name] = decode_registration(name, pair.value, pair.mod_revision, pair.lease_id)
         member = self.registrations[name].member
+        if before is None or before.lease_id != pair.lease_id:
+            self._leased_s[name] = now.monotonic_s
         if before is None or before.member != member:
             return [note(now, "registration", name, f"{member.state}, epoch {member.epoch}")]
         return []
@@ -200,6 +216,7 @@ class EtcdMirror:
         if kind == "ring":
             self.record = self.newer = None
         elif kind == "members" and name in self.registrations:
+            self._leased_s.pop(name, None)
             return [self._gone(self.registrations.pop(name).member, now)]
         return []
 

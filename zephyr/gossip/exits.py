@@ -120,6 +120,7 @@ class ExitDetector:
         self._drop_old_reports(record, now)
         if me not in record.exit_observers:
             record.exit_observers = (*record.exit_observers, me)
+            record.count_exit(now.monotonic_s)
             message = Exit(member.id, member.epoch, me)
             encoded = encode_message(message)
             receivers = tuple(other.member.id for other in self._table.live)

@@ -14,6 +14,7 @@ from zephyr.gossip.death_certificates import FailedProbe
 from zephyr.gossip.local import HEALTH_MAX, GossipContext
 from zephyr.gossip.outbox import STREAMS_MAX
 from zephyr.gossip.pings import HELPERS, PingHandler
+from zephyr.gossip.probe_log import ProbeLog
 from zephyr.gossip.suspicion_handler import SuspicionHandler
 from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.gossip import (
@@ -69,6 +70,7 @@ class Prober:
     def __init__(
         self, context: GossipContext, pings: PingHandler, suspicion_handler: SuspicionHandler, rng: random.Random
     ) -> None:
+        self.log = ProbeLog()
         self._rng = rng
         self._probe: MemberProbe | None = None
         self._pace = context.pace
@@ -96,6 +98,7 @@ class Prober:
         if target is None:
             return
         self._probe = probe = MemberProbe(target, self._pings.ping(target), now.monotonic_s)
+        self.log.on_sent(probe.sequence, target.member.id, now.monotonic_s)
         high_s = self._pace.probe_timeout_s
         timeout_s = (
             target.phi_estimate.timeout_s(high_s * PROBE_TIMEOUT_LOW_SHARE, high_s) if target.phi_estimate else high_s
@@ -125,6 +128,7 @@ class Prober:
             return
         acks = [item for item in packet.messages if type(item) is Ack and item.sequence == probe.sequence]
         if acks:
+            self.log.on_ack(probe.sequence, None, now.monotonic_s)
             probe.answered = True
             self._pings.on_heartbeat(packet, now)
             self._pings.record_payload(probe.target, acks[0], packet.epoch, probe.sent_s)
@@ -175,6 +179,7 @@ class Prober:
 
     def on_ack(self, message: Ack, packet: Packet, now: Instant) -> None:
         """Handle an ack, if it answers the current probe."""
+        self.log.on_ack(message.sequence, packet.sender, now.monotonic_s)
         if self._probe is not None and self._probe.sequence == message.sequence:
             self._on_probe_answered(self._probe, message, packet, now)
 

@@ -65,6 +65,7 @@ from zephyr.gossip.id_conflicts import DUPLICATE_TIMEOUT_S, IdConflicts
 from zephyr.gossip.local import HEALTH_MAX, GossipContext, LocalHealth, LocalMember
 from zephyr.gossip.outbox import GossipOutbox
 from zephyr.gossip.pings import PingHandler
+from zephyr.gossip.probe_log import ProbeLog
 from zephyr.gossip.probes import RELAYS_MAX, IndirectProbes, Prober
 from zephyr.gossip.push_pull import PushPull
 from zephyr.gossip.suspicion_handler import SuspicionHandler
@@ -324,6 +325,11 @@ class Swim:
         return self._suspicion_handler.certificates
 
     @property
+    def probe_log(self) -> ProbeLog:
+        """The outcomes of the latest probes."""
+        return self._prober.log
+
+    @property
     def detections(self) -> int:
         """Number of deaths that this node learned of."""
         return self._suspicion_handler.detections
@@ -496,6 +502,7 @@ class Swim:
             if record.suspicion is not None:
                 record.suspicion.shift(gap_s)
         self._health.on_pause(gap_s)
+        self._prober.log.on_pause()
         if gap_s >= DUPLICATE_TIMEOUT_S:
             self._own.renew(replace(self._own.member, epoch=max(now.unix_ms, self._own.member.epoch + 1)), 0, now)
 

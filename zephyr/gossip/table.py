@@ -30,6 +30,8 @@ LOOKAHEAD = 8
 PHI_PROBE = 3.0
 """A member with a higher phi is probed before its turn. Phi 3 leaves one chance in 1,000 that the member is merely
 late."""
+EXITS_MAX = 8
+"""Limit of the exits that are remembered of one member."""
 ATTEMPTS_FACTOR = 4
 """Random draws for each wanted member. After that, the caller gets fewer members."""
 
@@ -39,6 +41,7 @@ class MemberStatus:
 
     __slots__ = (
         "exit_observers",
+        "exits_s",
         "generation_since_s",
         "heard_s",
         "incarnation",
@@ -71,6 +74,8 @@ class MemberStatus:
         """When this node sent the ping for that ack. The payload is no older than that."""
         self.exit_observers: tuple[NodeId, ...] = ()
         """Members that saw this member exit, this node included."""
+        self.exits_s: tuple[float, ...] = ()
+        """When this node saw the member's latest generations exit without an announcement, for operators."""
 
     @property
     def is_exit_seen(self) -> bool:
@@ -147,6 +152,11 @@ class MemberEntry(MemberStatus):
             return False
         self.member, self.alive_message = replace(self.member, extensions=source.extensions), None
         return True
+
+    def count_exit(self, now_s: float) -> None:
+        """Record that this generation has exited, unless it has announced that, or is counted already."""
+        if self.member.state == "serving" and max(self.exits_s, default=-inf) < self.generation_since_s:
+            self.exits_s = (*self.exits_s, now_s)[-EXITS_MAX:]
 
     def clear_exit(self) -> None:
         """Drop all exit evidence, because the process has shown that it runs."""

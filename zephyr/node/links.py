@@ -23,6 +23,7 @@ class Links:
         self._peers: tuple[Member, ...] = ()
         self.connected: dict[NodeId, bool] = {}
         """A peer is missing here until the first attempt to connect has ended."""
+        self._changed_s: dict[NodeId, float] = {}
         self.change_count = 0
         self.living: dict[NodeId, bool] = {}
         """The members that gossip considers neither dead nor gone, and that have not stopped for a restart."""
@@ -34,8 +35,13 @@ class Links:
         if self.connected.get(node_id) == is_up:
             return []
         self.connected[node_id] = is_up
+        self._changed_s[node_id] = now.monotonic_s
         self.change_count += 1
         return [note(now, "peer-connected" if is_up else "peer-disconnected", node_id, detail)]
+
+    def since_s(self, node_id: NodeId, *, is_up: bool, default: float) -> float:
+        """Return the monotonic second since which a connection is in this state, or `default` if it is not."""
+        return self._changed_s.get(node_id, default) if self.connected.get(node_id) == is_up else default
 
     def follow(self, view: ClusterView) -> list[Effect]:
         """Connect to the members of a new view, and to no others."""
@@ -52,4 +58,5 @@ class Links:
             return []
         self._peers = peers
         self.connected = {peer.id: self.connected[peer.id] for peer in peers if peer.id in self.connected}
+        self._changed_s = {item: at_s for item, at_s in self._changed_s.items() if item in self.connected}
         return [SetPeers(peers)]

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from zephyr.config import Settings
+from zephyr.documents.views import Observations
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
 from zephyr.membership.progress import RingProgress
@@ -252,3 +253,4 @@ class NodeStatus(NamedTuple):
     state_file: StateFileStatus
     tracking: TrackingStatus
     data_loss: DataLossStatus
+    observations: Observations

@@ -145,6 +145,8 @@ class EtcdKeysChecked(Struct, frozen=True):
     revision: int
     keys: tuple[tuple[bytes, int], ...]
     """(key, mod_revision), sorted by key."""
+    raft_term: int = 0
+    """It rises with each election of etcd's leader."""
 
 
 class EtcdWatched(Struct, frozen=True):

@@ -136,6 +136,7 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
         },
         "ring": _ring(node),
         "upgrade": _upgrade(status.upgrade),
+        "observations": status.observations,
         "data_loss": _data_loss(status.data_loss),
         "disagreements": disagreements(view),
         "members": [_member(status.gossip, row, started, now) for row in view.members],
