@@ -1,4 +1,4 @@
-"""The incident that a node reads from its timeline. The entries are worded as real nodes write them."""
+"""The incident that a node reads from its timeline. An entry is its second, kind, member and facts."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ Entries = list[tuple[float, str, str, str]]
 
 def killed(at_s: float, member: str) -> Entries:
     return [
-        (at_s, "peer-disconnected", member, "the connection ended"),
-        (at_s + 0.1, "member-suspected", member, "by n1"),
-        (at_s + 0.3, "member-dead", member, "declared by n1; exit seen, suspected by n1"),
+        (at_s, "peer-disconnected", member, ""),
+        (at_s + 0.1, "member-suspected", member, ""),
+        (at_s + 0.3, "member-dead", member, "exit"),
     ]
 
 
 def ring(at_s: float, owners: str) -> Entries:
     return [
-        (at_s, "ring-record", "", "number 2 by n1: some removed (copy)"),
-        (at_s + 0.1, "ring-changed", "", f"owners: {owners}"),
-        (at_s + 1, "ring-record", "", "number 4 by n1: some removed (settled)"),
+        (at_s, "ring-record", "", "copy"),
+        (at_s + 0.1, "ring-changed", "", owners),
+        (at_s + 1, "ring-record", "", "settled"),
     ]
 
 
-HEALED = [*killed(10, "n3"), *ring(15, "n1, n2"), (19, "registration-gone", "n3", "its lease ended")]
+HEALED = [*killed(10, "n3"), *ring(15, "n1, n2"), (19, "registration-gone", "n3", "")]
 SUSPECTED = killed(10, "n3")[:2]
 BACK = (12, "member-alive", "n3", "restarted")
-SILENT = [(10, "member-suspected", "n3", "by n2"), (14, "member-dead", "n3", "declared by n2; silent")]
-OUTAGE = [(30, "etcd-unreachable", "", "connection refused"), (34, "etcd-connected", "", "after 4.0 s")]
+SILENT = [(10, "member-suspected", "n3", ""), (14, "member-dead", "n3", "")]
+OUTAGE = [(30, "etcd-unreachable", "", ""), (34, "etcd-connected", "", "")]
 CASES: dict[str, tuple[Entries, dict[str, Any]]] = {
     "a kill": (HEALED, {"kind": "exit", "began_unix_ms": 10_000, "gossip_s": 0.3, "etcd_s": 9, "healed_s": 6}),
     "a later join": ([*HEALED, *ring(30, "n1, n2, n4")], {"healed_s": 6, "owners_left": 2}),
@@ -48,10 +48,10 @@ CASES: dict[str, tuple[Entries, dict[str, Any]]] = {
     "an unrelated disconnect": ([(3, "peer-disconnected", "n3", ""), *SILENT], {"kind": "silence", "gossip_s": 4}),
     "hearsay": (SILENT[1:], {"began_unix_ms": 14_000, "gossip_s": None}),
     "a refuted suspicion": ([*SUSPECTED, (11, "member-refuted", "n3", ""), BACK], {"kind": None}),
-    "a graceful restart": ([*SUSPECTED, (11, "member-left", "n3", "left gracefully"), BACK], {"kind": None}),
+    "a graceful restart": ([*SUSPECTED, (11, "member-left", "n3", ""), BACK], {"kind": None}),
     "an outage afterwards": ([*HEALED, *OUTAGE], {"kind": "etcd", "members": [], "back_s": 4}),
     "an outage meanwhile": ([*killed(28, "n3"), *OUTAGE], {"kind": "exit", "back_s": None}),
-    "a start before etcd": ([(3, "etcd-unreachable", "", "refused; retrying"), OUTAGE[1]], {"kind": None}),
+    "a start before etcd": ([(3, "etcd-unreachable", "", "starting"), OUTAGE[1]], {"kind": None}),
 }  # fmt: skip
 
 
@@ -59,7 +59,14 @@ CASES: dict[str, tuple[Entries, dict[str, Any]]] = {
 def test_an_incident_has_only_what_the_timeline_holds(name):
     entries, wanted = CASES[name]
     found = latest_incident(
-        TimelineEntry(round(at_s * 1000), kind, member, "ring" if kind.startswith("ring") else "node", detail)
-        for at_s, kind, member, detail in sorted([*ring(1, "n1, n2, n3"), *entries])
+        TimelineEntry(
+            round(at_s * 1000),
+            kind,
+            member,
+            "ring" if kind.startswith("ring") else "node",
+            "",
+            tuple(facts.split(", ")),
+        )
+        for at_s, kind, member, facts in sorted([*ring(1, "n1, n2, n3"), *entries])
     )
     assert {field: found[field] for field in wanted} == wanted

@@ -18,7 +18,7 @@ def step(**fields):
 
 
 def events(kind, detail, *minutes, member="n3"):
-    return [TimelineEntry(minute * MINUTE_MS, kind, member, "gossip", detail) for minute in minutes]
+    return [TimelineEntry(minute * MINUTE_MS, kind, member, "gossip", "", (detail,)) for minute in minutes]
 
 
 @pytest.mark.parametrize(

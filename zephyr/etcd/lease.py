@@ -354,7 +354,7 @@ class EtcdMembership:
         elif self._reason != event.reason:
             self.change_count += 1
             if self._reason == REASON_AT_START:
-                notes.append(note(now, "etcd-unreachable", "", f"{event.reason}; retrying"))
+                notes.append(note(now, "etcd-unreachable", "", f"{event.reason}; retrying", ("starting",)))
         self._reason = event.reason
         return [*notes, *self._plan(now)]
 

@@ -64,6 +64,6 @@ class RetriedCall:
         self.due_s, self.failures = inf, 0
 
 
-def note(now: Instant, kind: str, member: NodeId, detail: str) -> Note:
+def note(now: Instant, kind: str, member: NodeId, detail: str, facts: tuple[str, ...] = ()) -> Note:
     """Return a timeline entry about etcd."""
-    return Note(TimelineEntry(now.unix_ms, kind, member, "etcd", detail))
+    return Note(TimelineEntry(now.unix_ms, kind, member, "etcd", detail, facts))

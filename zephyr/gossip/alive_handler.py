@@ -98,6 +98,7 @@ class AliveHandler:
                 "member-alive",
                 member.id,
                 "restarted" if is_new_generation else f"was marked {before}, and refuted it",
+                ("restarted",) if is_new_generation else (),
             )
         elif before == "suspect":
             self._outbox.note(now, "member-refuted", member.id, f"incarnation {message.incarnation}")

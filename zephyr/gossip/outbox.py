@@ -87,9 +87,9 @@ class GossipOutbox:
         self._sequence += 1
         return self._sequence
 
-    def note(self, now: Instant, kind: str, member: NodeId, detail: str) -> None:
+    def note(self, now: Instant, kind: str, member: NodeId, detail: str, facts: tuple[str, ...] = ()) -> None:
         """Write an entry to the timeline."""
-        self.effects.append(Note(TimelineEntry(now.unix_ms, kind, member, "gossip", detail)))
+        self.effects.append(Note(TimelineEntry(now.unix_ms, kind, member, "gossip", detail, facts)))
 
     def send(self, address: Address, messages: list[bytes], *, with_broadcasts: bool = True) -> None:
         """Send a packet, and fill it up with waiting broadcasts."""

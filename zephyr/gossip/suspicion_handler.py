@@ -154,7 +154,8 @@ class SuspicionHandler:
             self.detections_s += now.monotonic_s - entry.heard_s
         how = "exit seen" if entry.exit_observers else "silent"
         suspected = f", suspected by {accusers}" if accusers else ""
-        self._outbox.note(now, "member-dead", message.id, f"declared by {message.accuser}; {how}{suspected}")
+        facts = ("exit",) if entry.exit_observers else ()
+        self._outbox.note(now, "member-dead", message.id, f"declared by {message.accuser}; {how}{suspected}", facts)
 
     def _certify(self, entry: MemberEntry, accuser: NodeId, now: Instant) -> None:
         """Keep the evidence if this node declared the death, or else the name of the node that did."""

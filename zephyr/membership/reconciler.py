@@ -130,7 +130,7 @@ class Reconciler:
             )
             return [_note(now, "settings-differ", self.settings.id, "ring", reason), Stop(1, reason)]
         self.record, self._due_s = record, -inf
-        notes: list[Effect] = [_note(now, "ring-record", "", "ring", str(record))]
+        notes: list[Effect] = [_note(now, "ring-record", "", "ring", str(record), record.step)]
         if (known is None or known.config != record.config) and (detail := difference(record, self.settings)):
             notes.append(_note(now, "settings-differ", self.settings.id, "ring", detail))
         return notes
@@ -536,5 +536,5 @@ class Reconciler:
         return ("registered" if registration else "absent"), revision
 
 
-def _note(now: Instant, kind: str, member: NodeId, source: str, detail: str) -> Note:
-    return Note(TimelineEntry(now.unix_ms, kind, member, source, detail))  # type: ignore[arg-type]
+def _note(now: Instant, kind: str, member: NodeId, source: str, detail: str, *facts: str) -> Note:
+    return Note(TimelineEntry(now.unix_ms, kind, member, source, detail, facts))  # type: ignore[arg-type]

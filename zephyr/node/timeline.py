@@ -19,9 +19,11 @@ TIMELINE_MAX: Final = 1000
 """Limit of entries for /debug/timeline. They cover hours of a calm cluster, or minutes of a stormy one."""
 
 
-def note(now: Instant, kind: str, member: NodeId, detail: str, source: Any = "node") -> Note:
+def note(
+    now: Instant, kind: str, member: NodeId, detail: str, source: Any = "node", *, facts: tuple[str, ...] = ()
+) -> Note:
     """Return the effect that logs an event and adds it to the timeline."""
-    return Note(TimelineEntry(now.unix_ms, kind, member, source, detail))
+    return Note(TimelineEntry(now.unix_ms, kind, member, source, detail, facts))
 
 
 class Timeline:

@@ -33,7 +33,7 @@ from zephyr.node.view import NodeView
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.limits import GHOST_BYTES, memory_shares
 from zephyr.protocol.loss_report import slot_share
-from zephyr.protocol.model import Authority, ClusterView, Instant
+from zephyr.protocol.model import VERDICT_AGREED, Authority, ClusterView, Instant
 from zephyr.protocol.versions import release_of
 from zephyr.replication.requests import REQUESTS_MAX
 from zephyr.resources.ledger import MemoryLedger
@@ -60,8 +60,6 @@ CAUSES_KEPT_S = 2.0
 """How long notices are cached. Each open debug page polls them, and counting many descriptors takes milliseconds."""
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 """Prometheus' own format, which all scrapers can read."""
-VERDICT_AGREED = "agree"
-"""The reconciler's `verdict` on a member about which gossip and etcd agree."""
 
 # --- the catalogue --------------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ from zephyr.node.status import DataLossStatus, GossipStatus, NodeStatus
 from zephyr.node.view import NodeView
 from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.loss_report import LossReport, slot_share
-from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
+from zephyr.protocol.model import TIMELINE_FIELDS, ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
 from zephyr.protocol.versions import release_of
 from zephyr.ring.plan import SlotMove
 from zephyr.ring.slots import key_slot
@@ -282,7 +282,7 @@ def timeline_page(node: NodeView, since_unix_ms: int) -> dict[str, Any]:
 
 def timeline_event(number: int, entry: TimelineEntry) -> dict[str, Any]:
     """Return one entry of the timeline, with the sequence number after which `/debug/events` can resume."""
-    return {**msgspec.structs.asdict(entry), "sequence": number}
+    return {**{name: getattr(entry, name) for name in TIMELINE_FIELDS}, "sequence": number}
 
 
 def view_event(view: ClusterView) -> dict[str, Any]:

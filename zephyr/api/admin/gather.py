@@ -39,10 +39,9 @@ from zephyr.documents.peers import TEXT_CHARACTERS_MAX, passed_on
 from zephyr.documents.redaction import for_monitor
 from zephyr.documents.views import Views
 from zephyr.errors import NoAnswerError
-from zephyr.protocol.model import VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
+from zephyr.protocol.model import VERDICT_AGREED, VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.operations import PageText, Refusal
 from zephyr.system.clock import monotonic_s
-from zephyr.telemetry.metrics import VERDICT_AGREED
 
 PEERS_MAX = 64
 """Limit of members to ask. A longer table would be unreadable, and each response grows with the number of members."""

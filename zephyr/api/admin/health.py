@@ -14,10 +14,9 @@ from typing import Any, TypeAlias
 from zephyr.api.admin.zones import overloaded
 from zephyr.documents.redaction import without_clients_text
 from zephyr.etcd.lease import REASON_AT_START
-from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
+from zephyr.protocol.model import VERDICT_AGREED, VERDICT_RESTARTING, NodeId
 from zephyr.ring.ring import RingMember
 from zephyr.telemetry.error_stats import RECENT_S
-from zephyr.telemetry.metrics import VERDICT_AGREED
 
 NO_ETCD = "unconfirmed"
 """The `verdict` on every live member while a node cannot reach etcd. One sentence about etcd replaces them all."""

@@ -121,7 +121,7 @@ class _TimelineReader:
             case "member-suspected":
                 signs.suspected = at
             case "member-dead":
-                signs.declared, signs.kind = at, "exit" if "exit seen" in entry.detail else "silence"
+                signs.declared, signs.kind = at, "exit" if "exit" in entry.facts else "silence"
                 self._add(entry.member, signs)
             case "registration-gone" if signs.first():
                 signs.lease_ended = at
@@ -138,10 +138,10 @@ class _TimelineReader:
         at = entry.at_unix_ms
         match entry.kind:
             case "ring-record":
-                self._is_settled = entry.detail.endswith("(settled)")
+                self._is_settled = "settled" in entry.facts
             case "ring-changed":
-                self._owners = entry.detail.removeprefix("owners: ").split(", ")
-            case "etcd-unreachable" if not entry.detail.endswith("; retrying"):  # A starting node has lost nothing.
+                self._owners = list(entry.facts)
+            case "etcd-unreachable" if "starting" not in entry.facts:  # A starting node has lost nothing.
                 self._outage = _Incident("etcd", began_unix_ms=at, last_began_unix_ms=at)
                 if self._ended_unix_ms is not None:
                     self._dead = {}

@@ -43,7 +43,7 @@ def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:
         age_ms = unix_ms - entry.at_unix_ms
         if entry.kind == "member-suspected" and age_ms < 1_800_000:
             suspicions[entry.member] += 1
-        elif (entry.kind, entry.detail) == ("member-alive", "restarted") and age_ms < 3_600_000:
+        elif entry.kind == "member-alive" and "restarted" in entry.facts and age_ms < 3_600_000:
             restarts[entry.member] += 1
     for member in (member for member, count in suspicions.items() if count > SUSPICIONS):
         yield f"saw {member} suspected more than {SUSPICIONS} times in the last 30 minutes"

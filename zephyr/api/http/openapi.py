@@ -29,7 +29,7 @@ from zephyr.documents.schema import schema_of
 from zephyr.documents.views import DataLoss, Loss, MemberVersions, UpgradeSummary, Views
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
-from zephyr.protocol.model import GossipMemberState, ReplicaState, TimelineEntry
+from zephyr.protocol.model import TIMELINE_FIELDS, GossipMemberState, ReplicaState, TimelineEntry
 from zephyr.ring.plan import SlotMove
 from zephyr.store.removals import CAUSES
 
@@ -443,7 +443,7 @@ def _schemas() -> dict[str, Json]:
             items=[{"type": "object", "additionalProperties": _object(text=str, size_bytes=int)}],
         ),
         "Prefixes": _object(estimate, sampled=int, slots=int, prefixes=[_object(estimate, prefix=_Key)]),
-        "Timeline": _object(events=[_object(**get_type_hints(TimelineEntry), sequence=int)]),
+        "Timeline": _object(events=[_object(**{name: get_type_hints(TimelineEntry)[name] for name in TIMELINE_FIELDS}, sequence=int)]),
         "Certificate": {
             **_schema(Certificate),
             "required": _schema(CertificateStub)["required"],
