@@ -20,6 +20,7 @@ from zephyr.api.http.limits import HttpLimits
 from zephyr.api.http.responses import ResponseBuilder
 from zephyr.chaos.sim.machines import MachineSimulation, retransmission_s
 from zephyr.chaos.sim.network import Name
+from zephyr.documents.info import SecurityInfo
 from zephyr.errors import NoAnswerError
 from zephyr.node.view import NodeView
 from zephyr.protocol.calls import Later
@@ -134,8 +135,11 @@ class _Adapters:
     def redis_port(self) -> int | None:
         return None
 
-    def security_status(self) -> dict[str, object]:
-        return {}
+    def security_status(self) -> SecurityInfo:
+        return {
+            "keyring": {"fingerprints": [], "plaintext": "", "problem": ""},
+            "security": {"tokens": None, "tls": "off", "certificate_serial": None, "exposures": [], "notices": []},
+        }
 
     def notices(self) -> list[str]:
         return self._metrics.notices()

@@ -157,7 +157,7 @@ async def test_many_pages_cost_the_peers_no_more_than_one():
 async def test_a_member_with_an_ipv6_address_is_asked_too():
     peer, gatherer = Peer(answered(VIEWS), answered({})), gather.StatusCollector("n1", NO_LINKS)
     async with listening(peer, host="::1"):
-        said, *_ = await gatherer._ask(a_row("n2", peer.address))
+        said, *_ = await gatherer._ask(a_row("n2", peer.address), 0.0)
         await gatherer.close()
     assert said["answered"], said
 

@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.api.http_server import on_both_loops, serving
 from tests.support.api.member_rows import Peer, a_node, a_row, answered, listening
-from zephyr.api.admin import health
 from zephyr.api.admin.health import health_page
+from zephyr.diagnosis.symptoms import disputed_members
 from zephyr.documents.info import Info
 from zephyr.documents.peers import passed_on
 from zephyr.documents.views import Views
@@ -89,6 +89,7 @@ def test_a_zone_that_is_too_small_gets_a_notice_and_is_no_problem():
     own = said("n1", replicas=3, gone=[f"n{number}" for number in range(1, 6)])
     for row, zone in zip(own["views"]["members"], "aabbc", strict=True):
         row |= {"in_ring": True, "zone": zone, "weight": 1.0}
+        row["gossip"]["state"] = "alive"
     document = health_page("n1", [own], [])
     [notice] = document["notices"]
     assert document["healthy"]
@@ -112,7 +113,8 @@ def test_advertise_is_named_for_a_running_member_that_most_cannot_reach(gossip, 
     nodes = [said(name, doubts=[("n3", "why")] * (index < cut_from)) for index, name in enumerate(("n1", "n2"))]
     for node in nodes[:cut_from]:
         [row] = node["views"]["members"]
-        row |= {"gossip": {"state": gossip}, "etcd": {"state": "registered"}, "in_ring": in_ring, "routable": False}
+        row["gossip"]["state"], row["etcd"]["state"] = gossip, "registered"
+        row |= {"in_ring": in_ring, "routable": False}
     nodes[0]["views"]["members"][0]["peer"] = "10.0.2.15:7846"
     problems = health_page("n1", [*nodes, said("n3", "" if answers else "silent")], [])["problems"]
     sentence = (
@@ -183,7 +185,7 @@ def test_missing_copies_are_counted_over_all_members():
 def test_an_outage_of_etcd_is_one_problem_and_not_one_for_each_member():
     rows = [(name, "etcd cannot be reached") for name in NAMES]
     first = said("n1", etcd="refused", verdict="unconfirmed", doubts=rows)
-    assert health.disputed_members(first) == {}
+    assert disputed_members(first) == {}
     assert health_page("n1", [first], [])["problems"] == ["n1 cannot reach etcd: refused"]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zephyr.api.admin.zones import overloaded, shares
+from zephyr.diagnosis.zones import overloaded, shares
 from zephyr.ring.ring import RingMember, build_ring
 
 

@@ -42,7 +42,7 @@ def doctor(output: str, flags: tuple[str, ...]) -> int:
 
     def health() -> dict[str, Any]:
         with context.scope(cleanup=False), contextlib.suppress(CliError):
-            return document_of(ask_nodes(settings, "/cluster/health"), "node", "problems")
+            return document_of(ask_nodes(settings, "/debug/cluster"), "node", "nodes")
         return {}
 
     findings = asyncio.run(examination.examine(settings, is_running, health))

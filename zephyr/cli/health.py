@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from zephyr.cli.client import ask, credential_options, document_of
+from zephyr.cli.findings import print_finding, warnings_of
 from zephyr.cli.lists import ListOption
 from zephyr.cli.local_node import ask_local_node
 from zephyr.cli.output import EXIT_ERROR, CliError, printable
@@ -58,20 +59,32 @@ def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[st
 
 
 def _print_cluster_health(document: dict[str, Any]) -> None:
-    """Print each problem, or a summary when there is none. Raises CliError when the cluster is not healthy."""
+    """Print the findings, their symptoms, and the verdict. Raises CliError when the cluster is not healthy."""
+    warnings, notices = warnings_of(document), document.get("notices", ())
+    for found in warnings:
+        print_finding(found, told={*document["problems"], *notices})
     for problem in document["problems"]:
-        click.echo(problem)
-    for notice in document.get("notices", ()):
-        click.echo(f"note: {printable(notice)}")
+        click.echo(printable(problem))
+    for notice in notices:
+        if all(notice != found["summary"] for found in warnings):
+            click.echo(f"note: {printable(notice)}")
     if not document["healthy"]:
         raise CliError("the cluster is not healthy", EXIT_ERROR)
     ring = document["ring"]
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
-    left_out = document.get("copies_left_out")
-    copies = (
-        f"but {left_out} copies were left out for lack of memory" if left_out else "and all data is fully replicated"
-    )
-    click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners, {copies}{drained}")
+    open_codes = f"; needs attention: {', '.join(found['code'] for found in warnings)}" if warnings else ""
+    click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners{_copies(document)}{drained}{open_codes}")
+
+
+def _copies(document: dict[str, Any]) -> str:
+    """Return what is known about the copies in a healthy cluster."""
+    if left_out := document.get("copies_left_out"):
+        return f", but {left_out} copies were left out for lack of memory"
+    if "replicas" not in document and document.get("notices"):  # An older release tells of too few owners only there.
+        return ""
+    if document["ring"]["owners"] < document.get("replicas", 0):
+        return f", too few for {document['replicas']} copies of each key"
+    return ", and all data is fully replicated"
 
 
 def ask_nodes(nodes: Sequence[str] | Settings, path: str) -> Response:

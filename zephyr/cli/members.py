@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from zephyr.cli.client import ask, client_options, connect, document_of, member_urls
+from zephyr.cli.findings import print_finding, warnings_of
 from zephyr.cli.output import (
     EXIT_UNHEALTHY,
     CliError,
@@ -33,7 +34,8 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
     response = ask(urls, timeout_s, "GET", "/debug/views")
     document = document_of(response, "members", "disagreements")
     rows = document["members"]
-    infos = _gathered_infos(urls, timeout_s)
+    cluster = _gathered(urls, timeout_s)
+    infos = {node["id"]: node["info"] or {} for node in cluster["nodes"]}
     infos |= _direct_infos(
         [row for row in rows if row["id"] not in infos], response, min(timeout_s, CATCH_UP_TIMEOUT_S)
     )
@@ -52,17 +54,19 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
             titles.append("redis")
             table = [[*cells, _redis_cell(row)] for cells, row in zip(table, rows, strict=True)]
         print_table(titles, table)
+        for found in warnings_of(cluster):
+            if found["nodes"] or found["sides"]:
+                print_finding(found, err=True)
     check_agreement(document)
     return 0
 
 
-def _gathered_infos(urls: Sequence[str], timeout_s: float) -> dict[str, dict[str, Any]]:
-    """Return `/info` of the members that the node asks over its peer links. This machine need not reach them."""
+def _gathered(urls: Sequence[str], timeout_s: float) -> dict[str, Any]:
+    """Return what the node collects over its peer links. This machine need not reach the members."""
     try:
-        nodes = document_of(ask(urls, timeout_s, "GET", "/debug/cluster"), "nodes")["nodes"]
+        return document_of(ask(urls, timeout_s, "GET", "/debug/cluster"), "nodes")
     except CliError:
-        return {}
-    return {node["id"]: node["info"] or {} for node in nodes}
+        return {"nodes": []}
 
 
 def _direct_infos(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s: float) -> dict[str, dict[str, Any]]:

@@ -7,7 +7,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "api.admin.copies": {"Copies": "ReplicaCounter"},
     "api.admin.events": {"Follower": "EventStreamCursor"},
     "api.admin.gather": {"Gathered": "ClusterSnapshot", "Gatherer": "StatusCollector"},
-    "api.admin.health": {"Said": "NodeEntry", "TROUBLES_NAMED_MAX": "ERRORS_NAMED_MAX", "doubts": "disputed_members"},
+    "api.admin.health": {"Said": "NodeEntry"},
     "api.admin.history": {"History": "LoadHistory"},
     "api.admin.pages": {"Pages": "AdminEndpoints"},
     "api.admin.reservations": {
@@ -77,6 +77,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "Target": "CopyTarget",
     },
     "config": {"Spec": "SettingSpec"},
+    "diagnosis.symptoms": {"TROUBLES_NAMED_MAX": "ERRORS_NAMED_MAX", "doubts": "disputed_members"},
     "etcd.mirror": {"Mirror": "EtcdMirror"},
     "etcd.retried_call": {"Duty": "RetriedCall"},
     "etcd.session": {"Session": "EtcdSession"},

@@ -117,6 +117,7 @@ class ClusterSummary(TypedDict):
     slow: list[MergedSlow]
     took_ms: float
     not_asked: list[Id]
+    findings: list[Finding]
     problems: list[str]
     notices: list[str]
 
@@ -140,9 +141,11 @@ class Health(TypedDict):
 
     node: Id
     healthy: bool
+    findings: list[Finding]
     problems: list[str]
     notices: list[str]
     ring: HealthRing
+    replicas: int
     data_loss: DataLoss
     copies_missing: int
     copies_left_out: int

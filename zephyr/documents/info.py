@@ -4,6 +4,9 @@ from typing import NotRequired, TypedDict
 
 from zephyr.documents.fields import Id, Reported
 
+ABOVE_VALUE_MAX = "value above --value-max"
+"""A `summary` of errors on which the diagnosis relies, also in the documents of older releases."""
+
 
 class LoadStep(TypedDict):
     """One sample of a node's load."""
@@ -136,6 +139,15 @@ class SecurityInfo(TypedDict):
     security: SecurityState
 
 
+class NoticeCode(TypedDict):
+    """The finding to which one of the `notices` belongs."""
+
+    text: Reported[str]
+    code: Reported[str]
+    member: Id | None
+    """The member that it is about, unless that is the node itself."""
+
+
 class CoreInfo(TypedDict):
     """The fields that come from the core and the request counts."""
 
@@ -185,6 +197,7 @@ class Info(CoreInfo, ClientStats, SecurityInfo):
 
     problems: list[str]
     notices: list[str]
+    notice_codes: list[NoticeCode]
     incident: Incident
     redis_port: NotRequired[int | None]
     recent: list[LoadStep]

@@ -60,6 +60,7 @@ class OwnEtcd(TypedDict):
 
     state: Reported[EtcdState]
     revision: Reported[int]
+    since_s: float | None
     lease_ttl_s: float | None
     reason: Reported[str]
 

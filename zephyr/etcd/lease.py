@@ -99,7 +99,9 @@ class EtcdMembership:
         self._proposed: tuple[RingRecord, int] | None = None
         """Next record, and the revision of the record that it replaces."""
         self._reason = REASON_AT_START
-        self._reason_since_s: float | None = now.monotonic_s
+        self._is_reachable = False
+        self.state_since_s = now.monotonic_s
+        """When etcd last became reachable or unreachable."""
         self.refusal = ""
         """Reason why etcd refuses to write; empty when it does not refuse."""
 
@@ -138,7 +140,7 @@ class EtcdMembership:
     @property
     def reachable(self) -> bool:
         """Whether etcd answered the last call and the mirror is synced."""
-        return self._reason_since_s is None
+        return self._is_reachable
 
     @property
     def is_renewing(self) -> bool:
@@ -348,7 +350,8 @@ class EtcdMembership:
             return [*self._refused(retried, event.reason, now), *self._plan(now)]
         notes: list[Effect] = []
         if self.reachable:
-            self._reason_since_s = now.monotonic_s
+            self._is_reachable = False
+            self.state_since_s = now.monotonic_s
             self.change_count += 1
             notes.append(note(now, "etcd-unreachable", "", event.reason))
         elif self._reason != event.reason:
@@ -442,9 +445,10 @@ class EtcdMembership:
 
     def _reached(self, now: Instant) -> list[Effect]:
         """Record that etcd is reachable again, once the mirror is synced."""
-        if self._reason_since_s is None or not self.mirror.is_synced:
+        if self._is_reachable or not self.mirror.is_synced:
             return []
-        away_s = now.monotonic_s - self._reason_since_s
-        self._reason_since_s = None
+        away_s = now.monotonic_s - self.state_since_s
+        self._is_reachable = True
+        self.state_since_s = now.monotonic_s
         self.change_count += 1
         return [note(now, "etcd-connected", "", f"after {away_s:.1f} s")]

@@ -188,6 +188,8 @@ class LeaseStatus(NamedTuple):
     revision: int
     ttl_s: float | None
     """The guaranteed remaining lifetime of the lease. None without one."""
+    since_s: float
+    """The monotonic second at which `is_reachable` got its value."""
 
 
 def of_lease(etcd: EtcdMembership, now: Instant) -> LeaseStatus:
@@ -196,6 +198,7 @@ def of_lease(etcd: EtcdMembership, now: Instant) -> LeaseStatus:
     return LeaseStatus(
         summary=etcd.status(),
         is_reachable=etcd.reachable,
+        since_s=etcd.state_since_s,
         is_writable=not etcd.refusal,
         revision=etcd.revision,
         ttl_s=None if expiry_s is None else max(0.0, expiry_s - now.monotonic_s),

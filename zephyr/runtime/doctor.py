@@ -21,9 +21,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from zephyr.api.admin.health import unreached_words
 from zephyr.api.listener import LISTEN_BACKLOG
 from zephyr.config import LISTENERS, Settings, flag, parse_address
+from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.symptoms import unreached_members, unreached_words
+from zephyr.documents.cluster import NodeEntry
+from zephyr.documents.peers import passed_on
 from zephyr.errors import ConfigError
 from zephyr.etcd.choice import KnownRing
 from zephyr.etcd.client import EtcdClient, never_lagging
@@ -91,6 +94,15 @@ def _unknown_health() -> Mapping[str, Any]:
     return {}
 
 
+def _unreached(cluster: Mapping[str, Any]) -> str:
+    """Return which members cannot connect to the node of this `/debug/cluster`. Empty unless they are most."""
+    if "nodes" not in cluster:
+        return ""
+    survey = Survey(cluster["node"], [passed_on(entry, NodeEntry) for entry in cluster["nodes"]])
+    others = unreached_members(survey).get(survey.node_id)
+    return survey.names(others) + unreached_words(survey.name(survey.node_id)) if others else ""
+
+
 async def _address(
     settings: Settings, health: Callable[[], Mapping[str, Any]] = _unknown_health
 ) -> AsyncIterator[Finding]:
@@ -102,8 +114,8 @@ async def _address(
     found = f"other nodes get the address {announced['peer']}, and clients {announced['http']}"
     advice = "set --advertise to the address at which the other nodes reach this machine"
     report = await asyncio.to_thread(health)  # Only other nodes can tell whether this one is reachable.
-    if problems := [problem for problem in report.get("problems", ()) if unreached_words(report["node"]) in problem]:
-        yield Finding("address", "failed", problems[0].rpartition(": ")[0], f"{advice}, or open that port")
+    if unreached := _unreached(report):
+        yield Finding("address", "failed", f"{unreached}, {announced['peer']}", f"{advice}, or open that port")
     elif others := await passed_over(settings, announced["peer"]):
         warning = f"that is only the default route's, and this machine also has {', '.join(others)}"
         yield Finding("address", "warning", f"{found}; {warning}", advice)
@@ -319,7 +331,7 @@ async def examine(
     """Run all checks in turn: first those of the network, then those of the machine.
 
     `is_running` tells whether a node with these settings runs here. Its ports are then not a fault. `health` returns
-    that node's `/cluster/health`, or nothing.
+    that node's `/debug/cluster`, or nothing.
     """
     found = [finding async for finding in _ports(settings, is_running)]
     may_run = all(finding.result == "ok" for finding in found)

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from zephyr.documents.notices import notice
+
 SKEW_S = 0.1
 LAG_S = 0.25
 MEMORY_SHARE = 0.95
@@ -21,21 +23,24 @@ def causes(values: Mapping[str, Any], unix_s: float) -> Iterator[str]:
     """Yield a sentence for each such state. `values` has the metrics by name, and may lack any of them."""
     members, replicas = values.get("zephyr_ring_members", 0), values.get("zephyr_ring_replicas", 0)
     if 0 < members < replicas:
-        yield f"the ring has fewer members ({members}) than --replicas ({replicas}), so each key lacks a copy"
+        text = f"the ring has fewer members ({members}) than --replicas ({replicas}), so each key lacks a copy"
+        yield notice("too-few-nodes", text)
     if abs(skew_s := values.get("zephyr_clock_skew_seconds", 0)) > SKEW_S:
-        yield f"its clock is {abs(skew_s) * 1000:.0f} ms from its peers'"
+        yield notice("wrong-clock", f"its clock is {abs(skew_s) * 1000:.0f} ms from its peers'")
     if values.get("zephyr_event_loop_lag_seconds", 0) > LAG_S:
-        yield f"its event loop was over {LAG_S * 1000:.0f} ms late in the last seconds"
+        yield notice("busy", f"its event loop was over {LAG_S * 1000:.0f} ms late in the last seconds")
     if _share(values, "process_resident_memory_bytes", "zephyr_memory_limit_bytes") > MEMORY_SHARE:
-        yield f"it uses over {MEMORY_SHARE:.0%} of the memory of its container or machine"
+        yield notice("memory-short", f"it uses over {MEMORY_SHARE:.0%} of the memory of its container or machine")
     if _share(values, "process_open_fds", "process_max_fds") > BOUND_SHARE:
-        yield f"it uses over {BOUND_SHARE:.0%} of its {values['process_max_fds']:.0f} file descriptors"
+        text = f"it uses over {BOUND_SHARE:.0%} of its {values['process_max_fds']:.0f} file descriptors"
+        yield notice("limit-near", text)
     for resource, share in values.get("zephyr_saturation_ratio", {}).items():
         if share > BOUND_SHARE and resource != "hints":
-            yield f"it uses over {BOUND_SHARE:.0%} of its limit for {resource}"
+            yield notice("limit-near", f"it uses over {BOUND_SHARE:.0%} of its limit for {resource}")
     for setting, expires_s in values.get("zephyr_certificate_expires_timestamp_seconds", {}).items():
         if expires_s - unix_s < CERTIFICATE_DAYS * 86400:
-            yield f"the certificate of --{setting} is valid only until {datetime.fromtimestamp(expires_s, UTC):%F}"
+            text = f"the certificate of --{setting} is valid only until {datetime.fromtimestamp(expires_s, UTC):%F}"
+            yield notice("certificate-expires", text)
 
 
 def _share(values: Mapping[str, Any], used: str, limit: str) -> float:

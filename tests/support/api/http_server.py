@@ -25,6 +25,7 @@ from zephyr.api.admission.controller import AdmissionController
 from zephyr.api.client_socket import Step
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
+from zephyr.documents.info import SecurityInfo
 from zephyr.node import Node
 from zephyr.node.view import NodeView
 from zephyr.protocol.events import CompleteQuery, CompleteRequest, Event, Started, TimerFired
@@ -164,8 +165,11 @@ class QuietHost:
     def redis_port(self) -> None:
         return None
 
-    def security_status(self) -> dict[str, object]:
-        return {}
+    def security_status(self) -> SecurityInfo:
+        return {
+            "keyring": {"fingerprints": [], "plaintext": "", "problem": ""},
+            "security": {"tokens": None, "tls": "off", "certificate_serial": None, "exposures": [], "notices": []},
+        }
 
     def notices(self) -> list[str]:
         return []

@@ -6,7 +6,7 @@ import re
 
 from zephyr.api.errors import VALUE_TOO_LARGE
 from zephyr.api.http.targets import key_text
-from zephyr.documents.info import ClientStats, ErrorRow, SentRequest, SlowRow
+from zephyr.documents.info import ABOVE_VALUE_MAX, ClientStats, ErrorRow, SentRequest, SlowRow
 from zephyr.protocol.keys import key_database, key_name
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.redis.replies import TOO_LARGE
@@ -47,7 +47,7 @@ def _summary(row: ErrorCount) -> str:
     if row.reason == UNKNOWN_COMMAND and row.detail:  # Only a command that Redis has comes with advice.
         return "not supported"
     if row.reason in (TOO_LARGE, VALUE_TOO_LARGE.name) and row.detail.endswith("(--value-max)"):
-        return "value above --value-max"
+        return ABOVE_VALUE_MAX
     return ""
 
 

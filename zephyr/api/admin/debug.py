@@ -126,6 +126,7 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
         "etcd": {
             "state": etcd.state,
             "revision": revision,
+            "since_s": None if lease is None else _age_s(lease.since_s, started, now),
             "lease_ttl_s": None if ttl_s is None else round(ttl_s, 3),
             "reason": etcd.reason,
         },

@@ -27,10 +27,11 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
-from zephyr.api.admin.health import disputed_members, health_page
+from zephyr.api.admin.health import health_page
 from zephyr.api.admin.misses import misses_summary
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.compat.http_pages import HttpPages
+from zephyr.diagnosis.symptoms import disputed_members
 from zephyr.documents.certificate import Certificate
 from zephyr.documents.cluster import ClusterSummary, Lacking, NodeEntry, OwnDocuments
 from zephyr.documents.info import Info, NodeHistory
@@ -140,8 +141,9 @@ class StatusCollector:
         asked, left_out = _chosen(view, self._node_id)
 
         async def ask_all() -> list[NodeEntry]:
+            began_s = monotonic_s()
             mine = self._own_entry(view, own())
-            others = await asyncio.gather(*(self._entry(row, _without_agreed) for row in asked))
+            others = await asyncio.gather(*(self._entry(row, _without_agreed, began_s) for row in asked))
             return sorted([mine, *others], key=itemgetter("id"))
 
         return await self._disagreements.answer(ask_all, len(asked)), left_out
@@ -189,7 +191,7 @@ class StatusCollector:
         began_s = monotonic_s()
         documents = own()
         mine = self._own_entry(view, documents)
-        status = await asyncio.gather(*(self._ask(row) for row in asked))
+        status = await asyncio.gather(*(self._ask(row, began_s) for row in asked))
         # Each part became JSON when it arrived. With many members, all at once would block the loop.
         status = sorted([(mine, *_texts(mine)), *status], key=lambda entry: entry[0]["id"])
         nodes, with_keys, without_keys = zip(*status, strict=True)
@@ -208,6 +210,7 @@ class StatusCollector:
                 "slow": merged_slow(shown),
                 "took_ms": took_ms,
                 "not_asked": left_out,
+                "findings": health["findings"],
                 "problems": health["problems"],
                 "notices": health["notices"],
             }
@@ -232,9 +235,9 @@ class StatusCollector:
         except (NoAnswerError, TimeoutError):
             return ""
 
-    async def _ask(self, row: MemberView) -> tuple[NodeEntry, str, str]:
+    async def _ask(self, row: MemberView, began_s: float) -> tuple[NodeEntry, str, str]:
         """Return the entry of one member, for `ClusterSnapshot.nodes` and as JSON."""
-        entry = await self._entry(row, dict)
+        entry = await self._entry(row, dict, began_s)
         lacking = entry.pop("lacking", None)
         texts = _texts(entry)
         if entry["views"] is not None:
@@ -243,9 +246,12 @@ class StatusCollector:
             entry["lacking"] = lacking
         return entry, *texts
 
-    async def _entry(self, row: MemberView, narrow: Callable[[Document], Document]) -> NodeEntry:
-        """Return a member's status, or the reason why it is missing. `narrow` filters its views before validation."""
-        began_s, member = monotonic_s(), row.member
+    async def _entry(self, row: MemberView, narrow: Callable[[Document], Document], began_s: float) -> NodeEntry:
+        """Return a member's status, or the reason why it is missing. `narrow` filters its views before validation.
+
+        `began_s` is from before this node read its own clock, so `took_ms` bounds the time between the two readings.
+        """
+        member = row.member
         entry = _unanswered_entry(member.id, member.http)
         if row.is_restarting and row.gossip != "alive":
             return entry | {"reason": VERDICT_RESTARTING}

@@ -50,8 +50,9 @@ from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, RequestTarget, k
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
 from zephyr.config import MEMBERS_MAX, Settings
-from zephyr.documents.cluster import OwnDocuments
+from zephyr.documents.cluster import Health, OwnDocuments
 from zephyr.documents.info import Info, NodeHistory
+from zephyr.documents.notices import notice_codes
 from zephyr.documents.redaction import without_key_names
 from zephyr.documents.views import Views
 from zephyr.gossip.death_certificates import ReportedDeath
@@ -238,7 +239,7 @@ class AdminEndpoints:
         """Collect the status of all members, for `/debug/cluster`."""
         return await self.collector.cluster(self.served_node().view, self._own_entry, self._copies)
 
-    async def cluster_health(self, *, sees_keys: bool) -> dict[str, Any]:
+    async def cluster_health(self, *, sees_keys: bool) -> Health:
         """Return the document of `/cluster/health`."""
         nodes, not_asked = await self.collector.doubts(self.served_node().view, self._own_entry)
         return health_page(self.settings.id, nodes, not_asked, sees_keys=sees_keys)
@@ -279,18 +280,20 @@ class AdminEndpoints:
     def _own_info(self) -> Info:
         node, now = self.served_node(), self.now()
         page = debug.info_page(node, self.metrics.requests, os.getpid(), self._started, now)
-        problems, notices = self.disk.status()
-        page["state_file"] |= {"problems": problems, "notices": notices}
+        problems, of_disk = self.disk.status()
+        page["state_file"] |= {"problems": problems, "notices": of_disk}
         events = node.timeline().entries
+        notices = [
+            *self.host.notices(),
+            *of_load(self.history.steps, page["items"] or 0),
+            *of_events(events, now.unix_ms),
+            *node.tracking_notices(now),
+        ]
         return {
             **page,
             "problems": self.host.problems(),
-            "notices": [
-                *self.host.notices(),
-                *of_load(self.history.steps, page["items"] or 0),
-                *of_events(events, now.unix_ms),
-                *node.tracking_notices(now),
-            ],
+            "notices": notices,
+            "notice_codes": notice_codes(notices),
             "incident": latest_incident(events),
             **client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s()),
             "redis_port": self.host.redis_port(),

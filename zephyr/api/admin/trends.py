@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 
 from zephyr.api.admin.history import MINUTE_STEPS
 from zephyr.documents.info import LoadStep
+from zephyr.documents.notices import notice
 from zephyr.protocol.model import TimelineEntry
 
 SLOW_S = 0.1
@@ -27,13 +28,15 @@ def of_load(steps: Iterable[LoadStep], items: int) -> Iterator[str]:
     slow = sum(count for bound, count in durations.items() if float(bound) > SLOW_S)
     if slow > max(SLOW_COUNT, SLOW_SHARE * durations.total()):
         share = slow / durations.total()
-        yield f"{share:.0%} of its requests in the last minute took over {SLOW_S * 1000:.0f} ms; see zephyr top"
+        text = f"{share:.0%} of its requests in the last minute took over {SLOW_S * 1000:.0f} ms; see zephyr top"
+        yield notice("busy", text)
     seconds = sum(step["seconds"] or 0 for step in minute)
     hits = sum(step["hits"] or 0 for step in minute)
     misses = sum(step["misses"] or 0 for step in minute)
     evictions = sum(step["evictions"] or 0 for step in minute)
     if misses > hits and items * seconds < LIFETIME_S * evictions:
-        yield f"it evicts all of its entries within {LIFETIME_S // 60} minutes, and most reads miss; add memory"
+        text = f"it evicts all of its entries within {LIFETIME_S // 60} minutes, and most reads miss; add memory"
+        yield notice("thrashing", text)
 
 
 def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:
@@ -46,6 +49,8 @@ def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:
         elif entry.kind == "member-alive" and "restarted" in entry.facts and age_ms < 3_600_000:
             restarts[entry.member] += 1
     for member in (member for member, count in suspicions.items() if count > SUSPICIONS):
-        yield f"saw {member} suspected more than {SUSPICIONS} times in the last 30 minutes"
+        text = f"saw {member} suspected more than {SUSPICIONS} times in the last 30 minutes"
+        yield notice("member-flapped", text, member)
     for member in (member for member, count in restarts.items() if count > RESTARTS):
-        yield f"saw {member} restart, or return from a long pause, more than {RESTARTS} times in the last hour"
+        text = f"saw {member} restart, or return from a long pause, more than {RESTARTS} times in the last hour"
+        yield notice("member-flapped", text, member)

@@ -443,7 +443,9 @@ def _schemas() -> dict[str, Json]:
             items=[{"type": "object", "additionalProperties": _object(text=str, size_bytes=int)}],
         ),
         "Prefixes": _object(estimate, sampled=int, slots=int, prefixes=[_object(estimate, prefix=_Key)]),
-        "Timeline": _object(events=[_object(**{name: get_type_hints(TimelineEntry)[name] for name in TIMELINE_FIELDS}, sequence=int)]),
+        "Timeline": _object(events=[
+            _object(**{name: get_type_hints(TimelineEntry)[name] for name in TIMELINE_FIELDS}, sequence=int)
+        ]),
         "Certificate": {
             **_schema(Certificate),
             "required": _schema(CertificateStub)["required"],

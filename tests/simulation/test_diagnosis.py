@@ -1,0 +1,213 @@
+"""The table of faults: what health says on each side, during a fault and after its repair."""
+
+import random
+from collections.abc import Callable
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
+from zephyr.chaos.sim.admin import cluster_health
+from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
+
+pytestmark = pytest.mark.thorough
+
+SEED = 1
+LOOK_S, NAMED_S, GONE_S = 3, 45, 60
+SIZES = (3, 5, 10)
+OF_THE_NETWORK = {"partition", "cut-off", "broken-link", "udp-blocked", "tcp-blocked", "unreliable-node"}
+
+
+class Fault(NamedTuple):
+    make: Callable[..., object]
+    """It gets the cluster and the nodes."""
+    code: str
+    """What n1 finds."""
+    own_code: str | None = None
+    """What the last node finds, if that differs. Empty if it cannot be asked."""
+    nodes: Callable[[list[str]], list[str]] = lambda ids: ids[-1:]
+
+
+def minority(ids):
+    return ids[len(ids) // 2 + 1 :]
+
+
+def disconnect(cluster, node):
+    cluster.split(node)
+    cluster.cut_etcd(node)
+
+
+FAULTS = {
+    "exit": Fault(MachineSimulation.crash, "node-exited", ""),
+    "pause": Fault(MachineSimulation.stop, "node-silent", ""),
+    "hang": Fault(MachineSimulation.hang, "node-silent", ""),
+    "disconnect": Fault(disconnect, "node-silent", "cut-off"),
+    "partition": Fault(MachineSimulation.split, "partition", "cut-off", minority),
+    "cut-off": Fault(MachineSimulation.split, "partition", "cut-off"),
+    "one-way": Fault(MachineSimulation.deafen, "partition", "cut-off"),
+    "link": Fault(MachineSimulation.cut, "broken-link", nodes=lambda ids: ids[-2:]),
+    "udp": Fault(lambda cluster, node: cluster.udp_blocked.update({node: True}), "udp-blocked"),
+    "tcp": Fault(lambda cluster, node: cluster.tcp_blocked.update({node: True}), "tcp-blocked"),
+    "lossy": Fault(lambda cluster, node: cluster.host_loss.update({node: 0.15}), "unreliable-node"),
+    "stalls": Fault(lambda cluster, node: cluster.stutter(node, 2, 4.3), "unreliable-node"),
+    "no-etcd": Fault(MachineSimulation.cut_etcd, "node-without-etcd"),
+    "etcd-away": Fault(lambda cluster: cluster.switch_etcd(is_up=False), "etcd-unavailable", nodes=lambda _ids: []),
+    "clock": Fault(lambda cluster, node: cluster.clock_offsets_ms.update({node: -20_000}), "wrong-clock"),
+    "crash-loop": Fault(lambda cluster, node: cluster.crash_loop(node, 8, 3), "crash-loop", ""),
+}
+
+
+def settled(size, **options):
+    cluster = start_cluster(size, seed=SEED, kind=MachineSimulation, **options)
+    cluster.wait(5)
+    return cluster
+
+
+def watch(cluster, sides, seconds, faulty=(), *, look_s=LOOK_S, never=frozenset()):
+    """Let time pass, in which only the `faulty` nodes may be blamed. Return the last findings of each side."""
+    last = {}
+    for _ in range(round(seconds / look_s)):
+        cluster.wait(look_s)
+        for side in filter(cluster.is_running, sides):
+            last[side] = cluster_health(cluster, side)["findings"]
+            for found in last[side]:
+                assert set(found["nodes"]) <= set(faulty), f"{side} at {cluster.now_s:.0f} s: {found}"
+                assert found["code"] not in never, f"{side} at {cluster.now_s:.0f} s: {found}"
+    return last
+
+
+def current(findings):
+    return [(found["code"], found["nodes"]) for found in findings if not found["past"] and found["severity"] != "info"]
+
+
+def named(findings):
+    """Return the current findings or, once the cluster has healed, the past deaths."""
+    return current(findings) or [(item["code"], item["nodes"]) for item in findings if item["code"].startswith("node-")]
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("name", FAULTS)
+def test_a_fault_is_one_finding_on_each_side_until_its_repair(name, size):
+    fault, ids, cluster = FAULTS[name], node_ids(size), settled(size)
+    faulty, sides = sorted(fault.nodes(ids)), (ids[0], ids[-1])
+    never = OF_THE_NETWORK - {fault.code, fault.own_code}
+    fault.make(cluster, *faulty)
+    last = watch(cluster, sides, NAMED_S, faulty, never=never)
+    for side, code in zip(sides, (fault.code, fault.code if fault.own_code is None else fault.own_code), strict=True):
+        assert not code or named(last[side]) == [(code, faulty)], side
+        if code in ("partition", "cut-off"):
+            groups = sorted(set(ids) - set(faulty)), faulty
+            assert last[side][0]["sides"] == sorted(groups, key=lambda group: side not in group)
+    cluster.repair()
+    watch(cluster, sides, 6, faulty, look_s=1, never=never)
+    last = watch(cluster, sides, GONE_S - 6, faulty, look_s=6, never=never)
+    assert [named(findings) for findings in last.values()] == [[], []]
+
+
+@pytest.mark.parametrize(
+    "names", ["exit+cut-off", "udp+no-etcd", "tcp+clock", "lossy+cut-off", "udp+lossy", "udp+udp", "tcp+tcp"]
+)
+def test_two_faults_at_once_are_both_named(names):
+    cluster = settled(5)
+    faults = dict(zip(("n4", "n5"), map(FAULTS.get, names.split("+")), strict=True))
+    for node, fault in faults.items():
+        fault.make(cluster, node)
+    findings = watch(cluster, ["n1"], NAMED_S, faults)["n1"]
+    found = {(node, item["code"]) for item in findings if item["code"] != "data-loss" for node in item["nodes"]}
+    assert found == {(node, fault.code) for node, fault in faults.items()}
+
+
+def test_of_two_halves_the_one_that_has_lost_the_ring_is_cut_off():
+    cluster = settled(4)
+    cluster.split("n3", "n4")
+    cluster.wait(NAMED_S)
+    owners = cluster.node("n1").view.owners
+    others = sorted(set(node_ids(4)) - set(owners))
+    last = watch(cluster, (owners[0], others[0]), LOOK_S, others)
+    assert list(map(current, last.values())) == [[("partition", others)], [("cut-off", others)]]
+
+
+def test_without_etcd_neither_side_claims_to_know_that_the_other_runs():
+    cluster = settled(5, etcd=(), join=gossip_seeds(5))
+    cluster.split("n4", "n5")
+    cluster.wait(NAMED_S)
+    assert current(cluster_health(cluster, "n1")["findings"]) == [("node-silent", ["n4", "n5"])]
+    assert current(cluster_health(cluster, "n5")["findings"]) == [("node-silent", [])]
+
+
+def test_elections_that_keep_the_lease_of_a_dead_machine_make_no_partition():
+    cluster = settled(3)
+    cluster.hang("n3")
+    for _ in range(8):
+        cluster.etcd.elect(cluster.now_s)
+        last = watch(cluster, ["n1"], 6, ["n3"], never=OF_THE_NETWORK)
+    assert current(last["n1"]) == [("node-silent", ["n3"])]
+
+
+# --- no fault: each function yields the seconds to watch before its next step -----------------------------
+
+
+def first_start(cluster, ids):
+    for node in ids:
+        cluster.start(node)
+        yield 1
+
+
+def stop(cluster, node):
+    cluster.leave(node)
+    while not cluster.nodes[node].stopped:
+        yield 1
+    cluster.crash(node)
+
+
+def rolling_restart(cluster, ids):
+    for node in ids:
+        yield from stop(cluster, node)
+        yield 1
+        cluster.start(node)
+        while not cluster.is_serving(ids):
+            yield 1
+
+
+def warm_restart(cluster, ids):
+    yield from rolling_restart(cluster, ids)
+
+
+def scaling(cluster, _ids):
+    cluster.start_nodes("x1", "x2")
+    yield 10
+    yield from stop(cluster, "x1")
+    yield from stop(cluster, "x2")
+
+
+def upgrade(cluster, ids):
+    cluster.version_max = CLUSTER_VERSION_MAX
+    yield from rolling_restart(cluster, ids)
+    cluster.finish_upgrade("n1")
+
+
+def election(cluster, _ids):
+    cluster.elect_etcd_leader()
+    yield 10
+
+
+def busy(cluster, ids):
+    rng = random.Random(SEED)
+    for node in ids:
+        for second in range(0, 50, 2):
+            cluster.at(cluster.now_s + second + rng.random(), cluster.pause, node, rng.random())
+    yield 52
+
+
+OPTIONS = {upgrade: {"version_max": CLUSTER_VERSION_MAX - 1}, warm_restart: {"state_dir": "/state"}}
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("change", [first_start, rolling_restart, warm_restart, scaling, upgrade, election, busy])
+def test_routine_is_no_fault_and_leaves_no_warning(change, size):
+    ids, cluster = node_ids(size), settled(0 if change is first_start else size, **OPTIONS.get(change, {}))
+    sides, never = (ids[0], ids[-1]), OF_THE_NETWORK | {"node-silent"}
+    for seconds in change(cluster, ids):
+        watch(cluster, sides, seconds, look_s=1, never=never)
+    assert list(watch(cluster, sides, 18, never=never).values()) == [[], []]

@@ -1,0 +1,14 @@
+"""Turns the status documents of all nodes into findings. Health, the CLI and `/debug` show them, and add no verdict.
+
+    survey      the documents, indexed for the rules
+    symptoms    each thing that is wrong, in one sentence: the `problems` and `notices` of health
+    absences    members that are out of reach: exits, crash loops, silence and partitions
+    network     members that are reached badly: blocked ports, broken links, lost packets and stalls
+    services    etcd and the clocks
+    requests    requests that fail or are refused
+    losses      the reports of lost data
+    catalogue   the codes, with their meaning for applications and their next steps
+    findings    runs the rules, and lets each cause absorb its symptoms
+
+The package is pure, and keeps no state: all that has a history is in the documents.
+"""

@@ -1,0 +1,206 @@
+"""The codes of all findings, each with its usual wording. Codes are an interface, and their texts are not."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from zephyr.diagnosis.survey import Survey
+from zephyr.documents.cluster import Finding, Severity
+from zephyr.protocol.model import NodeId
+
+EVIDENCE_MAX = 6
+_BY_NUMBER = re.compile(r"\[(\w+)/(\w+)\]")
+_UNAFFECTED = "Applications are not affected."
+_PORTS = "by default UDP and TCP 7946, and TCP 7846"
+
+
+class Kind(NamedTuple):
+    """What findings of one code have in common. In a text, `{nodes}` names the members, and `[is/are]` agrees."""
+
+    severity: Severity
+    summary: str
+    impact: str
+    next_step: str
+    alert: str = ""
+    """The alert whose entry in the runbook it shares. Without one, the entry is named after the code."""
+
+
+# Among findings of one severity, this is the order: causes come before consequences.
+KINDS = {
+    "cut-off": Kind(
+        "critical", "Network partition: {nodes} [is/are] cut off from the other nodes",
+        "Requests through {nodes} fail. Send clients to the other nodes.",
+        f"Repair the network of {{nodes}} ({_PORTS}). Leave the other nodes running: they hold the data.",
+        "ZephyrPartition"),
+    "partition": Kind(
+        "warning", "Network partition: {nodes} [is/are] running, but unreachable",
+        "This side serves. Requests through {nodes} fail.",
+        f"Repair the network between the two sides ({_PORTS}). The nodes then rejoin by themselves.",
+        "ZephyrPartition"),
+    "crash-loop": Kind(
+        "warning", "{nodes} [keeps/keep] crashing",
+        "The other owners serve. Each crash drops the node's connections and its copies.",
+        "Read the log of {nodes} before each start. Exit code 137 usually means a lack of memory.",
+        "ZephyrNodeRestarts"),
+    "node-exited": Kind(
+        "warning", "{nodes} crashed or [was/were] killed",
+        "The other owners serve, but some keys lack a copy until the cluster has healed.",
+        "Find the reason in the log of {nodes}, and start [it/them] again."),
+    "node-silent": Kind(
+        "warning", "{nodes} went silent: dead, paused or unreachable",
+        "The other owners serve, but some keys lack a copy until the cluster has healed.",
+        "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them]."),
+    "tcp-blocked": Kind(
+        "warning", "TCP between {nodes} and the other nodes is blocked",
+        "Requests through {nodes} may fail, and [its/their] copies miss writes.",
+        "Open the peer port of {nodes} (by default TCP 7846) in both directions, or correct --advertise."),
+    "broken-link": Kind(
+        "warning", "A network link is broken between {nodes}",
+        "Requests through these nodes may be slow or fail. The others are not affected.",
+        f"Check the routes and firewalls between {{nodes}} ({_PORTS})."),
+    "udp-blocked": Kind(
+        "warning", "UDP between {nodes} and the other nodes is blocked",
+        "Requests work. Gossip falls back on TCP, and notices changes later.",
+        "Open the gossip port of {nodes} (by default UDP 7946) in both directions."),
+    "unreliable-node": Kind(
+        "warning", "{nodes} [is/are] losing packets",
+        "Some requests are slow, and a few may time out.",
+        "Check the network interface and links of {nodes}. Until then, zephyr drain {id} moves its keys away.",
+        "ZephyrMemberFlaps"),
+    "etcd-unavailable": Kind(
+        "warning", "etcd is down or unreachable",
+        "Requests work, but no node can join, and dead nodes are not replaced.",
+        "Check etcd, and the network to it. Nodes reconnect by themselves.", "ZephyrEtcdAway"),
+    "node-without-etcd": Kind(
+        "warning", "{nodes} cannot reach etcd, although other nodes can",
+        "Requests work as long as {nodes} [hears/hear] most members.",
+        "Run zephyr doctor on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway"),
+    "etcd-unusable": Kind(
+        "warning", "etcd answers, but {nodes} cannot use it as configured",
+        "Requests work, but the ring may be frozen.",
+        "Run etcdctl alarm list, and zephyr doctor on {nodes}.", "ZephyrEtcdReadOnly"),
+    "wrong-clock": Kind(
+        "warning", "The [clock/clocks] of {nodes} [is/are] wrong",
+        "Writes through a node fail while its clock is over 250 ms off.",
+        "Repair the time service of {nodes}.", "ZephyrClockSkew"),
+    "requests-failing": Kind(
+        "critical", "Valid requests are failing",
+        "Applications get errors.", "Run zephyr top --show errors.", "ZephyrErrors"),
+    "value-too-large": Kind(
+        "warning", "Writes are refused because their values exceed --value-max",
+        "Many clients hide this error, and go on reading the old value.",
+        "Find the client with zephyr top --show errors. Store smaller values, or raise --value-max."),
+    "requests-refused": Kind(
+        "warning", "Many requests were refused or failed in the last minute",
+        "Applications get errors, which their libraries may hide.",
+        "Run zephyr top --show errors.", "ZephyrRequestsRefused"),
+    "too-few-nodes": Kind(
+        "info", "The ring has fewer nodes than --replicas",
+        "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes"),
+    "views-disagree": Kind(
+        "warning", "The state of {nodes} is unsettled",
+        "Some requests may be slow.",
+        "Wait half a minute: this is normal while nodes join or leave. Then run zephyr views.", "ZephyrViewsDisagree"),
+    "no-status": Kind(
+        "warning", "{nodes} did not report in time",
+        "If a node is overloaded or failing, some requests are slow.",
+        "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags"),
+    "rings-differ": Kind(
+        "warning", "The nodes use different rings",
+        "Requests through a node with an older ring may be late.",
+        "Wait a few seconds. If this stays, check the connections to etcd and to peers.", "ZephyrRingsDiffer"),
+    "not-ready": Kind(
+        "warning", "{nodes} [is/are] not ready",
+        "Load balancers send no requests there.", "Run zephyr health --ready on {nodes} for the reason."),
+    "rebalancing": Kind(
+        "warning", "{nodes} [is/are] still copying data",
+        "Requests work, but some keys may lack a copy.",
+        "Wait before you stop another node.", "ZephyrCopiesMissing"),
+    "node-restarting": Kind(
+        "warning", "{nodes} [is/are] restarting",
+        "Requests work while most owners of each key run.",
+        "Start {nodes} again. If a node is gone for good, run zephyr evict {id}.", "ZephyrMemberAway"),
+    "state-file": Kind(
+        "info", "The saved data of {nodes} needs attention",
+        "Keys that no other node has may miss.", "Read the log of {nodes}."),
+    "thrashing": Kind(
+        "warning", "{nodes} [evicts/evict] entries before they are read",
+        "Most reads miss.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall"),
+    "memory-short": Kind(
+        "warning", "{nodes} [is/are] near the memory limit of the container or machine",
+        "Entries are evicted early, and the process may be killed.",
+        "Lower --memory, or raise the limit.", "ZephyrMemoryLimitNear"),
+    "limit-near": Kind(
+        "warning", "{nodes} [is/are] near a limit",
+        "Requests or connections may soon be refused.", "Raise that limit, or add nodes.", "ZephyrBoundNear"),
+    "certificate-expires": Kind(
+        "warning", "A certificate of {nodes} expires soon",
+        "Connections fail once it has expired.", "Replace its file.", "ZephyrCertificateExpires"),
+    "copies-left-out": Kind(
+        "info", "{nodes} had no memory for some copies",
+        "Another failure may lose those keys.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall"),
+    "busy": Kind(
+        "info", "{nodes} [is/are] responding slowly",
+        "Some requests take longer.", "Run zephyr top --show slow, and check the CPU load.", "ZephyrSlow"),
+    "member-flapped": Kind(
+        "info", "{nodes} [was/were] often suspected or restarted",
+        "Some requests may have been slow.", "Run zephyr events --since 1h.", "ZephyrMemberFlaps"),
+    "security-unfinished": Kind(
+        "info", "A change of keys, tokens or certificates is unfinished",
+        "Requests work, but the protection is not yet as intended.", "Give all nodes the same valid files."),
+    "upgrade-unfinished": Kind(
+        "info", "An upgrade is unfinished", "The features of the new release are not available yet.",
+        "Once all nodes run the new release, run zephyr upgrade finish."),
+    "zone-too-small": Kind(
+        "info", "The zone of {nodes} is too small",
+        "Entries may be evicted early.", "Give the zones equal weight, or give {nodes} more --memory."),
+    "node-drained": Kind("info", "{nodes} [is/are] drained", _UNAFFECTED, "To end that, run zephyr drain {id} --undo."),
+    "node-notice": Kind(
+        "info", "{nodes} [has/have] a notice", "See the evidence.", "Run zephyr doctor on {nodes}."),
+    "data-loss": Kind(
+        "critical", "Data was lost",
+        "Those keys miss, or have an older value, until they are written again.",
+        "Flush the prefixes in which an older value would do harm.", "ZephyrDataLost"),
+    "started-empty": Kind(
+        "info", "Started empty",
+        "Keys from before the stop miss until they are written again.",
+        "To keep the data across a full stop, set --state-dir."),
+}  # fmt: skip
+
+
+class Cause(NamedTuple):
+    """A finding, and the members whose symptoms it explains."""
+
+    finding: Finding
+    affected: Collection[NodeId] = ()
+
+
+def finding(
+    survey: Survey, code: str, nodes: Iterable[NodeId], evidence: Iterable[str], *, age_s: float | None = None,
+    summary: str = "", impact: str = "", next_step: str = "",
+) -> Finding:  # fmt: skip
+    """Return a current finding. The texts replace those of its kind."""
+    kind, ids = KINDS[code], sorted(nodes)
+
+    def worded(text: str) -> str:
+        text = _BY_NUMBER.sub(r"\1" if len(ids) == 1 else r"\2", text)
+        return text.replace("{id}", ids[0] if len(ids) == 1 else "ID").replace("{nodes}", survey.names(ids))
+
+    sentences = [f"{text.removesuffix('.')}." for text in dict.fromkeys(evidence) if text]
+    if len(sentences) > EVIDENCE_MAX:
+        sentences[EVIDENCE_MAX - 1 :] = [f"And {len(sentences) - EVIDENCE_MAX + 1} more."]
+    return {
+        "code": code,
+        "severity": kind.severity,
+        "nodes": ids,
+        "sides": [],
+        "summary": worded(summary or kind.summary),
+        "evidence": sentences,
+        "impact": worded(impact or kind.impact),
+        "next_step": worded(next_step or kind.next_step),
+        "runbook": kind.alert.lower() or code,
+        "since_unix_ms": survey.moment(age_s),
+        "past": False,
+    }

@@ -1,0 +1,110 @@
+"""Runs all rules, and gives each cause one finding, however many symptoms and observers it has."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple, get_args
+
+from zephyr.diagnosis.absences import of_absences
+from zephyr.diagnosis.catalogue import KINDS, Cause, finding
+from zephyr.diagnosis.losses import of_losses
+from zephyr.diagnosis.network import of_network
+from zephyr.diagnosis.requests import of_requests
+from zephyr.diagnosis.services import of_clocks, of_etcd
+from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.symptoms import Symptom, Symptoms
+from zephyr.documents.cluster import Finding, Severity
+
+_ABSENCES = {"cut-off", "partition", "crash-loop", "node-exited", "node-silent"}
+_NETWORK = {"tcp-blocked", "broken-link", "udp-blocked", "unreliable-node"}
+_OF_A_MEMBER = {"views-disagree", "no-status", "rings-differ", "not-ready", "rebalancing", "member-flapped"}
+"""The symptoms that any fault of their member explains."""
+_EXPLAINED_BY = {
+    "rebalancing": _ABSENCES,
+    "rings-differ": _ABSENCES,
+    "not-ready": _ABSENCES,
+    "too-few-nodes": _ABSENCES,
+    "busy": _ABSENCES | _NETWORK,
+    "requests-failing": (_ABSENCES | _NETWORK | {"wrong-clock"}) - {"udp-blocked"},
+    "wrong-clock": {"wrong-clock"},
+}
+"""The symptoms that these faults explain on every member."""
+_BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy"}
+"""The symptoms that healthy members show too, when the fault is elsewhere."""
+_NOTICED = (_ABSENCES | _NETWORK | {"wrong-clock", "value-too-large"}) - {"node-exited"}
+"""The faults that may show no symptom, and so get a notice of their own."""
+
+
+class Diagnosis(NamedTuple):
+    """The conclusions from one survey."""
+
+    findings: list[Finding]
+    """Current ones before past ones, and the worst first."""
+    problems: list[str]
+    notices: list[str]
+    """The symptoms. Scripts read them, so they call members by their ids."""
+
+
+def diagnose(survey: Survey) -> Diagnosis:
+    """Return all that is wrong with the cluster, as far as one node can tell."""
+    causes = _causes(survey)
+    faults = _with_failures_explained(sorted((cause.finding for cause in causes), key=_rank))
+    symptoms = Symptoms(survey, name=str)
+    return Diagnosis(
+        findings=sorted([*faults, *_of_unexplained(survey, causes)], key=_rank),
+        problems=[symptom.text for symptom in symptoms.problems()],
+        notices=[
+            *(symptom.text for symptom in symptoms.notices()),
+            *(found["summary"] for found in faults if found["code"] in _NOTICED and not found["past"]),
+        ],
+    )
+
+
+def _causes(survey: Survey) -> list[Cause]:
+    causes = list(of_absences(survey))
+    current = [cause.finding for cause in causes if not cause.finding["past"]]
+    absent = {member for found in current for member in (found["sides"][1] if found["sides"] else found["nodes"])}
+    causes += of_network(survey, absent)
+    is_cut_off = any(found["code"] == "cut-off" for found in current)
+    causes += (cause for cause in of_etcd(survey) if cause.finding["nodes"] or not is_cut_off)
+    return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
+
+
+def _rank(found: Finding) -> tuple[bool, int, int]:
+    return found["past"], get_args(Severity).index(found["severity"]), list(KINDS).index(found["code"])
+
+
+def _with_failures_explained(faults: list[Finding]) -> list[Finding]:
+    """Add the failing requests to the worst fault that can cause them, which makes it critical."""
+    failing = next((found for found in faults if found["code"] == "requests-failing"), None)
+    for found in faults:
+        if failing is not None and found["code"] in _EXPLAINED_BY["requests-failing"] and not found["past"]:
+            if found["severity"] != "critical":
+                found["severity"] = "critical"
+                found["impact"] = f"Some requests are failing. {found['impact']}"
+            found["evidence"].append(failing["evidence"][0])
+            return [other for other in faults if other is not failing]
+    return faults
+
+
+def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding]:
+    """Yield one finding for each kind of symptom that no cause explains."""
+    codes = {cause.finding["code"] for cause in causes if not cause.finding["past"]}
+    affected = {member for cause in causes for member in cause.affected}
+    symptoms = Symptoms(survey, survey.name)
+    problems = list(symptoms.problems())
+    by_code: defaultdict[str, list[Symptom]] = defaultdict(list)
+    for symptom in (*problems, *symptoms.notices()):
+        is_of_a_fault = symptom.code in _OF_A_MEMBER and affected.issuperset(symptom.nodes)
+        if symptom.code and not is_of_a_fault and codes.isdisjoint(_EXPLAINED_BY.get(symptom.code, ())):
+            by_code[symptom.code].append(symptom)
+    has_deaths = any(row["gossip"]["state"] == "dead" for row in survey.rows.values())
+    for code, alike in by_code.items():
+        found = finding(survey, code, {item for each in alike for item in each.nodes}, (each.text for each in alike))
+        if alike[0] in problems or (code == "too-few-nodes" and has_deaths):  # A small cluster may be intended.
+            found["severity"] = "warning"
+        if code in _BLAMELESS:
+            found["nodes"] = []
+        found["past"] = code == "member-flapped"
+        yield found

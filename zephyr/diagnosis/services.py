@@ -1,0 +1,67 @@
+"""Names the faults of what nodes depend on: etcd, and their clocks."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from statistics import median
+
+from zephyr.diagnosis.catalogue import Cause, finding
+from zephyr.diagnosis.survey import Survey, is_starting
+from zephyr.protocol.model import NodeId
+from zephyr.replication.skew import SKEW_MAX_MS
+
+ETCD_NOTICED_S = 12.0
+"""Within this time, all nodes notice that etcd has gone or returned. Until then, none is blamed for differing."""
+
+
+def of_etcd(survey: Survey) -> Iterator[Cause]:
+    """Yield whether etcd is away for all nodes, or only for some."""
+    by_reason: defaultdict[str, list[NodeId]] = defaultdict(list)
+    away_s: dict[NodeId, float] = {}
+    connected_s: dict[NodeId, float] = {}
+    for node_id, views in survey.views.items():
+        # Older releases only tell how long they have relied on the same sources.
+        age_s = views["etcd"]["since_s"] or views["authority_since_s"] or 0.0
+        if views["etcd"]["state"] == "connected":
+            connected_s[node_id] = age_s
+        elif views["etcd"]["state"] == "unreachable" and not is_starting(views):
+            away_s[node_id] = age_s
+            by_reason[views["etcd"]["reason"] or "reason unknown"].append(node_id)
+    if not away_s:
+        return
+    evidence = [f"{survey.names(ids)} cannot reach etcd: {reason}" for reason, ids in by_reason.items()]
+    if connected_s:
+        evidence.append(f"{survey.names(connected_s)} can reach it")
+    blamed = [node_id for node_id, age_s in away_s.items() if age_s >= ETCD_NOTICED_S]
+    if blamed and max(connected_s.values(), default=0.0) >= ETCD_NOTICED_S:
+        yield Cause(finding(survey, "node-without-etcd", blamed, evidence, age_s=max(away_s.values())), away_s)
+        return
+    summary = "etcd is failing, or some nodes have lost their way to it" if connected_s else ""
+    found = finding(survey, "etcd-unavailable", (), evidence, age_s=max(away_s.values()), summary=summary)
+    if not survey.own["ring"]["owners"]:
+        found["severity"] = "critical"
+        found["impact"] = "This node has no ring, and serves no requests."
+    yield Cause(found, survey.rows)
+
+
+def of_clocks(survey: Survey) -> Iterator[Cause]:
+    """Yield the nodes whose clocks differ from most others. Unlike a node's own estimate, this needs no writes.
+
+    A peer read its clock at some moment of `took_ms`. Only a difference beyond that time counts.
+    """
+    bounds_ms = {
+        node_id: (now_ms - survey.entries[node_id]["took_ms"], now_ms)
+        for node_id, views in survey.views.items()
+        if (now_ms := views["now_unix_ms"]) is not None
+    }
+    evidence = {}
+    for node_id, (low_ms, high_ms) in bounds_ms.items():
+        ahead = [low_ms - high for _, high in bounds_ms.values() if low_ms - high > SKEW_MAX_MS]
+        behind = [low - high_ms for low, _ in bounds_ms.values() if low - high_ms > SKEW_MAX_MS]
+        for gaps_ms, word in ((ahead, "ahead of"), (behind, "behind")):
+            if 2 * len(gaps_ms) >= len(bounds_ms):
+                evidence[node_id] = f"{survey.name(node_id)} is {median(gaps_ms) / 1000:.1f} s {word} the others"
+    if evidence:
+        summary = "The clocks of {nodes} disagree" if len(evidence) == len(bounds_ms) else ""
+        yield Cause(finding(survey, "wrong-clock", evidence, evidence.values(), summary=summary), evidence)

@@ -1,0 +1,101 @@
+"""The documents that one node has collected, indexed for the rules. Any value from a peer may be null."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from math import inf
+from typing import NamedTuple
+
+from zephyr.documents.cluster import NodeEntry
+from zephyr.documents.merges import merged_errors
+from zephyr.documents.redaction import for_monitor
+from zephyr.documents.views import PeerSigns, Views
+from zephyr.etcd.lease import REASON_AT_START
+from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
+
+NAMED_MAX = 3
+"""A sentence only counts further members, unless there is just one more."""
+APART_MAX_S = 2.0
+"""The documents of one survey are from moments at most so far apart. Closer ages do not tell what came first."""
+
+
+class SeenProbe(NamedTuple):
+    """An answered probe between any two members."""
+
+    age_s: float
+    prober: NodeId
+    target: NodeId
+    delay_s: float | None
+    """None if the direct ping or its ack was lost."""
+
+    @property
+    def ends(self) -> frozenset[NodeId]:
+        """Both members. Either may be the reason for a lost packet."""
+        return frozenset((self.prober, self.target))
+
+
+class Survey:
+    """The entries of `/debug/cluster`. Those of other nodes may omit the rows of undisputed members."""
+
+    def __init__(self, node_id: NodeId, nodes: Sequence[NodeEntry], *, sees_keys: bool = False) -> None:
+        self.node_id = node_id
+        self.errors = merged_errors(nodes if sees_keys else map(for_monitor, nodes))
+        self.entries = {node["id"]: node for node in nodes}
+        self.views = {node["id"]: views for node in nodes if (views := node["views"])}
+        """Those of the nodes that have answered."""
+        self.infos = {node["id"]: info for node in nodes if (info := node["info"])}
+        self.own = self.views[node_id]
+        self.rows = {row["id"]: row for row in self.own["members"]}
+        self.restarting = [member for member, row in self.rows.items() if row["verdict"] == VERDICT_RESTARTING]
+        self.replicas = (self.infos[node_id]["replicas"] if node_id in self.infos else None) or 1
+        self.signs: defaultdict[NodeId, dict[NodeId, PeerSigns]] = defaultdict(dict)
+        """Member -> observer -> what it has seen of that member."""
+        self.probes: list[SeenProbe] = []
+        """The newest first."""
+        for observer, views in self.views.items():
+            for signs in views["observations"]["peers"]:
+                self.signs[signs["id"]][observer] = signs
+            self.probes += (
+                SeenProbe(probe["age_s"], observer, probe["id"], probe["delay_s"])
+                for probe in views["observations"]["probes"]
+                if probe["age_s"] is not None and probe["id"] in self.rows and probe["id"] != observer
+            )
+        self.probes.sort(key=lambda probe: probe.age_s)
+        self._probed_s = {probe.target: probe.age_s for probe in reversed(self.probes)}
+
+    def name(self, member: NodeId) -> str:
+        """Return a member's display name."""
+        return (self.rows[member]["name"] if member in self.rows else None) or member
+
+    def names(self, members: Iterable[NodeId]) -> str:
+        """Return the display names of members as part of a sentence."""
+        return listed(map(self.name, members))
+
+    def moment(self, age_s: float | None) -> int | None:
+        """Return the Unix ms of an event of this age."""
+        now_unix_ms = self.own["now_unix_ms"]
+        return None if age_s is None or now_unix_ms is None else now_unix_ms - round(age_s * 1000)
+
+    def is_heard_within(self, member: NodeId, age_s: float) -> bool:
+        """Return whether any node has had a sign of life from a member after an event of this age."""
+        ages_s = [signs["unheard_s"] for signs in self.signs[member].values() if signs["unheard_s"] is not None]
+        return member in self.views or min([self._probed_s.get(member, inf), *ages_s]) < age_s - APART_MAX_S
+
+
+def ring_of(views: Views) -> tuple[str, str]:
+    """Return the number and the digest of a node's ring. The number is 0 without a ring."""
+    return views["ring"]["epoch"] or "0", views["ring"]["digest"] or ""
+
+
+def is_starting(views: Views) -> bool:
+    """Return whether a node has no ring, although nothing has gone wrong with etcd so far."""
+    return ring_of(views)[0] == "0" and (views["etcd"]["reason"] or "") in ("", REASON_AT_START)
+
+
+def listed(names: Iterable[str]) -> str:
+    """Return "n1", "n1 and n2", or "n1, n2, n3 and 7 more"."""
+    ordered = sorted(names, key=lambda name: (len(name), name))  # n10 comes after n9.
+    if len(ordered) > NAMED_MAX + 1:
+        ordered[NAMED_MAX:] = [f"{len(ordered) - NAMED_MAX} more"]
+    return " and ".join(filter(None, (", ".join(ordered[:-1]), *ordered[-1:])))
