@@ -403,8 +403,11 @@ class EtcdMembership:
         """Decide which calls are needed now, then start those that are due."""
         at_s = now.monotonic_s
         if self.left:
+            # The last members that leave still take themselves out of the ring, which needs a current mirror.
             for retried in self._retried_calls():
-                if retried is not self._propose:  # The last members that leave still take themselves out of the ring.
+                if retried is self.mirror.snapshot and self.reachable and not self.mirror.is_synced:
+                    retried.want(at_s)
+                elif retried is not self._propose:
                     retried.cancel()
             self._leave_deadline_s = inf
             return self.poll(now)

@@ -50,6 +50,8 @@ GOODBYE_S: Final = 1.5
 """Time reserved for leaving: to end the lease, and to inform the other nodes."""
 LEAVE_LINGER_S: Final = 0.5
 """Time for which a node still serves peers after it has left, until they have learned of it."""
+VACATE_MAX_S: Final = 5.0
+"""Further time in which it tries to give up its place, if all members leave. A place that stays looks like a crash."""
 GATHER_S: Final = 0.3
 """Least time before a decision, in which the node hears of other members that got their signal at the same moment."""
 ETCD_SHARE: Final = 0.15
@@ -209,6 +211,7 @@ class Shutdown:
             self._reconciler.progress.unwatch("stop")
         if self.state not in _PLANNING:
             is_waiting = self.state == "finishing" or (self.state == "holding" and not self._is_held())
+            is_waiting = is_waiting or self._is_vacating(now)
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S if is_waiting else inf
             self._due_s = self._state_ends_s if now.monotonic_s < self._state_ends_s else self._due_s
         return effects
@@ -245,7 +248,7 @@ class Shutdown:
             case "lease ended":
                 return control.etcd is None or control.etcd.left
             case "saved":
-                return not self._is_saving and now.monotonic_s >= self._state_ends_s
+                return not self._is_saving and now.monotonic_s >= self._state_ends_s and not self._is_vacating(now)
         is_way_out = plan is not None and times is not None and event == self._way_out(plan, times, now)
         return is_way_out and (event in ("may keep place", "must hand off") or self._finish_pubsub(now))
 
@@ -294,6 +297,15 @@ class Shutdown:
         """Return whether etcd cannot be reached, or has not accepted this node's record in time."""
         wait_s = inf if self._times is None else max(2 * PROPOSE_AGAIN_S, self._times.span_s(ETCD_SHARE))
         return bool(self._reconciler.objection()) or now.monotonic_s >= self._proposing_s + wait_s
+
+    def _is_vacating(self, now: Instant) -> bool:
+        """Return whether this node has left without saving, and can still take its place out of the record in etcd."""
+        record, times = self._reconciler.record, self._times
+        if self.state != "lingering" or self._can_save() or self._control.etcd is None or self._reconciler.objection():
+            return False
+        if record is None or times is None or record.absence is not None or record.place(self._settings.id) is None:
+            return False
+        return now.monotonic_s < min(self._state_ends_s + VACATE_MAX_S, times.end_s + GOODBYE_S - LEAVE_LINGER_S)
 
     def _own_absence(self) -> Absence | None:
         record = self._reconciler.record
