@@ -65,3 +65,17 @@ async def test_health_metrics_the_log_and_explain_report_exactly_the_lost_keys_a
     explained = await zephyr(victims[0], "explain", missing[0])
     assert f"this key's slot lost all its copies. {summary}\n" in explained
     assert "never written" not in explained
+
+
+@pytest.mark.thorough
+async def test_a_stop_of_all_nodes_and_etcd_is_an_empty_start_and_a_kill_of_all_is_not(start_cluster):
+    cluster = await start_cluster(3, "--shutdown-delay", "0.5s", "--drain-timeout", "55s")
+    await asyncio.gather(*(asyncio.to_thread(node.terminate) for node in cluster.nodes))
+    await cluster.etcd.kill()
+    await cluster.etcd.start()
+    for is_planned in (True, False):
+        cluster.start_all()
+        await cluster.wait_formed()
+        [report] = await agreed_reports(cluster, cluster.nodes)
+        assert (report["started_empty"], report["lost_share"]) == (is_planned, 1)
+        cluster.kill_all()

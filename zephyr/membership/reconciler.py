@@ -27,6 +27,7 @@ from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.absences import AbsenceTracker
+from zephyr.membership.planned_stops import PlannedStopWitness
 from zephyr.membership.policy import EtcdFact, GossipFact, MemberFacts, Rule, rule_for
 from zephyr.membership.progress import RingProgress
 from zephyr.membership.proposals import RingProposer
@@ -79,6 +80,7 @@ class Reconciler:
         self.progress = RingProgress(swim)
         self.absences = AbsenceTracker(settings.id, self.progress)
         self.proposer = RingProposer(settings, etcd, swim, self.progress, rng, absences=self.absences)
+        self.witness = PlannedStopWitness(swim)
         self.upgrade = Upgrade(settings.id)
         self._due_s = inf
         """Time at which something changes without an event. Each `reconcile` computes it again."""
@@ -96,7 +98,7 @@ class Reconciler:
 
     def deadline(self) -> float:
         """Return the time of the next change without an event, or of the next proposal, in monotonic seconds."""
-        return min(self._due_s, self.proposer.deadline())
+        return min(self._due_s, self.proposer.deadline(), self.witness.due_s)
 
     def expect_others(self, saved_unix_ms: int, now: Instant) -> None:
         """Give the members that this node has not heard `restart_grace` to start, until it hears one that stayed up.
@@ -145,6 +147,7 @@ class Reconciler:
         """
         self._due_s = inf
         listed = self._listed()
+        self.witness.observe(self.record, now)
         self._follow_absence(listed, now)
         self._track_unheard(listed, connected, now)
         self._drained = self._drained_of(listed)
@@ -159,6 +162,9 @@ class Reconciler:
                 upgraded=self._upgraded(rows, now),
             )  # fmt: skip
             effects += pings
+            if self.etcd is not None:  # Otherwise no record outlives the nodes.
+                is_current = self.etcd.ring_version == version_of(self.record)
+                proposed = self.witness.attest(self.record, proposed, now, may_amend=is_current)
         else:
             self.proposer.rest()
         self._watch_upgrade(now)

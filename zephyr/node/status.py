@@ -23,6 +23,7 @@ from zephyr.protocol.loss_report import LossReport
 from zephyr.protocol.model import NO_RING, ClusterView, EtcdStatus, Instant, Member, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.hints import HintedHandoff
+from zephyr.ring.empty_start import EmptyStart
 from zephyr.ring.ring import Ring
 from zephyr.store.hotkeys import KEYS_MAX
 from zephyr.store.store import Store
@@ -221,19 +222,21 @@ class DataLossStatus(NamedTuple):
     reports: tuple[LossReport, ...]
     is_assessed: bool = False
     """Whether all members are alive and have audited their slots, so that no report means no loss."""
+    empty_starts: tuple[EmptyStart, ...] = ()
 
 
 def of_data_loss(repair: BackgroundRepair, reconciler: Reconciler, view: ClusterView, now: Instant) -> DataLossStatus:
     """Return the reports of lost data."""
     record, reports = reconciler.record, repair.loss_log.current(now.unix_ms)
     if record is None or record.version != view.version or record.cluster_version < features.LOSS_REPORTS:
-        return DataLossStatus(reports)
+        return DataLossStatus(reports, False, reconciler.witness.starts)
     owners = [row for row in view.members if row.in_ring]
     is_settled = (
         record.step == "settled" and bool(owners) and all(row.gossip == "alive" and row.routable for row in owners)
     )
     are_others_done = all(reconciler.progress.has_copied(item) for item in record.ids if item != reconciler.settings.id)
-    return DataLossStatus(reports, is_settled and are_others_done and repair.audit.is_idle and not repair.is_copying)
+    is_assessed = is_settled and are_others_done and repair.audit.is_idle and not repair.is_copying
+    return DataLossStatus(reports, is_assessed, reconciler.witness.starts)
 
 
 class NodeStatus(NamedTuple):

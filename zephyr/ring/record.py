@@ -60,6 +60,7 @@ from zephyr.protocol.keys import (
 )
 from zephyr.protocol.limits import (
     DRAINED_MAX,
+    EMPTY_STARTS_MAX,
     FLUSH_MARKS_MAX,
     FLUSHES_MAX,
     RING_RECORD_BYTES_MAX,
@@ -68,6 +69,7 @@ from zephyr.protocol.limits import (
 from zephyr.protocol.member import EPOCH_MAX, Count, Id, Weight, Zone
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
 from zephyr.ring.absence import Absence
+from zephyr.ring.empty_start import EmptyStart
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
 from zephyr.ring.unknown_fields import Layout, keep_unknown
 
@@ -180,6 +182,10 @@ class RingRecord:
     cluster_id: str = ""
     """At cluster version 1, the id that the cluster will have once it is upgraded."""
     absence: Absence | None = None
+    vacated: int = 0
+    """Equal to `number` if a planned stop has left this ring without members (`zephyr.membership.planned_stops`)."""
+    empty_starts: tuple[EmptyStart, ...] = ()
+    """The oldest first."""
 
     @cached_property
     def version(self) -> RingVersion:
@@ -320,6 +326,13 @@ class RingRecord:
         settled = dataclasses.replace(self, places=places, config=config, step="settled", former=None)
         return _written(dataclasses.replace(settled, number=self.number + 1, by=by, why=why, absence=absence))
 
+    def with_evidence(self, empty_starts: tuple[EmptyStart, ...], *, is_vacated: bool = False) -> RingRecord:
+        """Return this proposal with other evidence of planned stops. It keeps its number."""
+        vacated = self.number if is_vacated else 0
+        if (vacated, empty_starts) == (self.vacated, self.empty_starts):
+            return self
+        return _written(dataclasses.replace(self, vacated=vacated, empty_starts=empty_starts))
+
     def upgrade(self, by: NodeId, cluster_version: int, *, above: int = 0) -> RingRecord:
         """Return the record of the same ring and step at this cluster version. Its number exceeds `above`."""
         assert cluster_version >= self.cluster_version
@@ -382,6 +395,7 @@ def decode_record(text: bytes) -> RingRecord:
     return RingRecord(
         found.created, found.number, found.members, config, found.step, former, found.by, found.why, text,
         admin_commands, found.cluster_version, found.cluster_id or _derived_id(found.created), found.away,
+        found.vacated, found.empty_starts,
     )  # fmt: skip
 
 
@@ -434,7 +448,7 @@ def _written(draft: RingRecord) -> RingRecord:
         flushes=tuple([_FlushJson.of(mark) for mark in admin_commands.flushes]),
         cluster_version=draft.cluster_version,
         cluster_id=draft.cluster_id if draft.cluster_version >= features.CLUSTER_ID else "",
-        away=draft.absence,
+        away=draft.absence, vacated=draft.vacated, empty_starts=draft.empty_starts,
     )  # fmt: skip
     text = msgspec.json.encode(fields)
     # No node could read a record above the limit.
@@ -503,6 +517,8 @@ class _RecordJson(_RingJson, frozen=True, kw_only=True, omit_defaults=True):
     cluster_version: Count = 1
     cluster_id: ClusterId = ""
     away: Absence | None = None
+    vacated: Annotated[int, Meta(ge=0, le=_NUMBER_MAX)] = 0
+    empty_starts: Annotated[tuple[EmptyStart, ...], Meta(max_length=EMPTY_STARTS_MAX)] = ()
 
 
 class _Header(Struct, frozen=True):
@@ -529,5 +545,6 @@ _LAYOUT: Final = Layout(
         "before": Layout(_PreviousRingJson.__struct_fields__, {"members": _PLACES}),
         "away": Layout(Absence.__struct_fields__, {}),
         "flushes": Layout(_FlushJson.__struct_fields__, {}, key="version"),
+        "empty_starts": Layout(EmptyStart.__struct_fields__, {}, key="at"),
     },
 )

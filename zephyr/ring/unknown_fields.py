@@ -24,7 +24,7 @@ class Layout(NamedTuple):
     nested: Mapping[str, Layout]
     """The fields that hold an object, or a list of objects."""
     key: str = ""
-    """For the objects in a list: the string field that identifies one."""
+    """For the objects in a list: the field that identifies one."""
 
 
 def keep_unknown(old: bytes, new: bytes, layout: Layout) -> bytes:

@@ -30,6 +30,7 @@ from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.loss_report import LossReport, slot_share
 from zephyr.protocol.model import TIMELINE_FIELDS, ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
 from zephyr.protocol.versions import release_of
+from zephyr.ring.empty_start import is_empty_start
 from zephyr.ring.plan import SlotMove
 from zephyr.ring.slots import key_slot
 from zephyr.system.heap import resident_bytes
@@ -145,17 +146,17 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
 
 
 def _data_loss(status: DataLossStatus) -> DataLoss:
-    return {"assessed": status.is_assessed, "reports": [_loss_report(report) for report in status.reports]}
+    return {"assessed": status.is_assessed, "reports": [_loss_report(report, status) for report in status.reports]}
 
 
-def _loss_report(report: LossReport) -> Loss:
+def _loss_report(report: LossReport, status: DataLossStatus) -> Loss:
     return {
         "first_unix_ms": report.first_unix_ms,
         "at_unix_ms": report.last_unix_ms,
         "nodes": list(report.nodes),
         "lost_share": slot_share(report.lost),
         "at_risk_share": slot_share(report.at_risk),
-        "started_empty": False,
+        "started_empty": is_empty_start(report, status.empty_starts),
         "summary": report.summary(),
     }
 
@@ -246,7 +247,9 @@ def explain_page(explanation: Explanation, data_loss: DataLossStatus) -> dict[st
     """Return the state of one key at each node. A version is the value's ETag without the quotes."""
     miss, slot = explanation.miss, explanation.slot
     losses = [
-        {**_loss_report(item), "slot_state": state} for item in data_loss.reports if (state := item.state_of(slot))
+        {**_loss_report(item, data_loss), "slot_state": state}
+        for item in data_loss.reports
+        if (state := item.state_of(slot))
     ]
     return {
         "key": key_text(key_name(explanation.key)),
