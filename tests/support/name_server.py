@@ -13,14 +13,14 @@ import aiodns
 
 from zephyr.system import dns
 
-A, AAAA, SRV = 1, 28, 33
+A, PTR, AAAA, SRV = 1, 12, 28, 33
 SERVFAIL, NXDOMAIN, REFUSED = 2, 3, 5
 TTL_S = 600
 """The TTL that Docker's DNS gives for the services of Compose."""
 
 
 class NameServer(asyncio.DatagramProtocol):
-    """Answers A, AAAA and SRV queries (RFC 1035, RFC 2782) by UDP."""
+    """Answers A, AAAA, PTR and SRV queries (RFC 1035, RFC 2782) by UDP."""
 
     def __init__(self) -> None:
         self.records: dict[tuple[str, int], list[bytes]] = {}
@@ -41,6 +41,9 @@ class NameServer(asyncio.DatagramProtocol):
     def set_services(self, name: str, *services: tuple[int, int, int, str]) -> None:
         """Each service is (priority, weight, port, target)."""
         self.records[name, SRV] = [struct.pack(">HHH", *service[:3]) + encode_name(service[3]) for service in services]
+
+    def set_host_names(self, address: str, *names: str) -> None:
+        self.records[ipaddress.ip_address(address).reverse_pointer, PTR] = [encode_name(name) for name in names]
 
     def make_resolver(self) -> aiodns.DNSResolver:
         host, port = self.transport.get_extra_info("sockname")
@@ -74,7 +77,7 @@ class NameServer(asyncio.DatagramProtocol):
 
 
 def encode_name(name: str) -> bytes:
-    return b"".join(bytes([len(label)]) + label.encode() for label in name.split(".") if label) + b"\0"
+    return b"".join(bytes([len(label.encode())]) + label.encode() for label in name.split(".") if label) + b"\0"
 
 
 @asynccontextmanager

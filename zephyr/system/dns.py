@@ -120,6 +120,16 @@ class Resolver:
         """
         return await self._answer(_ask_for_services, name)
 
+    async def host_names(self, address: str) -> list[str]:
+        """Return the names in the PTR records of an IP address. Raises OSError.
+
+        No earlier answer stands in, because the address may have gone to another host.
+        """
+        try:
+            return await self._ask_in_time(_ask_for_host_names, address)
+        except (pycares.AresError, aiodns.error.DNSError, ValueError) as error:
+            raise OSError(None, f"no name of {address}") from error
+
     async def close(self) -> None:
         """End the lookups under way. Their callers get no answer."""
         lookups = list(self._lookups.values())
@@ -211,6 +221,11 @@ async def _ask_for_services(resolver: aiodns.DNSResolver, name: str) -> list[tup
     services.sort(key=lambda data: (data.priority, -data.weight, data.target, data.port))
     # A single dot as the target means that the service does not exist (RFC 2782).
     return [(data.target.rstrip("."), data.port) for data in services if data.target.rstrip(".")][:SRV_TARGETS_MAX]
+
+
+async def _ask_for_host_names(resolver: aiodns.DNSResolver, address: str) -> list[str]:
+    result = await resolver.query_dns(ipaddress.ip_address(address).reverse_pointer, "PTR")
+    return [record.data.dname for record in result.answer if isinstance(record.data, pycares.PTRRecordData)]
 
 
 async def _search(resolver: aiodns.DNSResolver, name: str, kinds: Sequence[str]) -> pycares.DNSResult:

@@ -29,6 +29,7 @@ from urllib.parse import quote
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.misses import misses_summary
+from zephyr.api.admin.names import DisplayNames
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.compat.http_pages import HttpPages
 from zephyr.diagnosis.symptoms import disputed_members
@@ -116,6 +117,7 @@ class StatusCollector:
 
     def __init__(self, node_id: NodeId, links: PeerPages) -> None:
         self.links = links
+        self.names = DisplayNames()
         self._node_id = node_id
         self._http = HttpPages(PEERS_MAX, ANSWER_BYTES_MAX)
         self._next_to_parse = asyncio.Lock()
@@ -260,6 +262,7 @@ class StatusCollector:
             views = passed_on(narrow(await self._read(asked, "/debug/views")), Views)
             if views["node"] != member.id:
                 raise NoAnswerError(f"identifies itself as {views['node']}")  # noqa: TRY301  # as other reasons
+            self.names.learn(views["members"])
             entry |= {"answered": True, "views": views}
             info = entry["info"] = await self._get(asked, "/info", Info)
             if info["slots_pending"] and self.links.reaches(member):

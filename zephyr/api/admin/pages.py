@@ -291,6 +291,7 @@ class AdminEndpoints:
         ]
         return {
             **page,
+            "name": self.collector.names.of(node.view.members).get(self.settings.id, self.settings.id),
             "problems": self.host.problems(),
             "notices": notices,
             "notice_codes": notice_codes(notices),
@@ -306,7 +307,12 @@ class AdminEndpoints:
         return {"id": self.settings.id, "steps": list(self.history.steps)}
 
     def _own_views(self) -> Views:
-        return debug.views_page(self.served_node(), self.metrics.event_loop_lag_s, self._started, self.now())
+        node = self.served_node()
+        views = debug.views_page(node, self.metrics.event_loop_lag_s, self._started, self.now())
+        names = self.collector.names.of(node.view.members)
+        for row in views["members"]:
+            row["name"] = names[row["id"]]
+        return views
 
     async def _info(self, request: web.Request) -> web.Response:
         info = self._own_info()
