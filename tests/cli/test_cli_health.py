@@ -89,6 +89,29 @@ def test_a_cluster_with_a_name_is_the_nodes_own_setting(node, first_process, cap
     assert node.requests[0][1] == "/healthz"
 
 
+@pytest.mark.parametrize(("fields", "end"), [({"replicas": 3}, ", too few for 3 copies of each key"), ({}, "")])
+def test_too_few_owners_are_not_called_fully_replicated(node, capfdbinary, fields, end):
+    ring = {"epoch": "7", "owners": 2}
+    node.will_answer(200, {"healthy": True, "problems": [], "notices": ["few"], "ring": ring, **fields})
+    result = run(capfdbinary, "health", "--cluster", "--url", node.url)
+    assert result == (0, f"note: few\nhealthy: ring 7 has 2 owners{end}\n".encode(), "")
+
+
+def test_a_finding_is_printed_once_as_text_and_leaves_the_exit_code_alone(node, capfdbinary):
+    found = {"code": "partition", "severity": "warning", "summary": "n\x1b5", "evidence": ["Seen."], "past": False}
+    found |= {"impact": "Felt.", "next_step": "Repair.", "runbook": "entry"}
+    well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "replicas": 3}
+    node.will_answer(200, {**well, "findings": [found, {**found, "past": True}], "notices": [found["summary"]]})
+    code, out, _ = run(capfdbinary, "health", "--cluster", "--url", node.url)
+    assert (code, out.decode()) == (
+        0,
+        (
+            "warning: n\\x1b5 [partition]\n  Seen.\n  Felt.\n  Next: Repair.\n  See docs/runbook.md#entry\n"
+            "healthy: ring 7 has 3 owners, and all data is fully replicated; needs attention: partition\n"
+        ),
+    )
+
+
 def test_a_cluster_that_left_copies_out_does_not_claim_that_all_are_made(node, first_process, capfdbinary):
     node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "copies_left_out": 9})
     result = run(capfdbinary, "health", "--cluster", "--http", str(node.server.server_port))

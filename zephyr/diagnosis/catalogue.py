@@ -12,7 +12,6 @@ from zephyr.protocol.model import NodeId
 
 EVIDENCE_MAX = 6
 _BY_NUMBER = re.compile(r"\[(\w+)/(\w+)\]")
-_UNAFFECTED = "Applications are not affected."
 _PORTS = "by default UDP and TCP 7946, and TCP 7846"
 
 
@@ -67,7 +66,7 @@ KINDS = {
     "unreliable-node": Kind(
         "warning", "{nodes} [is/are] losing packets",
         "Some requests are slow, and a few may time out.",
-        "Check the network interface and links of {nodes}. Until then, zephyr drain {id} moves its keys away.",
+        "Check the network interface and links of {nodes}. Until then, `zephyr drain {id}` moves its keys away.",
         "ZephyrMemberFlaps"),
     "etcd-unavailable": Kind(
         "warning", "etcd is down or unreachable",
@@ -76,33 +75,34 @@ KINDS = {
     "node-without-etcd": Kind(
         "warning", "{nodes} cannot reach etcd, although other nodes can",
         "Requests work as long as {nodes} [hears/hear] most members.",
-        "Run zephyr doctor on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway"),
+        "Run `zephyr doctor` on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway"),
     "etcd-unusable": Kind(
         "warning", "etcd answers, but {nodes} cannot use it as configured",
         "Requests work, but the ring may be frozen.",
-        "Run etcdctl alarm list, and zephyr doctor on {nodes}.", "ZephyrEtcdReadOnly"),
+        "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly"),
     "wrong-clock": Kind(
         "warning", "The [clock/clocks] of {nodes} [is/are] wrong",
         "Writes through a node fail while its clock is over 250 ms off.",
         "Repair the time service of {nodes}.", "ZephyrClockSkew"),
     "requests-failing": Kind(
         "critical", "Valid requests are failing",
-        "Applications get errors.", "Run zephyr top --show errors.", "ZephyrErrors"),
+        "Applications get errors.", "Run `zephyr top --show errors`.", "ZephyrErrors"),
     "value-too-large": Kind(
         "warning", "Writes are refused because their values exceed --value-max",
         "Many clients hide this error, and go on reading the old value.",
-        "Find the client with zephyr top --show errors. Store smaller values, or raise --value-max."),
+        "Find the client with `zephyr top --show errors`. Store smaller values, or raise --value-max."),
     "requests-refused": Kind(
         "warning", "Many requests were refused or failed in the last minute",
         "Applications get errors, which their libraries may hide.",
-        "Run zephyr top --show errors.", "ZephyrRequestsRefused"),
+        "Run `zephyr top --show errors`.", "ZephyrRequestsRefused"),
     "too-few-nodes": Kind(
         "info", "The ring has fewer nodes than --replicas",
         "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes"),
     "views-disagree": Kind(
         "warning", "The state of {nodes} is unsettled",
         "Some requests may be slow.",
-        "Wait half a minute: this is normal while nodes join or leave. Then run zephyr views.", "ZephyrViewsDisagree"),
+        "Wait half a minute: this is normal while nodes join or leave. Then run `zephyr views`.",
+        "ZephyrViewsDisagree"),
     "no-status": Kind(
         "warning", "{nodes} did not report in time",
         "If a node is overloaded or failing, some requests are slow.",
@@ -113,7 +113,7 @@ KINDS = {
         "Wait a few seconds. If this stays, check the connections to etcd and to peers.", "ZephyrRingsDiffer"),
     "not-ready": Kind(
         "warning", "{nodes} [is/are] not ready",
-        "Load balancers send no requests there.", "Run zephyr health --ready on {nodes} for the reason."),
+        "Load balancers send no requests there.", "Run `zephyr health --ready` on {nodes} for the reason."),
     "rebalancing": Kind(
         "warning", "{nodes} [is/are] still copying data",
         "Requests work, but some keys may lack a copy.",
@@ -121,7 +121,7 @@ KINDS = {
     "node-restarting": Kind(
         "warning", "{nodes} [is/are] restarting",
         "Requests work while most owners of each key run.",
-        "Start {nodes} again. If a node is gone for good, run zephyr evict {id}.", "ZephyrMemberAway"),
+        "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
         "Keys that no other node has may miss.", "Read the log of {nodes}."),
@@ -143,22 +143,24 @@ KINDS = {
         "Another failure may lose those keys.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall"),
     "busy": Kind(
         "info", "{nodes} [is/are] responding slowly",
-        "Some requests take longer.", "Run zephyr top --show slow, and check the CPU load.", "ZephyrSlow"),
+        "Some requests take longer.", "Run `zephyr top --show slow`, and check the CPU load.", "ZephyrSlow"),
     "member-flapped": Kind(
         "info", "{nodes} [was/were] often suspected or restarted",
-        "Some requests may have been slow.", "Run zephyr events --since 1h.", "ZephyrMemberFlaps"),
+        "Some requests may have been slow.", "Run `zephyr events --since 1h`.", "ZephyrMemberFlaps"),
     "security-unfinished": Kind(
         "info", "A change of keys, tokens or certificates is unfinished",
         "Requests work, but the protection is not yet as intended.", "Give all nodes the same valid files."),
     "upgrade-unfinished": Kind(
         "info", "An upgrade is unfinished", "The features of the new release are not available yet.",
-        "Once all nodes run the new release, run zephyr upgrade finish."),
+        "Once all nodes run the new release, run `zephyr upgrade finish`."),
     "zone-too-small": Kind(
         "info", "The zone of {nodes} is too small",
         "Entries may be evicted early.", "Give the zones equal weight, or give {nodes} more --memory."),
-    "node-drained": Kind("info", "{nodes} [is/are] drained", _UNAFFECTED, "To end that, run zephyr drain {id} --undo."),
+    "node-drained": Kind(
+        "info", "{nodes} [is/are] drained", "Applications are not affected.",
+        "To end that, run `zephyr drain {id} --undo`."),
     "node-notice": Kind(
-        "info", "{nodes} [has/have] a notice", "See the evidence.", "Run zephyr doctor on {nodes}."),
+        "info", "{nodes} [has/have] a notice", "See the evidence.", "Run `zephyr doctor` on {nodes}."),
     "data-loss": Kind(
         "critical", "Data was lost",
         "Those keys miss, or have an older value, until they are written again.",

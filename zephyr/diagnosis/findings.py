@@ -101,7 +101,8 @@ def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding
             by_code[symptom.code].append(symptom)
     has_deaths = any(row["gossip"]["state"] == "dead" for row in survey.rows.values())
     for code, alike in by_code.items():
-        found = finding(survey, code, {item for each in alike for item in each.nodes}, (each.text for each in alike))
+        evidence = (each.evidence or each.text for each in alike)
+        found = finding(survey, code, {item for each in alike for item in each.nodes}, evidence)
         if alike[0] in problems or (code == "too-few-nodes" and has_deaths):  # A small cluster may be intended.
             found["severity"] = "warning"
         if code in _BLAMELESS:

@@ -35,6 +35,8 @@ class Symptom(NamedTuple):
     """That of the finding which shows it, if no cause explains it. Empty if a rule always does."""
     nodes: Sequence[NodeId]
     text: str
+    evidence: str = ""
+    """What a finding shows in place of a text that explains internal rules."""
 
 
 class Symptoms:
@@ -118,17 +120,19 @@ class Symptoms:
         survey, reported = self._survey, set[NodeId]()
         for observer in (survey.node_id, *survey.views):
             seen = "" if observer == survey.node_id else f", as {self._name(observer)} sees it"
-            for member, reason in disputed_members(survey.entries[observer]).items():
-                if member not in reported:
+            reasons = disputed_members(survey.entries[observer])
+            for row in survey.views[observer]["members"]:
+                if (member := row["id"]) in reasons and member not in reported:
                     reported.add(member)
                     code = "node-restarting" if member in survey.restarting else "views-disagree"
-                    yield self._about(code, member, f"{seen}: {reason}")
+                    subject = self._name(member) + seen
+                    yield Symptom(code, [member], f"{subject}: {reasons[member]}", f"{subject}: {_states(row)}")
 
     def _of_addresses(self) -> Iterator[Symptom]:
         for member, others in unreached_members(self._survey).items():
             if address := self._survey.rows[member].get("peer"):
                 text = f"{self._some(others)}{unreached_words(self._name(member))}, {address}"
-                yield Symptom("views-disagree", [member], f"{text}: correct its --advertise, or open that port")
+                yield Symptom("views-disagree", [member], f"{text}: correct its --advertise, or open that port", text)
 
     def _of_nodes(self, ids: Iterable[NodeId]) -> Iterator[Symptom]:
         survey = self._survey
@@ -264,6 +268,12 @@ def _runs_out_of_reach(row: MemberRow, *, has_answered: bool) -> bool:
         or (gossip == "unknown" and row["etcd"]["state"] == "registered")
     )
     return is_alive and row["routable"] is False and row["verdict"] != VERDICT_RESTARTING
+
+
+def _states(row: MemberRow) -> str:
+    ring = "in the ring" if row["in_ring"] else "not in the ring"
+    reach = "" if row["routable"] else ", and gets no requests"
+    return f"gossip says {row['gossip']['state']}, etcd says {row['etcd']['state']}; it is {ring}{reach}"
 
 
 def _named(ring: tuple[str, str], other: tuple[str, str]) -> str:

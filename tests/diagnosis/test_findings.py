@@ -1,0 +1,243 @@
+"""Each rule of the diagnosis, on made-up documents. tests/simulation/test_diagnosis.py has whole faults."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.simulation.cluster import node_ids
+from zephyr.diagnosis.catalogue import KINDS
+from zephyr.diagnosis.findings import diagnose
+from zephyr.diagnosis.survey import Survey
+from zephyr.documents.cluster import NodeEntry
+from zephyr.documents.info import ABOVE_VALUE_MAX
+from zephyr.documents.notices import notice_codes
+from zephyr.documents.peers import passed_on
+from zephyr.telemetry.causes import causes
+
+NOW_MS = 1_000_000
+RUNBOOK = (Path(__file__).parents[2] / "docs/runbook.md").read_text()
+
+
+class Documents:
+    """What n1 collects from a healthy cluster, until a test changes it."""
+
+    def __init__(self, size=5):
+        self.ids = node_ids(size)
+        self.ring = {"epoch": "7", "owners": [*self.ids], "step": "settled"}
+        self.rows = {
+            node: {
+                "id": node, "state": "serving", "in_ring": True, "routable": True, "verdict": "agree",
+                "gossip": {"state": "alive"}, "etcd": {"state": "registered", "revision": 1},
+            }
+            for node in self.ids
+        }  # fmt: skip
+        self.views = {
+            node: {
+                "now_unix_ms": NOW_MS, "ring": self.ring, "etcd": {"state": "connected", "since_s": 99},
+                "observations": {"peers": [], "probes": []},
+            }
+            for node in self.ids
+        }  # fmt: skip
+        self.infos = {node: {"slots_pending": 0, "ready": True, "replicas": 3} for node in self.ids}
+        self.took_ms = {}
+
+    def sees(self, observer, member, **signs):
+        self.views[observer]["observations"]["peers"].append({"id": member, **signs})
+        return self
+
+    def lose(self, *members, **signs):
+        for member in members:
+            del self.views[member], self.infos[member]
+            self.rows[member].update(gossip={"state": "dead", "since_s": 20}, routable=False, verdict="gossip-first")
+            self.sees("n1", member, **signs)
+        return self
+
+    def remove(self, member, *, has_lease):
+        self.ring["owners"].remove(member)
+        self.rows[member].update(in_ring=False, verdict="agree")
+        if not has_lease:
+            self.rows[member]["etcd"] = {"state": "absent", "revision": 0}
+        return self
+
+    def probe(self, delay_s):
+        """Let each node probe the others in turn for a minute. `delay_s` gets the prober, the target and the age."""
+        for index, node in enumerate(self.ids):
+            for age_s in range(60):
+                target = self.ids[(index + 1 + age_s % (len(self.ids) - 1)) % len(self.ids)]
+                probe = {"id": target, "age_s": age_s, "delay_s": delay_s(node, target, age_s)}
+                self.views[node]["observations"]["probes"].append(probe)
+        return self
+
+    def diagnosis(self, **options):
+        for node, views in self.views.items():
+            views["members"] = [row for row in self.rows.values() if node == "n1" or row["verdict"] != "agree"]
+        entries = [
+            {
+                "id": node,
+                "took_ms": self.took_ms.get(node, 0),
+                "views": self.views.get(node),
+                "info": self.infos.get(node),
+            }
+            for node in self.ids
+        ]
+        return diagnose(Survey("n1", [passed_on(entry, NodeEntry) for entry in entries], **options))
+
+    def found(self):
+        return [" ".join(["past"] * it["past"] + [it["code"], *it["nodes"]]) for it in self.diagnosis().findings]
+
+
+@pytest.mark.parametrize("code", KINDS)
+def test_each_code_has_its_entry_in_the_runbook(code):
+    sections = {
+        title.lower().replace(" ", "-"): text for title, text in re.findall(r"\n### (.+)((?:\n(?!#).*)+)", RUNBOOK)
+    }
+    section = sections[KINDS[code].alert.lower() or code]
+    assert "**Fix**" in section
+    assert not KINDS[code].alert or f"`{code}`" in section
+
+
+@pytest.mark.parametrize(
+    ("members", "signs", "found", "severity"),
+    [
+        ("n5", {"exited": True}, "node-exited n5", "warning"),
+        ("n3 n4 n5", {"exited": True}, "node-exited n3 n4 n5", "critical"),
+        ("n5", {"exited": True, "exit_ages_s": [600, 400, 200]}, "crash-loop n5", "warning"),
+        ("n5", {}, "node-silent n5", "warning"),
+        ("n5", {"outlived_connection": True}, "node-silent n5", "warning"),
+        ("n5", {"outlived_verdict": True}, "partition n5", "warning"),
+        ("n5", {"outlived_verdict": True, "exited": True}, "partition n5", "warning"),
+        ("n3 n4 n5", {}, "node-silent", "critical"),
+        ("n3 n4 n5", {"outlived_verdict": True}, "cut-off n1 n2", "critical"),
+    ],
+)
+def test_dead_members_are_one_finding_that_claims_only_what_is_known(members, signs, found, severity):
+    documents = Documents().lose(*members.split(), **signs)
+    assert (documents.found(), documents.diagnosis().findings[0]["severity"]) == ([found], severity)
+
+
+def test_a_partition_outlasts_the_ring_change_as_a_notice_with_sides_and_names():
+    documents = Documents(3).lose("n3", outlived_verdict=True).remove("n3", has_lease=True)
+    documents.rows["n3"]["name"] = "{id}[a/b]"
+    [found], problems, notices = documents.diagnosis()
+    assert (found["sides"], found["since_unix_ms"], problems) == ([["n1", "n2"], ["n3"]], NOW_MS - 20_000, [])
+    assert notices == [found["summary"]] == ["Network partition: {id}[a/b] is running, but unreachable"]
+
+
+def test_a_node_that_is_cut_off_advises_no_restart():
+    [found] = Documents(3).lose("n2", "n3", outlived_verdict=True).diagnosis().findings
+    assert "Leave the other nodes running" in found["next_step"]
+
+
+def test_what_is_over_comes_after_a_current_fault():
+    documents = Documents().lose("n4", "n5", exited=True).remove("n5", has_lease=False)
+    documents.sees("n1", "n2", exit_ages_s=[90, 80, 70])
+    reports = [{"started_empty": True, "nodes": ["n9"], "lost_share": 1}, {"nodes": ["n8"], "lost_share": 0.1}]
+    documents.views["n1"]["data_loss"] = {"reports": reports}
+    past = ["past data-loss n8", "past crash-loop n2", "past node-exited n5", "past started-empty"]
+    assert documents.found() == ["node-exited n4", *past]
+    assert documents.diagnosis().findings[-1]["severity"] == "info"
+
+
+@pytest.mark.parametrize(
+    ("ages_s", "found"), [([5], []), ([20], ["broken-link n1 n5"]), ([20, 3, 3, 3], ["tcp-blocked n5"])]
+)
+def test_lost_connections_blame_a_node_only_if_most_share_them(ages_s, found):
+    documents = Documents()
+    for observer, age_s in zip(documents.ids, ages_s, strict=False):
+        documents.sees(observer, "n5", disconnected_s=age_s)
+    assert documents.found() == found
+
+
+PROBES = {
+    "blocked": (lambda one, other, _: None if "n3" in (one, other) else 0, ["udp-blocked n3"]),
+    "open again": (lambda one, other, age_s: None if "n3" in (one, other) and age_s > 3 else 0, []),
+    "lossy": (lambda one, other, age_s: None if "n3" in (one, other) and age_s % 5 == 0 else 0, ["unreliable-node n3"]),
+    "stalling": (lambda _, other, age_s: int(other == "n3" and age_s % 5 == 1), ["unreliable-node n3"]),
+    "one pause": (lambda _, other, age_s: age_s if other == "n3" and age_s < 20 else 0, []),
+    "busy": (lambda _one, _other, age_s: age_s % 3, []),
+}
+
+
+@pytest.mark.parametrize("size", [3, 64])
+@pytest.mark.parametrize("name", PROBES)
+def test_probes_blame_the_node_that_they_have_in_common(name, size):
+    delay_s, found = PROBES[name]
+    assert Documents(size).probe(delay_s).found() == found
+
+
+def test_udp_can_be_blocked_on_one_link_or_on_all():
+    assert Documents(3).probe(lambda *ends: 0 if "n3" in ends else None).found() == ["broken-link n1 n2"]
+    assert Documents(3).probe(lambda *_: None).found() == ["udp-blocked n1 n2 n3"]
+
+
+def test_an_older_release_is_judged_by_what_the_others_see():
+    documents = Documents().probe(PROBES["blocked"][0])
+    del documents.views["n3"]["observations"], documents.views["n4"]["observations"]
+    assert documents.found() == ["udp-blocked n3"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "age_s", "found"),
+    [("n3", 20, "node-without-etcd n3"), ("n3", 2, "etcd-unavailable"), ("n1 n2 n3", 20, "etcd-unavailable")],
+)
+def test_a_node_is_blamed_for_etcd_only_once_the_others_would_have_noticed(nodes, age_s, found):
+    documents = Documents(3)
+    for node in nodes.split():
+        documents.views[node]["etcd"] = {"state": "unreachable", "since_s": age_s, "reason": "refused"}
+    assert documents.found() == [found]
+
+
+@pytest.mark.parametrize(
+    ("node", "ahead_ms", "took_ms", "is_wrong"),
+    [("n3", 900, 5, True), ("n3", 900, 950, False), ("n3", -900, 950, True), ("n1", 900, 0, True)],
+)
+def test_a_slow_answer_is_no_wrong_clock(node, ahead_ms, took_ms, is_wrong):
+    documents = Documents()
+    documents.views[node]["now_unix_ms"] += ahead_ms
+    documents.took_ms[node] = took_ms
+    assert documents.found() == [f"wrong-clock {node}"] * is_wrong
+
+
+@pytest.mark.parametrize(
+    ("error", "found"),
+    [
+        ({"reason": "too-large", "summary": ABOVE_VALUE_MAX, "recent": 1}, ["value-too-large"]),
+        ({"reason": "too-large", "summary": ABOVE_VALUE_MAX}, ["value-too-large"]),
+        ({"reason": "unavailable"}, ["requests-failing"]),
+        ({"reason": "unavailable", "age_s": 30}, []),
+        ({"reason": "unknown-command"}, ["requests-refused"]),
+    ],
+)
+def test_errors_are_named_without_the_text_of_clients(error, found):
+    documents = Documents()
+    documents.infos["n2"]["troubles"] = [{"command": "secret", "detail": "secret", "recent": 99, **error}]
+    assert documents.found() == found
+    assert "secret" not in json.dumps(documents.diagnosis())
+    assert "secret" in json.dumps(documents.diagnosis(sees_keys=True))
+
+
+def test_failing_requests_and_healing_belong_to_the_fault_that_causes_them():
+    documents = Documents().lose("n5", exited=True)
+    documents.infos["n2"].update(troubles=[{"reason": "unavailable", "recent": 1}], slots_pending=9)
+    [found] = documents.diagnosis().findings
+    assert (found["code"], found["severity"]) == ("node-exited", "critical")
+
+
+def test_too_few_nodes_are_a_warning_only_after_a_death():
+    notices = list(causes({"zephyr_ring_members": 2, "zephyr_ring_replicas": 3}, 0))
+    for documents, severity in (
+        (Documents(2), "info"),
+        (Documents(3).lose("n3").remove("n3", has_lease=False), "warning"),
+    ):
+        documents.infos["n1"].update(notices=notices, notice_codes=notice_codes(notices))
+        documents.infos["n2"].update(notices=notices)
+        [found] = [found for found in documents.diagnosis().findings if not found["past"]]
+        assert (found["code"], found["severity"]) == ("too-few-nodes", severity)
+
+
+def test_a_notice_with_an_unknown_code_is_still_shown():
+    documents = Documents()
+    documents.infos["n2"].update(notices=["new"], notice_codes=[{"text": "new", "code": "of-a-later-release"}])
+    assert documents.found() == ["node-notice n2"]
