@@ -132,6 +132,18 @@ tests:
         eval_time: 50m
         exp_samples: [{labels: '{alertname="ZephyrMemoryFarTooSmall",instance="bad"}', value: 1}]
 
+  - name: ZephyrPartition
+    interval: 15s
+    input_series:
+      - *answers
+      - {series: 'zephyr_partitioned_members{cluster="bad",instance="a"}', values: 1x15 0 1x10}
+      - {series: 'zephyr_partitioned_members{cluster="bad",instance="b"}', values: 2x15 0 2x10}
+      - {series: 'zephyr_partitioned_members{cluster="good",instance="a"}', values: 0x14 1x1 0x10}
+    promql_expr_test:
+      - expr: *alerts
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="ZephyrPartition",cluster="bad"}', value: 1}]
+
   - name: ZephyrViewsDisagree
     interval: 1m
     input_series:

@@ -173,6 +173,15 @@ groups:
 
   - name: zephyr-membership
     rules:
+      - alert: ZephyrPartition
+        # The window bridges an election in etcd, after which the evidence needs a lease's TTL to return.
+        expr: max by (cluster) (max_over_time(zephyr_partitioned_members[1m])) > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: The network is partitioned
+          description: Some nodes run and reach etcd, but not each other. Requests through the smaller side fail.
+          runbook_url: docs/runbook.md#zephyrpartition
       - alert: ZephyrViewsDisagree
         expr: zephyr_views_disagreeing_members > 0 unless on (instance) zephyr_etcd_reachable == 0
         for: 15m

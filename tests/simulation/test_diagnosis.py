@@ -1,6 +1,7 @@
 """The table of faults: what health says on each side, during a fault and after its repair."""
 
 import random
+import re
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -9,7 +10,9 @@ import pytest
 from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
 from zephyr.chaos.sim.admin import cluster_health
 from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.node.view import NodeView
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
+from zephyr.telemetry.metrics import Metrics
 
 pytestmark = pytest.mark.thorough
 
@@ -77,6 +80,12 @@ def watch(cluster, sides, seconds, faulty=(), *, look_s=LOOK_S, never=frozenset(
     return last
 
 
+def partitioned_members(cluster):
+    metrics = Metrics(cluster.instant, cluster.node("n1").ledger)
+    metrics.node = NodeView(cluster.node("n1"))
+    return float(re.search(rb"\nzephyr_partitioned_members (.+)", metrics.exposition("")[0])[1])
+
+
 def current(findings):
     return [(found["code"], found["nodes"]) for found in findings if not found["past"] and found["severity"] != "info"]
 
@@ -99,10 +108,12 @@ def test_a_fault_is_one_finding_on_each_side_until_its_repair(name, size):
         if code in ("partition", "cut-off"):
             groups = sorted(set(ids) - set(faulty)), faulty
             assert last[side][0]["sides"] == sorted(groups, key=lambda group: side not in group)
+    assert partitioned_members(cluster) == (len(faulty) if fault.code == "partition" else 0)
     cluster.repair()
     watch(cluster, sides, 6, faulty, look_s=1, never=never)
     last = watch(cluster, sides, GONE_S - 6, faulty, look_s=6, never=never)
     assert [named(findings) for findings in last.values()] == [[], []]
+    assert partitioned_members(cluster) == 0
 
 
 @pytest.mark.parametrize(
