@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from zephyr.config import Settings
-from zephyr.documents.views import Observations
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
 from zephyr.membership.progress import RingProgress
@@ -259,4 +258,4 @@ class NodeStatus(NamedTuple):
     state_file: StateFileStatus
     tracking: TrackingStatus
     data_loss: DataLossStatus
-    observations: Observations
+    partitioned_members: int

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from zephyr.config import Settings
+from zephyr.documents.views import Observations
 from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.node.node import Node
 from zephyr.node.status import NodeStatus
@@ -75,6 +76,10 @@ class NodeView:
     def status(self, now: Instant) -> NodeStatus:
         """Return a snapshot of all that metrics and the admin endpoints show."""
         return self._node.status(now)
+
+    def observations(self, now: Instant) -> Observations:
+        """Return this node's evidence for the diagnosis."""
+        return self._node.observations(now)
 
     def readiness(self) -> tuple[str, ...]:
         """Return the unmet conditions for clients' requests. Empty if the node is ready."""

@@ -502,7 +502,7 @@ def _membership(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_other_ring", requests.other_ring
     yield "zephyr_authority", {mode: int(mode == view.authority) for mode in get_args(Authority)}
     yield "zephyr_views_disagreeing_members", disagreements(view)
-    yield "zephyr_partitioned_members", sum(1 for signs in node.observations["peers"] if signs["outlived_verdict"])
+    yield "zephyr_partitioned_members", node.partitioned_members
     yield "zephyr_clock_skew_seconds", requests.clock_skew_ms / 1000
     yield "zephyr_refused_stamps", requests.refused_stamps
     if node.lease is not None:

@@ -138,7 +138,7 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
         },
         "ring": _ring(node),
         "upgrade": _upgrade(status.upgrade),
-        "observations": status.observations,
+        "observations": node.observations(now),
         "data_loss": _data_loss(status.data_loss),
         "disagreements": disagreements(view),
         "members": [_member(status.gossip, row, started, now) for row in view.members],
