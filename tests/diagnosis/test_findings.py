@@ -225,16 +225,18 @@ def test_failing_requests_and_healing_belong_to_the_fault_that_causes_them():
     assert (found["code"], found["severity"]) == ("node-exited", "critical")
 
 
-def test_too_few_nodes_are_a_warning_only_after_a_death():
+@pytest.mark.parametrize(
+    ("dead_s", "code", "severity"),
+    [(None, "too-few-nodes", "info"), (60, "node-silent", "warning"), (7200, "too-few-nodes", "warning")],
+)
+def test_too_few_nodes_are_a_warning_only_after_a_death(dead_s, code, severity):
+    documents = Documents(3).lose("n3").remove("n3", has_lease=False)
+    documents.rows["n3"]["gossip"] = {"state": "dead" if dead_s else "left", "since_s": dead_s}
     notices = list(causes({"zephyr_ring_members": 2, "zephyr_ring_replicas": 3}, 0))
-    for documents, severity in (
-        (Documents(2), "info"),
-        (Documents(3).lose("n3").remove("n3", has_lease=False), "warning"),
-    ):
-        documents.infos["n1"].update(notices=notices, notice_codes=notice_codes(notices))
-        documents.infos["n2"].update(notices=notices)
-        [found] = [found for found in documents.diagnosis().findings if not found["past"]]
-        assert (found["code"], found["severity"]) == ("too-few-nodes", severity)
+    documents.infos["n1"].update(notices=notices, notice_codes=notice_codes(notices))
+    documents.infos["n2"].update(notices=notices)
+    [found] = documents.diagnosis().findings
+    assert (found["code"], found["severity"]) == (code, severity)
 
 
 def test_a_notice_with_an_unknown_code_is_still_shown():

@@ -202,7 +202,8 @@ def _of_crash_loops(survey: Survey, looping: set[NodeId], lost: set[NodeId]) -> 
 
 def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) -> Iterator[Cause]:
     current = {member for member in dead if _is_listed(survey.rows[member]) or _is_healing(survey, member)}
-    impact = ""
+    is_short = len(survey.own["ring"]["owners"]) < survey.replicas
+    impact = "Requests work, but each key lacks a copy until another node joins." if is_short else ""
     if code == "node-silent" and survey.own["etcd"]["state"] == "off":
         current = set(dead)
         impact = "This side serves. Without etcd, a side that is only cut off serves too, with diverging data."
@@ -213,7 +214,9 @@ def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) 
 
 
 def _is_healing(survey: Survey, member: NodeId) -> bool:
-    """Return whether the change of the ring that removed a member is still under way."""
+    """Return whether the change of the ring that removed a member is under way, or has left too few owners."""
+    if len(survey.own["ring"]["owners"]) < survey.replicas:
+        return True
     info = survey.infos.get(survey.node_id)
     is_open = info is not None and member in info["incident"]["members"] and info["incident"]["healed_s"] is None
     return is_open and survey.own["ring"]["step"] != "settled"
