@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import math
 import random
-from collections.abc import AsyncIterator, Awaitable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from typing import NamedTuple
 
 from zephyr.chaos.drivers import ClusterUnavailableError, Driver
@@ -28,6 +28,7 @@ from zephyr.chaos.live.convergence import (
     measure_etcd,
     measure_node,
 )
+from zephyr.chaos.live.diagnosis import Diagnosis, diagnose, names
 from zephyr.chaos.live.watch import LOOK_S, Look, Watch, watching
 from zephyr.local.polling import NotReachedError
 from zephyr.protocol.model import NodeId
@@ -38,6 +39,10 @@ LOAD_KEYS = 200
 WRITE_SHARE = 0.5
 BEFORE_S = 1.0
 """Time for which all nodes are watched and asked before the fault."""
+DIAGNOSE_S = 1.0
+"""Pause between two requests for the cluster's health, each of which makes a node ask all others."""
+SLOW_LOOK_S = 0.2
+"""Pause between two looks while only the diagnosis is awaited."""
 DIGEST_SHOWN = 8
 """Digits of a ring's digest in the output."""
 
@@ -58,17 +63,20 @@ class State(NamedTuple):
 class Episode:
     """One repetition. A scenario calls `inject`, waits for the effect, and calls `undo`."""
 
-    def __init__(self, driver: Driver, victim: NodeId, *, hold_s: float, limit_s: float) -> None:
-        """`victim` is the node that the fault hits. Empty: etcd.
+    def __init__(
+        self, driver: Driver, victim: NodeId, *, hold_s: float, limit_s: float, companions: Collection[NodeId] = ()
+    ) -> None:
+        """`victim` is the node that the fault hits, together with its `companions`. Empty: etcd.
 
         `hold_s` is the shortest duration of the fault, and `limit_s` the longest duration of each wait.
         """
         self.driver = driver
         self.victim = victim
         self.everybody = sorted(driver.node_ids)
-        self.survivors = [node_id for node_id in self.everybody if node_id != victim]
+        self.victims = sorted([victim, *companions]) if victim else []
+        self.survivors = [node_id for node_id in self.everybody if node_id not in self.victims]
         self.watch = Watch(self.everybody, driver.page)
-        self.result = Repetition(victim)
+        self.result = Repetition(victim, victims=self.victims)
         self.hold_s = hold_s
         self.limit_s = limit_s
         self.injected_s = math.inf
@@ -76,6 +84,9 @@ class Episode:
         self.undone_s = math.inf
         """Moment of the command that ended the fault."""
         self._numbers: set[str] = set()
+        self._expects_removal = False
+        self._codes: dict[NodeId, str] = {}
+        """The code by which each observer must name the fault."""
         self._clock = asyncio.get_running_loop().time
 
     # --- steps of a scenario ------------------------------------------------------------------------------
@@ -88,7 +99,18 @@ class Episode:
 
     async def until_gone(self) -> None:
         """Wait until no survivor uses the victim any more, and until the fault has lasted `hold_s`."""
-        await self._wait("gone for all others", is_without(self.victim, self.survivors), self.survivors)
+        await self._until_removed()
+        await self._hold()
+
+    async def until_named(self, code: str, *also_blamed: NodeId) -> None:
+        """Wait until the first survivor and the victim name a fault, and until it has lasted `hold_s`."""
+        self.watch.pause_s = SLOW_LOOK_S
+        await self._until_named(code, code, [*self.victims, *also_blamed])
+        await self._hold()
+
+    async def until_partitioned(self) -> None:
+        """Like `until_gone`, but also wait until both sides know that the victims are cut off."""
+        await asyncio.gather(self._until_removed(), self._until_named("partition", "cut-off", self.victims))
         await self._hold()
 
     async def until_known(self) -> None:
@@ -107,6 +129,7 @@ class Episode:
         ring with a new number counts.
         """
         self.undone_s = self._clock()
+        self.watch.pause_s = LOOK_S
         await doing
         try:
             await self._until_whole(self._numbers if is_new_etcd else set(), self.undone_s)
@@ -114,9 +137,46 @@ class Episode:
             self.result.missed.append("back and in sync")
         else:
             self.result.times.back_s = self._clock() - self.undone_s
+            if self._codes:
+                self.watch.pause_s = SLOW_LOOK_S
+                self.result.cleared_s = await self._until_diagnosed("the finding's end", self._is_clear, self.undone_s)
 
     async def _hold(self) -> None:
-        await asyncio.sleep(max(0.0, self.injected_s + self.hold_s - self._clock()))
+        """Let the fault last for `hold_s`, and keep its last diagnosis."""
+        left_s = self.injected_s + self.hold_s - self._clock()
+        await asyncio.sleep(max(0.0, left_s))
+        if left_s > 0 or not self.result.diagnosis:
+            observers = [node_id for node_id in (self.survivors[0], self.victim) if node_id in self.watch.latest]
+            self.result.diagnosis = await diagnose(self.driver, observers)
+
+    async def _until_removed(self) -> None:
+        self._expects_removal = True
+        each = [is_without(victim, self.survivors) for victim in self.victims]
+        await self._wait("gone for all others", lambda latest: all(holds(latest) for holds in each), self.survivors)
+
+    async def _until_named(self, code: str, victims_code: str, blamed: Collection[NodeId]) -> None:
+        self._codes = {self.survivors[0]: code, self.victim: victims_code}
+
+        def is_named(diagnosis: Diagnosis) -> bool:
+            self.result.diagnosis = diagnosis
+            return all(names(diagnosis.get(node_id, ()), own, blamed) for node_id, own in self._codes.items())
+
+        self.result.named_s = await self._until_diagnosed(f"the finding {code}", is_named, self.injected_s)
+
+    def _is_clear(self, diagnosis: Diagnosis) -> bool:
+        """Return whether both observers have answered, and warn of no node any more."""
+        return len(diagnosis) == len(self._codes) and not any(
+            finding["nodes"] and finding["severity"] != "info" for some in diagnosis.values() for finding in some
+        )
+
+    async def _until_diagnosed(self, what: str, condition: Callable[[Diagnosis], bool], since_s: float) -> float:
+        """Return the seconds from `since_s` until the diagnosis fulfils a condition. Infinite: not in time."""
+        while not condition(await diagnose(self.driver, list(self._codes))):
+            if self._clock() >= since_s + self.limit_s:
+                self.result.missed.append(what)
+                return math.inf
+            await asyncio.sleep(DIAGNOSE_S)
+        return self._clock() - since_s
 
     async def _wait(self, what: str, condition: Condition, of: Collection[NodeId]) -> None:
         try:
@@ -184,9 +244,11 @@ class Episode:
 
     def _measured(self) -> Times:
         looks = {node_id: self.watch.looks[node_id] for node_id in self.survivors}
-        if self.victim:
+        if self._codes and not self._expects_removal:
+            times = Times()
+        elif self.victim:
             before = {node_id: [look for look in some if look.at_s <= self.undone_s] for node_id, some in looks.items()}
-            times = measure_node(before, self.victim, self.injected_s)
+            times = measure_node(before, self.victim, self.injected_s, *self.victims)
         else:
             times = measure_etcd(looks, self.injected_s)
             if not self.result.missed:

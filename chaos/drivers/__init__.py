@@ -40,6 +40,8 @@ class Fault(StrEnum):
     CUT = "cut"
     CUT_ONE_WAY = "cut-one-way"
     BLOCK_UDP = "block-udp"
+    BLOCK_TCP = "block-tcp"
+    LOSE_PACKETS = "lose-packets"
     CUT_FROM_ETCD = "cut-from-etcd"
     KILL_ETCD = "kill-etcd"
     WIPE_ETCD = "wipe-etcd"
@@ -91,6 +93,8 @@ class Driver(abc.ABC):
     name: ClassVar[str]
     faults: frozenset[Fault]
     """Faults that this driver has on this machine."""
+    remedy: ClassVar[str] = ""
+    """What a user can do about a fault that the driver lacks."""
     node_ids: list[NodeId]
     """All nodes in the order of their creation, also those that do not run. Known after `open`."""
 
@@ -143,6 +147,14 @@ class Driver(abc.ABC):
         """Drop the datagrams of these nodes in both directions. TCP still works."""
         raise self._lacks(Fault.BLOCK_UDP, node_ids)
 
+    async def block_tcp(self, node_id: NodeId) -> None:
+        """Drop TCP between a node and all others. UDP and etcd still work."""
+        raise self._lacks(Fault.BLOCK_TCP, [node_id])
+
+    async def lose_packets(self, node_id: NodeId, share: float) -> None:  # noqa: ARG002  # for the subclasses
+        """Drop a random share of the packets between a node and all others, in each direction."""
+        raise self._lacks(Fault.LOSE_PACKETS, [node_id])
+
     async def cut_from_etcd(self, node_ids: Collection[NodeId]) -> None:
         """Drop everything between these nodes and etcd."""
         raise self._lacks(Fault.CUT_FROM_ETCD, node_ids)
@@ -172,6 +184,10 @@ class Driver(abc.ABC):
     @abc.abstractmethod
     async def page(self, node_id: NodeId) -> Any | None:
         """Return a node's page `/debug/views`, or None when it does not answer."""
+
+    @abc.abstractmethod
+    async def health(self, node_id: NodeId) -> Any | None:
+        """Return a node's `/cluster/health`, or None when it does not answer."""
 
     @abc.abstractmethod
     async def is_ready(self, node_id: NodeId) -> bool:

@@ -24,7 +24,7 @@ from typing import Any
 import aiohttp
 
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, commands_spared
-from zephyr.chaos.drivers.http import OPEN, Access, ask, is_ready, page_of
+from zephyr.chaos.drivers.http import OPEN, Access, ask, health_of, is_ready, page_of
 from zephyr.protocol.model import NodeId
 
 COMPOSE_FILE = Path(__file__).resolve().parents[2] / "deploy" / "docker-compose.yml"
@@ -163,6 +163,7 @@ class ContainerDriver(Driver):
 
     name = "docker"
     faults = frozenset({Fault.KILL, Fault.STOP, Fault.DISCONNECT, Fault.KILL_ETCD, Fault.WIPE_ETCD})
+    remedy = "use --driver simulator, or --driver process as root"
 
     def __init__(
         self, count: int | None, project: str | None = None, *, is_fresh: bool = False, access: Access = OPEN
@@ -332,6 +333,11 @@ class ContainerDriver(Driver):
         """Return the page from the node's published port."""
         url = self._containers[node_id].url
         return await page_of(self._asking, url, self._access) if url else None
+
+    async def health(self, node_id: NodeId) -> Any | None:
+        """Return the cluster's health as the node sees it."""
+        url = self._containers[node_id].url
+        return await health_of(self._asking, url, self._access) if url else None
 
     async def is_ready(self, node_id: NodeId) -> bool:
         """Return whether the node reports that it is ready."""

@@ -60,6 +60,11 @@ async def page_of(session: aiohttp.ClientSession, url: str, access: Access = OPE
     return await document_of(access.client(session, url, LOOK_MAX_S), "/debug/views")
 
 
+async def health_of(session: aiohttp.ClientSession, url: str, access: Access = OPEN) -> Any | None:
+    """Return a node's `/cluster/health`, or None. The node itself may wait for silent peers."""
+    return await document_of(access.client(session, url, REQUEST_MAX_S), "/cluster/health")
+
+
 async def is_ready(session: aiohttp.ClientSession, url: str, access: Access = OPEN) -> bool:
     """Return whether a node's `/readyz` reports in time that it is ready."""
     try:

@@ -119,6 +119,11 @@ class Network:
         for side in sides:
             self.drop("-p", "udp", *side)
 
+    def drop_with_peers(self, number: int, *match: str) -> None:
+        """Drop the matching packets between a node and all others, in both directions. The host's end is spared."""
+        self.drop("-s", self.host(number), "!", "-d", self.here, *match)
+        self.drop("-d", self.host(number), "!", "-s", self.here, *match)
+
     def part(self, ones: Collection[int], others: Collection[int]) -> None:
         """Drop everything between two groups of nodes, in both directions."""
         self.part_one_way(ones, others)
@@ -126,9 +131,8 @@ class Network:
 
     def part_one_way(self, senders: Collection[int], receivers: Collection[int]) -> None:
         """Drop everything that one group of nodes sends to another one."""
-        for sender in senders:
-            for receiver in receivers:
-                self.drop("-s", self.host(sender), "-d", self.host(receiver))
+        if senders and receivers:
+            self.drop("-s", ",".join(map(self.host, senders)), "-d", ",".join(map(self.host, receivers)))
 
     def silence(self, number: int) -> None:
         """Drop all packets of a node, in both directions from the same moment on."""

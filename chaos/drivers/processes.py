@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, Ports
-from zephyr.chaos.drivers.http import ask, is_ready, page_of
+from zephyr.chaos.drivers.http import ask, health_of, is_ready, page_of
 from zephyr.chaos.drivers.namespaces import NODES_MAX, Network, ReachableEtcd, can_make_networks
 from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import EmbeddedEtcd
@@ -30,7 +30,7 @@ LOOPBACK_NODES_MAX = 32
 """Limit of nodes on loopback. Each has three ports, etcd has two, and this process has a block of a hundred."""
 ADDED_MAX = 8
 """Limit of nodes that can be added in a private network, because their namespaces are made at its start."""
-NETWORK_FAULTS = frozenset({Fault.DISCONNECT, Fault.CUT, Fault.CUT_ONE_WAY, Fault.BLOCK_UDP, Fault.CUT_FROM_ETCD})
+NETWORK_FAULTS = frozenset(Fault) - LOOPBACK_FAULTS
 
 
 def namespaced(network: Network, number: int, logs: Path) -> NodeProcess:
@@ -45,6 +45,7 @@ class ProcessDriver(Driver):
     """A cluster of processes on this machine, which exists only for this run."""
 
     name = "process"
+    remedy = "it needs root, ip, iptables and sysctl for that, which --driver simulator does not"
     faults_possible = LOOPBACK_FAULTS | NETWORK_FAULTS
     """Faults with the right to make networks. `faults` has those that this process can cause."""
 
@@ -143,6 +144,15 @@ class ProcessDriver(Driver):
         for number in self._numbers(node_ids):
             self._router(Fault.BLOCK_UDP).drop_udp(number)
 
+    async def block_tcp(self, node_id: NodeId) -> None:
+        """Drop TCP between a node and all others at the router."""
+        self._router(Fault.BLOCK_TCP).drop_with_peers(self.node_ids.index(node_id), "-p", "tcp")
+
+    async def lose_packets(self, node_id: NodeId, share: float) -> None:
+        """Drop random packets between a node and all others at the router."""
+        match = "-m", "statistic", "--mode", "random", "--probability", str(share)
+        self._router(Fault.LOSE_PACKETS).drop_with_peers(self.node_ids.index(node_id), *match)
+
     async def cut_from_etcd(self, node_ids: Collection[NodeId]) -> None:
         """Drop everything between these nodes and etcd at the router."""
         etcd = self._running_etcd
@@ -184,6 +194,10 @@ class ProcessDriver(Driver):
         """Return the node's page."""
         url = f"http://{self._process(node_id).http}"
         return await page_of(self._running.session, url)
+
+    async def health(self, node_id: NodeId) -> Any | None:
+        """Return the cluster's health as the node sees it."""
+        return await health_of(self._running.session, f"http://{self._process(node_id).http}")
 
     async def is_ready(self, node_id: NodeId) -> bool:
         """Return whether the node reports that it is ready."""

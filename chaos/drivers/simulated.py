@@ -15,6 +15,8 @@ from typing import Any
 
 from zephyr.api.admin.debug import views_page
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault
+from zephyr.chaos.sim.admin import read_cluster_health
+from zephyr.chaos.sim.machines import MachineSimulation
 from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import Settings
@@ -72,7 +74,7 @@ class SimulatedDriver(Driver):
         self.node_ids = [f"n{number}" for number in range(1, count + 1)]
         seeds = tuple(f"{node_id}:79" for node_id in self.node_ids)
         settings = replace(Settings(id="unnamed"), virtual_nodes=VIRTUAL_NODES, join=seeds)
-        self.simulation = Simulation(seed, settings=settings)
+        self.simulation = MachineSimulation(seed, settings=settings)
 
     def new_loop(self) -> asyncio.AbstractEventLoop:
         """Return a loop with the time of this simulation."""
@@ -132,6 +134,14 @@ class SimulatedDriver(Driver):
         """Drop the datagrams of these nodes in both directions."""
         self.simulation.udp_blocked.update(dict.fromkeys(node_ids, True))
 
+    async def block_tcp(self, node_id: NodeId) -> None:
+        """Drop TCP between a node and all others."""
+        self.simulation.tcp_blocked[node_id] = True
+
+    async def lose_packets(self, node_id: NodeId, share: float) -> None:
+        """Lose random datagrams of a node, and delay its TCP segments by retransmissions."""
+        self.simulation.host_loss[node_id] = share
+
     async def cut_from_etcd(self, node_ids: Collection[NodeId]) -> None:
         """Drop these nodes' calls to etcd, and end their watches."""
         self.simulation.cut_from_etcd.update(dict.fromkeys(node_ids, True))
@@ -174,6 +184,10 @@ class SimulatedDriver(Driver):
         return dict(
             views_page(NodeView(simulated.node), 0.0, Instant(0.0, EPOCH_UNIX_MS), self.simulation.instant(node_id))
         )
+
+    async def health(self, node_id: NodeId) -> Any | None:
+        """Return the cluster's health as the node sees it."""
+        return None if self._running(node_id) is None else await read_cluster_health(self.simulation, node_id)
 
     async def is_ready(self, node_id: NodeId) -> bool:
         """Return whether the node reports that it is ready."""

@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from zephyr.chaos.live.diagnosis import Diagnosis
 from zephyr.chaos.live.watch import Look, is_one_ring
 from zephyr.chaos.report import percentile
 from zephyr.protocol.model import NodeId
@@ -69,6 +70,14 @@ class Repetition:
     """Texts of the first failed requests."""
     missed: list[str] = field(default_factory=list)
     """Results that did not come in time. Empty: the cluster converged."""
+    victims: list[NodeId] = field(default_factory=list)
+    """The victim, and the other nodes on its side of a partition."""
+    diagnosis: Diagnosis = field(default_factory=dict)
+    """What a survivor and the victim said at the end of the fault."""
+    named_s: float | None = None
+    """Time until both named the fault, if the scenario waits for that."""
+    cleared_s: float | None = None
+    """Time from the fault's end until neither named it any more."""
 
     def document(self) -> dict[str, Any]:
         """Return the repetition as values for JSON. A time that did not come is null, and `missed` names it."""
@@ -79,6 +88,10 @@ class Repetition:
             "failed": self.failed,
             "failures": self.failures,
             "missed": self.missed,
+            "victims": self.victims,
+            "diagnosis": self.diagnosis,
+            "named_s": json_s(self.named_s),
+            "cleared_s": json_s(self.cleared_s),
         }
 
 
@@ -118,13 +131,14 @@ def knows_etcd_gone(look: Look, everybody: Collection[NodeId]) -> bool:
     return look.authority != "both" or look.etcd != "connected" or not look.registered.issuperset(everybody)
 
 
-def measure_node(looks: Mapping[NodeId, Sequence[Look]], victim: NodeId, since_s: float) -> Times:
-    """Return when the survivors saw that the victim was gone. `looks` has theirs, from before the fault to its end."""
+def measure_node(looks: Mapping[NodeId, Sequence[Look]], victim: NodeId, since_s: float, *others: NodeId) -> Times:
+    """Return when the survivors saw that all victims were gone. `looks` has theirs, until the end of the fault."""
+    victims = {victim, *others}
     return Times(
-        first_knows_s=first_s(looks, lambda look: knows_gone(look, victim), since_s),
-        all_know_s=settled_s(looks, _each(lambda look: knows_gone(look, victim)), since_s),
-        unroutable_s=settled_s(looks, _each(lambda look: victim not in look.routable), since_s),
-        out_s=settled_s(looks, _each(lambda look: victim not in look.owners), since_s),
+        first_knows_s=first_s(looks, lambda look: any(knows_gone(look, item) for item in victims), since_s),
+        all_know_s=settled_s(looks, _each(lambda look: all(knows_gone(look, item) for item in victims)), since_s),
+        unroutable_s=settled_s(looks, _each(lambda look: victims.isdisjoint(look.routable)), since_s),
+        out_s=settled_s(looks, _each(lambda look: victims.isdisjoint(look.owners)), since_s),
         equal_s=settled_s(looks, lambda latest: is_one_ring(latest, looks), since_s),
     )
 

@@ -77,8 +77,7 @@ class MixedLoad:
     def record(self, episode: Episode, fault: str) -> None:
         """Add what an episode did and saw to the history."""
         add, zero_s, back_s = self.history.add, self._zero_s, episode.result.times.back_s
-        nodes = (episode.victim,) if episode.victim else ()
-        add(Fault(fault, nodes, episode.injected_s - zero_s, episode.undone_s - zero_s))
+        add(Fault(fault, tuple(episode.victims), episode.injected_s - zero_s, episode.undone_s - zero_s))
         if back_s is not None and isfinite(back_s):
             add(Recovered(episode.undone_s + back_s - zero_s))
         for node_id, looks in episode.watch.looks.items():

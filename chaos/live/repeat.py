@@ -69,7 +69,7 @@ class Report:
     scenario: str
     driver: str
     cluster: str = ""
-    """FastRequest description of the cluster."""
+    """A short description of the cluster."""
     nodes: int = 0
     seed: int = 0
     repetitions: list[Repetition] = field(default_factory=list)
@@ -115,7 +115,8 @@ def run(driver: Driver, scenario: Scenario, plan: Plan, tell: Tell, say: Say) ->
     """
     lacking = sorted(scenario.needs - driver.faults)
     if lacking:
-        raise FaultUnavailableError(f"the driver {driver.name} cannot {', '.join(lacking)} here")
+        remedy = driver.remedy and f"; {driver.remedy}"
+        raise FaultUnavailableError(f"the driver {driver.name} cannot {', '.join(lacking)} here{remedy}")
     with asyncio.Runner(loop_factory=driver.new_loop) as runner:
         return runner.run(_Run(driver, scenario, plan, tell, say).play())
 
@@ -199,7 +200,9 @@ class _Run:
     async def _once(self, number: int) -> Repetition:
         victim = "" if self.scenario.is_etcds else self.rng.choice(sorted(self.driver.node_ids))
         hold_s = self.scenario.hold_s if self.plan.hold_s is None else self.plan.hold_s
-        episode = Episode(self.driver, victim, hold_s=hold_s, limit_s=self.plan.limit_s)
+        others = sorted(set(self.driver.node_ids) - {victim})
+        companions = self.rng.sample(others, len(others) // 2 - 1) if self.scenario.hits_minority else []
+        episode = Episode(self.driver, victim, hold_s=hold_s, limit_s=self.plan.limit_s, companions=companions)
         async with episode.observed(self.rng):
             telling = asyncio.create_task(self._keep_telling(episode, number))
             try:

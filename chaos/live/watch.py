@@ -71,6 +71,7 @@ class Watch:
     def __init__(self, node_ids: Iterable[NodeId], see: See) -> None:
         """`node_ids` are the nodes to look at, including those that do not answer."""
         self._see = see
+        self.pause_s = LOOK_S
         self.looks: dict[NodeId, list[Look]] = {node_id: [] for node_id in node_ids}
         self.latest: dict[NodeId, Look] = {}
         """Latest look at each node that answers."""
@@ -86,7 +87,7 @@ class Watch:
                 look = look_of(page, clock())
                 self.looks[node_id].append(look)
                 self.latest[node_id] = look
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(self.pause_s)
 
     async def until_all(
         self, condition: Callable[[Mapping[NodeId, Look]], bool], of: Iterable[NodeId], timeout_s: float, since_s: float

@@ -6,11 +6,13 @@ import itertools
 import json
 import os
 import pty
+import re
 import subprocess
 import sys
 
 import pytest
 
+from tests.support.network_faults import NETWORK_SCENARIOS, assert_named_and_cleared
 from zephyr.chaos.drivers.containers import find_compose
 from zephyr.chaos.live.repeat import Report
 from zephyr.cli import main
@@ -144,7 +146,39 @@ def test_a_fault_that_cannot_be_had_here_is_exit_code_64(run_command, monkeypatc
     monkeypatch.setattr("zephyr.chaos.drivers.processes.can_make_networks", lambda: False)
     code, out, err = run_command("run", "disconnect-one", "-n", "3")
     assert (code, out) == (64, "")
-    assert "the driver process cannot disconnect here" in err
+    assert "the driver process cannot disconnect here; it needs root" in err
+
+
+@pytest.mark.parametrize("scenario", NETWORK_SCENARIOS)
+def test_docker_refuses_a_network_fault_and_names_the_drivers_that_have_it(run_command, scenario):
+    code, out, err = run_command("run", scenario, "--driver", "docker")
+    assert (code, out) == (64, "")
+    assert err.endswith(" here; use --driver simulator, or --driver process as root\n")
+
+
+@pytest.mark.thorough
+def test_the_diagnosis_of_a_partition_is_printed_from_both_sides(run_command):
+    code, out, err = run_command("run", "partition", *SIMULATED)
+    victim = out.splitlines()[1].split("\t")[1]
+    assert code == 0
+    assert re.search(rf"diagnosis at (?!{victim})n\d:\n  \w+ partition: .*{victim}", err)
+    assert f"diagnosis at {victim}:\n  critical cut-off: " in err
+    assert "\n    Next: " in err
+
+
+@pytest.mark.slow
+def test_a_fault_that_is_not_named_in_time_is_exit_code_1(run_command):
+    code, _, err = run_command("run", "block-etcd", *SIMULATED, "--limit", "3s")
+    assert code == 1
+    assert "missing: the finding node-without-etcd" in err
+
+
+@pytest.mark.chaos
+@pytest.mark.parametrize("scenario", NETWORK_SCENARIOS)
+def test_the_simulator_makes_each_network_fault(run_command, scenario):
+    code, out, _ = run_command("run", scenario, "--driver", "simulator", "--seed", "1", "-o", "json")
+    assert_named_and_cleared(json.loads(out))
+    assert code == 0
 
 
 def test_no_cluster_to_do_it_to_is_exit_code_2(run_command, monkeypatch):
@@ -174,6 +208,7 @@ def test_the_list_shows_which_drivers_support_each_scenario(run_command):
         "disconnect-one": "process (root), docker, simulator",
         "kill-etcd": "process, docker, simulator",
         "wipe-etcd": "process, docker, simulator",
+        **dict.fromkeys(NETWORK_SCENARIOS, "process (root), simulator"),
     }
     code, out, _ = run_command("list", "-o", "json")
     document = json.loads(out)

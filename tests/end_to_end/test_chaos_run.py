@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.network_faults import NETWORK_SCENARIOS, assert_named_and_cleared
 from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.chaos.drivers import Fault
@@ -36,8 +37,8 @@ def start_run(tmp_path: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
     temporary = tmp_path / "temporary"
     temporary.mkdir()
 
-    def start(*arguments: str) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "zephyr", "chaos", "run", *arguments, "-n", str(NODES)]
+    def start(*arguments: str, nodes: int = NODES) -> subprocess.Popen[str]:
+        command = [sys.executable, "-m", "zephyr", "chaos", "run", *arguments, "-n", str(nodes)]
         # The nodes must ignore settings of this shell for another cluster.
         environment = {**os.environ, "TMPDIR": str(temporary), "ZEPHYR_CLUSTER": "another", "ZEPHYR_REPLICAS": "7"}
         with progress.open("w") as errors:
@@ -97,6 +98,23 @@ def test_a_killed_process_is_measured_and_nothing_is_left(start_run, tmp_path, f
     assert repetition["failed"] == 0, repetition["failures"]
     figure("zephyr chaos run kill-one: all know", repetition["all_know_s"])
     figure("zephyr chaos run kill-one: back and in sync, from the start of its process", repetition["back_s"])
+    assert left_of(process, tmp_path) == []
+
+
+@pytest.mark.thorough
+@pytest.mark.networks
+@pytest.mark.parametrize(
+    "scenario",
+    [pytest.param(name, marks=() if name == "partition" else pytest.mark.chaos) for name in NETWORK_SCENARIOS],
+)
+def test_both_sides_name_a_fault_of_a_real_network_until_it_is_repaired(start_run, tmp_path, figure, scenario):
+    process = start_run(scenario, "--limit", "2m", "-o", "json", nodes=5)
+    report = json.loads(process.communicate()[0])
+    (tmp_path / "report.json").write_text(json.dumps(report, indent=2))
+    assert_named_and_cleared(report)
+    assert process.returncode == 0
+    figure(f"{scenario}: named on both sides", report["repetitions"][0]["named_s"])
+    figure(f"{scenario}: cleared after the repair", report["repetitions"][0]["cleared_s"])
     assert left_of(process, tmp_path) == []
 
 

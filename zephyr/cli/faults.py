@@ -28,6 +28,7 @@ from zephyr.cli.output import (
     output_option,
     print_json,
     print_table,
+    printable,
 )
 from zephyr.text.readers import parse_word
 
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from zephyr.chaos.drivers import Driver
     from zephyr.chaos.episode import State
     from zephyr.chaos.fault_scenarios import Scenario
+    from zephyr.chaos.live.convergence import Repetition
     from zephyr.chaos.live.repeat import Plan, Progress, Report
 
 DRIVERS = ("process", "docker", "simulator")
@@ -177,9 +179,25 @@ def _print(report: Report, output: str) -> None:
     print_table(*_table(report))
     for text in [text for item in report.repetitions for text in item.failures][:FAILURES_SHOWN]:
         click.echo(f"failed: {text}", err=True)
+    for number, repetition in enumerate(report.repetitions, 1):
+        for line in _diagnosis(number, repetition):
+            click.echo(printable(line), err=True)
     if report.checks is not None:
         click.echo()
         print_report(report.checks)
+
+
+def _diagnosis(number: int, repetition: Repetition) -> Iterator[str]:
+    """Yield what each side said about the fault."""
+    for observer, findings in repetition.diagnosis.items():
+        yield f"run {number}, diagnosis at {observer}:" + ("" if findings else " nothing found")
+        for finding in findings:
+            yield f"  {finding['severity']} {finding['code']}: {finding['summary']}"
+            yield from (f"    {text}" for text in (*finding["evidence"], finding["impact"]))
+            yield f"    Next: {finding['next_step']}"
+    named_s, cleared_s = repetition.named_s, repetition.cleared_s
+    if named_s is not None and cleared_s is not None and not repetition.missed:
+        yield f"run {number}: named on both sides after {named_s:.0f} s, and cleared {cleared_s:.0f} s after the repair"
 
 
 @click.command("list")
@@ -250,7 +268,7 @@ def _table(report: Report) -> tuple[list[str], list[list[Any]]]:
 
     columns = ["run", "victim", *(f"{title} (s)" for title in TITLES.values()), "failed", "requests"]
     rows: list[list[Any]] = [
-        [str(number), item.victim or "etcd", *(_seconds(getattr(item.times, name)) for name in TITLES),
+        [str(number), ",".join(item.victims) or "etcd", *(_seconds(getattr(item.times, name)) for name in TITLES),
          item.failed, item.requests]
         for number, item in enumerate(report.repetitions, 1)
     ]  # fmt: skip
