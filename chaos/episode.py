@@ -18,7 +18,6 @@ from typing import NamedTuple
 
 from zephyr.chaos.drivers import ClusterUnavailableError, Driver
 from zephyr.chaos.live.convergence import (
-    FAILURES_KEPT_MAX,
     Condition,
     Repetition,
     Times,
@@ -29,14 +28,13 @@ from zephyr.chaos.live.convergence import (
     measure_node,
 )
 from zephyr.chaos.live.diagnosis import Diagnosis, diagnose, names
+from zephyr.chaos.live.light_load import LightLoad
 from zephyr.chaos.live.watch import LOOK_S, Look, Watch, watching
 from zephyr.local.polling import NotReachedError
 from zephyr.protocol.model import NodeId
 
-LOAD_PAUSE_S = 0.1
-"""Time between two requests. Ten requests a second show failures, and are no load."""
-LOAD_KEYS = 200
-WRITE_SHARE = 0.5
+COUNTER_SPARE_S = 600
+"""The counters expire so long after the longest waits of an episode."""
 BEFORE_S = 1.0
 """Time for which all nodes are watched and asked before the fault."""
 DIAGNOSE_S = 1.0
@@ -201,46 +199,25 @@ class Episode:
     # --- watch and load -----------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
-    async def observed(self, rng: random.Random) -> AsyncIterator[None]:
+    async def observed(self, rng: random.Random, *, has_increments: bool = True) -> AsyncIterator[None]:
         """Watch all nodes and send a load to the survivors while the block runs. Then compute the times.
 
         Raises ClusterUnavailableError when the cluster is not whole at the beginning.
         """
-        asking: list[asyncio.Task[None]] = []
+        ttl_s = math.ceil(self.hold_s + 2 * self.limit_s) + COUNTER_SPARE_S
         async with watching(self.watch):
             try:
                 await self._until_whole((), self._clock())
             except NotReachedError:
                 raise ClusterUnavailableError(f"the views did not agree before, within {self.limit_s:g} s") from None
-            loading = asyncio.create_task(self._load(asking, rng))
-            try:
+            load = LightLoad(
+                self.driver, self.survivors, self.result, rng, injected_s=lambda: self.injected_s,
+                counter_ttl_s=ttl_s if has_increments else None,
+            )  # fmt: skip
+            async with load.running():
                 await asyncio.sleep(BEFORE_S)
                 yield
-                loading.cancel()
-                await asyncio.gather(*asking)  # Each request has got its answer or has timed out.
-            finally:
-                for task in (loading, *asking):
-                    task.cancel()
-                await asyncio.gather(loading, *asking, return_exceptions=True)
         self.result.times = self._measured()
-
-    async def _load(self, asking: list[asyncio.Task[None]], rng: random.Random) -> None:
-        """Write and read through random survivors at a fixed rate, without waiting for earlier requests."""
-        while True:
-            node_id, key = rng.choice(self.survivors), f"chaos-{rng.randrange(LOAD_KEYS)}"
-            asking.append(asyncio.create_task(self._ask(node_id, key, is_write=rng.random() < WRITE_SHARE)))
-            await asyncio.sleep(LOAD_PAUSE_S)
-
-    async def _ask(self, node_id: NodeId, key: str, *, is_write: bool) -> None:
-        asked_s = self._clock()
-        self.result.requests += 1
-        asking = self.driver.write(node_id, key, b"light") if is_write else self.driver.read(node_id, key)
-        failure = await asking
-        if failure:
-            self.result.failed += 1
-            if len(self.result.failures) < FAILURES_KEPT_MAX:
-                after = "before it" if math.isinf(self.injected_s) else f"{asked_s - self.injected_s:.2f} s after it"
-                self.result.failures.append(f"{'PUT' if is_write else 'GET'} through {node_id}, {after}: {failure}")
 
     def _measured(self) -> Times:
         looks = {node_id: self.watch.looks[node_id] for node_id in self.survivors}

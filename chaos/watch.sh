@@ -20,6 +20,7 @@ parts="$(dirname "${BASH_SOURCE[0]}")/shell"
     . "$parts/progress.sh"
     . "$parts/requests.sh"
     . "$parts/keys.sh"
+    . "$parts/counters.sh"
     . "$parts/timeline.sh"
     . "$parts/losses.sh"
     . "$parts/verdict.sh"
@@ -81,6 +82,8 @@ play() {
     read_timelines
     read_keys_back
     judge_keys
+    read_counters_back
+    judge_counters
     remove_keys
     give_verdict "$fault $target"
 }

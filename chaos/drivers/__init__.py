@@ -21,6 +21,7 @@ from enum import StrEnum
 from typing import Any, ClassVar, NamedTuple
 
 from zephyr.errors import ZephyrError
+from zephyr.local.increments import Reply
 from zephyr.protocol.model import Address, NodeId
 
 REQUEST_MAX_S = 5.0
@@ -185,9 +186,9 @@ class Driver(abc.ABC):
     async def page(self, node_id: NodeId) -> Any | None:
         """Return a node's page `/debug/views`, or None when it does not answer."""
 
-    @abc.abstractmethod
-    async def health(self, node_id: NodeId) -> Any | None:
-        """Return a node's `/cluster/health`, or None when it does not answer."""
+    async def health(self, node_id: NodeId) -> Any | None:  # noqa: ARG002
+        """Return a node's `/cluster/health`, or None when it does not answer or this driver cannot ask."""
+        return None
 
     @abc.abstractmethod
     async def is_ready(self, node_id: NodeId) -> bool:
@@ -200,6 +201,14 @@ class Driver(abc.ABC):
     @abc.abstractmethod
     async def read(self, node_id: NodeId, key: str) -> str:
         """Read through a node. A missing key is not a failure. Return the reason of a failure, or an empty text."""
+
+    async def increment(self, node_id: NodeId, key: str, ttl_s: int) -> Reply:  # noqa: ARG002
+        """Add 1 to a counter through a node, with a majority quorum. A driver without counters refuses."""
+        return "refused"
+
+    async def loss_excuse(self) -> str:
+        """Return why this cluster may lose an acknowledged write when one node fails. By default, it may not."""
+        return ""
 
     def ports(self) -> dict[NodeId, Ports]:
         """Return where the nodes listen for HTTP and Redis clients. Raises DriverError if this driver cannot tell."""

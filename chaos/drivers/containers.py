@@ -24,7 +24,8 @@ from typing import Any
 import aiohttp
 
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, commands_spared
-from zephyr.chaos.drivers.http import OPEN, Access, ask, health_of, is_ready, page_of
+from zephyr.chaos.drivers.http import OPEN, Access, add_one, ask, document_of, health_of, is_ready, page_of
+from zephyr.local.increments import Reply
 from zephyr.protocol.model import NodeId
 
 COMPOSE_FILE = Path(__file__).resolve().parents[2] / "deploy" / "docker-compose.yml"
@@ -351,6 +352,20 @@ class ContainerDriver(Driver):
     async def read(self, node_id: NodeId, key: str) -> str:
         """Send a GET."""
         return await ask(self._asking, self._containers[node_id].url, "GET", key, access=self._access)
+
+    async def increment(self, node_id: NodeId, key: str, ttl_s: int) -> Reply:
+        """Increment through a node."""
+        return await add_one(self._asking, self._containers[node_id].url, key, ttl_s, self._access)
+
+    async def loss_excuse(self) -> str:
+        """Ask the nodes, because a user's cluster can have any settings and contents."""
+        for url in filter(None, (self._containers[node_id].url for node_id in self.node_ids)):
+            info = await document_of(self._access.client(self._asking, url, REQUEST_MAX_S), "/info") or {}
+            if info.get("replicas") == 1:
+                return "each key has only one replica"
+            if info.get("evictions") or info.get("copies_left_out"):
+                return "the cache is full"
+        return ""
 
     @property
     def _access(self) -> Access:

@@ -14,6 +14,7 @@ from zephyr.chaos.drivers import LOOK_MAX_S, REQUEST_MAX_S, ClusterUnavailableEr
 from zephyr.client import AccessDeniedError, AsyncClient, ClientError
 from zephyr.client.credentials import bearer, tls_context
 from zephyr.client.operations import key_path
+from zephyr.local.increments import Reply, increment
 
 SERVED = frozenset({200, 201, 204, 404})
 """Statuses of a served request. 404 is one, because it answers that the key is absent."""
@@ -90,3 +91,8 @@ async def ask(
     except ClientError as error:
         return str(error)
     return "" if response.status in SERVED else f"{response.status} {str(response.error())[:DETAIL_CHARS]}"
+
+
+async def add_one(session: aiohttp.ClientSession, url: str, key: str, ttl_s: int, access: Access = OPEN) -> Reply:
+    """Increment a counter."""
+    return await increment(access.client(session, url, REQUEST_MAX_S), key, ttl_s) if url else "refused"

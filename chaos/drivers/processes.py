@@ -15,10 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, Ports
-from zephyr.chaos.drivers.http import ask, health_of, is_ready, page_of
+from zephyr.chaos.drivers.http import add_one, ask, health_of, is_ready, page_of
 from zephyr.chaos.drivers.namespaces import NODES_MAX, Network, ReachableEtcd, can_make_networks
 from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.increments import Reply
 from zephyr.local.process import NodeProcess, on_loopback
 from zephyr.protocol.model import NodeId
 
@@ -210,6 +211,10 @@ class ProcessDriver(Driver):
     async def read(self, node_id: NodeId, key: str) -> str:
         """Send a GET."""
         return await ask(self._running.session, f"http://{self._process(node_id).http}", "GET", key)
+
+    async def increment(self, node_id: NodeId, key: str, ttl_s: int) -> Reply:
+        """Increment through a node."""
+        return await add_one(self._running.session, f"http://{self._process(node_id).http}", key, ttl_s)
 
     def ports(self) -> dict[NodeId, Ports]:
         """Return the addresses of the nodes, which stay the same after a restart."""

@@ -20,8 +20,10 @@ from zephyr.chaos.sim.machines import MachineSimulation
 from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import Settings
+from zephyr.local.increments import Reply
 from zephyr.node.view import NodeView
-from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.store.record import record_value
 
 NODES_MAX = 50
 VIRTUAL_NODES = 16
@@ -202,19 +204,34 @@ class SimulatedDriver(Driver):
         """Read through a node."""
         return await self._ask(node_id, ReadRequest(key.encode()))
 
+    async def increment(self, node_id: NodeId, key: str, ttl_s: int) -> Reply:
+        """Increment through a node."""
+        if self._running(node_id) is None:
+            return "refused"
+        outcome = await self._outcome(node_id, UpdateRequest(key.encode(), "increment", ttl_ms=1000 * ttl_s, step=1))
+        if outcome is None or outcome.failure is Failure.UNKNOWN:
+            return "unknown"
+        return "refused" if outcome.failure or outcome.record is None else int(record_value(outcome.record))
+
     async def _ask(self, node_id: NodeId, request: ReadRequest | WriteRequest) -> str:
         if self._running(node_id) is None:
             return "no answer"
+        outcome = await self._outcome(node_id, request)
+        if outcome is None:
+            return f"no answer within {REQUEST_MAX_S:g} s"
+        return "" if outcome.failure is None else f"{outcome.failure.name.lower()}: {outcome.detail}"
+
+    async def _outcome(self, node_id: NodeId, request: ReadRequest | WriteRequest | UpdateRequest) -> Outcome | None:
         result = self.simulation.submit(node_id, request)
         deadline_s = self.simulation.now_s + REQUEST_MAX_S
         while not isinstance(result, Outcome):
             if result in self.simulation.outcomes:
                 result = self.simulation.outcomes.pop(result)
             elif self.simulation.now_s >= deadline_s:
-                return f"no answer within {REQUEST_MAX_S:g} s"
+                return None
             else:
                 await asyncio.sleep(POLL_S)
-        return "" if result.failure is None else f"{result.failure.name.lower()}: {result.detail}"
+        return result
 
     def _running(self, node_id: NodeId) -> SimulatedNode | None:
         """Return a node that can answer, or None if it has ended or is paused."""

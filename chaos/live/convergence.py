@@ -18,6 +18,7 @@ from typing import Any
 from zephyr.chaos.live.diagnosis import Diagnosis
 from zephyr.chaos.live.watch import Look, is_one_ring
 from zephyr.chaos.report import percentile
+from zephyr.local.increments import IncrementCounts
 from zephyr.protocol.model import NodeId
 
 FAILURES_KEPT_MAX = 20
@@ -78,6 +79,17 @@ class Repetition:
     """Time until both named the fault, if the scenario waits for that."""
     cleared_s: float | None = None
     """Time from the fault's end until neither named it any more."""
+    increments: IncrementCounts = field(default_factory=IncrementCounts)
+    """They count neither in `requests` nor in `failed`."""
+    loss_excuse: str = ""
+    """Why the guarantees allow the lost increments."""
+    slowest_s: float = 0.0
+    """Duration of the slowest read, write or increment."""
+
+    @property
+    def miscount(self) -> str:
+        """How the counters violate the guarantees, or an empty text."""
+        return self.increments.failure(may_lose=bool(self.loss_excuse))
 
     def document(self) -> dict[str, Any]:
         """Return the repetition as values for JSON. A time that did not come is null, and `missed` names it."""
@@ -92,6 +104,8 @@ class Repetition:
             "diagnosis": self.diagnosis,
             "named_s": json_s(self.named_s),
             "cleared_s": json_s(self.cleared_s),
+            "increments": {**self.increments._asdict(), "loss_excuse": self.loss_excuse, "failure": self.miscount},
+            "slowest_request_s": json_s(self.slowest_s),
         }
 
 

@@ -79,7 +79,9 @@ class Report:
 
     @property
     def has_passed(self) -> bool:
-        """Whether the run converged, and no check is red or proves nothing."""
+        """Whether the run converged, its counters are right, and no check is red or proves nothing."""
+        if any(item.miscount for item in self.repetitions):
+            return False
         checks = self.checks
         return self.has_converged and (
             checks is None or (not checks.red and checks.verdict("values").colour == "green")
@@ -203,7 +205,8 @@ class _Run:
         others = sorted(set(self.driver.node_ids) - {victim})
         companions = self.rng.sample(others, len(others) // 2 - 1) if self.scenario.hits_minority else []
         episode = Episode(self.driver, victim, hold_s=hold_s, limit_s=self.plan.limit_s, companions=companions)
-        async with episode.observed(self.rng):
+        # The mixed workload has its own increments, and its flushes would reset these.
+        async with episode.observed(self.rng, has_increments=not self.plan.is_checked):
             telling = asyncio.create_task(self._keep_telling(episode, number))
             try:
                 await self.scenario.play(episode)

@@ -6,7 +6,7 @@ keys_max=3000  # Then the traffic only reads.
 round_keys=4   # Keys that the traffic writes, and reads, between two pauses.
 ttl_s=0
 can_write=yes
-traffic=""     # The id of its process.
+traffic=()     # The ids of its processes.
 pending=()     # Numbers of the keys that `send_pending` has still to do.
 
 set_pending() {  # To the first $1 keys.
@@ -46,14 +46,18 @@ write_keys() {
 start_traffic() {
     [ -n "$can_write" ] || return 0
     run_traffic >>"$work/during" &
-    traffic=$!
+    traffic+=($!)
+    run_increments >>"$work/counts" &
+    traffic+=($!)
 }
 
+is_told_to_stop() { [ -e "$work/stop" ] || ! kill -0 $$ 2>/dev/null; }
+
 run_traffic() {  # Write new keys and read the first ones. The last round begins after the order to stop.
-    local first n is_last=""
+    local first n is_last="" durations_file=durations
     trap '' INT HUP
     for ((first = tags; ; first += round_keys)); do
-        if [ -e "$work/stop" ] || ! kill -0 $$ 2>/dev/null; then is_last=yes; fi
+        if is_told_to_stop; then is_last=yes; fi
         ((first >= keys_max)) || claim_keys "$((first + round_keys))"
         for ((n = first; n < first + round_keys; n++)); do
             ((first >= keys_max)) || echo "PUT $n ttl=$ttl_s"
@@ -67,10 +71,10 @@ run_traffic() {  # Write new keys and read the first ones. The last round begins
 note_victim_gone() { echo GONE >>"$work/during"; }
 
 stop_traffic() {
-    [ -n "$traffic" ] || return 0
+    local process
     touch "$work/stop"
-    wait "$traffic" || problems+=("the script's requests ended early")
-    traffic=""
+    for process in "${traffic[@]}"; do wait "$process" || problems+=("the script's requests ended early"); done
+    traffic=()
 }
 
 read_keys_back() {  # Read each key whose write was acknowledged.
@@ -87,6 +91,7 @@ remove_keys() {  # One by one: a flush needs etcd, and would use up one of the f
     local limit_s="$request_max_s"
     [ -s "$work/claimed" ] || return 0
     set_pending "$(tail -n 1 "$work/claimed")"
+    add_pending_counters
     retry send_pending DELETE "" removed || say "up to ${#pending[@]} keys with the prefix $prefix remain; they expire within $ttl_s s"
     rm "$work/claimed"
 }

@@ -27,10 +27,28 @@ print_keys() {
     [ "$misses" = 0 ] || row "" "$misses of them missed a key that had been written"
 }
 
+print_increments() {
+    local unserved="$increments_refused refused, $increments_unknown of unknown outcome"
+    row Increments "$increments sent, $unserved, $((increments_lost + increments_excused)) lost, $increments_doubled doubled"
+    [ "$increments_excused" = 0 ] || row "" "allowed: $increments_excused lost with their only replica, by eviction or by expiry"
+}
+
+print_slowest() {
+    local took_s took_us slowest_us=0
+    [ -s "$work/durations" ] || return 0
+    while read -r took_s; do
+        took_us="$((10#${took_s/./}))"  # curl writes six decimal places.
+        ((took_us < slowest_us)) || slowest_us="$took_us"
+    done <"$work/durations"
+    row Slowest "$(((slowest_us + 999) / 1000)) ms"
+}
+
 give_verdict() {  # Print the report on the fault $1, and exit.
     local code=0 text unserved
     if [ "${#forbidden[@]}" != 0 ]; then
         code=3 verdict="FAIL: $(sum "${forbidden[@]}") of $written keys lost or changed, which the guarantees forbid"
+    elif ((increments_lost + increments_doubled > 0)); then
+        code=3 verdict="FAIL: $increments_lost of $increments increments lost and $increments_doubled doubled, which the guarantees forbid"
     elif [ "$stable_misses" != 0 ]; then
         code=3 verdict="FAIL: reads missed acknowledged writes, although no node failed"
     elif [ "${#problems[@]}" != 0 ]; then
@@ -49,7 +67,7 @@ give_verdict() {  # Print the report on the fault $1, and exit.
     echo
     row Fault "$1"
     print_times
-    [ -z "$can_write" ] || print_keys
+    [ -z "$can_write" ] || { print_keys; print_increments; print_slowest; }
     for text in "${problems[@]}"; do row Problem "$text"; done
     for text in "${omissions[@]}"; do row "Not checked" "$text"; done
     printf '\n%s\n' "$verdict"

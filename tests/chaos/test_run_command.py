@@ -98,6 +98,19 @@ def test_failed_requests_are_shown(run_command, monkeypatch):
     assert code == 0  # The views agreed again, and only that decides the exit code.
     assert int(out.splitlines()[1].split("\t")[8]) > 0
     assert "failed: GET through n" in err
+    assert re.search(r"took \d+ ms\nrun 1: \d+ increments, 0 refused, 0 of unknown outcome, 0 lost, 0 doubled", err)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("reply", "word"), [(1, "lost"), (1000, "doubled")])
+def test_a_wrong_count_is_exit_code_1(run_command, monkeypatch, reply, word):
+    async def miscount(*_arguments) -> int:
+        return reply
+
+    monkeypatch.setattr("zephyr.chaos.drivers.simulated.SimulatedDriver.increment", miscount)
+    code, _, err = run_command("run", "wipe-etcd", *SIMULATED)
+    assert code == 1
+    assert re.search(rf"^FAIL: .* increments were {word}$", err, re.MULTILINE)
 
 
 @pytest.mark.parametrize(

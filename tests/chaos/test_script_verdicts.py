@@ -83,6 +83,9 @@ def test_a_ring_that_changes_while_only_etcd_is_unavailable_fails():
         ("PUT", "503 No||", "failed 503"),
         ("PUT", "504 No||", "unknown 504"),
         ("PUT", "", "unknown no-response"),
+        ("POST", "200 OK|Content-Length: 2||12", "ok 12"),
+        ("POST", "200 OK|Content-Length: 2||1", "unknown no-response"),
+        ("POST", "504 No||", "unknown 504"),
     ],
 )
 def test_a_response_gets_its_result(method, response, result):
@@ -95,6 +98,9 @@ def test_a_response_gets_its_result(method, response, result):
             self.wfile.write((response and f"HTTP/1.1 {response}").replace("|", "\r\n").encode())
 
         def do_PUT(self):
+            self.do_GET()
+
+        def do_POST(self):
             self.do_GET()
 
     with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:

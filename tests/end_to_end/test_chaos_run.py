@@ -96,6 +96,10 @@ def test_a_killed_process_is_measured_and_nothing_is_left(start_run, tmp_path, f
     assert repetition["back_s"] > 0
     assert repetition["requests"] > 0
     assert repetition["failed"] == 0, repetition["failures"]
+    increments = repetition["increments"]
+    assert increments["sent"] > increments["refused"] + increments["unknown"]
+    assert (increments["lost"], increments["doubled"]) == (0, 0)
+    assert repetition["slowest_request_s"] > 0
     figure("zephyr chaos run kill-one: all know", repetition["all_know_s"])
     figure("zephyr chaos run kill-one: back and in sync, from the start of its process", repetition["back_s"])
     assert left_of(process, tmp_path) == []

@@ -113,6 +113,8 @@ def test_the_tour_loses_nothing_and_leaves_nothing_behind(start_demo, tmp_path, 
     assert measures["keys_lost_before_the_kill"] == measures["keys_lost_after_the_kill"] == 0
     assert measures["requests_meanwhile"] > 0
     assert measures["requests_failed_meanwhile"] == 0
+    assert measures["increments"] > measures["increments_refused"] + measures["increments_unknown"]
+    assert measures["increments_lost"] == measures["increments_doubled"] == 0
     assert 0 < measures["out_of_every_ring_s"] <= promised(12)
     assert measures["back_in_every_ring_s"] > 0
     assert list(tmp_path.iterdir()) == []

@@ -180,11 +180,25 @@ def _print(report: Report, output: str) -> None:
     for text in [text for item in report.repetitions for text in item.failures][:FAILURES_SHOWN]:
         click.echo(f"failed: {text}", err=True)
     for number, repetition in enumerate(report.repetitions, 1):
-        for line in _diagnosis(number, repetition):
+        for line in (*_diagnosis(number, repetition), *_requests(number, repetition)):
             click.echo(printable(line), err=True)
     if report.checks is not None:
         click.echo()
         print_report(report.checks)
+
+
+def _requests(number: int, repetition: Repetition) -> Iterator[str]:
+    """Yield what the clients have felt, and the verdict on the counters."""
+    counts = repetition.increments
+    yield f"run {number}: the slowest request took {math.ceil(repetition.slowest_s * 1000)} ms"
+    if counts.sent:
+        excuse = repetition.loss_excuse and f" (allowed: {repetition.loss_excuse})"
+        yield (
+            f"run {number}: {counts.sent} increments, {counts.refused} refused, {counts.unknown} of unknown outcome, "
+            f"{counts.lost} lost{excuse}, {counts.doubled} doubled"
+        )
+    if repetition.miscount:
+        yield f"FAIL: {repetition.miscount}"
 
 
 def _diagnosis(number: int, repetition: Repetition) -> Iterator[str]:

@@ -94,6 +94,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "chaos.cluster_scenarios": ("chaos.sim.cluster_scenarios",),
     "chaos.convergence": ("chaos.live.convergence",),
     "chaos.drivers.processes": ("local.cluster", "local.polling", "local.process"),
+    "chaos.episode": ("chaos.live.light_load",),
     "chaos.etcd_model": ("chaos.sim.etcd_model",),
     "chaos.explore._large": ("chaos.explore.large",),
     "chaos.faults": ("chaos.sim.faults",),

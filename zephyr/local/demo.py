@@ -21,6 +21,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -29,6 +30,7 @@ from zephyr.client import AsyncClient, ClientError
 from zephyr.errors import ZephyrError
 from zephyr.local.cluster import START_MAX_S, LocalCluster
 from zephyr.local.etcd import EmbeddedEtcd, find_etcd, free_port
+from zephyr.local.increments import IncrementCheck, Reply, increment
 from zephyr.local.polling import NotReachedError
 from zephyr.local.process import NodeProcess
 from zephyr.system.cgroup import default_memory_bytes
@@ -54,6 +56,8 @@ IN_FLIGHT_MAX = 32
 LOAD_TASKS = 4
 LOAD_PAUSE_S = 0.01
 """Pause of a task between two requests. It makes a light load of a few hundred requests a second."""
+LOAD_BEFORE_S = 0.5
+"""The load begins so long before the kill, so that the victim holds counts and has requests under way."""
 REQUEST_MAX_S = 5.0
 """Longest wait for a response. It is longer than a node's own deadline of 2 s."""
 
@@ -334,7 +338,10 @@ class Demo:
             return
         victim = self.random.choice(self.nodes)
         survivors = [node for node in self.nodes if node is not victim]
-        await self._kill_under_load(victim, survivors)
+        # With a state folder, the counters of an earlier tour may still be there.
+        increments = IncrementCheck(f"count-{secrets.token_hex(4)}-", partial(self._increment, survivors))
+        await self._kill_under_load(victim, survivors, increments)
+        await self._check_counts(increments)
         await self._read_back("after_the_kill", survivors)
         await self._restart(victim)
 
@@ -388,12 +395,15 @@ class Demo:
         if lost:
             self.report.failures.append(f"{len(lost)} of {KEYS} keys were lost {when.replace('_', ' ')}")
 
-    async def _kill_under_load(self, victim: NodeProcess, survivors: Sequence[NodeProcess]) -> None:
+    async def _kill_under_load(
+        self, victim: NodeProcess, survivors: Sequence[NodeProcess], increments: IncrementCheck
+    ) -> None:
         """Kill a node under load, and wait until it has left the rings of the survivors."""
         measures = self.report.measures
         owners = sorted(node.id for node in survivors)
         self.say(f"Killing {victim.id} with kill -9 while the others serve ...")
-        async with self._load(survivors):
+        async with self._load(survivors, increments):
+            await asyncio.sleep(LOAD_BEFORE_S)
             victim.kill()
             measures["killed"] = victim.id
             began_s = time.monotonic()
@@ -403,7 +413,7 @@ class Demo:
             measures["out_of_every_ring_s"] = round(time.monotonic() - began_s, 2)
 
     @contextlib.asynccontextmanager
-    async def _load(self, nodes: Sequence[NodeProcess]) -> AsyncIterator[None]:
+    async def _load(self, nodes: Sequence[NodeProcess], increments: IncrementCheck) -> AsyncIterator[None]:
         """Send a light load in the background. Report the slowest request and the number of failed ones."""
         done = failed = 0
         slowest_s = 0.0
@@ -424,7 +434,15 @@ class Demo:
                 failed += not succeeded
                 await asyncio.sleep(LOAD_PAUSE_S)
 
-        tasks = [asyncio.create_task(serve()) for _ in range(LOAD_TASKS)]
+        async def count() -> None:
+            nonlocal slowest_s
+            while not ended.is_set():
+                began_s = time.monotonic()
+                await increments.send_next()
+                slowest_s = max(slowest_s, time.monotonic() - began_s)
+                await asyncio.sleep(LOAD_PAUSE_S)
+
+        tasks = [asyncio.create_task(work()) for work in (count, *[serve] * LOAD_TASKS)]
         try:
             yield
         finally:
@@ -438,6 +456,18 @@ class Demo:
             if failed:
                 self.report.failures.append(f"{failed} of {done} requests failed while a node was killed")
 
+    async def _check_counts(self, increments: IncrementCheck) -> None:
+        counts = await increments.finish()
+        self.report.measures.update(
+            increments=counts.sent,
+            increments_refused=counts.refused,
+            increments_unknown=counts.unknown,
+            increments_lost=counts.lost,
+            increments_doubled=counts.doubled,
+        )
+        if failure := counts.failure():
+            self.report.failures.append(failure)
+
     async def _restart(self, victim: NodeProcess) -> None:
         """Start the killed node again, and wait until it is ready and in every ring."""
         self.say(f"Starting {victim.id} again ...")
@@ -449,6 +479,9 @@ class Demo:
         self.report.measures["back_in_every_ring_s"] = round(time.monotonic() - began_s, 2)
 
     # --- asking nodes -------------------------------------------------------------------------------------
+
+    async def _increment(self, nodes: Sequence[NodeProcess], key: str) -> Reply:
+        return await increment(self.clients[self.random.choice(nodes).id], key, math.ceil(TOUR_MAX_S))
 
     async def _write(self, node: NodeProcess, key: bytes, value: bytes) -> bool:
         return (await self._request(node, "PUT", key, value))[0] in (201, 204)
