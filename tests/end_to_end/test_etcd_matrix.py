@@ -14,6 +14,7 @@ import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 
+from tests.support.network_faults import never_a_network_fault, until_warnings
 from tests.support.real_etcd import etcdctl, revoke_behind_a_full_watch
 from tests.support.waiting import NEVER, WAIT_MAX_S, promised, until
 from zephyr.local.etcd import EmbeddedEtcd
@@ -252,21 +253,32 @@ async def test_a_rolling_restart_while_etcd_is_out_of_space_changes_no_ring_and_
     await until(lambda: all_connected(cluster))
 
 
-@pytest.mark.thorough
-async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(start_cluster, figure):
+@contextlib.asynccontextmanager
+async def three_members():
     members = [EmbeddedEtcd(name=f"e{number}") for number in range(3)]
     async with contextlib.AsyncExitStack() as stack:
         for member in members:
             member.join(*members)
             stack.push_async_callback(member.close)
         await asyncio.gather(*(member.start() for member in members))
-        endpoints = ",".join(member.endpoint for member in members)
-        cluster = await start_cluster(3, etcd=members[0], endpoints=endpoints)
-        status = [
-            json.loads(await etcdctl(member, "endpoint", "status", "-w", "json"))[0]["Status"] for member in members
-        ]
-        leader = next(number for number, item in enumerate(status) if item["header"]["member_id"] == item["leader"])
+        yield members
+
+
+async def status_of(members: list[EmbeddedEtcd]) -> list[dict]:
+    return [json.loads(await etcdctl(member, "endpoint", "status", "-w", "json"))[0]["Status"] for member in members]
+
+
+def leader_in(status: list[dict]) -> int:
+    return next(number for number, item in enumerate(status) if item["header"]["member_id"] == item["leader"])
+
+
+@pytest.mark.thorough
+async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(start_cluster, figure):
+    async with three_members() as members, contextlib.AsyncExitStack() as stack:
+        cluster = await start_cluster(3, etcd=members[0], endpoints=",".join(member.endpoint for member in members))
+        leader = leader_in(await status_of(members))
         follower = (leader + 1) % 3
+        await stack.enter_async_context(never_a_network_fault(cluster))
         began_s = time.monotonic()
         await members[leader].kill()
         assert await serves(cluster)
@@ -291,6 +303,26 @@ async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(star
         )
         assert await ring_changes(cluster) == changes
         assert await serves(cluster)
+        await until_warnings(cluster, cluster.nodes[0])
+
+
+@pytest.mark.chaos
+async def test_a_lease_that_only_elections_extend_does_not_make_a_silent_node_a_partition(start_cluster):
+    async with three_members() as members:
+        cluster = await start_cluster(3, etcd=members[0], endpoints=",".join(member.endpoint for member in members))
+        first, second, silent = cluster.nodes
+        async with never_a_network_fault(cluster, first, second):
+            for election in range(10):  # They last for three leases.
+                status = await status_of(members)
+                leader = leader_in(status)
+                await etcdctl(members[leader], "move-leader", f"{status[leader - 1]['header']['member_id']:x}")
+                if not election:
+                    silent.signal(signal.SIGSTOP)
+                await asyncio.sleep(3)
+            assert await is_registered(members[0], silent.id)
+            await until_warnings(cluster, first, ("node-silent", [silent.id]))
+        silent.signal(signal.SIGCONT)
+        await until_warnings(cluster, first)
 
 
 @pytest.mark.thorough

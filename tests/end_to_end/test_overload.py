@@ -10,6 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from tests.support.network_faults import never_a_network_fault
 from tests.support.processes.settled_ring import settled_ring
 from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.chaos.values import incompressible
@@ -79,7 +80,7 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
         return seen["refused"] > 400 and seen[201] + seen[204] > 5000
 
     before = await settled_ring(cluster)
-    async with asyncio.TaskGroup() as group:
+    async with never_a_network_fault(cluster), asyncio.TaskGroup() as group:
         writers = [group.create_task(write(body)) for body in bodies]
         await until(has_shed_and_served)
         for writer in writers:
@@ -87,3 +88,20 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
     assert seen[201] + seen[204] > 10 * (seen[503] + seen[504]), "work that was admitted is completed"
     assert await post(node, puts("after", 10, 10), "timeout=60s") == [201] * 10
     assert await settled_ring(cluster) == before
+
+
+@pytest.mark.chaos
+@pytest.mark.parametrize("entries", [1, 3], ids=["one-node", "all-nodes"])
+async def test_a_minute_at_saturation_is_no_fault_of_the_network(start_cluster, post, entries):
+    cluster = await start_cluster(3)
+
+    async def write(writer: int) -> None:
+        body = puts(f"busy-{writer}-", 1000, 10)
+        while True:
+            await post(cluster.nodes[writer % entries], body)
+
+    async with never_a_network_fault(cluster), asyncio.TaskGroup() as group:
+        writers = [group.create_task(write(writer)) for writer in range(60)]
+        await asyncio.sleep(60)  # The diagnosis looks back so far.
+        for writer in writers:
+            writer.cancel()

@@ -3,17 +3,24 @@
 import asyncio
 import base64
 import contextlib
+import subprocess
 
 import pytest
 
+from tests.support.network_faults import never_a_network_fault, until_warnings
+from tests.support.processes.forks import run_zephyr
 from tests.support.processes.full_nodes import FullNodes
 from tests.support.processes.settled_ring import settled_ring
 from tests.support.processes.upgrading import NEW, RedisData, Upgrade, old_program
 from tests.support.processes.upgrading_collections import Collections, HeavyCommands, Subscribers
+from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S, until
 from tools import releases
 from zephyr import __version__
+from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd
+from zephyr.chaos.drivers.processes import namespaced
 from zephyr.config import Settings
+from zephyr.local.cluster import LocalCluster
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 pytestmark = pytest.mark.thorough
@@ -106,6 +113,22 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
     assert len(traffic.failed) < traffic.done / 20, traffic.failed[:10]
 
 
+async def ask_across_releases(old_node, new_node, *words):
+    """Run a command of each release against a node of the other. Return the exit codes, and the two outputs."""
+    old_command = [*old_node.program, *words, "--url", f"http://{new_node.http}"]
+    runs = await asyncio.gather(
+        asyncio.to_thread(subprocess.run, old_command, capture_output=True, text=True, check=False),
+        asyncio.to_thread(run_zephyr, *words, "--url", f"http://{old_node.http}"),
+    )
+    texts = [done.stdout + done.stderr for done in runs]
+    assert not any("Traceback" in text for text in texts), texts
+    return {done.returncode for done in runs}, texts
+
+
+async def is_healthy_across_releases(old_node, new_node):
+    return (await ask_across_releases(old_node, new_node, "health", "--cluster"))[0] == {0}
+
+
 def check_logs(cluster, loads_min):
     for node in cluster.nodes:
         assert node.log.read_text().count("state-loaded ") >= loads_min
@@ -134,6 +157,8 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
         [(_, cluster_id)] = await identities(cluster)
         await upgrade.roll(NEW, first)
         assert await running() == [__version__, old_release, old_release]
+        async with never_a_network_fault(cluster, first):
+            await until(lambda: is_healthy_across_releases(second, first))
         for node, owner in [(first, second), (second, first)]:
             await heavy.run(node, owner)
             await upgrade.wait_healthy()
@@ -171,6 +196,10 @@ async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_cha
     first, second, third, *_ = cluster.nodes
     async with Upgrade(cluster, keys=500) as upgrade:
         await upgrade.roll(NEW, first, third)
+        await until_warnings(cluster, first)
+        for command in ("members", "views", "ring", "events", "top"):
+            codes, texts = await ask_across_releases(second, first, command)
+            assert (codes, ["n5" in text for text in texts]) == ({0}, [True, True]), texts
         failed_before = len(upgrade.traffic.failed)
         await cluster.etcd.kill()
         await asyncio.sleep(1.5 * Settings().lease_ttl)  # Only the members confirm the ring by now.
@@ -178,11 +207,35 @@ async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_cha
             assert (await cluster.json(node, "/debug/views"))["authority"] == "gossip"
             await upgrade.check(node)
         assert upgrade.traffic.failed[failed_before:] == []
+        await until_warnings(cluster, first, ("etcd-unavailable", []))
+        codes, texts = await ask_across_releases(second, first, "health", "--cluster")
+        assert (codes, ["cannot reach etcd" in text for text in texts]) == ({1}, [True, True]), texts
         await cluster.etcd.start()
         await upgrade.wait_healthy()
         for node, program in ((first, NEW), (second, old)):  # Each release is the first to propose once.
-            await upgrade.kill(node)
-            await upgrade.start(node, program)
+            async with never_a_network_fault(cluster, third):
+                await upgrade.kill(node)
+                findings = (await cluster.json(third, "/cluster/health"))["findings"]
+                assert ("node-exited", [node.id]) in [(item["code"], item["nodes"]) for item in findings], findings
+                await upgrade.start(node, program)
+
+
+@pytest.mark.chaos
+@pytest.mark.networks
+async def test_one_upgraded_node_on_each_side_names_a_partition(tmp_path):
+    require_etcd()
+    with Network(5) as network:
+        nodes = [namespaced(network, number, tmp_path) for number in range(5)]
+        for number in (1, 2, 3):
+            nodes[number].program = (*network.launcher(number), *releases.program(releases.PREVIOUS))
+        async with LocalCluster(nodes, etcd=ReachableEtcd(network)) as cluster:
+            await cluster.wait_healthy()
+            network.part([0, 1, 2], [3, 4])
+            await until_warnings(cluster, nodes[0], ("partition", ["n4", "n5"]))
+            await until_warnings(cluster, nodes[4], ("cut-off", ["n4", "n5"]))
+            network.heal()
+            for node in (nodes[0], nodes[4]):
+                await until_warnings(cluster, node)
 
 
 @pytest.mark.chaos

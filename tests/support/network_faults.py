@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import json
 
+from tests.support.waiting import WAIT_MAX_S, until
+
 NETWORK_SCENARIOS = {  # Scenario of `zephyr chaos run` -> the codes at a survivor and at the victim.
     "partition": ("partition", "cut-off"),
     "cut-off": ("partition", "cut-off"),
@@ -35,12 +37,12 @@ def assert_named_and_cleared(report):
 
 
 @contextlib.asynccontextmanager
-async def never_a_network_fault(cluster):
-    """Ask the running nodes for their findings, again and again during the block and once after it."""
+async def never_a_network_fault(cluster, *nodes):
+    """Ask these nodes, or all that run, for their findings, again and again during the block and once after it."""
     wrong, ended = [], asyncio.Event()
 
     async def look():
-        for node in cluster.running:
+        for node in nodes or cluster.running:
             findings = (await cluster.json(node, "/cluster/health"))["findings"]
             wrong.extend((node.id, item) for item in findings if item["code"] in NETWORK_CODES)
 
@@ -55,3 +57,16 @@ async def never_a_network_fault(cluster):
         ended.set()
     await look()
     assert wrong == []
+
+
+async def until_warnings(cluster, node, *expected):
+    """Wait until a node's current warnings are exactly these pairs of a code and the nodes that it blames."""
+    last = {}
+
+    async def are_expected():
+        await asyncio.sleep(0.5)  # A node reuses its answer for so long.
+        last["findings"] = (await cluster.json(node, "/cluster/health"))["findings"]
+        warnings = [item for item in last["findings"] if item["severity"] != "info" and not item["past"]]
+        return [(item["code"], item["nodes"]) for item in warnings] == list(expected)
+
+    await until(are_expected, last, timeout_s=2 * WAIT_MAX_S)  # Some findings look back over a minute.
