@@ -361,6 +361,17 @@ def test_confirmations_shorten_the_time_to_refute():
     assert deadlines_s[1] > deadlines_s[2] > deadlines_s[3] == MIN_S
 
 
+def test_a_late_confirmation_is_not_taken_for_a_pause_of_this_node():
+    one = GossipMember("a", "b", "c", "d")
+    one.hear("b", Suspect("a", EPOCH, 0, "b"))
+    one.swim.table.members["a"].suspicion.shift(-5 * MIN_S)
+    one.hear("c", Suspect("a", EPOCH, 0, "c"))
+    assert one.swim.deadline() >= 0.0, "a timer that is overdue counts as a pause"
+    before = one.swim.member
+    one.until(0.01)
+    assert (one.state("a"), one.swim.member) == ("dead", before)
+
+
 def test_a_suspicion_of_a_higher_incarnation_restarts_the_timeout():
     one = GossipMember("a", "b", "c", "d")
     for accuser in ("b", "c", "d"):

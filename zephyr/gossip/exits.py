@@ -134,7 +134,7 @@ class ExitDetector:
             return
         if len(record.exit_observers) > 1 or not self._has_other_reporter(record):
             suspicion.exit_deadline_s = now.monotonic_s + self._settings.exit_suspicion * (1 + self._health.score)
-            self._timers.at(suspicion.deadline_s, self._suspicion_handler.suspicion_due, record)
+            self._suspicion_handler.arm(record, suspicion, now)
 
     def _has_other_reporter(self, record: MemberEntry) -> bool:
         """Return whether another live member could have seen the exit.

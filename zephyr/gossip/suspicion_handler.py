@@ -108,9 +108,13 @@ class SuspicionHandler:
         suspicion = entry.suspicion
         assert suspicion is not None
         if suspicion.confirm(message.accuser):
-            self._timers.at(suspicion.deadline_s, self.suspicion_due, entry)
+            self.arm(entry, suspicion, now)
             self.certificates.shortened(message.id, message.accuser, suspicion.deadline_s - suspicion.started_s, now)
             self._outbox.spread(message.id, encode_message(message), now)
+
+    def arm(self, entry: MemberEntry, suspicion: Suspicion, now: Instant) -> None:
+        """Set a timer for a shortened deadline. That may have passed, and an overdue timer would count as a pause."""
+        self._timers.at(max(suspicion.deadline_s, now.monotonic_s), self.suspicion_due, entry)
 
     def suspicion_due(self, entry: MemberEntry, now: Instant) -> None:
         """Declare a suspect dead, unless it refuted or got more time."""
