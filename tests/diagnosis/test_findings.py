@@ -167,6 +167,13 @@ def test_probes_blame_the_node_that_they_have_in_common(name, size):
     assert Documents(size).probe(delay_s).found() == found
 
 
+@pytest.mark.parametrize(("overloaded", "found"), [("n3", "busy n3"), ("n2", "unreliable-node n3")])
+def test_a_node_that_is_late_while_it_turns_clients_away_is_only_busy(overloaded, found):
+    documents = Documents().probe(PROBES["stalling"][0])
+    documents.infos[overloaded]["troubles"] = [{"reason": "overloaded", "recent": 9, "age_s": 30}]
+    assert documents.found() == [found]
+
+
 def test_udp_can_be_blocked_on_one_link_or_on_all():
     assert Documents(3).probe(lambda *ends: 0 if "n3" in ends else None).found() == ["broken-link n1 n2"]
     assert Documents(3).probe(lambda *_: None).found() == ["udp-blocked n1 n2 n3"]

@@ -92,13 +92,13 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
 
 @pytest.mark.chaos
 @pytest.mark.parametrize("entries", [1, 3], ids=["one-node", "all-nodes"])
-async def test_a_minute_at_saturation_is_no_fault_of_the_network(start_cluster, post, entries):
+async def test_a_minute_at_saturation_is_no_fault_of_the_network(start_cluster, entries):
     cluster = await start_cluster(3)
 
     async def write(writer: int) -> None:
         body = puts(f"busy-{writer}-", 1000, 10)
         while True:
-            await post(cluster.nodes[writer % entries], body)
+            await cluster.request(cluster.nodes[writer % entries], "POST", "/batch", body)
 
     async with never_a_network_fault(cluster), asyncio.TaskGroup() as group:
         writers = [group.create_task(write(writer)) for writer in range(60)]

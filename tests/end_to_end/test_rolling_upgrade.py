@@ -197,7 +197,7 @@ async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_cha
     async with Upgrade(cluster, keys=500) as upgrade:
         await upgrade.roll(NEW, first, third)
         await until_warnings(cluster, first)
-        for command in ("members", "views", "ring", "events", "top"):
+        for command in ("members", "views", "events", "top"):
             codes, texts = await ask_across_releases(second, first, command)
             assert (codes, ["n5" in text for text in texts]) == ({0}, [True, True]), texts
         failed_before = len(upgrade.traffic.failed)

@@ -56,7 +56,7 @@ async def never_a_network_fault(cluster, *nodes):
         yield
         ended.set()
     await look()
-    assert wrong == []
+    assert wrong == [], json.dumps(wrong[0])
 
 
 async def until_warnings(cluster, node, *expected):

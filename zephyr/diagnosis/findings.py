@@ -25,7 +25,7 @@ _EXPLAINED_BY = {
     "rings-differ": _ABSENCES,
     "not-ready": _ABSENCES,
     "too-few-nodes": _ABSENCES,
-    "busy": _ABSENCES | _NETWORK,
+    "busy": _ABSENCES | _NETWORK | {"busy"},
     "requests-failing": (_ABSENCES | _NETWORK | {"wrong-clock"}) - {"udp-blocked"},
     "wrong-clock": {"wrong-clock"},
 }

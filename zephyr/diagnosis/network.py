@@ -189,6 +189,9 @@ def _of_stalls(survey: Survey, probes: list[SeenProbe]) -> Iterator[Cause]:
             evidence[member] = (
                 f"{survey.name(member)} answered {len(ages_s)} of the last {counts[member]} pings over {LATE_S} s late"
             )
+    if busy := {member: evidence.pop(member) for member in _overloaded(survey) if member in evidence}:
+        summary = "{nodes} [is/are] overloaded, or [keeps/keep] stalling"
+        yield Cause(finding(survey, "busy", busy, busy.values(), summary=summary), busy)
     if evidence:
         found = finding(
             survey, "unreliable-node", evidence, evidence.values(),
@@ -196,6 +199,13 @@ def _of_stalls(survey: Survey, probes: list[SeenProbe]) -> Iterator[Cause]:
             next_step="Check {nodes} for CPU throttling, swapping, long commands and a congested network.",
         )  # fmt: skip
         yield Cause(found, evidence)
+
+
+def _overloaded(survey: Survey) -> Iterator[NodeId]:
+    """Yield the members that have turned clients away in the last minute, which explains their late acks."""
+    for member, info in survey.infos.items():
+        if any(row["reason"] in ("overloaded", "too-many-bodies") and row["recent"] for row in info["troubles"]):
+            yield member
 
 
 def _stall_count(ages_s: Iterable[float]) -> int:
