@@ -193,6 +193,7 @@ def test_a_node_is_blamed_for_etcd_only_once_the_others_would_have_noticed(nodes
     documents = Documents(3)
     for node in nodes.split():
         documents.views[node]["etcd"] = {"state": "unreachable", "since_s": age_s, "reason": "refused"}
+        documents.infos[node].update(notices=["a"], notice_codes=[{"text": "a", "code": "etcd-address-silent"}])
     assert documents.found() == [found]
 
 

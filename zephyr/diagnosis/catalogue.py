@@ -80,6 +80,10 @@ KINDS = {
         "warning", "etcd answers, but {nodes} cannot use it as configured",
         "Requests work, but the ring may be frozen.",
         "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly"),
+    "etcd-address-silent": Kind(
+        "info", "An address in the --etcd of {nodes} does not answer",
+        "Requests work, but a node that restarts knows only those addresses.",
+        "Start that member of etcd, or correct --etcd.", "ZephyrEtcdAway"),
     "wrong-clock": Kind(
         "warning", "The [clock/clocks] of {nodes} [is/are] wrong",
         "Writes through a node fail while its clock is over 250 ms off.",

@@ -27,10 +27,11 @@ _EXPLAINED_BY = {
     "too-few-nodes": _ABSENCES,
     "busy": _ABSENCES | _NETWORK | {"busy"},
     "requests-failing": (_ABSENCES | _NETWORK | {"wrong-clock"}) - {"udp-blocked"},
+    "etcd-address-silent": {"etcd-unavailable", "node-without-etcd", "cut-off"},
     "wrong-clock": {"wrong-clock"},
 }
 """The symptoms that these faults explain on every member."""
-_BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy"}
+_BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy", "etcd-address-silent"}
 """The symptoms that healthy members show too, when the fault is elsewhere."""
 _NOTICED = (_ABSENCES | _NETWORK | {"wrong-clock", "value-too-large"}) - {"node-exited"}
 """The faults that may show no symptom, and so get a notice of their own."""

@@ -23,6 +23,7 @@ from math import inf
 from urllib.parse import urlsplit
 
 from zephyr.config import Settings, is_loopback
+from zephyr.documents.notices import notice
 from zephyr.etcd.choice import NAMELESS, KnownRing, StoredRing, choose, named
 from zephyr.text.readers import format_address
 
@@ -79,7 +80,8 @@ class Endpoints:
     def notices(self) -> list[str]:
         """Return a line for each configured address that is silent. A new process knows no others."""
         silent = sorted(problem for address, problem in self._problems.items() if address not in self._named)
-        return [f"--etcd names {problem}; if that lasts, correct --etcd before a restart" for problem in silent]
+        advice = "if that lasts, correct --etcd before a restart"
+        return [notice("etcd-address-silent", f"--etcd names {problem}; {advice}") for problem in silent]
 
     def disagreements(self) -> list[str]:
         """Return a line for each configured address at which another cluster answers."""
