@@ -108,8 +108,7 @@ def test_a_fault_is_one_finding_on_each_side_until_its_repair(name, size):
         if code in ("partition", "cut-off"):
             groups = sorted(set(ids) - set(faulty)), faulty
             assert last[side][0]["sides"] == sorted(groups, key=lambda group: side not in group)
-    assert bool(partitioned_members(cluster)) == (fault.code == "partition")
-    cluster.until(lambda: partitioned_members(cluster) in (0, len(faulty)), poll_s=1)  # Some verdicts come later.
+    assert partitioned_members(cluster) == (len(faulty) if fault.code == "partition" else 0)
     cluster.repair()
     watch(cluster, sides, 6, faulty, look_s=1, never=never)
     last = watch(cluster, sides, GONE_S - 6, faulty, look_s=6, never=never)
@@ -138,6 +137,16 @@ def test_of_two_halves_the_one_that_has_lost_the_ring_is_cut_off():
     others = sorted(set(node_ids(4)) - set(owners))
     last = watch(cluster, (owners[0], others[0]), LOOK_S, others)
     assert list(map(current, last.values())) == [[("partition", others)], [("cut-off", others)]]
+
+
+def test_a_partition_outlasts_a_restart_on_its_small_side():
+    cluster = settled(3)
+    cluster.split("n3")
+    cluster.wait(30)
+    cluster.restart("n3")
+    last = watch(cluster, ["n1", "n3"], 30, ["n3"], look_s=6)
+    assert list(map(current, last.values())) == [[("partition", ["n3"])], [("cut-off", ["n3"])]]
+    assert partitioned_members(cluster) == 1
 
 
 def test_without_etcd_neither_side_claims_to_know_that_the_other_runs():

@@ -6,7 +6,6 @@ from math import inf
 from typing import Final
 
 from zephyr.documents.views import Observations, PeerSigns, Probe
-from zephyr.etcd.lease import EtcdMembership
 from zephyr.node.control import ControlPlane
 from zephyr.protocol.model import ClusterView, Instant, MemberView
 
@@ -26,11 +25,17 @@ def observe(control: ControlPlane, view: ClusterView, now: Instant) -> Observati
     return {"peers": [signs for signs in peers if _is_remarkable(signs)], "probes": probes}
 
 
-def has_outlived_verdict(etcd: EtcdMembership | None, row: MemberView) -> bool:
-    """Return whether a member is running and unreachable: it has renewed its lease since gossip declared it dead."""
-    if etcd is None or row.gossip != "dead" or row.gossip_since_s is None:
+def is_partitioned(control: ControlPlane, row: MemberView) -> bool:
+    """Return whether a member has renewed its lease since gossip declared it dead.
+
+    A process that starts during a partition gets no verdict. For it, the first failure to connect counts.
+    """
+    if control.etcd is None or row.gossip not in ("dead", "unknown"):
         return False
-    return etcd.renewed_after_s(row.member.id) > row.gossip_since_s
+    lost_s = row.gossip_since_s
+    if lost_s is None:
+        lost_s = control.links.since_s(row.member.id, is_up=False, default=inf)
+    return control.etcd.renewed_after_s(row.member.id) > lost_s
 
 
 def _signs(control: ControlPlane, row: MemberView, now_s: float) -> PeerSigns:
@@ -49,7 +54,7 @@ def _signs(control: ControlPlane, row: MemberView, now_s: float) -> PeerSigns:
         "exit_ages_s": [round(now_s - at_s, 3) for at_s in exits_s if now_s - at_s < EXITS_KEPT_S],
         "unheard_s": None if heard_s == -inf else round(now_s - heard_s, 3),
         "disconnected_s": None if down_s == inf else round(now_s - down_s, 3),
-        "outlived_verdict": has_outlived_verdict(control.etcd, row),
+        "outlived_verdict": row.gossip == "dead" and is_partitioned(control, row),
         "outlived_connection": renewed_s > down_s,
     }
 

@@ -202,7 +202,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Membership authority: 1 for the current mode, else 0.", "mode", series_max=len(get_args(Authority))
         ),
         "zephyr_views_disagreeing_members": _gauge("Members on which gossip and etcd disagree."),
-        "zephyr_partitioned_members": _gauge("Members that are dead in gossip, but keep renewing their lease."),
+        "zephyr_partitioned_members": _gauge("Members that gossip cannot reach, but that keep renewing their lease."),
         "zephyr_member_state": _gauge(
             "Members, by gossip state.", "state", series_max=len(get_args(GossipState))
         ),
