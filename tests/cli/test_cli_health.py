@@ -99,14 +99,14 @@ def test_too_few_owners_are_not_called_fully_replicated(node, capfdbinary, field
 
 def test_a_finding_is_printed_once_as_text_and_leaves_the_exit_code_alone(node, capfdbinary):
     found = {"code": "partition", "severity": "warning", "summary": "n\x1b5", "evidence": ["Seen."], "past": False}
-    found |= {"impact": "Felt.", "next_step": "Repair.", "runbook": "entry"}
+    found |= {"impact": "Felt.", "next_step": "Repair.", "runbook": "findings"}
     well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "replicas": 3}
     node.will_answer(200, {**well, "findings": [found, {**found, "past": True}], "notices": [found["summary"]]})
     code, out, _ = run(capfdbinary, "health", "--cluster", "--url", node.url)
     assert (code, out.decode()) == (
         0,
         (
-            "warning: n\\x1b5 [partition]\n  Seen.\n  Felt.\n  Next: Repair.\n  See docs/runbook.md#entry\n"
+            "warning: n\\x1b5 [partition]\n  Seen.\n  Felt.\n  Next: Repair.\n  See docs/runbook.md#findings\n"
             "healthy: ring 7 has 3 owners, and all data is fully replicated; needs attention: partition\n"
         ),
     )
