@@ -155,6 +155,7 @@ PROBES = {
     "open again": (lambda one, other, age_s: None if "n3" in (one, other) and age_s > 3 else 0, []),
     "lossy": (lambda one, other, age_s: None if "n3" in (one, other) and age_s % 5 == 0 else 0, ["unreliable-node n3"]),
     "stalling": (lambda _, other, age_s: int(other == "n3" and age_s % 5 == 1), ["unreliable-node n3"]),
+    "unlucky": (lambda _, other, age_s: int(other == "n3" and age_s % 15 == 1), []),
     "one pause": (lambda _, other, age_s: age_s if other == "n3" and age_s < 20 else 0, []),
     "busy": (lambda _one, _other, age_s: age_s % 3, []),
 }

@@ -180,11 +180,11 @@ def _of_stalls(survey: Survey, probes: list[SeenProbe]) -> Iterator[Cause]:
     for probe in probes:
         if probe.delay_s is not None and probe.delay_s >= LATE_S:
             late[probe.target].append(probe.age_s - probe.delay_s)
-    shares = {member: len(late.get(member, ())) / count for member, count in counts.items()}
     evidence = {}
     for member, ages_s in late.items():
-        others = sorted(share for other, share in shares.items() if other != member) or [0.0]
-        is_outlier = shares[member] >= STALLS_FACTOR * others[len(others) // 2]
+        # One more late ack for each, because having none among a few dozen may be luck.
+        others = sorted((len(late.get(other, ())) + 1) / count for other, count in counts.items() if other != member)
+        is_outlier = not others or len(ages_s) / counts[member] >= STALLS_FACTOR * others[len(others) // 2]
         if is_outlier and _stall_count(ages_s) >= STALLS and min(ages_s) < RECENT_S:
             evidence[member] = (
                 f"{survey.name(member)} answered {len(ages_s)} of the last {counts[member]} pings over {LATE_S} s late"
