@@ -6,9 +6,12 @@
     network     members that are reached badly: blocked ports, broken links, lost packets and stalls
     services    etcd and the clocks
     requests    requests that fail or are refused
+    load        the rates of the last seconds, and a cache that thrashes
     losses      the reports of lost data
     catalogue   the codes, with their meaning for applications and their next steps
     findings    runs the rules, and lets each cause absorb its symptoms
+    overview    the figures and the table of members on the first screen of `/debug`
+    story       the latest incident in a few sentences
 
 The package is pure, and keeps no state: all that has a history is in the documents.
 """

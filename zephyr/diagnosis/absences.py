@@ -203,7 +203,7 @@ def _of_crash_loops(survey: Survey, looping: set[NodeId], lost: set[NodeId]) -> 
 def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) -> Iterator[Cause]:
     current = {member for member in dead if _is_listed(survey.rows[member]) or _is_healing(survey, member)}
     is_short = len(survey.own["ring"]["owners"]) < survey.replicas
-    impact = "Requests work, but each key lacks a copy until another node joins." if is_short else ""
+    impact = "The others serve, but each key lacks a copy until another node joins." if is_short else ""
     if code == "node-silent" and survey.own["etcd"]["state"] == "off":
         current = set(dead)
         impact = "This side serves. Without etcd, a side that is only cut off serves too, with diverging data."

@@ -8,6 +8,7 @@ from typing import NamedTuple, get_args
 
 from zephyr.diagnosis.absences import of_absences
 from zephyr.diagnosis.catalogue import KINDS, Cause, finding
+from zephyr.diagnosis.load import of_thrashing
 from zephyr.diagnosis.losses import of_losses
 from zephyr.diagnosis.network import of_network
 from zephyr.diagnosis.requests import of_requests
@@ -29,6 +30,7 @@ _EXPLAINED_BY = {
     "requests-failing": (_ABSENCES | _NETWORK | {"wrong-clock"}) - {"udp-blocked"},
     "etcd-address-silent": {"etcd-unavailable", "node-without-etcd", "cut-off"},
     "wrong-clock": {"wrong-clock"},
+    "thrashing": {"thrashing"},
 }
 """The symptoms that these faults explain on every member."""
 _BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy", "etcd-address-silent"}
@@ -69,7 +71,7 @@ def _causes(survey: Survey) -> list[Cause]:
     causes += of_network(survey, absent)
     is_cut_off = any(found["code"] == "cut-off" for found in current)
     causes += (cause for cause in of_etcd(survey) if cause.finding["nodes"] or not is_cut_off)
-    return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
+    return [*causes, *of_clocks(survey), *of_requests(survey), *of_thrashing(survey), *of_losses(survey)]
 
 
 def _rank(found: Finding) -> tuple[bool, int, int]:

@@ -6,6 +6,7 @@ from msgspec import Meta
 
 from zephyr.documents.fields import Id, Reported
 from zephyr.documents.info import Info
+from zephyr.documents.overview import Overview
 from zephyr.documents.views import DataLoss, Views
 
 PART_SLOTS = 1024
@@ -118,6 +119,7 @@ class ClusterSummary(TypedDict):
     took_ms: float
     not_asked: list[Id]
     findings: list[Finding]
+    overview: Overview
     problems: list[str]
     notices: list[str]
 

@@ -44,6 +44,13 @@ class ReplicaCounter:
         self._node = node
         self._owned: dict[AnyRing, dict[NodeId, int]] = {}
 
+    def needed(self) -> int:
+        """Return how many live copies a slot needs for reads and writes with the default quorums, and for updates."""
+        node = self._node()
+        settings = node.settings
+        owners = min(settings.replicas, len(node.view.owners))
+        return max(settings.quorum(item, owners) for item in (settings.read_quorum, settings.write_quorum, "quorum"))
+
     async def count(self, nodes: Sequence[NodeEntry]) -> list[int]:
         """Return the number of slots with no live copy, with one, and so on up to the replication factor.
 

@@ -27,11 +27,13 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
-from zephyr.api.admin.health import health_page
 from zephyr.api.admin.misses import misses_summary
 from zephyr.api.admin.names import DisplayNames
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.compat.http_pages import HttpPages
+from zephyr.diagnosis.findings import diagnose
+from zephyr.diagnosis.overview import overview
+from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.symptoms import disputed_members
 from zephyr.documents.certificate import Certificate
 from zephyr.documents.cluster import ClusterSummary, Lacking, NodeEntry, OwnDocuments
@@ -202,7 +204,8 @@ class StatusCollector:
 
         def document(texts: Iterable[str], *, sees_keys: bool) -> bytes:
             shown = nodes if sees_keys else [for_monitor(entry) for entry in nodes]
-            health = health_page(self._node_id, nodes, left_out, sees_keys=sees_keys)
+            survey = Survey(self._node_id, nodes, sees_keys=sees_keys)
+            diagnosis = diagnose(survey)
             summary: ClusterSummary = {
                 "node": self._node_id,
                 "now_unix_ms": documents["views"]["now_unix_ms"] or 0,
@@ -212,9 +215,10 @@ class StatusCollector:
                 "slow": merged_slow(shown),
                 "took_ms": took_ms,
                 "not_asked": left_out,
-                "findings": health["findings"],
-                "problems": health["problems"],
-                "notices": health["notices"],
+                "findings": diagnosis.findings,
+                "overview": overview(survey, diagnosis, slots_by_copies, copies.needed()),
+                "problems": diagnosis.problems,
+                "notices": diagnosis.notices,
             }
             return f'{json.dumps(summary)[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode()
 

@@ -1,0 +1,156 @@
+"""Sums up a survey and its findings for the first screen of `/debug`: a status, a few figures, and a row per member."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from zephyr.config import SLOTS
+from zephyr.diagnosis.findings import Diagnosis
+from zephyr.diagnosis.load import total_load
+from zephyr.diagnosis.story import incident_period, story
+from zephyr.diagnosis.survey import Survey
+from zephyr.documents.cluster import Finding
+from zephyr.documents.overview import CopyState, Overview, OverviewRow, Redundancy, RingRole, Status
+from zephyr.documents.views import MemberRow, Views
+
+DEAD_SHOWN_S = 300.0
+"""How long a dead member keeps its row, and counts as down, if neither the ring nor etcd lists it."""
+_NOTES = {
+    "cut-off": "cut off", "partition": "running, unreachable", "crash-loop": "keeps crashing", "node-exited": "exited",
+    "node-silent": "silent", "tcp-blocked": "TCP blocked", "udp-blocked": "UDP blocked",
+    "unreliable-node": "lossy or stalling", "node-without-etcd": "cannot reach etcd", "node-restarting": "stopped",
+}  # fmt: skip
+"""What the row of a blamed member says, where the code itself does not read well."""
+
+
+def overview(survey: Survey, diagnosis: Diagnosis, slots_by_copies: Sequence[int], needed: int) -> Overview:
+    """Return the field `overview`.
+
+    `slots_by_copies` counts the slots with no live copy, with one, and so on. A slot serves with `needed` copies.
+    """
+    faults = [found for found in diagnosis.findings if not found["past"] and found["severity"] != "info"]
+    members = [row for row in survey.rows.values() if _is_shown(row, faults)]
+    rows = sorted((_row(survey, row, faults) for row in members), key=_rank)
+    up = sum(_is_up(survey, row) for row in members)
+    redundancy = _redundancy(survey, faults, slots_by_copies, needed)
+    states = {state for state, slots in zip(redundancy["copy_states"], slots_by_copies, strict=False) if slots}
+    status: Status = "healthy"
+    summary = f"{'All ' if 1 < up == len(rows) else ''}{up} {'node is' if up == 1 else 'nodes are'} serving"
+    if faults:
+        status, summary = faults[0]["severity"], faults[0]["summary"]
+    elif unconfirmed := [node for node, views in survey.views.items() if not _has_all_sources(views)]:
+        status, summary = "info", f"Gossip and etcd do not both confirm the ring of {survey.names(unconfirmed)}"
+    elif diagnosis.problems or states != {"full"} or any(row["disagrees"] for row in rows):
+        status, summary = "info", "The cluster is changing, and no fault is known"
+    return {
+        "status": status,
+        "summary": summary,
+        "nodes_up": up,
+        "nodes_total": len(rows),
+        **redundancy,
+        **total_load(survey),
+        "agreement": _agreement(survey, rows),
+        "members": rows,
+        "story": story(survey, faults, lacks_copies=states != {"full"}),
+        "incident_period": incident_period(survey, faults),
+    }
+
+
+def _has_all_sources(views: Views) -> bool:
+    return views["authority"] == ("gossip" if views["etcd"]["state"] == "off" else "both")
+
+
+# --- the table --------------------------------------------------------------------------------------------
+
+
+def _is_shown(row: MemberRow, faults: Sequence[Finding]) -> bool:
+    gossip = row["gossip"]
+    return bool(
+        row["in_ring"]
+        or row["etcd"]["state"] == "registered"
+        or gossip["state"] in ("alive", "suspect")
+        or (gossip["state"] == "dead" and (gossip["since_s"] or 0) < DEAD_SHOWN_S)
+        or any(row["id"] in found["nodes"] for found in faults)
+    )
+
+
+def _is_up(survey: Survey, row: MemberRow) -> bool:
+    """Return whether a member has answered, or nothing but its answer is missing."""
+    seems_up = row["gossip"]["state"] == "alive" and bool(row["routable"])
+    return (seems_up or row["id"] in survey.views) and row["id"] not in survey.restarting
+
+
+def _row(survey: Survey, row: MemberRow, faults: Sequence[Finding]) -> OverviewRow:
+    member, gossip, etcd = row["id"], row["gossip"]["state"] or "unknown", row["etcd"]["state"] or "unreachable"
+    fault = next((found for found in faults if member in found["nodes"]), None)
+    ring: RingRole = "owner" if row["in_ring"] else "drained" if member in survey.own["ring"]["drained"] else "out"
+    is_comparable = etcd in ("registered", "absent") and member not in survey.restarting
+    return {
+        "id": member,
+        "name": survey.name(member),
+        "gossip": gossip,
+        "gossip_since_s": row["gossip"]["since_s"],
+        "etcd": etcd,
+        "ring": "restarting" if member in survey.restarting else ring,
+        "disagrees": is_comparable and (gossip == "alive") != (etcd == "registered"),
+        "severity": fault["severity"] if fault else None,
+        "note": _NOTES.get(fault["code"], fault["code"].replace("-", " ")) if fault else _remark(survey, row, faults),
+    }
+
+
+def _remark(survey: Survey, row: MemberRow, faults: Sequence[Finding]) -> str:
+    """Return the note on a member that is not blamed."""
+    member = row["id"]
+    if any(found["sides"] and member in found["sides"][1] for found in faults):
+        return "unreachable from here"
+    if member in survey.entries and member not in survey.views:
+        return "did not respond"
+    return "copying data" if member in survey.infos and survey.infos[member]["slots_pending"] else ""
+
+
+def _rank(row: OverviewRow) -> tuple[bool, bool, bool, int, str]:
+    is_ordinary = row["gossip"] == "alive" and row["ring"] == "owner"
+    return not row["disagrees"], not row["severity"], is_ordinary, len(row["name"]), row["name"]  # n10 follows n9.
+
+
+def _agreement(survey: Survey, rows: Sequence[OverviewRow]) -> str:
+    if (etcd := survey.own["etcd"]["state"]) != "connected":
+        return "No etcd is used" if etcd == "off" else "etcd is unreachable"
+    disputed = [row["name"] for row in rows if row["disagrees"]]
+    if not disputed:
+        return "Gossip and etcd agree"
+    return f"Gossip and etcd disagree on {disputed[0] if len(disputed) == 1 else f'{len(disputed)} nodes'}"
+
+
+# --- the figures ------------------------------------------------------------------------------------------
+
+
+def _redundancy(survey: Survey, faults: Sequence[Finding], slots_by_copies: Sequence[int], needed: int) -> Redundancy:
+    """Judge by the slot with the fewest live copies, because the next failures may hit just its owners."""
+    owners = [row for row in survey.rows.values() if row["in_ring"]]
+    is_on_small_side = any(found["sides"] and found["code"] != "partition" for found in faults)
+    if not owners or is_on_small_side or survey.own["authority"] == "none":
+        return {"failures_tolerated": None, "redundancy": "unknown from here", "copy_states": []}
+    full = min(len(slots_by_copies) - 1, len(owners))
+    down = [row for row in owners if not _is_up(survey, row)]
+
+    def state(copies: int) -> CopyState:
+        if not 0 < copies < full:
+            return "full" if copies else "none"
+        return "no-quorum" if down and copies < needed else "reduced"  # An owner that is still copying answers too.
+
+    fewest = next(copies for copies, slots in enumerate(slots_by_copies) if slots)
+    doubtful = sum(
+        row["gossip"]["state"] in ("alive", "suspect") and row["id"] not in survey.restarting for row in down
+    )
+    spare = min(fewest - doubtful, full) - needed  # The copies of doubtful owners have been counted as live.
+    if survey.own["etcd"]["state"] == "unreachable":  # Then most owners must confirm the ring.
+        spare = min(spare, len(owners) - len(down) - (len(owners) // 2 + 1))
+    held = {0: "no live copy", 1: "1 copy"}.get(fewest, f"{fewest} copies")
+    if fewest < full:
+        percent = 100 * slots_by_copies[fewest] // SLOTS
+        remark = f"{f'{percent} %' if percent else slots_by_copies[fewest]} of the slots have {held}"
+    else:
+        remark = "while a node is in doubt" if doubtful else f"at once; each slot has {held}"
+    states = [state(copies) for copies in range(len(slots_by_copies))]
+    return {"failures_tolerated": max(0, spare), "redundancy": remark, "copy_states": states}
