@@ -6,7 +6,6 @@ Every request of the browser is answered from here; the files are those that a n
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import time
 from functools import partial
@@ -21,6 +20,7 @@ from tests.support.api.page_documents import (
     answer,
     cluster,
     dead,
+    diagnosed,
     expect,
     info,
     member,
@@ -61,129 +61,104 @@ def three(*members: dict[str, Any], **values: Any) -> dict[str, Any]:
 OLDER_RING = {"epoch": "6", "digest": "ff00ff00ff00", "owners": ["n1"], "by": "n2", "why": "n2 joined"}
 NO_RING = {"epoch": "0", "digest": "000000000000", "owners": [], "by": "", "why": ""}
 VERDICTS = {
-    "calm": (three(*THREE), "calm", ["Healthy: 3 members, one ring. Etcd and gossip agree on every member."]),
+    "calm": (
+        three(*THREE),
+        "calm", "All 3 nodes are serving",
+    ),
     "drained": (
         three(*THREE, ring={**NO_RING, "epoch": "7", "owners": ["n1", "n2"], "drained": ["n3"]}),
-        "calm",
-        ["Healthy: 2 members, one ring. n3 is drained. Etcd and gossip agree on every member."],
+        "calm", "n3 is drained",
     ),
     "alone": (
         cluster(answer(views("n1", member("n1", etcd={"state": "off", "revision": 0, "since_s": 1}),
                              authority="gossip", etcd=OFF))),
-        "calm",
-        ["Healthy: 1 member owns all data. Gossip reaches all members."],
+        "calm", "1 node is serving",
     ),
     "killed": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *KILLED)), silence("n3", "connection refused")),
-        "watch",
-        [("n3: gossip says dead for 4.2 s, etcd still holds its lease; it leaves the ring after 5 s. "
-         "All 2 responding nodes report this.")],
+        "watch", "n3 went silent",
     ),
     "restarting": (
         cluster(answer(views("n1", *RESTARTING)), answer(views("n2", *RESTARTING)), silence("n3", "restarting")),
-        "watch",
-        ["n3: it is restarting."],
+        "watch", "n3 is restarting",
     ),
     "not known to all": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *THREE)), silence("n3", "connection refused")),
-        "watch",
-        [("n3: gossip says dead for 4.2 s, etcd still holds its lease; it leaves the ring after 5 s. "
-         "n1 says dead; n2 says alive.")],
+        "watch", "The state of n3 is unsettled",
     ),
     "known to others alone": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *KILLED)), silence("n3", "no response within 1 s")),
-        "watch",
-        ["n3: the members do not agree. n1 says alive; n2 says dead.",
-         "n3 did not respond to n1: no response within 1 s."],
+        "watch", "n3, as n2 sees it",
     ),
     "another ring": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE)),
                 answer(views("n3", *THREE, ring=OLDER_RING))),
-        "watch",
-        ["n3 has ring 6, n1 has ring 7 (n1: n3 joined)."],
+        "watch", "n3 has ring 6, n1 has ring 7",
     ),
     "a newer ring": (
         cluster(answer(views("n1", *THREE, ring=OLDER_RING)), answer(views("n2", *THREE)), answer(views("n3", *THREE))),
-        "watch",
-        ["n2 and n3 have ring 7 (n1: n3 joined), n1 has ring 6."],
+        "watch", "n2 has ring 7, n1 has ring 6",
     ),
     "two rings of one number": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE, ring={**OLDER_RING, "epoch": "7"}))),
-        "watch",
-        ["n2 has ring 7 ff00ff00 (n2: n2 joined), n1 has ring 7 aa11bb22 (n1: n3 joined)."],
+        "watch", "n2 has ring 7 (ff00ff00ff00), n1 has ring 7 (aa11bb22cc33)",
     ),
     "no ring at one": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE, ring=NO_RING))),
-        "watch",
-        ["n2 has no ring, n1 has ring 7 (n1: n3 joined)."],
+        "watch", "n2 has no ring, n1 has ring 7",
     ),
     "etcd is away": (
         three(*WITHOUT_ETCD, authority="gossip", authority_since_s=3.0, etcd=AWAY),
-        "watch",
-        [("Etcd has been unreachable for 3.0 s: ring 7 is frozen, so no member joins or leaves it "
-         "(etcd:2379: connection refused).")],
+        "watch", "etcd:2379: connection refused",
     ),
     "etcd alone": (
         three(*THREE, authority="etcd", authority_since_s=2.0),
-        "watch",
-        ["Gossip has reached too few members for 2.0 s, or by TCP only: etcd alone confirms ring 7."],
+        "info", "Gossip and etcd do not both confirm the ring of n1, n2 and n3",
     ),
     "cut from etcd at one": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE, authority="gossip"))),
-        "watch",
-        ["n2 relies on gossip alone, n1 on etcd and gossip."],
+        "info", "Gossip and etcd do not both confirm the ring of n2",
     ),
     "another node starts": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE, authority="none"))),
-        "watch",
-        ["n2 relies on neither etcd nor gossip, n1 on etcd and gossip."],
+        "info", "Gossip and etcd do not both confirm the ring of n2",
     ),
     "a lease is left": (
         three(*THREE, dead("n4", in_ring=False, verdict="agree")),
-        "calm",
-        ["Healthy: 3 members, one ring. Etcd still lists n4."],
+        "watch", "etcd still lists n4",
     ),
     "no ring yet": (
         cluster(answer(views("n1", *THREE, ring=NO_RING, authority="none", authority_since_s=1.0))),
-        "alarm",
-        ["n1 has had no ring for 1.0 s: neither etcd nor another member has provided one."],
+        "watch", "has no ring yet",
     ),
     "nobody": (
         cluster(answer(views("n1", *THREE, authority="none", authority_since_s=7.0)), silence("n2", "host unreachable"),
                 silence("n3", "host unreachable")),
-        "alarm",
-        ["n1 has reached too few members for 7.0 s: it cannot tell whether ring 7 is the newest.",
-         "n2 and n3 did not respond to n1: host unreachable."],
+        "watch", "n2 did not respond: host unreachable",
     ),
     "an authority of a later version": (
-        three(*THREE, authority="oracle", authority_since_s=7.0), "watch", ["n1 relies on oracle for 7.0 s."],
+        three(*THREE, authority="oracle", authority_since_s=7.0),
+        "info", "Gossip and etcd do not both confirm the ring of n1",
     ),
 }  # fmt: skip
-ANSWERS = {
-    **dict.fromkeys(VERDICTS, ("Degraded", "No problems seen", "Agree")),
-    **dict.fromkeys(("calm", "drained"), ("Healthy", "No problems seen", "Agree")),
-    **dict.fromkeys(("killed", "not known to all"), ("Degraded", "No problems seen", "Disagree on n3")),
-    **dict.fromkeys(("no ring yet", "nobody"), ("Unhealthy", "Unknown", "Agree")),
-    "a lease is left": ("Healthy", "No problems seen", "Disagree on n4"),
-    "alone": ("Healthy", "No problems seen", "No etcd is used"),
-    "known to others alone": ("Degraded", "No problems seen", "Disagree on n3"),
-    "etcd is away": ("Degraded", "No problems seen", "etcd is unreachable"),
+AGREEMENTS = {
+    **dict.fromkeys(VERDICTS, "Gossip and etcd agree"),
+    **dict.fromkeys(("killed", "not known to all"), "Gossip and etcd disagree on n3"),
+    "a lease is left": "Gossip and etcd disagree on n4",
+    "alone": "No etcd is used",
+    "etcd is away": "etcd is unreachable",
 }
-"""Of the cluster, of applications, and of gossip and etcd."""
 
 
 async def test_the_verdict_says_what_there_is_to_be_said(show):
     backend = Backend(VERDICTS["calm"][0])
     page, seen = await show(backend)
-    for name, (document, level, lines) in VERDICTS.items():
-        backend.pages["/debug/cluster"] = document
+    for name, (document, level, text) in VERDICTS.items():
+        backend.pages["/debug/cluster"] = diagnosed(document)
         newest = {**document["nodes"][0]["views"], "now_unix_ms": time.time_ns() // 1_000_000}
         backend.pages["/debug/views"] = newest
-        shown = page.locator(f".banner.{level} .lines p")
-        await expect(shown).to_have_text(
-            [re.compile(rf"^\s*{re.escape(line)}( All \d nodes report this.)?\s*$") for line in lines]
-        )
-        await expect(page.locator(".answers dd")).to_have_text([*ANSWERS[name]])
+        await expect(page.locator(f".banner.{level}")).to_contain_text(text)
+        await expect(page.locator(".agreement")).to_have_text(AGREEMENTS[name])
         await expect(page.locator("#spoken")).not_to_have_text(re.compile(r"for [\d.]+ s"))
     assert seen.complaints == []
     assert all(url.startswith(f"{ORIGIN}/") for url in seen.urls)
@@ -192,14 +167,14 @@ async def test_the_verdict_says_what_there_is_to_be_said(show):
 async def test_nothing_is_spoken_again_because_time_has_passed(show):
     backend = Backend(VERDICTS["killed"][0])
     page, _ = await show(backend)
-    await expect(page.locator("#spoken")).to_contain_text("n3: gossip says dead, etcd still holds its lease")
+    await expect(page.locator("#spoken")).to_contain_text("Warning: n3 went silent")
     await page.evaluate(
         "() => { window.spokenTimes = 0; new MutationObserver(() => { window.spokenTimes += 1; })"
         ".observe(document.getElementById('spoken'), {childList: true, characterData: true, subtree: true}); }"
     )
-    later = json.loads(json.dumps(backend.pages["/debug/views"]).replace("4.2 s", "7.9 s"))
-    backend.pages["/debug/views"] = {**later, "now_unix_ms": later["now_unix_ms"] + 3700}
-    await expect(page.locator(".banner .lines")).to_contain_text("dead for 7.9 s")
+    backend.pages["/debug/cluster"]["overview"]["summary"] += " for 7.9 s"
+    backend.pages["/debug/cluster"]["findings"][0]["summary"] += " for 7.9 s"
+    await expect(page.locator(".banner h2")).to_contain_text("for 7.9 s")
     assert await page.evaluate("() => window.spokenTimes") == 0
 
 
@@ -220,7 +195,7 @@ async def test_a_cluster_of_any_size_fits_the_screen(show, count, width, is_dark
     await expect(page.locator(".matrix thead th .id")).to_have_count(count)
     await expect(page.locator(".ring .shares tbody tr")).to_have_count(count)
     await expect(page.locator(".figures tbody tr")).to_have_count(len(asked))
-    assert await page.locator(".banner .lines li").count() <= 6
+    assert await page.locator(".banner .lines li").count() <= 4
     assert await page.evaluate("() => document.documentElement.scrollWidth <= innerWidth"), "it scrolls to no side"
     if count > len(asked):
         await expect(page.locator(".facts")).to_contain_text(f"{count - len(asked)} were not asked")
@@ -235,7 +210,7 @@ async def test_the_page_works_with_an_answer_that_leaves_out_most_fields(show):
     page, seen = await show(
         Backend(cluster(answer(views("n1", *THREE)), answer(hollow, nothing), answer(views("n3", *THREE))))
     )
-    await expect(page.locator(".banner .lines")).to_contain_text("n2 has an unknown ring")
+    await expect(page.locator("#health")).to_contain_text("n2 has no ring")
     await expect(page.locator(".figures tbody tr")).to_have_count(3)
     assert seen.complaints == []
 
@@ -256,7 +231,7 @@ async def test_text_from_outside_stays_text(show):
     await page.fill("#key", "k")
     await page.press("#key", "Enter")
     await expect(page.locator(".key .owners li")).to_contain_text(bad)
-    await expect(page.locator(".banner .lines")).to_contain_text(bad)
+    await expect(page.locator("#health")).to_contain_text(bad)
     await expect(page.locator(".events tbody tr")).to_have_count(4)
     assert await page.locator("img, script").count() == 2, "the page's own icon and script"
     refused = "() => { try { document.body.innerHTML = '<b>x</b>'; return '' } catch (error) { return error.name } }"
@@ -318,7 +293,7 @@ async def test_a_section_is_linked_and_folded_by_keyboard_and_stays_so(new_page)
     await expect(picture).to_be_hidden()
 
     backend.pages |= Backend(three(*KILLED)).pages
-    await expect(page.locator(".banner")).to_contain_text("gossip says dead")
+    await expect(page.locator(".nodes")).to_contain_text("dead")
     await expect(picture).to_be_hidden()
     await expect(page.locator("#timeline summary")).to_be_focused()
 
@@ -387,8 +362,8 @@ async def test_the_last_answer_stays_on_the_page_while_the_node_is_away(show):
     backend = Backend(three(*THREE))
     page, seen = await show(backend)
     backend.is_away = True
-    await expect(page.locator(".banner.lost .lines")).to_contain_text("n1 has not responded for")
-    await expect(page.locator(".answers dd")).to_have_text(["Unknown"] * 3)
+    await expect(page.locator(".banner.lost")).to_contain_text("n1 has not responded for")
+    await expect(page.locator(".status b")).to_have_text("Unknown")
     await expect(page.locator(".matrix tbody tr")).to_have_count(5)
     backend.is_away = False
     await expect(page.locator(".banner.calm")).to_be_visible()

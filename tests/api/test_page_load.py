@@ -70,6 +70,7 @@ async def test_the_cluster_adds_the_load_of_its_nodes_and_a_late_reader_sees_the
     backend.pages["/debug/history"] = {"nodes": past}
     page, seen = await open_page(new_page, backend)
     await expect(page.locator(".cards b")).to_have_text(["510/s", "88 %", "> 10 s", "3.0 MiB", "3.0/s"])
+    await expect(page.locator(".key-figures b")).to_have_text(["3 of 3", "1", "3.0 MiB", "88 %", "510/s"])
     first, _, older_release = (page.locator(".figures tbody tr").nth(row).locator(".measure") for row in range(3))
     await expect(first).to_have_text(["500/s", "90 %", "1 ms", "1.0 MiB", "3.0/s"])
     await expect(older_release).to_have_text(["\u2013", "\u2013", "\u2013", "1.0 MiB", "\u2013"])
@@ -90,10 +91,9 @@ async def test_slots_are_counted_by_their_live_copies_and_healing_by_its_slowest
     await expect(page.locator(".live-copies li")).to_have_text(counts)
     left = "n1 and n2 still fetch 1\u202f234 slots from the other owners, for about 12 s."
     await expect(page.locator(".healing")).to_have_text(f"50 %: {left}")
-    await expect(page.locator(".causes .alarm p")).to_have_text(
-        f"7 of the slots have no live copy, 6 % 1 live copy, 25 % 2 live copies. Healing is at 50 %: {left}"
-    )
-    await expect(page.locator(".answers dd")).to_have_text(["Unhealthy", "Affected", "Agree"])
+    await expect(page.locator(".key-figures dd").nth(1)).to_have_text("0 7 of the slots have no live copy")
+    await expect(page.locator(".live-copies li")).to_have_class(["calm", "watch", "watch", "gone"])
+    await expect(page.locator(".banner")).to_have_attribute("data-code", "rebalancing")
     assert await page.locator(".ring .fetching").count() == 2
     assert seen.complaints == []
 
@@ -110,10 +110,8 @@ async def test_what_is_normal_or_over_is_no_cause(new_page):
     page, _ = await open_page(new_page, backend)
     await expect(page.locator(".troubles tbody tr")).to_have_text([re.compile(r"XADD\s+unknown command\s+0\s+18\s")])
     await expect(page.locator(".slowest tbody tr")).to_contain_text(["mostly running"] * 2)
-    await expect(page.locator(".banner .lines")).to_contain_text("Healthy:")
-    await expect(page.locator(".causes li")).to_have_text(
-        ["No refused, slow or huge request was seen in the last minute."]
-    )
+    await expect(page.locator(".status b")).to_have_text("Healthy")
+    await expect(page.locator(".causes li")).to_have_text(["No refused, slow or huge request was seen."])
 
 
 async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
@@ -129,14 +127,15 @@ async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
     page, _ = await open_page(new_page, Backend(with_infos(evicting, missing, {})))
     await expect(page.locator(".causes li")).to_contain_text(
         [
-            "n1 thrashes. Memory is full at 256 MiB, 50 entries are evicted each second, and only 10 % of the reads",
             "XADD fails: unknown command. 8 times in the last minute, last from worker (10.0.0.7:5) at n2.",
             "A request is huge. GET read 1.0 MiB in 20 ms",
             "One of its keys is m.",
             "INCR of k was slow. It took 2.0 s at n2, mostly waiting.",
         ]
     )
-    assert "Healthy:" not in await page.locator(".banner").inner_text()
+    await expect(page.locator(".banner.watch[data-code=thrashing]")).to_contain_text(
+        "Memory is full at 256 MiB, 50 entries are evicted each second, and only 10% of the reads through n2 hit"
+    )
     assert (await page.title()).startswith("! ")
 
 
@@ -227,37 +226,44 @@ async def test_memory_is_advised_while_recent_misses_are_of_evicted_keys(new_pag
     backend = Backend(with_infos({}, {}, {}, misses=misses_summary([{"miss_causes_recent": counts}])))
     page, _ = await open_page(new_page, backend)
     await expect(page.locator(".causes li")).to_contain_text(["More memory would help. 30 % of the last minute's 100"])
-    await expect(page.locator(".answers dd")).to_have_text(["Healthy", "No problems seen", "Agree"])
+    await expect(page.locator(".status b")).to_have_text("Healthy")
     backend.pages["/debug/cluster"]["misses"] = misses_summary([{"miss_causes": counts}])
     await expect(page.locator(".causes")).not_to_contain_text("More memory")
 
 
 async def test_a_cluster_is_not_called_well_while_health_names_a_problem(new_page):
-    page, _ = await open_page(new_page, Backend(with_infos({}, {}, {}, problems=["n2 is not ready", "nor is n3"])))
-    await expect(page.locator(".banner.watch .remark")).to_have_text("Problem n2 is not ready, and 1 more")
-    await expect(page.locator(".answers dd").first).to_have_text("Degraded")
-    assert "Healthy:" not in await page.locator(".banner").inner_text()
+    page, _ = await open_page(new_page, Backend(with_infos({}, {"ready": False}, {"ready": False})))
+    await expect(page.locator(".banner.watch h2")).to_have_text("n2 and n3 are not ready")
+    assert "Healthy" not in await page.locator(".banner").inner_text()
+
+
+async def test_one_slow_request_is_listed_and_changes_no_colour(new_page):
+    page, _ = await open_page(new_page, Backend(with_infos({"slow": [slow("k", is_large=False, took_s=2.0)]}, {}, {})))
+    await expect(page.locator(".causes li")).to_contain_text(["GET of k was slow"])
+    await expect(page.locator(".status b")).to_have_text("Healthy")
 
 
 @pytest.mark.parametrize(
-    ("others", "word"), [((), "Healthy"), ((dead("n2", in_ring=False, verdict="agree"),), "Degraded")]
+    ("others", "word"),
+    [((), "Healthy"), ((dead("n2", in_ring=False, verdict="agree", etcd={"state": "absent"}),), "Warning")],
 )
 async def test_a_ring_with_too_few_owners_is_unhealthy_if_a_member_has_died(new_page, others, word):
     members = member("n1"), *others
-    backend = Backend(with_infos({}, members=members, slots_by_copies=[0, 16384, 0, 0]))
+    few = {"notices": ["too few"], "notice_codes": [{"code": "too-few-nodes", "text": "too few"}]}
+    backend = Backend(with_infos(few, members=members, slots_by_copies=[0, 16384, 0, 0]))
     page, _ = await open_page(new_page, backend)
-    await expect(page.locator(".answers dd")).to_contain_text([word, "No problems seen"])
+    await expect(page.locator(".status b")).to_have_text(word)
 
 
 async def test_the_first_notice_of_health_leads_to_all(new_page):
     exposed = {"security": {"exposures": ["no token"]}}
-    document = with_infos(exposed, {}, exposed, notices=["n4 is drained", "<b>x</b>"])
-    page, _ = await open_page(new_page, Backend(document))
-    await expect(page.locator(".banner .remark")).to_have_text("Notice n4 is drained, and 1 more")
+    noticed = {"notices": ["<b>x</b>"], "copies_left_out": 1, "state_file": {"notices": ["full"]}}
+    page, _ = await open_page(new_page, Backend(with_infos(exposed, noticed, exposed)))
+    await expect(page.locator(".banner.calm .finding")).to_have_count(2)
     await page.get_by_role("link", name="1 more").click()
     await expect(page.locator("#health")).to_be_in_viewport()
-    await expect(page.locator("#health li")).to_have_text(
-        ["Notice n4 is drained", "Notice <b>x</b>", "Security no token (n1 and n3)"]
+    await expect(page.locator("#health details > ul > li")).to_contain_text(
+        ["n2: full", "no memory", "<b>x</b>", "Security no token (n1 and n3)"]
     )
 
 

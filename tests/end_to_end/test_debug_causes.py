@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import redis.asyncio
 
-from tests.support.processes.debug_browser import PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_pictures
+from tests.support.processes.debug_browser import PICTURES_FOLDER, expect, show
 from tests.support.waiting import promised
 from zephyr.api.admin.history import RECENT_STEPS
 from zephyr.chaos.values import incompressible
@@ -107,12 +107,13 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await page.locator(".causes").get_by_role("button", name=HUGE_KEY).click()
         await expect(page.locator(".key .answer")).to_contain_text(f"{HUGE_KEY} in db 2 is a string of 900 KiB")
         await running.enter_async_context(application(n3, "crawler", crawl, 0.005))
-        await named("a thrashing cache", r"n1, n2, n3 and n4 thrash\. Memory is full at \d\.\d MiB.* through .*n3 hit")
-        await page.evaluate("scrollTo(0, 0)")
-        await asyncio.sleep(PICTURES_AFTER_S / 2 if PICTURES_FOLDER else 0)
+        await named(
+            "a thrashing cache",
+            r"n1, n2, n3 and n4 evict .*Memory is full at [\d.]+ MiB.* through .*n3 hit",
+            part="#health",
+        )
         n4.kill()
-        await named("a death", "n4 died", r"7\d % of the slots have 2 live copies", part=".story")
-        await take_pictures(page, "debug-causes", ".matrix")
+        await named("a death", "n4 died", r"7\d % of the slots have 2 copies", part="main")
         await expect(page.locator(".ring .shares tbody tr")).to_have_count(3)
         await expect(page.locator(".live-copies")).to_contain_text("3 live copies: 16\u202f384")
     if PICTURES_FOLDER:

@@ -18,9 +18,10 @@ FIRST_SCREENS = ((1280, 640), (390, 664))
 
 
 async def see_first_screen(page: Any, name: str, answers: list[str], causes: list[str]) -> None:
-    await expect(page.locator(".answers dd")).to_have_text(answers)
+    await expect(page.locator(".status b, .agreement")).to_have_text(answers)
     await expect(page.locator(".causes li")).to_contain_text(causes)
-    for part in (".banner", ".causes", ".key form"):
+    beside = (".nodes table", ".causes", ".key form") if page.viewport_size["width"] > 1000 else ()
+    for part in (".banner", ".key-figures", ".nodes tbody tr:first-child", *beside):
         await expect(page.locator(part)).to_be_in_viewport(ratio=0.99)
     assert await page.evaluate("[scrollY, document.documentElement.scrollWidth <= innerWidth]") == [0, True]
     if PICTURES_FOLDER:
@@ -34,7 +35,7 @@ async def test_the_first_screen_has_the_answers_and_the_key_box_before_and_durin
     shown = [await show(new_page, n1, width=width, height=height) for width, height in FIRST_SCREENS]
     (wide, _), (narrow, _) = shown
     for page, _ in shown:
-        await see_first_screen(page, "healthy", ["Healthy", "No problems seen", "Agree"], ["No refused, slow or huge"])
+        await see_first_screen(page, "healthy", ["Healthy", "Gossip and etcd agree"], ["No refused, slow or huge"])
 
     async with connected(int(n1.redis.partition(":")[2])) as redis:
         await redis("SELECT 1", "SET cart:7 apples")
@@ -55,9 +56,9 @@ async def test_the_first_screen_has_the_answers_and_the_key_box_before_and_durin
 
     n4.kill()
     for page, _ in shown:
-        await expect(page.locator(".story")).to_contain_text(re.compile(r"etcd not yet\. The other .* 2 live copies"))
-        await see_first_screen(page, "kill", ["Degraded", "No problems seen", "Disagree on n4"], ["No refused"])
-    await expect(wide.locator(".matrix table")).to_be_in_viewport(ratio=0.99)
+        await expect(page.locator(".story")).to_contain_text(re.compile(r"etcd not yet\. The other .* Not healed yet"))
+        await expect(page.locator(".key-figures")).to_contain_text("of the slots have 2 copies")
+        await see_first_screen(page, "kill", ["Warning", "Gossip and etcd disagree on n4"], ["No refused"])
     await expect(wide.locator(".key .owners li", has_text="n4")).to_have_text("n4 is unreachable")
 
     async def is_named_first():  # A report that is being reused may have begun before the death.

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.processes.debug_browser import PICTURES_FOLDER, expect, show, take_pictures
+from tests.support.processes.debug_browser import expect, show, take_pictures
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(240)]
 
@@ -31,14 +31,6 @@ async def tells(page: Any, text: str) -> None:
     await expect(page.locator(".story p")).to_have_text(re.compile(f"^{pattern}"))
 
 
-async def take_picture_for_readme(page: Any, cluster: Any) -> None:
-    await cluster.request(cluster.nodes[0], "PUT", "/kv/greeting", b"hello")
-    await page.evaluate("location.hash = 'key=greeting'")
-    await expect(page.locator(".key .outcome")).to_be_visible()
-    clip = {"x": 0, "y": 0, "width": 1280, "height": (await page.locator("#ring").bounding_box())["y"] - 1}
-    await page.screenshot(path=f"{PICTURES_FOLDER}/debug-kill.png", clip=clip)
-
-
 async def test_one_kill_is_never_red_and_is_told_to_those_who_come_later(start_cluster, new_page, under_load):
     cluster = await start_cluster(5, "--cluster", "demo")
     *survivors, n5 = cluster.nodes
@@ -56,8 +48,6 @@ async def test_one_kill_is_never_red_and_is_told_to_those_who_come_later(start_c
     _, load = await under_load(cluster, survivors, kill)
     assert load.failed == []
     assert await page.evaluate("[...red]") == []
-    if PICTURES_FOLDER:
-        await take_picture_for_readme(page, cluster)
 
     await page.goto(f"http://{survivors[1].http}/debug")
     await tells(page, f"n5 died # ago. {noticed} {harmless}")
@@ -86,18 +76,18 @@ async def test_three_kills_of_five_are_red_and_their_loss_stays_on_the_page(star
 
     _, load = await under_load(cluster, [n1, n2], kill)
     assert load.failed
-    assert "of the slots have no live copy" in await page.evaluate("[...red].join()")
-    await expect(page.locator("#health")).to_contain_text("fewer members (2) than --replicas")
+    assert "no live copy" in await page.evaluate("[...red].join()")
+    await expect(page.locator(".banner.watch")).to_contain_text("key lacks a copy")
     await expect(page.locator(".events")).to_contain_text("Data was lost")
 
     cluster.start(victims[0])
     await cluster.wait_ready(victims[0])
     await page.goto(f"http://{victims[0].http}/debug#key={key}")
-    await expect(page.locator(".answers dd")).to_have_text(["Healthy again", "Data was lost", "Agree"])
+    await expect(page.locator(".banner.calm .past[data-code=data-loss]")).to_contain_text(["Data was lost"])
     health = await cluster.json(victims[0], "/cluster/health")
-    summary, banner = health["data_loss"]["reports"][-1]["summary"], await page.locator(".banner").inner_text()
-    assert banner.count(summary) == 1
-    assert not re.search("Healthy:|No slot lost|Healed", banner)
+    summary, story = health["data_loss"]["reports"][-1]["summary"], await page.locator(".story").inner_text()
+    await expect(page.locator(".agreement")).to_have_text("Gossip and etcd agree")
+    assert not re.search("No slot lost|Healed", story)
     await expect(page.locator("#health")).to_contain_text(summary)
     await page.press("#key", "Enter")
     await expect(page.locator(".key .answer")).to_contain_text("Its slot lost all its copies")
@@ -113,7 +103,7 @@ async def test_an_outage_of_etcd_is_never_red(start_cluster, new_page, under_loa
     async def interrupt() -> None:
         await cluster.etcd.kill()
         await tells(page, "The cluster lost contact with etcd # ago. The nodes refused no request.")
-        await expect(page.locator(".answers .watch dd")).to_contain_text(["Degraded", "etcd is unreachable"])
+        await expect(page.locator(".status b, .agreement")).to_have_text(["Warning", "etcd is unreachable"])
         await take_pictures(page, "etcd-away")
         await cluster.etcd.start()
         await tells(page, "The cluster lost contact with etcd # ago. It was back after #. The nodes refused no request")

@@ -35,7 +35,7 @@ TAB_STOPS_MAX = 90
 
 
 def verdict(page: Any) -> Any:
-    return page.locator(".banner .lines")
+    return page.locator(".banner")
 
 
 def cell(page: Any, observer: str, subject: int) -> Any:
@@ -83,7 +83,7 @@ async def test_a_killed_node_is_named_known_to_all_removed_and_then_all_agree(
 async def see_it_die(cluster, new_page, figure) -> None:
     page, seen = await show(new_page, cluster.nodes[0])
     small, seen_small = await show(new_page, cluster.nodes[1], width=390, height=844, is_dark=True)
-    await expect(verdict(page)).to_contain_text("5 members, one ring.")
+    await expect(verdict(page)).to_contain_text("5 nodes are serving")
     await expect(page.locator(".facts")).to_contain_text("5 of 5")
     for subject in range(1, 6):
         for observer in ("n1", "n2", "n3", "n4", "n5"):
@@ -94,27 +94,28 @@ async def see_it_die(cluster, new_page, figure) -> None:
         await asyncio.sleep(PICTURES_AFTER_S)
     began_s = time.monotonic()
     cluster.nodes[3].kill()
-    await verdict(page).get_by_text("n4", exact=True).first.wait_for(timeout=DEADLINE_S * 1000)
+    await verdict(page).get_by_role("heading", name="n4").first.wait_for(timeout=DEADLINE_S * 1000)
     named_s = time.monotonic() - began_s
     figure("the banner names a killed node", named_s)
     assert named_s < promised(NAMED_MAX_S)
+    await expect(verdict(page)).to_have_attribute("data-code", "node-exited")
+    await expect(page.locator(".nodes tbody tr").first.locator("> *")).to_contain_text(
+        ["n4", "dead", "registered", "owner"]
+    )
 
     for observer in ("n1", "n2", "n3", "n5"):
         await expect(cell(page, observer, 4)).to_have_text(re.compile("dead"))
     figure("the matrix shows that all know", time.monotonic() - began_s)
     await expect(cell(page, "n4", 1)).to_contain_text("did not respond: gossip has declared it dead")
     await expect(cell(page, "etcd", 4)).to_have_text(re.compile("^R"))
-    await expect(verdict(page)).to_contain_text("n4: gossip says dead")
-    await expect(verdict(page)).to_contain_text("etcd still holds its lease; it leaves the ring after 5 s")
-    await expect(verdict(page)).to_contain_text("All 4 responding nodes report this.")
-    await expect(page.locator("#spoken")).to_contain_text("n4: gossip says dead, etcd still holds its lease")
+    await expect(page.locator("#spoken")).to_contain_text("Warning: n4 crashed or was killed")
     await expect(page.locator(".facts")).to_contain_text("4 of 5 not n4")
     await expect(page.locator(".live-copies")).to_contain_text(re.compile(r"2 live copies: (9|10)\u202f\d{3}"))
     assert (await page.title()).startswith("! ")
 
-    await expect(verdict(page)).to_contain_text("4 members, one ring.")
+    await expect(verdict(page)).to_contain_text("4 nodes are serving")
     figure("all agree again", time.monotonic() - began_s)
-    await expect(verdict(small)).to_contain_text("4 members, one ring.")
+    await expect(verdict(small)).to_contain_text("4 nodes are serving")
     await expect(cell(page, "etcd", 4)).to_have_text(re.compile("not registered"))
     await expect(cell(page, "ring", 4)).to_have_text(re.compile("not in the ring"))
     await expect(page.locator(".ring .shares tbody tr")).to_have_count(4)
@@ -133,7 +134,6 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await take_pictures(page, "debug-certificate")
     await dialog.get_by_role("button", name="Close").click()
     await expect(dialog).to_be_hidden()
-    await page.get_by_role("button", name="2 min").click()  # On a slow machine, the death is 30 s ago by now.
     await walk(page)
 
     assert is_of(cluster.nodes[0], seen)
@@ -152,7 +152,7 @@ async def walk(page: Any) -> None:
             break
         assert await has_visible_focus(page), f"the focus is seen on {stops[-1]}"
     wanted = (
-        "button  Pause", "button  Evidence", "input key", "button  Ask", "div", "summary  Timeline", "button  30 s",
+        "button  Pause", "div", "button  Evidence", "input key", "button  Ask", "summary  Timeline", "button  30 s",
         "button  2 min", "g D n4: declared dead", "div Events", "input prefix", "a  views", "a  metrics",
     )  # fmt: skip
     found = [next((index for index, stop in enumerate(stops) if stop.startswith(item)), -1) for item in wanted]
@@ -183,7 +183,7 @@ async def test_the_ring_stands_while_etcd_is_unavailable_and_when_it_comes_back_
     cluster = await start_cluster(5)
     page, seen = await show(new_page, cluster.nodes[0])
     await cluster.etcd.kill()
-    await expect(verdict(page)).to_contain_text("Etcd has been unreachable for")
+    await expect(verdict(page)).to_contain_text("etcd is down or unreachable")
     await expect(verdict(page)).to_contain_text("connection refused")
     await expect(page.locator(".facts .witnesses dd")).to_have_text(
         re.compile("^gossip alone for .* the ring is frozen")
@@ -203,7 +203,7 @@ async def test_the_ring_stands_while_etcd_is_unavailable_and_when_it_comes_back_
     await cluster.etcd.start()
     await expect(page.locator(".facts .ring-record dd")).to_contain_text("etcd had lost this record")
     await expect(page.locator(".banner.calm")).to_be_visible()
-    await expect(verdict(page)).to_contain_text("5 members")
+    await expect(verdict(page)).to_contain_text("5 nodes are serving")
     assert not [what for what in await happened(page) if "\u2212" in what], "no member left the ring"
     assert is_of(cluster.nodes[0], seen)
     assert seen.complaints == []
@@ -234,13 +234,13 @@ async def test_a_node_that_does_not_answer_is_named_and_does_not_delay_the_page(
     stopped = cluster.nodes[2]
     os.kill(stopped.process.pid, signal.SIGSTOP)
     try:
-        await expect(verdict(page)).to_contain_text("n3 did not respond to n1: no response within 1 s.")
-        await expect(verdict(page)).to_contain_text("n3: gossip suspects it for")
+        await expect(verdict(page)).to_contain_text("n3 did not respond: no response within 1 s.")
+        await expect(page.locator(".nodes tbody tr").first).to_contain_text(re.compile(r"n3\s+suspected"))
         await expect(cell(page, "n2", 1)).to_have_text(re.compile("alive"))
     finally:
         os.kill(stopped.process.pid, signal.SIGCONT)
     await expect(page.locator(".banner.calm")).to_be_visible()
-    await expect(verdict(page)).to_contain_text("3 members")
+    await expect(verdict(page)).to_contain_text("3 nodes are serving")
     assert is_of(cluster.nodes[0], seen)
     assert seen.complaints == []
 

@@ -8,6 +8,14 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from zephyr.api.admin.assets import assets
+from zephyr.config import SLOTS
+from zephyr.diagnosis.findings import diagnose
+from zephyr.diagnosis.overview import overview
+from zephyr.diagnosis.survey import Survey
+from zephyr.documents.info import Info
+from zephyr.documents.merges import merged_errors, merged_slow
+from zephyr.documents.peers import passed_on
+from zephyr.documents.views import Views
 
 ORIGIN = "http://zephyr.test"
 SHOWN_MAX_S = 20.0
@@ -53,7 +61,8 @@ def views(node_id: str, *members: dict[str, Any], **values: Any) -> dict[str, An
 def info(node_id: str, **values: Any) -> dict[str, Any]:
     return {
         "id": node_id, "version": "0.1.0", "uptime_s": time.monotonic(), "epoch": 1, "items": 1000, "bytes": 1 << 20,
-        "bytes_max": 1 << 28, "slots_pending": 0, "requests": {"get": 5, "put": 7, "page": 1000}, **values,
+        "bytes_max": 1 << 28, "slots_pending": 0, "requests": {"get": 5, "put": 7, "page": 1000}, "ready": True,
+        "replicas": 3, **values,
     }  # fmt: skip
 
 
@@ -79,6 +88,30 @@ def cluster(*nodes: dict[str, Any], not_asked: tuple[str, ...] = ()) -> dict[str
     }  # fmt: skip
 
 
+def diagnosed(gathered: dict[str, Any]) -> dict[str, Any]:
+    """Return a cluster's document with what a node concludes from it."""
+    nodes = [
+        node | {"views": passed_on(node["views"], Views), "info": passed_on(node["info"], Info)}
+        if node["answered"]
+        else node
+        for node in gathered["nodes"]
+    ]
+    survey = Survey(gathered["node"], nodes, sees_keys=True)
+    diagnosis = diagnose(survey)
+    slots_by_copies = gathered.get("slots_by_copies", [0, 0, 0, SLOTS])
+    return gathered | {
+        **diagnosis._asdict(),
+        "overview": overview(survey, diagnosis, slots_by_copies, needed=min(2, len(survey.own["ring"]["owners"]))),
+        "troubles": merged_errors(nodes),
+        "slow": merged_slow(nodes),
+    }
+
+
+def report(at_unix_ms: int, lost_share: float = 0.1, **values: Any) -> dict[str, Any]:
+    times = {"first_unix_ms": at_unix_ms, "at_unix_ms": at_unix_ms}
+    return {**times, "lost_share": lost_share, "summary": "<i>slots</i> are gone", **values}
+
+
 class Backend:
     """Stands for a node: answers the requests of the page."""
 
@@ -87,7 +120,7 @@ class Backend:
         share = 1 / max(1, len(own["ring"]["owners"]))
         self.pages: dict[str, Any] = {
             "/debug/views": own,
-            "/debug/cluster": gathered,
+            "/debug/cluster": diagnosed(gathered),
             "/debug/ring": {
                 "epoch": "7", "digest": own["ring"]["digest"], "virtual_nodes": 1024, "pending": [],
                 "owners": [
@@ -137,5 +170,5 @@ async def open_page(new_page: Any, backend: Backend, width: int = 1280, **option
     page, seen = await new_page(width=width, **options)
     await page.route("**/*", backend.serve)
     await page.goto(f"{ORIGIN}/debug")
-    await expect(page.locator(".banner")).to_be_visible()
+    await expect(page.locator(".key-figures")).to_be_visible()
     return page, seen

@@ -10,7 +10,8 @@ DEADLINE_S = 60.0
 """Limit for every other wait of these tests, far above the usual time."""
 PICTURES_FOLDER = os.environ.get("ZEPHYRCACHE_PICTURES")
 """Where the pictures of docs/images go, when they are to be taken; the cluster has run for a while then."""
-PICTURES = ((1280, 1000), (390, 844))
+LAPTOP = (1366, 768)
+PICTURES = (LAPTOP, (390, 844))
 """Sizes of a screen."""
 PICTURES_AFTER_S = 32.0
 
@@ -30,17 +31,16 @@ async def show(new_page, node, **options: Any) -> tuple[Any, Any]:
     return page, seen
 
 
-async def take_pictures(page: Any, name: str, last_part: str = "") -> None:
-    """Take those of docs/images, where that is asked for: of the screen, or down to the end of `last_part`."""
+async def take_pictures(page: Any, name: str) -> None:
+    """Save the screen in each size and colour scheme, if that is asked for."""
     if PICTURES_FOLDER is None:
         return
+    before = page.viewport_size
     for width, height in PICTURES:
         await page.set_viewport_size({"width": width, "height": height})
         for scheme in ("light", "dark"):
             await page.emulate_media(color_scheme=scheme)
             await asyncio.sleep(0.2)  # The timeline is drawn again at its new width.
-            box = await page.locator(last_part).bounding_box() if last_part else None
-            clip = box and {"x": 0, "y": 0, "width": width, "height": box["y"] + box["height"] + 10}
-            await page.screenshot(path=f"{PICTURES_FOLDER}/{name}-{width}-{scheme}.png", full_page=bool(box), clip=clip)
+            await page.screenshot(path=f"{PICTURES_FOLDER}/{name}-{width}-{scheme}.png")
     await page.emulate_media(color_scheme="light")
-    await page.set_viewport_size({"width": 1280, "height": 900})
+    await page.set_viewport_size(before)

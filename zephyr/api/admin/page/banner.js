@@ -1,39 +1,79 @@
-/** The top of the page: the three answers, lost data, the latest incident, and the verdict on the present. */
+/**
+ * The top of the page: the worst finding with its next step, and a line for each of a few others.
+ *
+ * The node makes the diagnosis. The page knows only one thing better: that it has none, or an outdated one.
+ */
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { shortage } from "./copies.js";
-import { firstRemark } from "./health.js";
-import { lossLines } from "./losses.js";
-import { SIGNS, why } from "./parts.js";
+import { findingDetails, findingLine, lookOf, prose } from "./findings.js";
+import { nameOf } from "./names.js";
+import { SIGNS, quiet } from "./parts.js";
+import { sectionLink } from "./sections.js";
+import { dated, duration } from "./words.js";
 
-/** @param said the verdict; @param told the story, or null */
-export function banner(answered, said, told, known) {
-  const { views, gathered } = known.link;
-  const [cluster, applications] = answered;
-  const losses = lossLines(views);
-  const lack = told?.tellsShortage ? null : shortage(known.link);
-  // A graver one is among the causes.
-  const lacks = lack?.level === "watch" ? [{ level: "watch", text: `${lack.title}. ${lack.text}` }] : [];
-  // The notices may be a moment older than the view, and a report grows.
-  const shown = [...losses, ...lossLines(gathered?.nodes.find(({ id }) => id === views.node)?.views)];
-  const notices = gathered?.notices?.filter((notice) => !shown.some(({ text }) => text === notice));
-  const lines = (kind, some) => (some.length ? html`<ul class=${kind}>${some.map(line)}</ul>` : nothing);
-  const line = ({ level, subject, text, accused }) =>
-    html`<li class=${level}>
-      <span class="sign" aria-hidden="true">${SIGNS[level]}</span>
-      <p>${subject ? html`<b>${subject}</b>` : nothing}${text} ${accused ? why(accused, known, "Evidence") : nothing}</p>
-    </li>`;
-  return html`<section class="banner ${applications.level === "alarm" ? "alarm" : cluster.level}" aria-label="Status">
-    <dl class="answers">${answered.map(answer)}</dl>
-    ${lines("losses", losses)} ${lines("story", told ? [told] : [])} ${lines("lines", [...lacks, ...said.lines])}
-    ${said.more ? html`<p class="quiet">and ${said.more} more</p>` : nothing}
-    ${said.level === "calm" ? firstRemark("Problem", gathered?.problems) : nothing} ${firstRemark("Notice", notices)}
+/** More of these would push the nodes off the first screen. The section "Health" has everything. */
+const CURRENT_LINES_MAX = 2;
+const PAST_LINES_MAX = 2;
+const EVIDENCE_MAX = 2;
+
+/**
+ * @returns {{level: string, word: string, text: string, topic: string, finding?: object, hint?: string}}
+ * `topic` stays the same while only figures in the text change
+ */
+export function headline(link) {
+  const unknown = (topic, text, hint) => ({ level: "lost", word: "Unknown", topic, text, hint });
+  const { gathered } = link;
+  const node = nameOf(link.observer);
+  if (link.isLockedOut) return unknown("token", `${node} does not accept this browser's token`, "Reload the page to sign in.");
+  if (link.outdatedS !== null) {
+    const text = `${node} has not responded for ${duration(link.outdatedS)}`;
+    const fault = gathered?.findings?.find(({ past }) => !past);
+    const last = fault ? `, which said: ${fault.summary}` : "";
+    return unknown("outdated", text, `This page shows its last response${last}. Open /debug on another node.`);
+  }
+  if (gathered === null) return unknown("asking", "Asking the nodes …");
+  if (!gathered.overview) {
+    const text = `${node} runs an older release, which makes no diagnosis`;
+    return unknown("older", text, "Open /debug on an upgraded node, or reload for this node's own page.");
+  }
+  const { status, summary } = gathered.overview;
+  const finding = gathered.findings.find((each) => each.summary === summary);
+  const topic = finding ? [status, finding.code, ...finding.nodes].join(" ") : summary;
+  return { ...lookOf(status), text: summary, topic, finding };
+}
+
+export function banner({ level, word, text, finding, hint }, { link }) {
+  const since = finding?.since_unix_ms ? quiet(`since ${dated(finding.since_unix_ms)}`) : nothing;
+  return html`<section class="banner ${level}" aria-label="Status" data-code=${finding?.code ?? nothing}>
+    <div class="headline">
+      <p class="status"><span aria-hidden="true">${SIGNS[level]}</span> <b>${word}</b></p>
+      <h2>${prose(text)}</h2>
+      ${since}
+    </div>
+    ${hint ? html`<p class="hint">${prose(hint)}</p>` : nothing} ${finding ? findingDetails(finding, EVIDENCE_MAX) : nothing}
+    ${link.outdatedS === null ? otherLines(link.gathered, finding) : nothing}
   </section>`;
 }
 
-function answer({ question, level, text }) {
-  return html`<div class=${level}>
-    <dt>${question}</dt>
-    <dd>${text}</dd>
-  </div>`;
+/** An older release has only the sentences of its health check. */
+export function findingsOf(gathered) {
+  const plain = (texts, severity) => (texts ?? []).map((summary) => ({ summary, severity, evidence: [] }));
+  return gathered?.findings ?? [...plain(gathered?.problems, "warning"), ...plain(gathered?.notices, "info")];
+}
+
+/** The present and the past have their own room, so that neither hides the other. */
+function otherLines(gathered, worst) {
+  const findings = findingsOf(gathered).filter((finding) => finding !== worst);
+  const shown = [
+    ...findings.filter(({ past }) => !past).slice(0, CURRENT_LINES_MAX),
+    ...findings.filter(({ past }) => past).slice(0, PAST_LINES_MAX),
+  ];
+  if (!shown.length) return nothing;
+  const hidden = findings.length - shown.length;
+  const more = sectionLink("health", hidden ? `${hidden} more` : "Details");
+  // A fault's next step must be the only one.
+  const step = ({ next_step: text }) => (text && !worst ? quiet(html`· ${prose(text)}`) : nothing);
+  return html`<ul class="lines">
+    ${shown.map((finding) => findingLine(finding, [step(finding), finding === shown.at(-1) ? more : nothing]))}
+  </ul>`;
 }

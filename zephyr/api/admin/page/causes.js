@@ -1,17 +1,14 @@
 /**
- * What applications suffer, each cause in plain words: too few copies, a refused command, a huge key, a cache that
- * thrashes, a slow request. The sections further down have the details.
+ * The top rows of the tables of refused, huge and slow requests, in words, each with a `title` and a `text`.
  *
- * A cause has a level, a `title` that names it, and a `text`. The level is "alarm" if the cluster does not serve valid
- * requests, and "tip" if it is no trouble.
+ * They have no colour. Whether applications are hurt is for the node's findings to say.
  */
 
 import { html } from "./vendor/lit-html.js";
-import { shortage } from "./copies.js";
-import { hitRatio, present, total } from "./history.js";
-import { SIGNS, outside } from "./parts.js";
-import { clientOf, isFailure, keyOf, longestPhase, reasonOf, slowOf, troublesOf } from "./requests.js";
-import { count, duration, latency, listed, share, size } from "./words.js";
+import { nameOf } from "./names.js";
+import { outside } from "./parts.js";
+import { clientOf, emptyText, keyOf, longestPhase, reasonOf } from "./requests.js";
+import { count, duration, latency, share, size } from "./words.js";
 
 /** How long a request remains a cause. */
 const RECENT_S = 60;
@@ -19,66 +16,28 @@ const RECENT_S = 60;
 const ALIKE_MAX = 2;
 /** A request that takes this long is a cause by itself. */
 const SLOW_S = 0.25;
-/** A full cache evicts, and that is normal. It thrashes if the hit ratio is below this as well. */
-const THRASHING_HIT_RATIO = 0.5;
-/** Fewer reads or evictions in a second prove nothing. */
-const RATE_MIN = 5;
 /** These can be huge although each key is small. */
 const OF_MANY_KEYS = new Set("MGET MSET DEL UNLINK EXISTS TOUCH EXEC SUNION SINTER SDIFF".split(" "));
 /** Summaries of errors (experience.py). */
 const NOT_SUPPORTED = "not supported";
 const ABOVE_VALUE_MAX = "value above --value-max";
 
-export function findCauses(known) {
+export function causes(known) {
   const { gathered } = known.link;
-  const slow = slowOf(gathered).filter((row) => row.age_s < RECENT_S);
-  return [
-    ...[shortage(known.link)].filter((lack) => lack?.level === "alarm"),
-    ...thrashing(gathered?.nodes ?? []),
-    ...refusals(gathered),
+  const slow = (gathered?.slow ?? []).filter((row) => row.age_s < RECENT_S);
+  const found = [
+    ...refusals(gathered?.troubles ?? []),
     ...hugeKeys(slow, known),
     ...slowRequests(slow, known),
     ...evictedMisses(gathered?.misses),
   ];
-}
-
-export function isSuffered({ level }) {
-  return level === "watch" || level === "alarm";
-}
-
-export function causes(found, { link }) {
-  const none = link.gathered ? "No refused, slow or huge request was seen in the last minute." : "Asking the nodes …";
-  const line = ({ level, title, text }) =>
-    html`<li class=${level}>
-      <span class="sign" aria-hidden="true">${SIGNS[level]}</span>
-      <p><b>${title}.</b> ${text}</p>
-    </li>`;
+  const none = html`<li class="quiet">${emptyText(known.link, "No refused, slow or huge request was seen.")}</li>`;
   return html`<section class="panel causes">
-    <h2>What affects applications</h2>
+    <h2>Requests in the last minute</h2>
     <ul>
-      ${found.length ? found.map(line) : html`<li class="none quiet">${none}</li>`}
+      ${found.length ? found.map(({ title, text }) => html`<li><b>${title}.</b> ${text}</li>`) : none}
     </ul>
   </section>`;
-}
-
-/** Owners evict, but hits are counted where the client asks. So any node's clients may be those that miss. */
-function thrashing(nodes) {
-  const loads = nodes.map(({ id, info }) => ({ id, info, now: present(info) })).filter(({ now }) => now);
-  const evicting = loads.filter(({ now }) => now.evictions >= RATE_MIN);
-  const missing = loads.filter(({ now }) => now.misses >= RATE_MIN && hitRatio(now) < THRASHING_HIT_RATIO);
-  if (!evicting.length || !missing.length) return [];
-  const [ids, sum] = [(some) => listed(some.map(({ id }) => id)), (some) => total(some.map(({ now }) => now))];
-  const limit = size(Math.min(...evicting.map(({ info }) => info.bytes_max)));
-  const withheld = Math.max(...evicting.map(({ info }) => info.bytes_withheld ?? 0));
-  const shrunk = withheld ? ` (${size(withheld)} are withheld, as the process is near its limit)` : "";
-  return [
-    {
-      level: "watch",
-      title: `${ids(evicting)} ${evicting.length > 1 ? "thrash" : "thrashes"}`,
-      text: html`Memory is full at ${limit}${shrunk}, ${count(sum(evicting).evictions)} entries are evicted each second,
-      and only ${share(hitRatio(sum(missing)))} of the reads through ${ids(missing)} hit. Add memory or nodes.`,
-    },
-  ];
 }
 
 /** A full cache misses some evicted keys however well it works, so this is only a tip. */
@@ -86,17 +45,15 @@ function evictedMisses(summary) {
   if (!summary?.is_recent || !summary.needs_memory) return [];
   const all = Object.values(summary.causes).reduce((sum, number) => sum + number, 0);
   const text = `${share(summary.causes.evicted / all)} of the last minute's ${count(all)} misses were of evicted keys.`;
-  return [{ level: "tip", title: "More memory would help", text }];
+  return [{ title: "More memory would help", text }];
 }
 
-function refusals(gathered) {
-  const recent = troublesOf(gathered).filter((row) => row.recent > 0);
-  recent.sort((one, other) => isFailure(other) - isFailure(one));
+function refusals(troubles) {
+  const recent = troubles.filter((row) => row.recent > 0);
   const others = recent.length - ALIKE_MAX;
   return recent.slice(0, ALIKE_MAX).map((row, index) => ({
-    level: isFailure(row) ? "alarm" : "watch",
     title: refusalTitle(row),
-    text: html`${times(row.recent)} in the last minute, last from ${clientOf(row)} at ${row.node}.
+    text: html`${times(row.recent)} in the last minute, last from ${clientOf(row)} at ${nameOf(row.node)}.
     ${row.summary === NOT_SUPPORTED && row.detail ? html`<span class="advice">${outside(row.detail)}.</span>` : ""}
     ${others > 0 && index === ALIKE_MAX - 1 ? `The table below has ${others} more.` : ""}`,
   }));
@@ -120,10 +77,9 @@ function hugeKeys(slow, known) {
     const moved = read < sent ? `sent ${size(sent)}` : `read ${size(read)}`;
     const among = row.key && !isOfOneKey(row) ? html`One of its keys is ${keyOf(row, known)}.` : "";
     return {
-      level: "watch",
       title: isOfOneKey(row) ? html`The key ${keyOf(row, known)} is huge` : "A request is huge",
       text: html`${outside(row.command)} ${moved} in ${latency(row.took_s)}, last ${duration(row.age_s)} ago, from
-      ${clientOf(row)} at ${row.node}. ${among}`,
+      ${clientOf(row)} at ${nameOf(row.node)}. ${among}`,
     };
   });
 }
@@ -133,9 +89,8 @@ function slowRequests(slow, known) {
   if (!row) return [];
   return [
     {
-      level: "watch",
       title: html`${outside(row.command)}${row.key ? html` of ${keyOf(row, known)}` : ""} was slow`,
-      text: `It took ${latency(row.took_s)} at ${row.node}, mostly ${longestPhase(row)}.`,
+      text: `It took ${latency(row.took_s)} at ${nameOf(row.node)}, mostly ${longestPhase(row)}.`,
     },
   ];
 }

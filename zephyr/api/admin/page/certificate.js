@@ -1,8 +1,9 @@
 /** Why a member was declared dead: the certificate that its accuser keeps, in a dialog. */
 
 import { html, nothing, render } from "./vendor/lit-html.js";
+import { listed, nameOf } from "./names.js";
 import { fact } from "./parts.js";
-import { clock, duration, explained, listed } from "./words.js";
+import { clock, duration, explained } from "./words.js";
 
 const NOT_ASKED = html`<p class="quiet">No probe was needed: the process was seen to exit first.</p>`;
 
@@ -48,7 +49,7 @@ export class Certificates {
     if (this.#dialog === null) return;
     render(
       html`<div class="certificate">
-        <h2 id="certificate-title">Death certificate of ${this.#member}</h2>
+        <h2 id="certificate-title">Death certificate of ${nameOf(this.#member)}</h2>
         ${this.#body()}
         <form method="dialog"><button type="submit" autofocus>Close</button></form>
       </div>`,
@@ -60,7 +61,7 @@ export class Certificates {
 function told(document) {
   const [verdict, ...rest] = explained(document);
   return html`<p class="declared">
-      Declared dead by <b>${document.accuser}</b> at <time>${clock(document.declared_at_unix_ms)}</time>.
+      Declared dead by <b>${nameOf(document.accuser)}</b> at <time>${clock(document.declared_at_unix_ms)}</time>.
       <b>${verdict}</b>
     </p>
     ${rest.map((line) => html`<p>${line}</p>`)} ${document.suspicion ? details(document) : nothing}`;
@@ -88,7 +89,7 @@ function details(document) {
       ${fact("loop lag", duration(document.event_loop_lag_s))}
       ${fact("live members", document.members_live)}
     </dl>
-    <p class="quiet">Generation: epoch ${document.epoch}, incarnation ${document.incarnation}.</p>`;
+    <p class="quiet">Id ${document.member}, epoch ${document.epoch}, incarnation ${document.incarnation}.</p>`;
 }
 
 function at(step) {
@@ -96,7 +97,7 @@ function at(step) {
 }
 
 function accusation(step) {
-  return html`<li>${at(step)} <b>${step.accuser}</b> suspects it: ${duration(step.timeout_s)} to refute</li>`;
+  return html`<li>${at(step)} <b>${nameOf(step.accuser)}</b> suspects it: ${duration(step.timeout_s)} to refute</li>`;
 }
 
 function probe(asked) {

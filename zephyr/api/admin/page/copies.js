@@ -1,40 +1,20 @@
 /** How many live copies the slots have, and how far healing has come. */
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
-import { SLOTS, count, duration, isDown, listed, share } from "./words.js";
+import { listed, nameOf } from "./names.js";
+import { SLOTS, count, duration, isDown, share } from "./words.js";
 
-/**
- * The slots by their number of live copies, the most copies first; empty while that is unknown.
- *
- * A ring with fewer owners than the replication factor cannot have more copies, so that alone is no trouble. Missing
- * copies hurt applications if none is left, or if owners are down and the others are no majority.
- */
+const LEVELS = { full: "calm", reduced: "watch", "no-quorum": "alarm", none: "gone" };
+
+/** The slots by their number of live copies, the most copies first. They have colours if the node judges them. */
 function copyGroups({ gathered, views }) {
   const slotsByCopies = views.ring.owners.length ? (gathered?.slots_by_copies ?? []) : [];
-  const possible = Math.min(slotsByCopies.length - 1, views.ring.owners.length);
-  const needed = absentOwners(views).length ? Math.floor(possible / 2) + 1 : 1;
-  const level = (copies) => (copies >= possible ? "calm" : copies >= needed ? "watch" : copies ? "alarm" : "gone");
+  const level = (copies) => LEVELS[gathered.overview?.copy_states[copies]] ?? "unjudged";
   return slotsByCopies.map((slots, copies) => ({ copies, slots, level: level(copies) })).reverse();
 }
 
 function absentOwners(views) {
   return views.members.filter((row) => row.in_ring && isDown(row)).map((row) => row.id);
-}
-
-/** The copies that are missing, as a `title`, and a `text` on their healing; null if all are there. */
-export function shortage(link) {
-  const short = copyGroups(link).filter(({ slots, level }) => slots && level !== "calm");
-  if (!short.length) return null;
-  const told = short.reverse().map(({ copies, slots }, index) => {
-    const part = slots < SLOTS / 100 ? count(slots) : share(slots / SLOTS);
-    return `${part}${index ? "" : " of the slots have"} ${copiesName(copies)}`;
-  });
-  const { done, text } = healing(link);
-  return {
-    level: short[0].level === "watch" ? "watch" : "alarm",
-    title: told.join(", "),
-    text: done === null ? text : `Healing is at ${share(done)}: ${text}`,
-  };
 }
 
 function copiesName(copies) {
@@ -71,7 +51,7 @@ export function liveCopies({ link }) {
     </li>`;
   const progress = html`<progress value=${done} aria-label="Healing"></progress> <b>${share(done)}</b>:`;
   return html`<div class="live-copies">
-    <h3>The ${count(SLOTS)} slots</h3>
+    <h3>The ${count(SLOTS)} slots, by the copies that ${nameOf(link.observer)} can reach</h3>
     <svg viewBox="0 0 ${SLOTS} 1" preserveAspectRatio="none" aria-hidden="true">${parts}</svg>
     <ul class="legend">
       ${groups.map(item)}

@@ -1,18 +1,9 @@
-/** What the verdict rests on: the ring, its membership sources, the state of etcd, and the nodes that answered. */
+/** What the diagnosis rests on: the ring, its membership sources, the state of etcd, and the nodes that answered. */
 
 import { html, nothing } from "./vendor/lit-html.js";
+import { listed, nameOf, withNames } from "./names.js";
 import { fact, quiet } from "./parts.js";
-import {
-  authorityWords,
-  duration,
-  isGone,
-  lastChange,
-  listed,
-  observers,
-  ringName,
-  ringReason,
-  sourcesText,
-} from "./words.js";
+import { authorityWords, duration, isGone, lastChange, observers, ringName, ringReason, sourcesText } from "./words.js";
 
 const ETCD_STATES = {
   connected: "connected",
@@ -42,7 +33,7 @@ function theRing(link, nodes) {
   const which = digests.size > 1 ? `${digests.size} different rings` : "the same for all";
   const owners = `${ring.owners.length} ${ring.owners.length === 1 ? "owner" : "owners"}`;
   const when = lastChange(link.events.values(), ring, link.nowUnixMs);
-  const change = ringReason(ring) && `; changed last ${when && `${when} `}by ${ringReason(ring)}`;
+  const change = ringReason(ring) && `; changed last ${when && `${when} `}by ${withNames(ringReason(ring))}`;
   return html`<b>${ringName(ring).replace("ring ", "number ")}</b> ${quiet(`with ${owners}, ${which}${change}`)}`;
 }
 
@@ -59,7 +50,7 @@ function theVersion({ upgrade, members }) {
 
 function theEtcd(views) {
   const { state, lease_ttl_s: leaseS } = views.etcd;
-  const lease = leaseS === null ? nothing : quiet(`lease of ${views.node} for ${duration(leaseS)} more`);
+  const lease = leaseS === null ? nothing : quiet(`lease of ${nameOf(views.node)} for ${duration(leaseS)} more`);
   return html`<b>${ETCD_STATES[state] ?? state}</b> ${lease}`;
 }
 

@@ -3,6 +3,7 @@
 import { html, nothing } from "./vendor/lit-html.js";
 import { chart } from "./charts.js";
 import { STEP_S, hitRatio, numberAt, p99S, present, total } from "./history.js";
+import { nameOf } from "./names.js";
 import { head, keyName, named, quiet } from "./parts.js";
 import { count, duration, latency, observers, perSecond, share, size } from "./words.js";
 
@@ -133,7 +134,7 @@ function nodeRow(row, peaks, known) {
 function shed(answering) {
   const told = answering.flatMap(({ node, info }) => {
     const refused = (info.shed?.overload ?? 0) + (info.shed?.deadline ?? 0);
-    return refused ? [`${count(refused)} at ${node.id}`] : [];
+    return refused ? [`${count(refused)} at ${nameOf(node.id)}`] : [];
   });
   if (!told.length) return "";
   return html`<p class="shed">Requests refused for overload since each node started: ${told.join(", ")}.</p>`;
@@ -144,7 +145,7 @@ function hotKeys(answering) {
   const found = new Map();
   for (const { node, info } of answering) {
     for (const [key, part] of Object.entries(info.hot_keys ?? {})) {
-      if (part > (found.get(key)?.part ?? 0)) found.set(key, { key, part, node: node.id });
+      if (part > (found.get(key)?.part ?? 0)) found.set(key, { key, part, node: nameOf(node.id) });
     }
   }
   const hottest = [...found.values()].sort((one, other) => other.part - one.part).slice(0, HOT_KEYS_MAX);

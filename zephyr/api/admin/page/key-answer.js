@@ -2,7 +2,7 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { databaseButtons } from "./databases.js";
-import { reportsOf } from "./losses.js";
+import { nameOf } from "./names.js";
 import { keyName, named, quiet } from "./parts.js";
 import { typeName } from "./preview.js";
 import { clock, size } from "./words.js";
@@ -40,7 +40,7 @@ export function keyAnswer({ key, database, slot, owners, explanation, refusal },
   const buttons = databaseButtons(elsewhere, (other) => known.askKey(key, other));
   return html`<p class="outcome"><b>${keyName(key)}</b> in db ${database} ${outcome(explanation, refusal)}.</p>
     ${elsewhere.length ? html`<p class="elsewhere">It has a value in ${buttons}.</p>` : nothing}
-    ${missed(explanation?.miss, reportsOf(explanation).at(-1))}
+    ${missed(explanation?.miss, explanation?.data_loss?.reports.at(-1))}
     <h3>Slot ${slot}, which ${owners.length ? "belongs to" : "nobody owns"}</h3>
     <ol class="owners">
       ${owners.map(holder)}
@@ -68,7 +68,7 @@ function outcome(explanation, refusal) {
 
 function missed(miss, loss) {
   if (!miss) return nothing;
-  const told = (MISSES[miss.cause] ?? MISSES.unknown)(moment(miss.unix_ms), miss.node);
+  const told = (MISSES[miss.cause] ?? MISSES.unknown)(moment(miss.unix_ms), nameOf(miss.node));
   return html`<p class="miss">A read misses: ${loss && miss.cause === "unknown" ? perhapsLost(loss) : told}.</p>`;
 }
 
@@ -89,7 +89,7 @@ function held(replica, newest) {
   const isBehind = replica.in_sync === false && replica.state !== "unreachable";
   const missing = isBehind ? "; it is still catching up" : "";
   const expires = replica.expires_unix_ms ? `, until ${clock(replica.expires_unix_ms)}` : "";
-  const hinted = replica.hinted?.length ? `; holds a hint for ${replica.hinted.join(", ")}` : "";
+  const hinted = replica.hinted?.length ? `; holds a hint for ${replica.hinted.map(nameOf).join(", ")}` : "";
   const version = replica.version ? html` <code class="version">${replica.version}</code>` : nothing;
   return html` ${quiet(`${STATES[replica.state] ?? replica.state}${older}${expires}${hinted}${missing}`)}${version}`;
 }

@@ -17,6 +17,8 @@ const BUSY_MS = 8000;
 const PAUSE_MS_MIN = 50;
 /** Longest wait for an answer: the node itself gives the others a second. */
 const ANSWER_MS_MAX = 4000;
+/** For the status of all nodes, which has megabytes in a large cluster. */
+const GATHER_MS_MAX = 10000;
 /** Between two attempts when the node does not answer, and between two to follow its events. */
 const RETRY_MS = 1000;
 /** The stream has a heartbeat each 15 s; without one for this long it is dead. */
@@ -44,6 +46,7 @@ export class Link {
   #changed;
   #viewsAtMs = 0;
   #lostSinceMs = null;
+  #ungatheredSinceMs = null;
   #happenedMs = -Infinity;
   #stop = null;
   /** Of the look and of the gathering: whether it is wanted at once, and what ends its pause. */
@@ -60,6 +63,16 @@ export class Link {
   /** For how long the node has not answered; null while it does. */
   get lostSinceS() {
     return this.#lostSinceMs === null ? null : (performance.now() - this.#lostSinceMs) / 1000;
+  }
+
+  /** For how long `gathered` could not be renewed; null while it is current. */
+  get outdatedS() {
+    return this.#ungatheredSinceMs === null ? this.lostSinceS : (performance.now() - this.#ungatheredSinceMs) / 1000;
+  }
+
+  /** The node whose diagnosis is shown. Behind a proxy, it can change. */
+  get observer() {
+    return (this.gathered ?? this.views).node;
   }
 
   /** The node's clock, in unix ms, as far as it is known. */
@@ -83,8 +96,11 @@ export class Link {
   }
 
   /** Ask the node for one page. Throws where there is no answer, or one without success: then with its `status`. */
-  async get(path, ...signals) {
-    const signal = AbortSignal.any([AbortSignal.timeout(ANSWER_MS_MAX), ...signals]);
+  get(path, ...signals) {
+    return this.#fetch(path, AbortSignal.any([AbortSignal.timeout(ANSWER_MS_MAX), ...signals]));
+  }
+
+  async #fetch(path, signal) {
     const response = await fetch(ownUrl(path), { signal, cache: "no-store" });
     const document = await response.json();
     if (!response.ok)
@@ -101,6 +117,7 @@ export class Link {
       await this.#askRing();
     } catch (error) {
       this.#lostSinceMs ??= performance.now();
+      this.#ungatheredSinceMs ??= this.#lostSinceMs;
       this.trouble = error.message;
       this.isLockedOut = error.status === 401;
       if (this.isLockedOut) this.stop();
@@ -111,10 +128,16 @@ export class Link {
   async #gather() {
     if (this.#lostSinceMs !== null) return;
     try {
-      this.gathered = await this.get("/debug/cluster");
+      this.gathered = await this.#fetch("/debug/cluster", AbortSignal.timeout(GATHER_MS_MAX));
+      this.#ungatheredSinceMs = null;
+    } catch {
+      this.#ungatheredSinceMs ??= performance.now();
+      return;
+    }
+    try {
       await this.history.follow(this.gathered, () => this.get("/debug/history"));
     } catch {
-      // The look tells what is wrong.
+      // The charts have a gap until the next attempt.
     }
   }
 

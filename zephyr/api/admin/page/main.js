@@ -5,10 +5,9 @@
  */
 
 import { html, nothing, render } from "./vendor/lit-html.js";
-import { answers, dataLevel } from "./answers.js";
-import { banner } from "./banner.js";
+import { banner, headline } from "./banner.js";
 import { KeyBrowser } from "./browser.js";
-import { causes, findCauses, isSuffered } from "./causes.js";
+import { causes } from "./causes.js";
 import { Certificates } from "./certificate.js";
 import { keyCounts } from "./databases.js";
 import { facts } from "./facts.js";
@@ -16,26 +15,24 @@ import { figures } from "./figures.js";
 import { health } from "./health.js";
 import { KeyBox } from "./key.js";
 import { Link } from "./link.js";
-import { lossAnswer } from "./losses.js";
 import { matrix } from "./matrix.js";
 import { misses } from "./misses.js";
+import { learnNames, nameOf } from "./names.js";
 import { nearCaches } from "./near-caches.js";
+import { keyFigures, lastIncident, nodeTable } from "./overview.js";
 import { quiet } from "./parts.js";
 import { slowest, troubles } from "./requests.js";
 import { ring } from "./ring.js";
 import { revealSection, section, sectionLink } from "./sections.js";
-import { story } from "./story.js";
 import { Timeline } from "./timeline.js";
-import { gravest, isDown, isRestarting, verdict, withoutAges } from "./words.js";
+import { isDown, isRestarting, visible } from "./words.js";
 
 /** Ages and the timeline move although nothing happens. */
 const TICK_MS = 1000;
-/** Members for whom the matrix has room beside the key box. */
-const BESIDE_MEMBERS_MAX = 8;
 /** Colours of members; beyond so many they are used again, and the names tell. */
 const COLOURS = 10;
-const SHORTCUTS = ["Ring", "Health", "Load", "Timeline", "Errors", "Slow", "Keys"];
-const TITLE_SIGNS = { calm: "", watch: "! ", alarm: "!! ", lost: "? " };
+const SHORTCUTS = ["Matrix", "Health", "Timeline", "Ring", "Load", "Errors", "Slow", "Keys"];
+const TITLE_SIGNS = { calm: "", info: "", watch: "! ", alarm: "!! ", lost: "? " };
 
 const root = document.getElementById("page");
 root.replaceChildren();
@@ -51,6 +48,8 @@ const colours = new Map();
 let down = new Map();
 /** What the parts were last drawn from. It stays while the page is paused. */
 let known = null;
+/** The topic of the headline that screen readers were last told. */
+let spokenTopic = "";
 let isDrawAsked = false;
 /** Whether the sections have had their content. Before that, a link to one would end at the wrong place. */
 let isLaidOut = false;
@@ -87,43 +86,38 @@ function draw() {
 }
 
 function drawCluster() {
+  learnNames([...link.views.members, ...(link.gathered?.overview?.members ?? [])]);
   down = new Map(link.views.members.filter(isDown).map((row) => [row.id, row]));
   link.views.members.forEach((row) => colourOf(row.id)); // In their order, whoever is drawn first.
   const openCertificate = (id) => certificates.open(id);
   const membership = [link.views.ring.digest, ...down.keys()].join(" ");
   known = { link, colourOf, chosen, draw, openCertificate, askKey, keyCounts: keyCounts(link), membership };
-  const found = findCauses(known);
-  const suffered = found.filter(isSuffered);
-  const loss = lossAnswer(link.views);
-  const isSuffering = suffered.length > 0 || loss !== null || dataLevel(link) !== "calm";
-  const said = verdict(link.views, link.gathered, link, isSuffering);
-  const told = story(link);
-  const answered = answers(link, said.level, suffered);
-  render(page(answered, said, told, found), root);
+  const top = headline(link);
+  render(page(top, link.gathered?.overview), root);
   timeline.observe(root.querySelector(".timeline-picture"));
-  const level = answered[1].level === "lost" ? answered[0].level : gravest([answered[0].level, answered[1].level]);
-  document.title = `${TITLE_SIGNS[level]}${link.views.cluster} · ${link.views.node} · ZephyrCache`;
-  const speech = [loss && `${loss.text}.`, told && withoutAges(told.subject), said.spoken].filter(Boolean).join(" ");
-  if (spoken.textContent !== speech) spoken.textContent = speech;
+  document.title = `${TITLE_SIGNS[top.level]}${link.views.cluster} · ${nameOf(link.observer)} · ZephyrCache`;
+  if (spokenTopic !== top.topic) spoken.textContent = `${top.word}: ${visible(top.text)}`;
+  spokenTopic = top.topic;
 }
 
-function page(answered, said, told, found) {
+function page(top, overview) {
   return html`<div class="top-holder"></div>
-    <main id="main">
-      ${banner(answered, said, told, known)}
-      <div class="columns ${link.views.members.length > BESIDE_MEMBERS_MAX ? "stacked" : ""}">
-        <div class="for-applications">
-          ${causes(found, known)}
+    <main id="main" class=${link.outdatedS === null ? "" : "outdated"}>
+      ${banner(top, known)} ${keyFigures(overview)}
+      <div class="first-columns">
+        ${nodeTable(overview, known)}
+        <div class="side">
+          ${lastIncident(overview?.story, known)} ${causes(known)}
           <section class="panel key"></section>
         </div>
-        ${matrix(known)}
       </div>
-      ${section("ring", "The ring", "ring", html`<div class="columns">${ring(known)} ${facts(known)}</div>`)}
+      ${section("matrix", "Members, as each node sees them", "matrix", matrix(known))}
       ${section("health", "Health", "health", health(known))}
+      ${section("timeline", "Timeline", "timeline", timeline.show(known))}
+      ${section("ring", "The ring", "ring", html`<div class="columns">${ring(known)} ${facts(known)}</div>`)}
       ${section("load", "Load of the cluster and of each node", "figures", figures(known))}
       ${section("misses", "Why reads miss", "misses", misses(known))}
       ${section("near-caches", "Near caches", "near-caches", nearCaches(known))}
-      ${section("timeline", "Timeline", "timeline", timeline.show(known))}
       ${section("errors", "Refused and failed requests", "troubles", troubles(known))}
       ${section("slow", "Slowest and largest requests", "slowest", slowest(known))}
       ${section("keys", "Browse keys", "browser", html`<div class="browser-holder"></div>`)}
@@ -140,12 +134,12 @@ function page(answered, said, told, found) {
 
 function header() {
   const { views } = link;
-  const self = link.gathered?.nodes.find((node) => node.id === views.node);
+  const self = link.gathered?.nodes.find((node) => node.id === link.observer);
   const [level, state] = linkState();
   return html`<header>
     <h1><img src="/debug/page/icon.svg" alt="" width="22" height="22" />ZephyrCache</h1>
     <p class="seen">
-      cluster <b>${views.cluster}</b>, as <b>${views.node}</b> sees it
+      cluster <b>${views.cluster}</b>, as <b>${nameOf(link.observer)}</b> sees it
       ${self?.info ? quiet(`· ${self.http} · ${self.info.version}`) : nothing}
     </p>
     <nav aria-label="Sections">${SHORTCUTS.map((name) => sectionLink(name.toLowerCase(), name))}</nav>
@@ -157,8 +151,8 @@ function header() {
 }
 
 function linkState() {
-  if (link.lostSinceS !== null) return ["lost", "no response"];
-  return link.isFollowing ? ["calm", "live"] : ["watch", "polling every second"];
+  if (link.outdatedS !== null) return ["lost", "no response"];
+  return link.isFollowing ? ["calm", "live"] : ["watch", "polling"];
 }
 
 function togglePause() {

@@ -1,13 +1,14 @@
 /** The state of each member by each membership source: a row for each node's gossip, one for etcd, one for the ring. */
 
 import { html, nothing } from "./vendor/lit-html.js";
+import { nameOf, shortNameOf, sortedIds } from "./names.js";
 import { head, named, sign, spoken } from "./parts.js";
-import { ETCD, GONE_SHOWN_S, GOSSIP, NOTHING, duration, isGone, observers, sortedIds } from "./words.js";
+import { ETCD, GONE_SHOWN_S, GOSSIP, NOTHING, duration, isGone, observers } from "./words.js";
 
 /** Beyond so many members, cells have no room for how long it has been so. */
 const AGES_MEMBERS_MAX = 16;
 /** Names that are longer together stand upright above their columns. */
-const HEAD_CHARACTERS_MAX = 40;
+const HEAD_CHARACTERS_MAX = 120;
 
 export function matrix(known) {
   const { link, chosen } = known;
@@ -20,9 +21,7 @@ export function matrix(known) {
   const hidden = new Set(chosen.areGoneShown ? [] : old);
   const subjects = sortedIds([...rows.keys()].filter((id) => !hidden.has(id)));
   const withAges = subjects.length <= AGES_MEMBERS_MAX;
-  return html`<section class="panel matrix">
-    <h2 id="matrix-title">Members, as each node sees them</h2>
-    <div class="scroll" tabindex="0" role="group" aria-labelledby="matrix-title">
+  return html`<div class="scroll" tabindex="0" role="group" aria-labelledby="matrix-title">
       <table class="${withAges ? "roomy" : "dense"} ${isTight(subjects) ? "upright" : ""}">
         <caption class="spoken-only">
           Each row is one observer, each column one member. The cell shows the state of the member in the observer's
@@ -31,7 +30,7 @@ export function matrix(known) {
         <thead>
           <tr>
             <td></td>
-            ${subjects.map((id) => head(named(id, known)))}${head("source", "aside")}${head("ring", "aside")}
+            ${subjects.map((id) => head(named(id, known, shortNameOf(id))))}${head("source", "aside")}${head("ring", "aside")}
           </tr>
         </thead>
         <tbody>
@@ -41,19 +40,18 @@ export function matrix(known) {
           <tr>
             <th scope="row">etcd</th>
             ${subjects.map((id) => etcdCell(rows.get(id), withAges))}
-            <td class="aside" colspan="2">as ${views.node} reads it</td>
+            <td class="aside" colspan="2">as ${nameOf(views.node)} reads it</td>
           </tr>
           <tr>
             <th scope="row">ring</th>
             ${subjects.map((id) => ringCell(rows.get(id)))}
-            <td class="aside" colspan="2">as ${views.node} has it</td>
+            <td class="aside" colspan="2">as ${nameOf(views.node)} has it</td>
           </tr>
         </tbody>
       </table>
     </div>
     ${legend()}
-    ${old.length ? goneButton(old.length, known) : nothing}
-  </section>`;
+    ${old.length ? goneButton(old.length, known) : nothing}`;
 }
 
 function goneButton(number, { chosen, draw }) {
@@ -67,13 +65,13 @@ function goneButton(number, { chosen, draw }) {
 }
 
 function isTight(ids) {
-  return ids.length * Math.max(0, ...ids.map((id) => id.length)) > HEAD_CHARACTERS_MAX;
+  return ids.length * Math.max(0, ...ids.map((id) => shortNameOf(id).length)) > HEAD_CHARACTERS_MAX;
 }
 
 function observerRow(node, subjects, views, withAges) {
   const isHere = node.id === views.node;
   const here = isHere ? spoken(" (serves this page)") : nothing;
-  const name = html`<th scope="row" class=${isHere ? "here" : ""}>${node.id}${here}</th>`;
+  const name = html`<th scope="row" class=${isHere ? "here" : ""}>${nameOf(node.id)}${here}</th>`;
   if (!node.answered) {
     return html`<tr class="silent">
       ${name}

@@ -1,9 +1,10 @@
 /** The clients with CLIENT TRACKING at each node. Older releases have no such figures. */
 
 import { html, nothing } from "./vendor/lit-html.js";
+import { listed, nameOf } from "./names.js";
 import { named } from "./parts.js";
 import { records } from "./records.js";
-import { count, latency, listed, observers } from "./words.js";
+import { count, latency, observers } from "./words.js";
 
 export function nearCaches(known) {
   const rows = observers(known.link.views, known.link.gathered)
@@ -20,7 +21,7 @@ export function nearCaches(known) {
   ];
   const deaf = (row) =>
     html`<p class="reason">
-      ${row.identity} does not hear ${listed(row.unfollowed)}, so its clients keep no copies of their keys.
+      ${nameOf(row.identity)} does not hear ${listed(row.unfollowed)}, so its clients keep no copies of their keys.
     </p>`;
   return html`${records("near-caches-title", columns, rows)}
   ${rows.filter((row) => row.unfollowed.length).map(deaf)}`;

@@ -1,14 +1,16 @@
 /** Small pieces that several parts of the page are made of. */
 
 import { html } from "./vendor/lit-html.js";
+import { nameOf } from "./names.js";
 import { readableKey, visible } from "./words.js";
 
 /** The sign of each level. */
-export const SIGNS = { calm: "✓", watch: "!", alarm: "!!", lost: "?", past: "i", tip: "i" };
+export const SIGNS = { calm: "✓", watch: "!", alarm: "!!", lost: "?", past: "i", info: "i" };
 
 /** A member's name beside its colour. */
-export function named(id, known) {
-  return html`<span class="swatch ${known.colourOf(id)}" aria-hidden="true"></span><span class="id">${id}</span>`;
+export function named(id, known, name = nameOf(id)) {
+  const swatch = html`<span class="swatch ${known.colourOf(id)}" aria-hidden="true"></span>`;
+  return html`${swatch}<span class="id" title="${nameOf(id)}, id ${id}">${name}</span>`;
 }
 
 /** Text that a client chose. Its direction cannot affect the sentence around it. */
@@ -24,7 +26,7 @@ export function keyName(encoded) {
 /** A button that opens the death certificate of a member. */
 export function why(member, known, text = "why?") {
   const open = () => known.openCertificate(member);
-  const more = spoken(` Death certificate of ${member}`);
+  const more = spoken(` Death certificate of ${nameOf(member)}`);
   return html`<button type="button" class="plain" @click=${open}>${text}${more}</button>`;
 }
 

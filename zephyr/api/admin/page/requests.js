@@ -1,9 +1,10 @@
 /** The requests that went wrong: those that were refused or failed, and the slowest and largest. */
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
+import { listed } from "./names.js";
 import { keyName, outside, quiet } from "./parts.js";
 import { records } from "./records.js";
-import { count, duration, latency, listed, size } from "./words.js";
+import { count, duration, latency, size } from "./words.js";
 
 /** Rows of each table. */
 const ROWS_MAX = 20;
@@ -16,51 +17,8 @@ const PHASES = [
   ["reply_s", "replying", "encoding, and earlier replies"],
 ];
 
-/** Reasons for which a valid request was not served (errors.py). All others are the application's own mistakes. */
-const FAILURES = new Set(
-  `unavailable outcome-unknown conflict not-ready deadline-passed clock-skew internal-error overloaded too-many-bodies
-  too-many-connections cannot-flush flush-unconfirmed`.split(/\s+/),
-);
-
-export function isFailure(row) {
-  return FAILURES.has(row.reason);
-}
-
-/** The refusals and failures of all nodes by command and reason, the most frequent of the last minute first. */
-export function troublesOf(gathered) {
-  const rows = merged(gathered, "troubles", (row) => [row.protocol, row.command, row.reason]).map((group) => ({
-    ...group.reduce((latest, row) => (row.age_s < latest.age_s ? row : latest)),
-    ...sums(group),
-    recent: group.reduce((sum, row) => sum + (row.recent ?? 0), 0),
-  }));
-  return rows.sort((one, other) => other.recent - one.recent || one.age_s - other.age_s);
-}
-
-/** The slow and the large requests of all nodes by command and key, each with its slowest run; the slowest first. */
-export function slowOf(gathered) {
-  const rows = merged(gathered, "slow", (row) => [row.command, row.key, row.database, row.is_large]).map((group) => ({
-    ...group.reduce((slowest, row) => (row.took_s > slowest.took_s ? row : slowest)),
-    ...sums(group),
-    age_s: Math.min(...group.map((row) => row.age_s)),
-  }));
-  return rows.sort((one, other) => other.took_s - one.took_s);
-}
-
-function merged(gathered, field, identity) {
-  const groups = new Map();
-  for (const { id, info } of gathered?.nodes ?? []) {
-    for (const row of info?.[field] ?? []) {
-      const name = JSON.stringify(identity(row));
-      groups.set(name, [...(groups.get(name) ?? []), { ...row, node: id, identity: name }]);
-    }
-  }
-  return [...groups.values()];
-}
-
-function sums(group) {
-  const nodes = [...new Set(group.map((row) => row.node))];
-  return { nodes, count: group.reduce((sum, row) => sum + (row.count ?? 0), 0) };
-}
+/** An older release does not merge the tables of its members. */
+const NOT_MERGED = "This node's release does not provide this table. Run zephyr top.";
 
 export function reasonOf(row) {
   return row.summary || (row.reason ?? "").replaceAll("-", " ");
@@ -101,11 +59,12 @@ export function troubles({ link }) {
     ["error", "detail", (row) => outside(row.detail)],
   ];
   const kindOf = (row) => (row.recent ? "" : "past");
-  return table("errors-title", columns, troublesOf(link.gathered), "None since the nodes started.", kindOf);
+  const rows = identified(link.gathered?.troubles, ["protocol", "command", "reason"]);
+  return table("errors-title", columns, rows, emptyText(link, "None since the nodes started."), kindOf);
 }
 
 export function slowest(known) {
-  const rows = slowOf(known.link.gathered);
+  const rows = identified(known.link.gathered?.slow, ["protocol", "command", "key", "database", "is_large"]);
   const sizes = (row) =>
     html`<span class=${row.is_large ? "large" : ""}>${size(row.request_bytes)} / ${size(row.reply_bytes)}</span>`;
   const columns = [
@@ -122,8 +81,18 @@ export function slowest(known) {
     html`<li class=${name}><span class="swatch" aria-hidden="true"></span>${name}: ${text}</li>`;
   // The large ones need not be slow, and must not drop out.
   const shown = rows.filter((slow, index) => index < ROWS_MAX / 2 || slow.is_large);
-  return html`${table("slow-title", columns, shown, "None in the last minutes.")}
+  return html`${table("slow-title", columns, shown, emptyText(known.link, "None in the last minutes."))}
     ${rows.length ? html`<ul class="legend" aria-label="Legend">${PHASES.map(meaning)}</ul>` : nothing}`;
+}
+
+/** What stands in place of rows. `none` is claimed only if the node has said so. */
+export function emptyText({ gathered }, none) {
+  if (gathered === null) return "Asking the nodes …";
+  return gathered.troubles ? none : NOT_MERGED;
+}
+
+function identified(rows, fields) {
+  return (rows ?? []).map((row) => ({ ...row, identity: JSON.stringify(fields.map((field) => row[field])) }));
 }
 
 function table(title, columns, rows, none, kindOf) {

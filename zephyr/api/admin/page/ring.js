@@ -2,8 +2,9 @@
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { liveCopies } from "./copies.js";
+import { listed, nameOf, shortNameOf, sortedIds } from "./names.js";
 import { head, named } from "./parts.js";
-import { SLOTS, count, listed, percent, sortedIds } from "./words.js";
+import { SLOTS, count, percent } from "./words.js";
 
 const CENTRE = 120;
 /** Radii of the two bands: all copies inside, first copies outside. */
@@ -81,7 +82,7 @@ function picture(owners, copies, infos, dead, known) {
     const share = owner.replica_share / (copies || 1);
     const isDead = dead.has(owner.id) ? "of-the-dead" : "";
     const arc = (kind, [radii, from, to], title) =>
-      arcs.push(svg`<path class=${kind} d=${band(radii, from, to)}><title>${owner.id}: ${title}</title></path>`);
+      arcs.push(svg`<path class=${kind} d=${band(radii, from, to)}><title>${nameOf(owner.id)}: ${title}</title></path>`);
     const first = [BANDS.primaries, firstFrom, firstFrom + owner.share];
     arc(`arc ${colour} ${isDead}`, first, `${percent(owner.share)} of the first copies`);
     const every = [BANDS.replicas, allFrom, allFrom + share];
@@ -89,11 +90,11 @@ function picture(owners, copies, infos, dead, known) {
     const fetching = Math.min(share, (infos.get(owner.id)?.slots_pending ?? 0) / SLOTS / (copies || 1));
     const toFetch = [BANDS.replicas, allFrom + share - fetching, allFrom + share];
     if (fetching > 0) arc("fetching", toFetch, "still to be fetched");
-    if (owner.share >= NAMED_SHARE_MIN) arcs.push(name(owner.id, isDead, firstFrom + owner.share / 2));
+    if (owner.share >= NAMED_SHARE_MIN) arcs.push(name(shortNameOf(owner.id), isDead, firstFrom + owner.share / 2));
     firstFrom += owner.share;
     allFrom += share;
   }
-  const label = `First copies: ${owners.map((owner) => `${owner.id} ${percent(owner.share)}`).join(", ")}`;
+  const label = `First copies: ${owners.map((owner) => `${nameOf(owner.id)} ${percent(owner.share)}`).join(", ")}`;
   return html`<svg class="ring-picture" viewBox="0 0 240 240" role="img" aria-label=${label}>
     <defs>
       <pattern id="hatch" width="5" height="5" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
@@ -106,9 +107,9 @@ function picture(owners, copies, infos, dead, known) {
   </svg>`;
 }
 
-function name(id, isDead, turn) {
+function name(short, isDead, turn) {
   const [x, y] = point((BANDS.primaries[0] + BANDS.primaries[1]) / 2, turn);
-  const text = `${isDead ? "✕ " : ""}${id.length <= NAME_CHARACTERS_MAX ? id : ""}`;
+  const text = `${isDead ? "✕ " : ""}${short.length <= NAME_CHARACTERS_MAX ? short : ""}`;
   return svg`<text class="arc-name ${isDead}" x=${x} y=${y + 3.5}>${text}</text>`;
 }
 

@@ -6,10 +6,13 @@
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
+import { nameOf, shortNameOf, withNames } from "./names.js";
 import { head, why } from "./parts.js";
-import { clock, duration, eventWords, ringChange, withRingChanges, sourcesText } from "./words.js";
+import { clock, duration, eventWords, ringChange, sourcesText, withRingChanges } from "./words.js";
 
 const STRETCHES_S = [30, 120, 600, 3600];
+/** The share of a stretch that stays free before an incident, and after it. */
+const MARGIN = 0.1;
 /** Entries of the list; the whole is at /debug/timeline. */
 const LISTED_MAX = 200;
 /** Rows of marks in one lane; what does not fit is counted at the end of the last one. */
@@ -36,7 +39,8 @@ const BACKGROUND = new Set(["node", "repair"]);
 
 export class Timeline {
   #changed;
-  #stretchS = 30;
+  /** The stretch up to now that the reader has chosen; null for the last incident. */
+  #stretchS = null;
   #isAllListed = false;
   #widthPx = 0;
   #observed = null;
@@ -65,13 +69,20 @@ export class Timeline {
     const shown = this.#isAllListed ? entries : entries.filter(isNotable);
     const newest = shown.slice(-LISTED_MAX).reverse();
     const lost = known.link.lostEvents ? `${known.link.lostEvents} earlier entries are no longer kept` : "";
+    const incident = incidentRange(known.link);
+    const chosenS = this.#stretchS ?? (incident ? null : stretchToLatest(entries, known.link.nowUnixMs));
+    const range = chosenS === null ? incident : { endMs: Infinity, stretchS: chosenS };
+    const endMs = Math.min(range.endMs, known.link.nowUnixMs);
+    const beginMs = endMs - range.stretchS * 1000;
+    const within = entries.filter((entry) => entry.at_unix_ms >= beginMs && entry.at_unix_ms <= range.endMs);
+    const period = { beginMs, endMs, endsNow: endMs < range.endMs };
     const choose = (seconds) => () => {
       this.#stretchS = seconds;
       this.#changed();
     };
     const choice = (seconds) => {
-      const isChosen = String(seconds === this.#stretchS);
-      const text = duration(seconds);
+      const isChosen = String(seconds === chosenS);
+      const text = seconds === null ? "Last incident" : duration(seconds);
       return html`<button type="button" aria-pressed=${isChosen} @click=${choose(seconds)}>${text}</button>`;
     };
     const toggle = () => {
@@ -80,11 +91,11 @@ export class Timeline {
     };
     return html`<div class="beside-title">
         <div class="choice" role="group" aria-label="Time range">
-          ${STRETCHES_S.map(choice)}
+          ${incident ? choice(null) : nothing}${STRETCHES_S.map(choice)}
         </div>
       </div>
-      <div class="timeline-picture">${this.#widthPx > 0 ? this.#picture(entries, known) : nothing}</div>
-      ${legend(entries.filter((entry) => entry.at_unix_ms >= known.link.nowUnixMs - this.#stretchS * 1000))}
+      <div class="timeline-picture">${this.#widthPx > 0 ? this.#picture(entries, within, period, known) : nothing}</div>
+      ${legend(within)}
       <div class="scroll events" tabindex="0" role="group" aria-label="Events, the newest first">
         <table>
           <thead>
@@ -93,7 +104,7 @@ export class Timeline {
             </tr>
           </thead>
           <tbody>
-            ${repeat(newest, rowKey, (entry) => listed(entry, known))}
+            ${repeat(newest, rowKey, (entry) => eventRow(entry, known))}
           </tbody>
         </table>
         ${shown.length === 0 ? html`<p class="quiet">Nothing yet.</p>` : nothing}
@@ -106,20 +117,18 @@ export class Timeline {
       </p>`;
   }
 
-  #picture(entries, known) {
-    const nowMs = known.link.nowUnixMs;
-    const beginMs = nowMs - this.#stretchS * 1000;
+  #picture(entries, within, period, known) {
+    const { beginMs, endMs } = period;
     const widthPx = this.#widthPx;
-    const x = (atMs) => EDGE_PX + ((atMs - beginMs) / (nowMs - beginMs)) * (widthPx - 2 * EDGE_PX);
-    const within = entries.filter((entry) => entry.at_unix_ms >= beginMs);
+    const x = (atMs) => EDGE_PX + ((atMs - beginMs) / (endMs - beginMs)) * (widthPx - 2 * EDGE_PX);
     const of = (source) => within.filter((entry) => entry.source === source);
     const isLedByGossipAlone = known.link.views.etcd.state === "off";
     const box = `0 0 ${widthPx} ${HEIGHT_PX}`;
     return html`<svg width=${widthPx} height=${HEIGHT_PX} viewBox=${box} role="group" aria-labelledby="timeline-title">
       <rect class="lane" x="0" y=${HEAD_PX} width=${widthPx} height=${LANE_PX - 1} rx="4"></rect>
       <rect class="lane" x="0" y=${MIDDLE_PX + 1} width=${widthPx} height=${LANE_PX - 1} rx="4"></rect>
-      ${isLedByGossipAlone ? nothing : spans(entries, beginMs, nowMs).map((span) => shaded(span, x))}
-      ${axis(nowMs, this.#stretchS, x, widthPx)}
+      ${isLedByGossipAlone ? nothing : spans(entries, beginMs, endMs).map((span) => shaded(span, x))}
+      ${axis(period, x, widthPx)}
       <text class="lane-name" x="6" y=${MIDDLE_PX - 7}>gossip</text>
       <text class="lane-name" x="6" y=${MIDDLE_PX + LANE_PX - 6}>etcd</text>
       ${ringChanges(within, x, widthPx)} ${marks(of("gossip"), x, HEAD_PX + 4, widthPx, known)}
@@ -128,22 +137,38 @@ export class Timeline {
   }
 }
 
+/** The shortest stretch that holds the last incident; null without one. */
+function incidentRange({ gathered, nowUnixMs }) {
+  const period = gathered?.overview?.incident_period;
+  if (!period) return null;
+  const stretchS = stretchFor((period.until_unix_ms ?? nowUnixMs) - period.from_unix_ms);
+  return { stretchS, endMs: period.from_unix_ms + (1 - MARGIN) * stretchS * 1000 };
+}
+
+function stretchToLatest(entries, nowMs) {
+  return stretchFor(nowMs - (entries.findLast(isNotable)?.at_unix_ms ?? nowMs));
+}
+
+function stretchFor(lengthMs) {
+  return STRETCHES_S.find((seconds) => (1 - 2 * MARGIN) * seconds * 1000 >= lengthMs) ?? STRETCHES_S.at(-1);
+}
+
 const isNotable = (entry) => !BACKGROUND.has(entry.source) || eventWords(entry.kind).level === "alarm";
 
 /** An event keeps its row, and so the focus and a click that has begun, when newer ones come above it. */
 const rowKey = (entry) => entry.sequence;
 
-function listed(entry, known) {
+function eventRow(entry, known) {
   const { words, level } = eventWords(entry.kind);
   const what = entry.change ? `${words}: ${entry.change}` : words;
   return html`<tr class=${level}>
     <td><time>${clock(entry.at_unix_ms)}</time></td>
     <td class="source">${entry.source}</td>
     <td>
-      ${entry.member ? html`<b>${entry.member}</b>` : nothing} ${what}
+      ${entry.member ? html`<b title="id ${entry.member}">${nameOf(entry.member)}</b>` : nothing} ${what}
       ${entry.kind === "member-dead" ? why(entry.member, known) : nothing}
     </td>
-    <td class="wide detail">${entry.detail}</td>
+    <td class="wide detail">${withNames(entry.detail)}</td>
   </tr>`;
 }
 
@@ -168,7 +193,7 @@ function marks(entries, x, topPx, widthPx, known) {
   for (const group of joined(entries, x)) {
     const [entry] = group;
     const { letter, words, level } = eventWords(entry.kind);
-    const whose = group.length > 1 ? `×${group.length}` : entry.member.slice(0, MEMBER_CHARACTERS_MAX);
+    const whose = group.length > 1 ? `×${group.length}` : shortNameOf(entry.member).slice(0, MEMBER_CHARACTERS_MAX);
     const label = `${letter} ${whose}`.trim();
     const lengthPx = Math.round(label.length * LETTER_PX) + 10;
     const leftPx = Math.min(x(entry.at_unix_ms), widthPx - lengthPx - 2);
@@ -209,7 +234,7 @@ function joined(entries, x) {
 function mark(group, { label, words, level }, { leftPx, atPx, yPx, lengthPx }, known) {
   const [entry] = group;
   const title = group
-    .map((each) => `${clock(each.at_unix_ms)} ${each.member} ${words}${each.detail ? `: ${each.detail}` : ""}`)
+    .map((each) => `${clock(each.at_unix_ms)} ${nameOf(each.member)} ${words}${each.detail ? `: ${withNames(each.detail)}` : ""}`)
     .join("\n");
   const shape = svg`
     <line class="moment" x1=${atPx} x2=${atPx} y1=${yPx} y2=${yPx + MARK_PX}></line>
@@ -233,7 +258,7 @@ function mark(group, { label, words, level }, { leftPx, atPx, yPx, lengthPx }, k
 
 /** Lines across both lanes. A change without room for its name shares the name of the change before it. */
 function ringChanges(entries, x, widthPx) {
-  const lengthPx = (group) => nameOf(group).length * LETTER_PX;
+  const lengthPx = (group) => groupName(group).length * LETTER_PX;
   const leftPx = (group) => Math.max(2, Math.min(x(group[0].at_unix_ms), widthPx - lengthPx(group)));
   const groups = [];
   for (const entry of entries.filter((item) => item.source === "ring")) {
@@ -246,7 +271,7 @@ function ringChanges(entries, x, widthPx) {
   return groups.map(
     (group) => svg`
       ${group.map((entry, number) => ringLine(entry, x(entry.at_unix_ms), number === 0))}
-      <text class="ring-change-name" x=${leftPx(group)} y="13">${nameOf(group)}</text>`,
+      <text class="ring-change-name" x=${leftPx(group)} y="13">${groupName(group)}</text>`,
   );
 }
 
@@ -254,12 +279,12 @@ function ringLine(entry, atPx, isNamed) {
   const { words, level } = eventWords(entry.kind);
   return svg`<g class="ring-change ${level}">
     <line x1=${atPx} x2=${atPx} y1=${isNamed ? HEAD_PX - 7 : HEAD_PX} y2=${HEIGHT_PX - AXIS_PX}></line>
-    <title>${clock(entry.at_unix_ms)} ${words}: ${entry.detail}</title>
+    <title>${clock(entry.at_unix_ms)} ${words}: ${withNames(entry.detail)}</title>
   </g>`;
 }
 
 /** One name for what happened to the ring at about one moment. */
-function nameOf(group) {
+function groupName(group) {
   const changes = group.filter((entry) => entry.after);
   const record = group.findLast((entry) => entry.kind === "ring-record");
   const others = group.filter((entry) => !entry.after && entry.kind !== "ring-record");
@@ -274,13 +299,13 @@ function nameOf(group) {
 }
 
 /** When one membership source, or none, confirmed the ring. */
-function spans(entries, beginMs, nowMs) {
+function spans(entries, beginMs, endMs) {
   const found = [];
   for (const entry of entries) {
-    if (entry.kind !== "authority") continue;
+    if (entry.kind !== "authority" || entry.at_unix_ms > endMs) continue;
     const authority = entry.detail.split(" -> ").at(-1);
     if (found.length) found.at(-1).to = entry.at_unix_ms;
-    found.push({ from: entry.at_unix_ms, to: nowMs, authority });
+    found.push({ from: entry.at_unix_ms, to: endMs, authority });
   }
   return found
     .filter((span) => span.authority !== "both" && span.to > beginMs)
@@ -298,13 +323,14 @@ function shaded({ from, to, authority }, x) {
     <text class="span-name" x=${namePx} y=${MIDDLE_PX - 7}>${x(to) - namePx >= SPAN_NAMED_PX_MIN ? name : ""}</text>`;
 }
 
-function axis(nowMs, stretchS, x, widthPx) {
+function axis({ beginMs, endMs, endsNow }, x, widthPx) {
   const count = widthPx < NARROW_PX ? 3 : 6;
   return Array.from({ length: count + 1 }, (_, number) => {
-    const agoS = (number * stretchS) / count;
-    const atPx = x(nowMs - agoS * 1000);
+    const agoS = (number * (endMs - beginMs)) / 1000 / count;
+    const atPx = x(endMs - agoS * 1000);
     const [anchor, shiftPx] = number === 0 ? ["end", EDGE_PX] : number === count ? ["start", -EDGE_PX] : ["middle", 0];
-    const name = number === 0 ? "now" : `−${duration(agoS)}`;
+    const ago = number === 0 ? "now" : `−${duration(agoS)}`;
+    const name = endsNow ? ago : clock(endMs - agoS * 1000).slice(0, 8);
     return svg`
       <line class="tick" x1=${atPx} x2=${atPx} y1=${HEAD_PX} y2=${HEIGHT_PX - AXIS_PX + 4}></line>
       <text class="tick-name" text-anchor=${anchor} x=${atPx + shiftPx} y=${HEIGHT_PX - 5}>${name}</text>`;

@@ -1,22 +1,9 @@
-/**
- * The sentences of the page: pure functions from the documents of the node to words.
- *
- * They choose the facts to show, their severity and their wording. They use no element, no clock and no request, so
- * tests need documents alone.
- */
+/** The vocabulary of the page: words for states and events, and formats of figures. */
 
-/** @typedef {"calm"|"watch"|"alarm"|"lost"} Level */
+import { listed, nameOf, shortNameOf, sortedIds } from "./names.js";
 
 export const SLOTS = 16384;
 
-const byName = new Intl.Collator("en", { numeric: true });
-
-/** Members named before the rest is only counted: a sentence is read, a list of fifty is not. */
-const NAMED_MAX = 6;
-/** The gravest first. */
-const LEVELS = ["lost", "alarm", "watch", "calm"];
-/** Lines of the banner; more would push everything else off the first screen. */
-const LINES_MAX = 6;
 /** Members named in a change of the ring. */
 const CHANGED_MAX = 3;
 /** How long the last change of the ring is told. */
@@ -118,22 +105,6 @@ export function eventWords(kind) {
   return { letter, words, level: EVENT_LEVELS[kind] ?? (WATCHED.has(kind) ? "watch" : "calm") };
 }
 
-export function gravest(levels) {
-  return LEVELS.find((level) => levels.includes(level)) ?? "calm";
-}
-
-export function sortedIds(ids) {
-  return [...ids].sort(byName.compare);
-}
-
-/** "n1", "n1 and n2", "n1, n2 and n3"; beyond a few, "n1, n2 and 7 more". */
-export function listed(ids) {
-  const names = sortedIds(ids);
-  if (names.length > NAMED_MAX)
-    return `${names.slice(0, NAMED_MAX - 1).join(", ")} and ${names.length - NAMED_MAX + 1} more`;
-  return names.length < 2 ? names.join("") : `${names.slice(0, -1).join(", ")} and ${names.at(-1)}`;
-}
-
 /** A duration for people: "0.4 s", "42 s", "3 min", "2 h", "5 d". */
 export function duration(seconds) {
   if (!Number.isFinite(seconds)) return "?";
@@ -221,14 +192,15 @@ export function clock(unixMs) {
   return `${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}.${ms}`;
 }
 
+/** A moment to the minute, with its day and this machine's time zone: "Jan 5, 16:26 UTC". */
+export function dated(unixMs) {
+  const parts = { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", timeZoneName: "short" };
+  return new Date(unixMs).toLocaleString("en", { ...parts, hourCycle: "h23" });
+}
+
 /** Whether a member is of the past: no membership source and no ring has it. */
 export function isGone(row) {
   return ["dead", "left"].includes(row.gossip.state) && !row.in_ring && row.etcd.state !== "registered";
-}
-
-/** A lease can outlast the member's place in the ring. */
-export function isDeadWithLease(row) {
-  return row.gossip.state === "dead" && row.etcd.state === "registered";
 }
 
 /** Whether a member is known not to run. */
@@ -251,61 +223,6 @@ export function observers(views, gathered) {
   if (!said.has(views.node))
     said.set(views.node, { id: views.node, answered: true, reason: "", took_ms: 0, views, info: null });
   return sortedIds(said.keys()).map((id) => said.get(id));
-}
-
-/**
- * The verdict: the sentences of the banner.
- *
- * The state of each member comes from the newest view of this node. Nodes are compared by their answers of one moment.
- * Otherwise every change would look like a disagreement, because not all of them are asked again at once.
- *
- * @param isSuffering whether applications or data are in trouble, so that not all is well even if all members agree
- * @returns {{level: Level, lines: {level: Level, subject: string, text: string}[], more: number, spoken: string}}
- * a line reads as its subject followed by its text
- */
-export function verdict(views, gathered, link, isSuffering) {
-  const nodes = observers(views, gathered);
-  const then = nodes.find((node) => node.id === views.node).views;
-  const lines = [
-    ...lostLines(views, link),
-    ...sourceLines(views),
-    ...memberLines(views, then, nodes),
-    ...silenceLines(views, nodes),
-    ...differenceLines(then, nodes),
-  ];
-  lines.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
-  if (lines.length === 0) lines.push(calmLine(views, nodes, isSuffering));
-  const told = lines.slice(0, LINES_MAX);
-  return {
-    level: told[0].level,
-    lines: told,
-    more: lines.length - told.length,
-    spoken: told.map((line) => withoutAges(line.subject + line.text)).join(" "),
-  };
-}
-
-function lostLines(views, link) {
-  if (link.lostSinceS === null) return [];
-  const text = link.isLockedOut
-    ? " does not accept this browser's token. Reload the page to sign in."
-    : ` has not responded for ${duration(link.lostSinceS)}. This page shows its last response.`;
-  return [{ level: "lost", subject: views.node, text }];
-}
-
-/** The membership sources that a node lacks to confirm its ring. */
-function sourceLines(views) {
-  if (views.authority === "both" || (views.authority === "gossip" && views.etcd.state === "off")) return [];
-  const because = views.etcd.reason && views.etcd.state !== "connected" ? ` (${views.etcd.reason})` : "";
-  const since = duration(views.authority_since_s);
-  const texts = {
-    etcd: `Gossip has reached too few members for ${since}, or by TCP only: etcd alone confirms ${ringName(views.ring)}`,
-    gossip: `Etcd has been unreachable for ${since}: ${ringName(views.ring)} is frozen, so no member joins or leaves it`,
-    none: hasRing(views.ring)
-      ? `${views.node} has reached too few members for ${since}: it cannot tell whether ${ringName(views.ring)} is the newest`
-      : `${views.node} has had no ring for ${since}: neither etcd nor another member has provided one`,
-  };
-  const text = texts[views.authority] ?? `${views.node} relies on ${sourcesText(views.authority)} for ${since}`;
-  return [{ level: views.authority === "none" ? "alarm" : "watch", subject: "", text: `${text}${because}.` }];
 }
 
 /** The meaning of the authority, for a reader who has never seen that word. */
@@ -334,137 +251,12 @@ export function ringReason(ring) {
   return ring.why ? `${ring.by}: ${ring.why}` : "";
 }
 
-function memberLines(views, then, nodes) {
-  const texts = new Map();
-  for (const row of views.members) {
-    const opinions = opinionsOn(row.id, nodes);
-    const isSplit = opinions.size > 1 && !isGone(row) && !isRestarting(row);
-    if (!isSplit && (row.verdict === "agree" || isToldOfAll(row, views))) continue;
-    const isMissed = row.in_ring && ["dead", "left"].includes(row.gossip.state) && !isRestarting(row);
-    const said = stateOf(row.id, then);
-    const what = row.verdict === "agree" ? "the members do not agree." : sentence(row.reason);
-    const who = isSplit ? ` ${bySide(opinions, views.node, said)}` : isMissed ? knownBy(opinions.get(said)) : "";
-    texts.set(row.id, `: ${what}${who}`);
-  }
-  const doubted = views.members.filter(({ id }) => texts.has(id));
-  return [...grouped(doubted, ({ id }) => withoutAges(texts.get(id))).values()].map(([first, ...alike]) => {
-    const likewise = alike.length ? ` Likewise ${listed(alike)}.` : "";
-    return { level: "watch", subject: first, text: texts.get(first) + likewise };
-  });
-}
-
-/** While a node cannot reach etcd, the same is true of every living member: one sentence says so already. */
-function isToldOfAll(row, views) {
-  return views.authority !== "both" && row.gossip.state === "alive" && row.verdict === "unconfirmed";
-}
-
-function sentence(text) {
-  return text.endsWith(".") ? text : `${text}.`;
-}
-
-function stateOf(id, views) {
-  return views.members.find((row) => row.id === id)?.gossip.state ?? "unknown";
-}
-
-/** State of one member in gossip -> the nodes that report it. */
-function opinionsOn(id, nodes) {
-  const observing = nodes.filter((node) => node.answered && node.id !== id);
-  return grouped(observing, (node) => stateOf(id, node.views));
-}
-
-/** "n1 says dead; n2 and n3 say alive." */
-function bySide(opinions, here, said) {
-  const others = [...opinions].filter(([state]) => state !== said);
-  return `${[[said, [here]], ...others].map(([state, ids]) => opinion(ids, state)).join("; ")}.`;
-}
-
-function opinion(ids, state) {
-  return `${listed(ids)} ${ids.length > 1 ? "say" : "says"} ${GOSSIP[state]?.word ?? state}`;
-}
-
-function knownBy(ids = []) {
-  return ids.length > 1 ? ` All ${ids.length} responding nodes report this.` : "";
-}
-
-function silenceLines(views, nodes) {
-  const down = views.members.filter(isDown);
-  // That such a member is silent is no news.
-  const silent = nodes.filter((node) => !node.answered && !down.some((row) => row.id === node.id));
-  return [...grouped(silent, (node) => node.reason || "reason unknown")].map(([reason, ids]) => {
-    return { level: "watch", subject: listed(ids), text: ` did not respond to ${views.node}: ${reason}.` };
-  });
-}
-
-/** How others differ from this node in what they said at one moment. */
-function differenceLines(then, nodes) {
-  const others = nodes.filter((node) => node.answered && node.id !== then.node);
-  const lines = [];
-  for (const ids of grouped(others, (node) => node.views.ring.digest ?? "").values()) {
-    const { ring } = others.find((node) => node.id === ids[0]).views;
-    if ((ring.digest ?? "") === then.ring.digest) continue;
-    lines.push({ level: "watch", subject: listed(ids), text: otherRing(ring, ids, then) });
-  }
-  for (const [authority, ids] of grouped(others, (node) => node.views.authority ?? "nobody")) {
-    const relies = ` ${ids.length > 1 ? "rely" : "relies"} on ${sourcesText(authority)}`;
-    const text = `${relies}, ${then.node} on ${sourcesText(then.authority)}.`;
-    if (authority !== then.authority) lines.push({ level: "watch", subject: listed(ids), text });
-  }
-  return lines;
-}
-
-/** " has ring 7, n1 has ring 8 (n2: n4 joined)."; rings of one number are told apart by their digests. */
-function otherRing(ring, ids, then) {
-  const isSameNumber = ring.epoch === then.ring.epoch;
-  const [theirs, ours] = [ring, then.ring].map((each) => {
-    const digest = isSameNumber ? ` ${(each.digest ?? "").slice(0, 8)}` : "";
-    return `${ringName(each)}${digest}`;
-  });
-  const isTheirsNewer = Number(ring.epoch) > Number(then.ring.epoch);
-  const [reasonOfTheirs, reasonOfOurs] = [ring, then.ring].map((each, index) => {
-    const reason = ringReason(each);
-    return reason && (isSameNumber || isTheirsNewer === (index === 0)) ? ` (${reason})` : "";
-  });
-  const has = ids.length > 1 ? "have" : "has";
-  return ` ${has} ${theirs}${reasonOfTheirs}, ${then.node} has ${ours}${reasonOfOurs}.`;
-}
-
-/** Key -> the ids of the nodes that have it. */
-function grouped(nodes, keyOf) {
-  const found = new Map();
-  for (const node of nodes) found.set(keyOf(node), [...(found.get(keyOf(node)) ?? []), node.id]);
-  return found;
-}
-
-function calmLine(views, nodes, isSuffering) {
-  const owners = views.ring.owners.length;
-  const who = owners === 1 ? "1 member owns all data" : `${owners} members, one ring`;
-  const said = nodes.filter((node) => node.answered).length;
-  const leased = views.members.filter(isDeadWithLease).map((row) => row.id);
-  const etcd = leased.length ? `Etcd still lists ${listed(leased)}.` : "Etcd and gossip agree on every member.";
-  const agreement = views.etcd.state === "off" ? "Gossip reaches all members." : etcd;
-  const drained = views.ring.drained ?? [];
-  const empty = drained.length ? ` ${listed(drained)} ${drained.length === 1 ? "is" : "are"} drained.` : "";
-  const well = isSuffering ? "" : "Healthy: ";
-  return {
-    level: "calm",
-    subject: "",
-    text: `${well}${who}.${empty} ${agreement}${said > 1 ? ` All ${said} nodes report this.` : ""}`,
-  };
-}
-
-/** A sentence without its durations. It is spoken again only when something else than time has changed. */
-export function withoutAges(text) {
-  return text
-    .replace(/ (for|after) [\d.]+ (s|min|h|d)\b/g, "")
-    .replace(/( between .+? and)? [\d.]+ (s|min|h|d) ago\b/g, "");
-}
-
 /** The owners that joined and left between two lists; `before` is null if it is unknown. */
 export function ringChange(before, after) {
   if (before === null) return `${after.length} ${after.length === 1 ? "owner" : "owners"}`;
   const came = after.filter((id) => !before.includes(id));
   const went = before.filter((id) => !after.includes(id));
-  const signs = [...sortedIds(went).map((id) => `−${id}`), ...sortedIds(came).map((id) => `+${id}`)];
+  const signs = [...sortedIds(went).map((id) => `−${shortNameOf(id)}`), ...sortedIds(came).map((id) => `+${shortNameOf(id)}`)];
   if (signs.length > CHANGED_MAX)
     return [went.length ? `−${went.length}` : "", came.length ? `+${came.length}` : ""].filter(Boolean).join(" ");
   return signs.join(" ") || "with restarted members";
@@ -497,7 +289,8 @@ export function lastChange(events, ring, nowUnixMs) {
 
 /** Why a member was declared dead, as sentences. A stub has two. */
 export function explained(document) {
-  const { accuser, accusers, exit, member, suspicion } = document;
+  const { accusers, exit, suspicion } = document;
+  const [accuser, member] = [document.accuser, document.member].map(nameOf);
   if (!suspicion) {
     const heard = clock(document.declared_at_unix_ms);
     return [
@@ -510,7 +303,7 @@ export function explained(document) {
   const confirmed = others.length ? `${listed(others)} confirmed that` : "nobody else had to confirm that";
   const lines = [
     document.cause === "exit" ? "Its process exited." : "It did not respond.",
-    `${first ?? "Somebody"} suspected it ${duration(lastedS)} before, and ${confirmed}.`,
+    `${nameOf(first) ?? "Somebody"} suspected it ${duration(lastedS)} before, and ${confirmed}.`,
   ];
   const signs = [exit.refused && "a connection refused", exit.udp_silent && "no answer by UDP"].filter(Boolean);
   const itself = signs.length ? `; ${accuser} itself had ${signs.join(" and ")}` : "";

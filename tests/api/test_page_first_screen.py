@@ -1,0 +1,130 @@
+"""The first screen of `/debug`: its layout, names and colours, in a real browser without a node."""
+
+from __future__ import annotations
+
+import re
+import time
+from typing import Any
+
+import pytest
+
+from tests.support.api.page_documents import (
+    Backend,
+    answer,
+    cluster,
+    cut_off_cells,
+    dead,
+    expect,
+    info,
+    member,
+    open_page,
+    report,
+    silence,
+    views,
+)
+from tests.support.processes.debug_browser import LAPTOP, take_pictures
+
+pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
+
+LOST_UNIX_MS = 1_800_000_000_000
+
+
+def id_of(number: int) -> str:
+    return f"{number * 0x9E3779B97F4B % 16**12:012x}"
+
+
+def composed(
+    count: int, *reports: dict[str, Any], apart: int = 0, name: str = "deploy-node-", **own: Any
+) -> dict[str, Any]:
+    """Return a cluster of containers, the last of which are behind a partition."""
+    reached = count - apart
+    rows = [
+        (member if n <= reached else dead)(id_of(n), name=f"{name}{n}", in_ring=n <= reached)
+        for n in range(1, count + 1)
+    ]
+    signs = [{"id": row["id"], "outlived_verdict": True} for row in rows[reached:]]
+    seen = {"data_loss": {"assessed": True, "reports": [*reports]}, "observations": {"peers": signs}}
+    return cluster(
+        *(answer(views(row["id"], *rows, **seen), info(row["id"], **own)) for row in rows[:reached]),
+        *(silence(row["id"], "no response") for row in rows[reached:]),
+    )
+
+
+@pytest.mark.parametrize("count", [10, 64])
+async def test_a_laptop_shows_the_fault_an_earlier_loss_and_ten_nodes_with_disagreements_first(new_page, count):
+    backend = Backend(composed(count, report(LOST_UNIX_MS), apart=2))
+    page, seen = await open_page(new_page, backend, LAPTOP[0], height=LAPTOP[1])
+    await take_pictures(page, f"partition-of-{count}")
+    await expect(page.locator(".banner.watch h2")).to_contain_text("Network partition")
+    await expect(page.locator(".banner .next-step")).to_contain_text("docs/runbook.md#zephyrpartition")
+    await expect(page.locator(".banner .past")).to_contain_text("Data was lost")
+    rows = page.locator(".nodes tbody tr")
+    order = [count - 1, count, *range(1, count - 1)]
+    await expect(rows.locator("th")).to_have_text([f"deploy-node-{number} {id_of(number)}" for number in order])
+    await expect(rows.first.locator("td")).to_contain_text(["dead", "≠", "out", "running, unreachable"])
+    await expect(rows.nth(9)).to_be_in_viewport(ratio=0.99)
+    assert (await page.locator("main").inner_text()).count(id_of(1)) == 1, "elsewhere, it has its name"
+    await expect(page.locator(".matrix .upright")).to_have_count(0)
+    for width in (LAPTOP[0], 1120, 700, 390):
+        await page.set_viewport_size({"width": width, "height": 844})
+        assert await cut_off_cells(page, ".nodes") == [], width
+        await expect(rows.first).to_be_in_viewport(ratio=0.99)
+    assert seen.complaints == []
+
+
+@pytest.mark.parametrize(
+    ("values", "text"),
+    [({}, "Data was lost"), ({"lost_share": 0}, "Data may have been lost"), ({"started_empty": True}, "Started empty")],
+)
+async def test_a_past_loss_is_a_dated_line_without_a_colour(new_page, values, text):
+    backend = Backend(composed(3, report(LOST_UNIX_MS, **values)))
+    page, _ = await open_page(new_page, backend, timezone_id="UTC")
+    await expect(page.locator(".banner.calm .past")).to_contain_text(f"Jan 15, 08:00 UTC {text}")
+    await expect(page.locator(":is(.banner, .finding):is(.alarm, .watch)")).to_have_count(0)
+    assert ("<i>slots</i> are gone" in await page.locator("#health").inner_text()) == ("lost" in text)
+
+
+async def test_a_name_stays_text(new_page):
+    page, seen = await open_page(new_page, Backend(composed(3, apart=1, name="<img src=x>" * 5)), 390)
+    for part in ("header", ".banner", ".nodes", ".matrix", ".shares"):
+        await expect(page.locator(part)).to_contain_text("<img src=x>")
+    assert await page.locator("img").count() == 1, "the page's own icon"
+    assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+    assert seen.complaints == []
+
+
+async def test_without_a_current_diagnosis_the_page_is_never_green(new_page):
+    backend = Backend(composed(3))
+    page, seen = await open_page(new_page, backend)
+    current = backend.pages.pop("/debug/cluster")
+    await expect(page.locator(".outdated .banner.lost")).to_contain_text("has not responded")
+
+    for problems in ([], ["n2 is not ready"]):  # A proxy has switched to a node of 0.6.0.
+        backend.pages["/debug/cluster"] = composed(3) | {"problems": problems, "notices": []}
+        await expect(page.locator(".banner.lost")).to_contain_text("runs an older release")
+        await expect(page.locator(".banner .watch .summary")).to_have_text(problems)
+    for part in (".causes", ".troubles", ".slowest"):
+        await expect(page.locator(part)).to_contain_text("does not provide this table")
+    await expect(page.locator(".matrix table")).to_be_in_viewport()
+
+    backend.pages["/debug/cluster"] = current
+    await expect(page.locator(".banner.calm")).to_be_visible()
+    assert seen.complaints_but("404") == []
+
+
+async def test_the_timeline_opens_on_the_last_incident(new_page):
+    began = time.time_ns() // 1_000_000 - 2_000_000
+    incident = {"kind": "exit", "members": [id_of(3)], "began_unix_ms": began, "gossip_s": 0.3, "back_s": 50}
+    events = tuple(
+        {"at_unix_ms": began + after_ms, "kind": kind, "member": id_of(3), "source": "gossip", "detail": ""}
+        for after_ms, kind in ((300, "member-dead"), (50_000, "member-alive"), (1_900_000, "member-suspected"))
+    )
+    backend = Backend(composed(3, incident=incident), events)
+    page, _ = await open_page(new_page, backend)
+    await expect(page.locator(".event text")).to_have_text(["D #3", "A #3"])
+    await expect(page.locator(".tick-name").first).to_have_text(re.compile(r"^\d\d:\d\d:\d\d$"))
+    await page.get_by_role("button", name="10 min").click()
+    await expect(page.locator(".event text")).to_have_text(["S #3"])
+    await expect(page.locator(".story")).to_contain_text("deploy-node-3 died")
+    backend.is_away = True
+    await expect(page.locator(".story")).to_have_count(0)

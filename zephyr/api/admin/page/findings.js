@@ -1,0 +1,51 @@
+/** A finding of the node's diagnosis, in full or as one line. All its sentences are the node's. */
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { SIGNS, fact, spoken } from "./parts.js";
+import { dated, visible } from "./words.js";
+
+/** The look of each severity, and of the status "healthy". */
+const LOOKS = {
+  critical: { level: "alarm", word: "Critical" },
+  warning: { level: "watch", word: "Warning" },
+  info: { level: "info", word: "Notice" },
+  healthy: { level: "calm", word: "Healthy" },
+};
+const PAST = { level: "past", word: "Earlier" };
+
+/** A severity of a later release needs a look. */
+export function lookOf(severity) {
+  return LOOKS[severity] ?? LOOKS.warning;
+}
+
+/** Colours describe the present, so a past finding has its date instead. */
+export function findingLine(finding, more = nothing) {
+  const { level, word } = finding.past ? PAST : lookOf(finding.severity);
+  const date = finding.past && finding.since_unix_ms ? html`<time>${dated(finding.since_unix_ms)}</time> ` : nothing;
+  return html`<li class="finding ${level}" data-code=${finding.code}>
+    <span class="sign" title=${word}><span aria-hidden="true">${SIGNS[level]}</span>${spoken(word)}</span>
+    <div>${date}<span class="summary">${prose(finding.summary)}</span> ${more}</div>
+  </li>`;
+}
+
+export function findingDetails({ next_step: step, impact, evidence, runbook }, evidenceMax = Infinity) {
+  const entry = runbook ? html`<p class="runbook">Runbook: <code>docs/runbook.md#${runbook}</code></p>` : nothing;
+  const sentences = evidence.slice(0, evidenceMax).map((text) => html`<li>${prose(text)}</li>`);
+  return html`<dl class="details">
+    ${step ? fact("Next step", html`<p>${prose(step)}</p>${entry}`, "next-step") : nothing}
+    ${impact ? fact("For applications", prose(impact), "impact") : nothing}
+    ${sentences.length ? fact("Evidence", html`<ul>${sentences}</ul>`, "evidence") : nothing}
+  </dl>`;
+}
+
+/** A sentence, with what it has in backticks set as code. */
+export function prose(text) {
+  return visible(text)
+    .split(/`([^`]+)`/)
+    .map((part, index) => (index % 2 ? html`<code>${part}</code>` : unbroken(part)));
+}
+
+/** Names and flags do not break at their hyphens. */
+function unbroken(text) {
+  return text.split(/(\S+)/).map((word) => (word.includes("-") ? html`<span class="word">${word}</span>` : word));
+}

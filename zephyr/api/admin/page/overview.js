@@ -1,0 +1,73 @@
+/** The node's `overview`: the row of figures, the table that compares gossip with etcd, and the last incident. */
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { lookOf } from "./findings.js";
+import { nameOf } from "./names.js";
+import { SIGNS, fact, head, quiet, spoken, why } from "./parts.js";
+import { GOSSIP, duration, perSecond, share, size } from "./words.js";
+
+const NO_VALUE = "–";
+const ETCD_WORDS = { absent: "no lease", unreachable: "unknown", off: "not used" };
+
+export function keyFigures(overview) {
+  if (!overview) return nothing;
+  const { nodes_up: up, nodes_total: total, nodes_reporting: reporting, hit_ratio: ratio, requests_per_s: rate } = overview;
+  const figure = (name, value, remark) => fact(name, html`<b>${value}</b> ${quiet(remark)}`);
+  const scope = reporting < total ? `on ${reporting} ${reporting === 1 ? "node" : "nodes"}` : "";
+  return html`<dl class="panel key-figures">
+    ${figure("Nodes up", `${up} of ${total}`, up < total ? "seen from here" : "")}
+    ${figure("Further failures tolerated", overview.failures_tolerated ?? NO_VALUE, overview.redundancy)}
+    ${figure("Memory", size(overview.bytes), `of ${size(overview.bytes_max)}`)}
+    ${figure("Hit ratio", ratio === null ? NO_VALUE : share(ratio), ratio === null ? "no reads" : "")}
+    ${figure("Requests", rate === null ? NO_VALUE : perSecond(rate), scope)}
+  </dl>`;
+}
+
+export function nodeTable(overview, { link }) {
+  if (!overview) return nothing;
+  return html`<section class="panel nodes">
+    <div class="panel-head">
+      <h2 id="nodes-title">Nodes, as ${nameOf(link.observer)} sees them</h2>
+      <p class="agreement quiet">${overview.agreement}</p>
+    </div>
+    <div class="scroll" tabindex="0" role="group" aria-labelledby="nodes-title">
+      <table>
+        <thead>
+          <tr>
+            ${head("node")}${head("gossip")}${head("etcd")}${head("ring")}${head(spoken("note"), "note")}
+          </tr>
+        </thead>
+        <tbody>
+          ${overview.members.map((row) => nodeRow(row, link.observer))}
+        </tbody>
+      </table>
+    </div>
+  </section>`;
+}
+
+function nodeRow(row, observer) {
+  const level = row.severity ? lookOf(row.severity).level : "";
+  const name = nameOf(row.id);
+  const age = row.gossip === "alive" || row.gossip_since_s === null ? "" : duration(row.gossip_since_s);
+  const differs = row.disagrees ? html`<b class="differs" aria-hidden="true">≠</b>${spoken("but")}` : nothing;
+  return html`<tr class=${level}>
+    <th scope="row" title="${name}, id ${row.id}">
+      <span class="name">${name}</span> ${name === row.id ? nothing : html`<code class="wide">${row.id}</code>`}
+    </th>
+    <td><span class="pill gossip-${row.gossip}">${GOSSIP[row.gossip]?.word ?? row.gossip}</span> <small class="wide">${age}</small></td>
+    <td>${differs}<span class="pill etcd-${row.etcd}">${ETCD_WORDS[row.etcd] ?? row.etcd}</span></td>
+    <td class=${row.ring === "owner" ? "" : "no-owner"}>${row.ring}</td>
+    <td class="note">
+      ${level ? html`<b aria-hidden="true">${SIGNS[level]}</b>` : nothing} ${row.note}
+      ${row.id === observer ? quiet("(this node)") : nothing}
+    </td>
+  </tr>`;
+}
+
+export function lastIncident(story, known) {
+  if (!story || known.link.outdatedS !== null) return nothing;
+  return html`<section class="panel story">
+    <h2>Last incident</h2>
+    <p><b>${story.subject}</b> ${story.text} ${story.accused ? why(story.accused, known, "Evidence") : nothing}</p>
+  </section>`;
+}
