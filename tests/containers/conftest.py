@@ -21,6 +21,8 @@ PORTS = "18080-18179"
 """Host ports of the tests: other than those of a cluster that may be running, and below the ephemeral ones."""
 READY_MAX_S = 60.0
 """Longest wait for a ring of all nodes: the interpreters of seven nodes start on two cores."""
+START_MAX_S = 18.0
+"""The same for each node of a cluster that starts."""
 TRAFFIC_REQUESTS_MAX = 50_000
 """Bound of a background client's requests, so that a condition that never comes does not fill the memory."""
 
@@ -44,15 +46,15 @@ class Traffic:
 class ComposeCluster(ComposeProject):
     """The nodes and etcd of one Compose project, and a client of them."""
 
-    def __init__(self, session: aiohttp.ClientSession) -> None:
-        super().__init__(f"zephyrtest{uuid.uuid4().hex[:8]}", PORTS)
+    def __init__(self, session: aiohttp.ClientSession, project: str = "") -> None:
+        super().__init__(project or f"zephyrtest{uuid.uuid4().hex[:8]}", PORTS)
         self.session = session
         self._seen: dict[str, Any] = {}
 
     async def scale(self, count: int) -> None:
         """Start or stop nodes until there are `count`; wait until all of them have one ring and are healthy."""
         await self.compose("up", "-d", "--no-recreate", "--no-build", "--scale", f"node={count}", "node")
-        await self.wait_ring(count)
+        await self.wait_ring(count, max(READY_MAX_S, count * START_MAX_S))
 
     async def wait_ring(self, count: int, timeout_s: float = READY_MAX_S) -> list[Container]:
         """Wait until `count` nodes run, Docker calls them healthy, and each has exactly them in the same ring."""
@@ -132,14 +134,14 @@ class ComposeCluster(ComposeProject):
 
 
 @pytest.fixture
-async def start_cluster() -> AsyncIterator[Callable[[int], Awaitable[ComposeCluster]]]:
+async def start_cluster() -> AsyncIterator[Callable[..., Awaitable[ComposeCluster]]]:
     """Return a function that starts a Compose cluster of so many nodes; all of it is gone after the test."""
     async with contextlib.AsyncExitStack() as stack:
 
-        async def start(count: int) -> ComposeCluster:
+        async def start(count: int, project: str = "") -> ComposeCluster:
             timeout = aiohttp.ClientTimeout(total=10)
             session = await stack.enter_async_context(aiohttp.ClientSession(timeout=timeout))
-            cluster = ComposeCluster(session)
+            cluster = ComposeCluster(session, project)
             stack.push_async_callback(cluster.close)
             await cluster.scale(count)
             return cluster
