@@ -9,6 +9,8 @@ import { ETCD, GONE_SHOWN_S, GOSSIP, NOTHING, duration, isGone, observers } from
 const AGES_MEMBERS_MAX = 16;
 /** Names that are longer together stand upright above their columns. */
 const HEAD_CHARACTERS_MAX = 120;
+/** A name of this length is hardly wider than its cells. */
+const CELL_CHARACTERS = 4;
 
 export function matrix(known) {
   const { link, chosen } = known;
@@ -65,7 +67,8 @@ function goneButton(number, { chosen, draw }) {
 }
 
 function isTight(ids) {
-  return ids.length * Math.max(0, ...ids.map((id) => shortNameOf(id).length)) > HEAD_CHARACTERS_MAX;
+  const longest = Math.max(0, ...ids.map((id) => shortNameOf(id).length));
+  return longest > CELL_CHARACTERS && ids.length * longest > HEAD_CHARACTERS_MAX;
 }
 
 function observerRow(node, subjects, views, withAges) {
