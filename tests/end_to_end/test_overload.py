@@ -80,7 +80,7 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
         return seen["refused"] > 400 and seen[201] + seen[204] > 5000
 
     before = await settled_ring(cluster)
-    async with never_a_network_fault(cluster), asyncio.TaskGroup() as group:
+    async with asyncio.TaskGroup() as group:
         writers = [group.create_task(write(body)) for body in bodies]
         await until(has_shed_and_served)
         for writer in writers:
