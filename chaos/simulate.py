@@ -14,7 +14,7 @@ save their state and start again (`restart_scenarios`). The scenario `messages` 
 compares the reports of lost data with the keys that are gone (`loss_scenarios`). In the scenario `late`, clients give
 up on writes that their nodes hold up (`late_scenarios`). The scenario `growth` counts what membership costs slow nodes
 (`growth_scenarios`). In the scenario `transfers`, records vanish between a listing and its fetch
-(`transfer_scenarios`).
+(`transfer_scenarios`). In the scenario `takeovers`, an owner of hot keys fails (`takeover_scenarios`).
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ from zephyr.chaos.sim import loss_scenarios as losses
 from zephyr.chaos.sim import message_scenarios as messages
 from zephyr.chaos.sim import mixed_scenarios as mixed
 from zephyr.chaos.sim import restart_scenarios as restarts
+from zephyr.chaos.sim import takeover_scenarios as takeovers
 from zephyr.chaos.sim import tracking_scenarios as tracking
 from zephyr.chaos.sim import transfer_scenarios as transfers
 from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
@@ -72,6 +73,7 @@ PLANS = {
     "losses": Plan(100, (3, 4, 6)),
     "late": Plan(100, (3, 5)),
     "transfers": Plan(100, (3, 5)),
+    "takeovers": Plan(5 * takeovers.CASES, (3, 5)),
     "growth": Plan(1, (10, 50)),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
@@ -87,6 +89,7 @@ SELF_CHECKING = {
     "losses": losses.run_case,
     "late": late.run_case,
     "transfers": transfers.run_case,
+    "takeovers": takeovers.run_case,
     "growth": growth.run_case,
 }
 RECORDED: dict[str, Callable[[int, int], claims.RecordedRun]] = {

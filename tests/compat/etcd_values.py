@@ -1,6 +1,6 @@
 """Golden bytes of the ring record and the registration.
 
-Those of versions 1 to 5 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c and 28e12a76.
+Those of versions 1 to 6 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76 and 284a5ee9.
 """
 
 RECORD_1 = (
@@ -65,4 +65,13 @@ RECORD_6 = (
 REGISTRATION_6 = MEMBER_FIELDS + (
     b'"state":"serving","protocol":[3,9],"extensions":[["release","0.6.0"]],"replicas":3,"virtual_nodes":1024,'
     b'"cluster_id":"0123456789abcdef","cluster_version":6}'
+)
+RECORD_7 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":7,"step":"settled","by":"n1","why":"upgraded to cluster version 7",'
+    b'"cluster_version":7,"cluster_id":"0ba2188b1a75e549"}'
+)
+REGISTRATION_7 = MEMBER_FIELDS + (
+    b'"state":"serving","protocol":[3,10],"extensions":[["release","0.7.0"]],"replicas":3,"virtual_nodes":1024,'
+    b'"cluster_id":"0123456789abcdef","cluster_version":7}'
 )

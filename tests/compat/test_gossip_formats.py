@@ -1,6 +1,6 @@
 """Golden bytes of gossip and the peer hello, and how they may grow.
 
-The commits 7668eaa, 8cf1669, db55e03d, 9fef630c and 28e12a76 wrote those of versions 1 to 5.
+The commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76 and 284a5ee9 wrote those of versions 1 to 6.
 """
 
 from __future__ import annotations

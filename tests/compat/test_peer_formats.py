@@ -1,6 +1,6 @@
 """Golden bytes of the peer operations: a request and its reply each.
 
-Those of versions 1 to 5 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c and 28e12a76.
+Those of versions 1 to 6 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76 and 284a5ee9.
 """
 
 import json
@@ -27,6 +27,7 @@ from zephyr.protocol.model import (
 )
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
+from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, lend
@@ -47,7 +48,7 @@ from zephyr.store.record import (
     type_extension,
 )
 from zephyr.store.removals import DELETION, eviction_removal
-from zephyr.updates.codec import encode_outcome, encode_update
+from zephyr.updates.codec import encode_outcome, encode_update, pack_outcome
 
 NOW_MS, EXPIRY_MS = 1_700_000_004_000, 1_800_000_000_000
 VERSION = HybridLogicalClock("n2").stamp(1_700_000_000_000)
@@ -234,8 +235,27 @@ VERSION_6 = {
     ),
     "loss reports": (op.LossReports(LOSS), op.LossReports(b"")),
 }
-BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6}
-CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION_6
+OFFER_ID = bytes(range(16, 32))
+RECEIPT = pack_outcome(Outcome(version=VERSION, existed=True, replies=[1]), 100)
+ACCEPTED = OFFER_ID + len(RECEIPT).to_bytes(2) + RECEIPT
+VERSION_7 = {
+    "offer of a confirmation": (
+        op.ForwardUpdate(
+            b"k", "confirm", (), b"", b"", None, 0, None, 9, VERSION, offer_id=OFFER_ID, witnesses=("n2",)
+        ),
+        op.UpdateOutcome("unavailable", "refused", None, b"", False, 0, 0, (), signal=Signal.FENCED.value),
+    ),
+    "accept": (op.AcceptOffers(b"k", VERSION + b"\0v", b"", b"", ACCEPTED), op.Written(True, True, VERSION, NOW_MS)),
+    "fenced fast accept": (
+        op.AcceptOffers(b"k", VERSION + b"\0v", VERSION, bytes(16), ACCEPTED),
+        op.Refusal(Status.FENCED, (OFFER_ID,)),
+    ),
+    "abstention": (op.ReadVersion(b"k", VERSION), op.Refusal(Status.ABSTAINS)),
+    "fence": (op.Fence(OFFER_ID), op.Testimony(is_fenced=True)),
+    "receipt": (op.Fence(OFFER_ID), op.Testimony(RECEIPT, VERSION, bytes(range(16)))),
+}
+BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7}
+CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION_6 | VERSION_7
 GOLDEN = {
     name: frames
     for path in Path(__file__).parent.glob("peer_version_*.json")

@@ -58,7 +58,7 @@ def test_a_full_proposer_delegates_instead_of_evicting_and_runs_no_rival_round()
 
 @pytest.mark.parametrize(("rank", "unfit"), [(0, IDS[1:]), (2, ())], ids=["unfit", "earlier"])
 def test_no_update_is_delegated_to_an_unfit_or_an_earlier_owner(rank, unfit, monkeypatch):
-    monkeypatch.setattr("zephyr.replication.paxos.dispatch.Update.choose_owner", lambda _update: "n1")
+    monkeypatch.setattr("zephyr.replication.paxos.dispatch.Update.choose_owner", lambda _update, _now: "n1")
     proposer = FullProposer(rank)
     proposer.own.updates.outliers.unfit.update(unfit)
     assert proposer.forwarded() == []

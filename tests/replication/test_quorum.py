@@ -91,8 +91,13 @@ def read_of(need: int) -> Played:
     return Played(QuorumRead, ReadRequest(b"key", str(need)))
 
 
+def accept(context, request, slot, deadline_s, record):
+    read = Prepare(context, ReadRequest(request.key), slot, deadline_s, ballot=record[:16])
+    return Accept(read, request, lambda *_: None, record, None)
+
+
 def write_to(need: int, *groups, **fields) -> Played:
-    return Played(Accept if fields else PlainWrite, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
+    return Played(accept if fields else PlainWrite, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
 
 
 @pytest.mark.parametrize(("replaced", "calls"), [(4, [("b", REPAIR), ("c", DIGEST)]), (5, [])])

@@ -15,7 +15,8 @@ from tests.support.replication.replicas import build
 from zephyr.chaos.explore.cases import Operation, parse_case
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING, RING_VERSION, SLOT, Memo, Shell, instant
 from zephyr.protocol.model import UNANSWERED
-from zephyr.protocol.operations import ReadRecord
+from zephyr.protocol.operations import ReadRecord, Refusal
+from zephyr.protocol.peer import Status
 from zephyr.replication.paxos.round import PaxosRound
 from zephyr.replication.paxos.transitions import TRANSITIONS, Name, RoundState
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -32,6 +33,12 @@ def rival_has_promises(nodes):
 def record_is_ahead(nodes):
     for node in nodes.values():
         node.replica.store.apply(SLOT, KEY, pack_record(AHEAD, b"1"), instant(BEGIN_S).unix_ms)
+
+
+def peers_abstain_once(nodes):
+    for peer in ("n2", "n3"):
+        refusals, promise = [Refusal(Status.ABSTAINS)], nodes[peer].replica._promise
+        nodes[peer].replica._promise = lambda *given, left=refusals, then=promise: left.pop() if left else then(*given)
 
 
 def peer_is_outrun(nodes):
@@ -58,6 +65,7 @@ STORIES = {
     "the local record is stale": Story("incr", "n1 behind", f"{FAST}, {SLOW}"),
     "the ballot is too low": Story("incr", "present", f"ready, ready, preparing, {SLOW}", before=record_is_ahead),
     "a rival": Story("incr", "present", f"{FAST}, backing off, {SLOW}", before=rival_has_promises),
+    "abstentions": Story("hincr", "large", f"ready, preparing, backing off, {SLOW}", before=peers_abstain_once),
     "lost writes": Story("incr", "present", f"{FAST}, {RECOVERY}, accepting", lost_calls=2),
     "a lost write on a stale record": Story("incr", "n1 behind", f"{FAST}, {RECOVERY}", "info", lost_calls=1),
     "a new ring": Story("hincr", "large", f"ready, preparing, evaluating, {SLOW}", new_ring_while="preparing"),

@@ -205,6 +205,19 @@ def test_a_guess_is_given_up_only_after_the_last_answer_and_is_an_ordinary_write
             assert step is answers.step(WriteFacts(is_late=is_late))
 
 
+@pytest.mark.parametrize("second", [(), slow(("a", "b", "d"))])
+def test_an_abstaining_proposer_waits_for_each_asked_peer_and_insists_only_after_an_acknowledgement(second):
+    for states in combinations_of_states(second):
+        answers = Answers(states, placement_of(second), 2)
+        is_any_left_out, usual = OwnerState.DISAGREES in answers.present, answers.step(WriteFacts())
+        if answers.present & YES:
+            assert answers.step(WriteFacts(is_confirmed=True)) is (WriteStep.INSIST if is_any_left_out else usual)
+        elif answers.present & {ASKED, OwnerState.FETCHING}:
+            assert answers.step(WriteFacts(is_abstaining=True)) is WriteStep.WAIT
+        else:
+            assert answers.step(WriteFacts(is_abstaining=True)) is (WriteStep.CONFLICT if is_any_left_out else usual)
+
+
 def test_an_owner_confirms_a_guess_exactly_if_a_read_of_both_would_find_the_same():
     def read(*replicas):
         found, mark = max(found for found, _ in replicas), max(mark for _, mark in replicas)

@@ -203,6 +203,7 @@ def test_every_scenario_is_planned_for():
         "growth",
         "late",
         "transfers",
+        "takeovers",
         "losses",
         "messages",
         "mixed",

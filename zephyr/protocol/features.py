@@ -99,3 +99,8 @@ LATE_WRITES: Final = 6
 """A forwarded update has its client's deadline and signature, and owners tell of rounds that wrote nothing."""
 COMPRESSION: Final = 6
 """The value of a string's record may be a Zstandard frame."""
+
+# --- release 0.7 ------------------------------------------------------------------------------------------
+
+TAKEOVER: Final = 7
+"""Proposers abstain, and witnesses keep receipts, so that a coordinator can take an update from a silent owner."""

@@ -8,7 +8,7 @@ through `_overtaken_step`.
     ASKED             has not answered yet                                   perhaps
     DEFERRED          is this node, and lets a peer check the version first  perhaps
     FETCHING          has stored a head, and is fetching its body            perhaps
-    DISAGREES         has not confirmed the base, and has stored nothing     perhaps
+    DISAGREES         has stored nothing, and gets it once another peer has  perhaps
     FALLBACK_ASKED    has missed a sloppy write; a fallback was asked        perhaps         yes
     STORED            has the record, or has accepted it before              yes
     NEWER_WRITE       has seen a newer plain write instead                   yes
@@ -67,7 +67,7 @@ class WriteStep(Enum):
     CONFLICT = auto()
     """End the accept phase of a Paxos round, which then reads the key again."""
     INSIST = auto()
-    """Send the record without a condition to the owners in `DISAGREES`, because another one has confirmed the base."""
+    """Send the record without a condition to the owners in `DISAGREES`, because another peer has acknowledged."""
     REPAIR = auto()
     """Send the record again to the owners in `NEWER_ROUND`, as a repair, which overrides promises."""
     RESTAMP = auto()
@@ -88,6 +88,8 @@ class WriteFacts:
         *,
         is_plain: bool = False,
         is_fast_path: bool = False,
+        is_abstaining: bool = False,
+        is_confirmed: bool = False,
         is_late: bool = False,
         ring_may_help: bool = True,
         can_hand_over: bool = False,
@@ -101,6 +103,10 @@ class WriteFacts:
         """Whether this is a plain write, and not the accept phase of a Paxos round."""
         self.is_fast_path = is_fast_path
         """Whether this is the write of the fast path, which has read only this node's replica."""
+        self.is_abstaining = is_abstaining
+        """Whether this is an accept that no peer has acknowledged yet, and whose own replica keeps its vote."""
+        self.is_confirmed = is_confirmed
+        """Whether this is an accept that a peer has acknowledged."""
         self.is_late = is_late
         """Whether the deadline has passed."""
         self.ring_may_help = ring_may_help
@@ -121,9 +127,18 @@ class WriteFacts:
 
 def next_step(states: States, placement: ReplicaPlacement, need: int, second_need: int, facts: WriteFacts) -> WriteStep:
     """Return the next step of a write that needs this many acknowledgements from the first and the second group."""
-    if facts.is_fast_path and OwnerState.STORED not in states.values():
-        # An owner that has yet to answer may have stored it. Only its refusal lets the round evaluate again.
-        return WriteStep.WAIT if OwnerState.ASKED in states.values() else WriteStep.CONFLICT
+    if facts.is_abstaining or (facts.is_fast_path and OwnerState.STORED not in states.values()):
+        # The next acknowledgement may decide the round. Only the last refusal lets it evaluate again.
+        if OwnerState.ASKED in states.values() or (not facts.is_fast_path and OwnerState.FETCHING in states.values()):
+            return WriteStep.WAIT
+        if facts.is_fast_path or OwnerState.DISAGREES in states.values():
+            return WriteStep.CONFLICT
+    return _quorum_step(states, placement, need, second_need, facts)
+
+
+def _quorum_step(
+    states: States, placement: ReplicaPlacement, need: int, second_need: int, facts: WriteFacts
+) -> WriteStep:
     counted = _count(states, placement.owners, need)
     if counted is not WriteStep.FAIL and placement.second:
         second = _count(states, placement.second, second_need)
@@ -131,7 +146,7 @@ def next_step(states: States, placement: ReplicaPlacement, need: int, second_nee
             counted = WriteStep.AWAIT_RING if facts.ring_may_help else WriteStep.FAIL
         elif second is WriteStep.WAIT:
             counted = WriteStep.WAIT
-    if facts.is_fast_path and OwnerState.DISAGREES in states.values():
+    if (facts.is_fast_path or facts.is_confirmed) and OwnerState.DISAGREES in states.values():
         return WriteStep.INSIST
     if not is_overtaken(states, facts.is_plain):
         return counted

@@ -60,6 +60,10 @@ BUFFERS: Final = {
     "forwarded": Buffer("Large commands that other nodes have passed on", "The command gets `overloaded`"),
     "work": Buffer("What long commands build at an owner", "They run one after the other"),
     "proposals": Buffer("Updated values that no quorum has acknowledged yet", "Further updates wait"),
+    "receipts": Buffer(
+        "Replies to the updates of the last seconds, for a takeover",
+        "The oldest are dropped. If their owner then hangs, their outcome is unknown",
+    ),
     "peers": Buffer(
         "Data on its way to or from other nodes. The ceiling is for each of them",
         "One slow peer misses writes, and gets hints. If two fall behind, or the only one, heavy requests wait",
@@ -94,6 +98,7 @@ def ceilings(settings: Settings) -> dict[str, int]:
         "forwarded": total_bytes * 2 // 5,
         "work": total_bytes // 2,
         "proposals": peer_bytes // 2,
+        "receipts": min(total_bytes // 24, 8 * MIB),
         "peers": peer_bytes,
         "stragglers": usual_bytes,
         "messages": incoming_bytes,

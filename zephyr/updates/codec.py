@@ -15,7 +15,7 @@ from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpda
 from zephyr.protocol.requests import NO_SIGNAL, Signal
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
 from zephyr.redis.dumps import lends, reference_in
-from zephyr.redis.replies import REFUSALS_MAX, Error, Reply, pack_reply, unpack_reply, unpacking_reply
+from zephyr.redis.replies import REFUSALS_MAX, Error, Reply, pack_reply, reply_bytes, unpack_reply, unpacking_reply
 from zephyr.resources.slices import Meter, Work
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 
@@ -26,6 +26,7 @@ assert CONDITIONS_MAX * CONDITION_BYTES + UPDATE_BYTES <= FRAME_OVERHEAD_BYTES
 LONG_REPLIES_BYTES: Final = 2 << 20
 """Longer replies are decoded in slices."""
 _BLOCK: Final = Decoder(list[Annotated[list[bytes], Meta(min_length=1)]])
+_OUTCOME: Final = Decoder(UpdateOutcome)
 _FAILURES: Final = {"": None, **{failure.value: failure for failure in Failure}}
 _SIGNALS: Final = {signal.value: signal for signal in Signal}
 
@@ -115,6 +116,22 @@ def encode_outcome(outcome: Outcome) -> UpdateOutcome:
         outcome.reads,
         outcome.seen,
     )
+
+
+def pack_outcome(outcome: Outcome, bytes_max: int) -> bytes:
+    """Return an outcome for a receipt, or empty bytes if it is too long."""
+    if reply_bytes(outcome.replies) > bytes_max:
+        return b""
+    packed = encode(encode_outcome(outcome))
+    return packed if len(packed) <= bytes_max else b""
+
+
+def unpack_outcome(packed: bytes) -> UpdateOutcome | None:
+    """Return the outcome in a receipt, or None if it is malformed."""
+    try:
+        return _OUTCOME.decode(packed)
+    except (DecodeError, UnicodeDecodeError):
+        return None
 
 
 def decoding_outcome(reply: UpdateOutcome, request: UpdateRequest) -> Work[Outcome | None]:

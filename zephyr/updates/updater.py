@@ -58,7 +58,7 @@ class BaseValue:
         self.body: Body | None = None
         """The body of the record, if the record is a head."""
         self.applied: tuple[Version, ...] = ()
-        """The contested plain writes that have taken effect before the record. They succeed if it is written again."""
+        """The contested plain writes and confirmed ballots that the record includes. They succeed if it is written."""
 
     def entry(self) -> UnpackedEntry | None:
         """Return the entry, with its body if it has one."""
@@ -164,6 +164,9 @@ class Evaluation:
             self._last_change.version = self._version
         elif self._must_write:
             self.record, self.body = self._pack(self._entry, self._version, self._base), self._base.body
+            for at, outcome in enumerate(outcomes):
+                if requests[at].kind == "confirm":
+                    outcome.version = self._version
         self.is_made = True
 
     def _begins(self, request: UpdateRequest) -> bool:
@@ -171,7 +174,7 @@ class Evaluation:
         entry, base, change = self._entry, self._base, self._last_change
         if request.sent_version or request.conditions:
             etag = base.record[:VERSION_BYTES] if change is None else change.version
-            if request.sent_version in base.applied and request.sent_version != etag:
+            if request.sent_version in base.applied and (request.sent_version != etag or request.kind == "confirm"):
                 self.outcomes.append(Outcome(version=request.sent_version))
                 self._must_write = True
                 return True

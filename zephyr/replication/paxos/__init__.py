@@ -4,7 +4,8 @@ The protocol follows CASPaxos: there is no log, and a round agrees on the key's 
 a batch of updates, and plain writes change the same keys without Paxos. Start with `proposer`. The acceptor is
 `zephyr.replication.replica`.
 
-    dispatch       chooses the owner that runs an update: the first one that is reachable and not unfit
+    dispatch       chooses the owner that runs an update: the first one that is reachable and not bypassed
+    bypass         decides which owners are passed over, and which offers can be taken back
     forwarding     sends updates to that owner
     delegation     sends them on to a later owner, if the chosen one has no room for their large collection
     outliers       detects the owners that are alive but unfit to run updates
@@ -21,6 +22,16 @@ a batch of updates, and plain writes change the same keys without Paxos. Start w
     evaluation     evaluates long updates in time slices, and extends their deadlines meanwhile
     lineage        finds out whether a contested plain write has been applied
     late_writes    decides whether a write may still be applied after its deadline
+
+These let a coordinator take an update from a silent owner. Start with `takeover`.
+
+    abstention     keeps a proposer's own vote, so that rival rounds leave nothing in doubt
+    offers         has the formats of an offer's id, and of the receipts in an accept
+    offered        follows an offer at its coordinator
+    witness        serves accepts with receipts, and fences
+    receipts       is the witness's bounded table
+    takeover       asks the witnesses, and decides
+    confirmation   makes sure of a record that too few witnesses have
 
 The choice of the owner only avoids conflicts. Rounds are correct on any node, even on several at once. What an update
 does to its key is the subject of `zephyr.updates`.

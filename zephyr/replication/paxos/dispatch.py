@@ -1,11 +1,12 @@
 """Chooses the node that runs an update. Like Paxos's distinguished proposer, this avoids duelling proposers.
 
 There is no election. The coordinator offers the update to the reachable owners in the ring's order, and skips those
-that are unfit. If an owner declines, nothing was applied, and the next one is asked. If none is left, the coordinator
-runs the update itself. An update without a reply is never offered again, because it may have been applied.
+that are unfit or silent (`zephyr.replication.paxos.bypass`). If an owner declines, nothing was applied, and the next
+one is asked. If none is left, the coordinator runs the update itself. An update without a reply may have been applied.
+It is offered again only if its witnesses rule that out (`zephyr.replication.paxos.takeover`).
 
 An owner runs what it is offered, and never forwards it back to an owner that the coordinator has passed over. It
-may only delegate to a later one (`zephyr.replication.paxos.delegation`).
+may only delegate to a later one (`zephyr.replication.paxos.delegation`). The offer then keeps its id and its witnesses.
 """
 
 from __future__ import annotations
@@ -28,18 +29,21 @@ from zephyr.protocol.operations import (
     Refusal,
     UpdateOutcome,
     UpdateOutcomes,
+    bad_request,
 )
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import needs_version
 from zephyr.replication.jobs import BODY_PAUSE_S, FAILURES, JobContext, refused
 from zephyr.replication.large.borrowing import BodyCopy
+from zephyr.replication.paxos import bypass
 from zephyr.replication.paxos.evaluation import EXTRA_S
 from zephyr.replication.paxos.forwarding import Forwarder
 from zephyr.replication.paxos.late_writes import SIGNED_FROM_S
+from zephyr.replication.paxos.offered import OfferContext, OfferedUpdate
+from zephyr.replication.paxos.offers import ID_BYTES
 from zephyr.replication.paxos.outliers import DOUBT_S, SLOW_S, OutlierDetector
 from zephyr.replication.paxos.proposer import PaxosProposer
-from zephyr.replication.paxos.queue import QueuedUpdate
 from zephyr.replication.placement import ReplicaPlacement
 from zephyr.resources.policy import NO_MEMORY, takes_forwarded
 from zephyr.resources.scheduler import WorkClass, WorkTask
@@ -68,10 +72,15 @@ class UpdateDispatcher:
         self.proposer = proposer
         self.delegations = proposer.delegations
         self.forwarder = Forwarder(context)
-        self.outliers = OutlierDetector(context, lambda: proposer.has_long_work() or is_restoring())
+        self.witness = proposer.witness
+        self.offers = OfferContext(context.id, self.witness)
+        self.outliers = OutlierDetector(
+            context, lambda: proposer.has_long_work() or is_restoring(), proposer.has_long_rounds
+        )
 
     def offer(self, services: Services) -> None:
         """Register the operations that forward updates."""
+        self.witness.offer(services)
         services.add(AskBusy, self.outliers.serve_busy)
         services.add(ForwardUpdate, self._serve_one)
         services.add(ForwardUpdates, lambda many, version, now: self._serve(many.updates, UpdateOutcomes, version, now))
@@ -104,6 +113,9 @@ class UpdateDispatcher:
             refusal = context.replica.refusal(slot, version, now)
             if refusal is not None:
                 return refusal
+            offer_id = message.offer_id
+            if 0 < len(offer_id) < ID_BYTES:
+                return bad_request("not the id of an offer")
             request = decode_update(message)
             if message.late_unix_ms:
                 request.late_s = now.monotonic_s + (message.late_unix_ms - now.unix_ms) / 1000
@@ -111,6 +123,8 @@ class UpdateDispatcher:
             request.signature = message.signature
             size_bytes += decoded_bytes(request.commands, len(message.value))
             updates.append(Update(context, request, slot, deadline_s, call.take, updates=self, offered_by_ring=version))
+            updates[-1].offer_id = offer_id
+            updates[-1].witnesses = message.witnesses
             updates[-1].has_room_command = texts.take_room_command(request)
             if message.extra_ms:
                 updates[-1].limit_s = deadline_s + message.extra_ms / 1000
@@ -127,12 +141,13 @@ class UpdateDispatcher:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return min(self.proposer.waits.deadline(), self.outliers.deadline())
+        return min(self.proposer.waits.deadline(), self.outliers.deadline(), self.witness.table.deadline())
 
     def poll(self, now: Instant) -> None:
-        """Continue paused rounds, and probe unfit owners."""
+        """Continue paused rounds, probe unfit owners, and forget old receipts."""
         self.proposer.waits.end_pauses(now.monotonic_s)
         self.outliers.poll(now)
+        self.witness.table.poll(now)
 
 
 class _ForwardedCall:
@@ -166,8 +181,8 @@ class _ForwardedCall:
             self._outbox.answer_later(self.ticket, self._reply(tuple([self._outcomes[item] for item in self._updates])))
 
 
-class Update(QueuedUpdate):
-    """The job of one update. It is `asking` while another owner has the update, and `idle` while it is queued here."""
+class Update(OfferedUpdate):
+    """The job of one update. It is `asking` while another owner may reply, and `idle` while it waits for this node."""
 
     def __init__(
         self,
@@ -180,12 +195,10 @@ class Update(QueuedUpdate):
         updates: UpdateDispatcher,
         offered_by_ring: RingVersion = NO_RING,
     ) -> None:
-        super().__init__(context, request, slot, deadline_s, done)
+        super().__init__(
+            context, request, slot, deadline_s, done, offers=updates.offers, offered_by_ring=offered_by_ring
+        )
         self.updates = updates
-        self.offered_by_ring = offered_by_ring
-        """The ring by which a peer chose this node. Only a newer ring sends the update elsewhere."""
-        self.passed_over: tuple[NodeId, ...] = ()
-        """Owners that have declined the update, or are known to be silent."""
         self.limit_s = 0.0
         """Monotonic second to which long rounds may move the deadline. 0 until one has asked for it."""
         self.has_room_command = False
@@ -211,7 +224,10 @@ class Update(QueuedUpdate):
 
     def begin(self, now: Instant) -> None:
         """Forward the update, or put it into the queue of its key."""
-        owner = self.context.id if self._must_stay(now) else self.choose_owner()
+        owner = self.context.id if self._must_stay(now) else self.choose_owner(now)
+        if self.offer_id and owner != self.context.id:  # Only its coordinator could take it from that owner.
+            self.fail(refused("the key's owners have changed", signal=Signal.FENCED), now)
+            return
         if self.updates.delegations.by_key and owner == self.context.id:
             owner = self.updates.delegations.join(self, now) or owner
         if self.limit_s:  # Only the node that runs it can tell whether it makes progress.
@@ -228,6 +244,7 @@ class Update(QueuedUpdate):
                 self.wake_at(self.deadline_s)
         else:
             self.waiting[owner] = _FORWARDED
+            self.open_offer(owner, now)
             self._trace(owner, now)
             has_signals = not self.request.room_bytes or self.context.cluster_version.has(features.SIGNALS)
             self._sent = self.request if has_signals else texts.with_room_command(self.request)
@@ -246,7 +263,7 @@ class Update(QueuedUpdate):
         if self._loan is not None or self._must_stay(now) or owner in self.passed_over:
             return False
         placement = self.context.placements.of(self.slot)
-        if owner not in placement.peers or owner in self.updates.outliers.unfit:
+        if owner not in placement.peers or owner in self.updates.outliers.unfit or owner in self.context.routes.silent:
             return False
         return self.context.id in placement.writers[: placement.writers.index(owner)]
 
@@ -267,7 +284,7 @@ class Update(QueuedUpdate):
             self.updates.delegations.leave(self)
         if self._loan is not None:
             self._close_loan()
-        QueuedUpdate.retire(self, now)
+        OfferedUpdate.retire(self, now)
 
     def _close_loan(self) -> None:
         loan, bodies, self._loan, self.request.borrowed = self._loan, self.context.store.bodies, None, None
@@ -307,12 +324,12 @@ class Update(QueuedUpdate):
             self.limit_s = self.deadline_s + EXTRA_S
         return self.limit_s > 0
 
-    def choose_owner(self) -> NodeId:
+    def choose_owner(self, now: Instant) -> NodeId:
         """Return the node that should run the update now."""
         context, owners = self.context, self.placement.reachable
         if self.offered_by_ring < self.placement.version:
             for owner in owners:
-                is_passed_over = owner in self.passed_over or owner in self.updates.outliers.unfit
+                is_passed_over = owner in self.passed_over or bypass.is_bypassed(self, owner, now)
                 if not is_passed_over and (owner == owners[0] or owner not in context.routes.without_takeover):
                     return owner
             if (
@@ -338,6 +355,7 @@ class Update(QueuedUpdate):
         elif len(reply.replies) <= LONG_REPLIES_BYTES:
             self._take_outcome(decode_outcome(reply, self._sent), now)
         else:
+            self.close_offer(now)
             self.state, self.may_be_applied = "idle", True
             self._decodes(now)
             scheduler, decoding = self.context.scheduler, partial(decoding_outcome, reply, self._sent)
@@ -357,8 +375,15 @@ class Update(QueuedUpdate):
             outcome = Outcome(FAILURES.get(refusal.status, Failure.UNAVAILABLE), refusal.describe(owner), answered=0)
         elif self._sent is not self.request:
             texts.read_room_command(outcome)
+        if outcome.failure is Failure.UNKNOWN:
+            self.lose_offer(owner, outcome, now)
+            return
+        if outcome.signal is Signal.FENCED:
+            self.repeat_offer(outcome, now)
+            return
+        self.close_offer(now)
         if outcome.signal is Signal.TAKES_LONG:
-            self.context.routes.note_busy(owner, now)
+            self.context.routes.note_long_rounds(owner, now)
         if (
             outcome.signal is Signal.TAKES_LONG
             and not self.limit_s
@@ -374,21 +399,33 @@ class Update(QueuedUpdate):
             self.end(outcome, now)
 
     def wake(self, now: Instant) -> None:
-        """Probe an owner that is slow. Fail when that owner is gone, or at the deadline."""
-        for owner in self.waiting:
-            if self.context.routes.is_gone(owner):
-                self.fail(Outcome(Failure.UNKNOWN, f"{owner}, which ran the update, is dead", answered=0), now)
-                return
+        """Probe an owner that is slow, and take over from one that is silent or gone. Fail at the deadline."""
+        owner = next(iter(self.waiting), "")
+        if owner and self.context.routes.is_gone(owner):
+            self.lose_offer(owner, Outcome(Failure.UNKNOWN, f"{owner}, which ran the update, is dead", answered=0), now)
+            return
+        if owner:
             self.updates.outliers.doubt(owner, now)
         if self.state == "idle" and now.monotonic_s < self.deadline_s:
             self.wake_at(self.deadline_s)  # A long round has extended the deadline.
         elif self.state == "idle":
-            self.fail(refused("the replicas did not complete the updates of this key in time"), now)
+            self.fail(self.lost or refused("the replicas did not complete the updates of this key in time"), now)
         elif self.state == "asking" and now.monotonic_s < self.deadline_s:
             self.wake_at(now.monotonic_s + SLOW_S)
+            self.context.silence.watch(self.waiting, now.monotonic_s - DOUBT_S, now)
+            if owner in self.context.silence.silent:
+                self.on_silent(owner, now)
         else:
             super().wake(now)
 
     def timed_out(self) -> Outcome:
         """Return the outcome of a forwarded update after its deadline."""
         return Outcome(Failure.UNKNOWN, "the owner that runs the update did not answer in time", answered=0)
+
+    def run_beside(
+        self, request: UpdateRequest, avoided: NodeId, done: Callable[[Any, Outcome, Instant], None], now: Instant
+    ) -> None:
+        """Start another update with the same key and deadline, at any owner but one."""
+        update = Update(self.context, request, self.slot, self.deadline_s, done, updates=self.updates)
+        update.passed_over = (avoided,)
+        update.start(now)

@@ -24,7 +24,8 @@ from zephyr.protocol.operations import (
     reply_of,
 )
 from zephyr.replication.batches import SHARED_DEADLINE_S
-from zephyr.replication.jobs import JobContext, QuorumJob
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.paxos.queue import QueuedUpdate
 from zephyr.updates.codec import UPDATE_BYTES, encode_update, frame_bytes
 
 assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
@@ -32,7 +33,7 @@ assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
 
 class _Call:
     def __init__(
-        self, owner: NodeId, room_bytes: int, updates: list[QuorumJob[UpdateRequest]], messages: list[ForwardUpdate]
+        self, owner: NodeId, room_bytes: int, updates: list[QueuedUpdate], messages: list[ForwardUpdate]
     ) -> None:
         self.owner = owner
         self.room_bytes = room_bytes
@@ -48,9 +49,7 @@ class Forwarder:
         self._unsent: list[_Call] = []
         self._with_room: dict[object, _Call] = {}
 
-    def add(
-        self, update: QuorumJob[UpdateRequest], request: UpdateRequest, owner: NodeId, now: Instant, *, is_long: bool
-    ) -> None:
+    def add(self, update: QueuedUpdate, request: UpdateRequest, owner: NodeId, now: Instant, *, is_long: bool) -> None:
         """Queue an update until the end of the turn. A long one has most of its time only while it makes progress."""
         placement, deadline_s = update.placement, update.deadline_s
         message = encode_update(request, deadline_s - now.monotonic_s)
@@ -60,6 +59,9 @@ class Forwarder:
             if request.late_s < inf:
                 message.late_unix_ms = now.unix_ms + int((request.late_s - now.monotonic_s) * 1000)
                 message.extended_ms = int(max(0.0, request.late_s - request.first_late_s) * 1000)
+        if update.offer_id:
+            message.offer_id = update.offer_id
+            message.witnesses = update.witnesses
         if is_long:
             message.extra_ms = max(1, message.left_ms - int(self._context.settings.request_timeout * 1000))
             message.left_ms = max(1, message.left_ms - message.extra_ms)
@@ -86,19 +88,23 @@ class Forwarder:
         for call in self._unsent:
             message = call.messages[0] if len(call.messages) == 1 else ForwardUpdates(tuple(call.messages))
             deadline_s, version = min([item.deadline_s for item in call.updates]), call.updates[0].placement.version
-            on_answered = partial(self._on_answered, call.owner, call.updates)
+            offer_ids = [item.offer_id for item in call.messages]
+            on_answered = partial(self._on_answered, call.owner, call.updates, offer_ids)
             emit(calls.open(call.owner, message, deadline_s, on_answered, ring_version=version, is_control=False))
         self._unsent.clear()
         self._with_room.clear()
 
     def _on_answered(
-        self, owner: NodeId, updates: list[QuorumJob[UpdateRequest]], event: PeerAnswered, now: Instant
+        self, owner: NodeId, updates: list[QueuedUpdate], offer_ids: list[bytes], event: PeerAnswered, now: Instant
     ) -> None:
         if event.status <= UNSENT:
             self._context.latencies.count_unanswered(owner, len(updates))
+        else:
+            self._context.silence.note_reply(owner, now)
         for at, reply in enumerate(_replies(event, len(updates))):
-            if updates[at].outcome is None:
-                updates[at].on_answer(owner, reply, now)
+            update = updates[at]
+            if owner in update.waiting and update.offer_id == offer_ids[at]:  # A withdrawn offer has no reply.
+                update.on_answer(owner, reply, now)
 
 
 def _replies(event: PeerAnswered, count: int) -> Sequence[UpdateOutcome | Refusal]:

@@ -108,7 +108,10 @@ class _Readmission:
 class OutlierDetector:
     """Probes slow or failing owners, tracks which are unfit, and answers the probes of peers."""
 
-    def __init__(self, context: JobContext, has_long_work: Callable[[], bool]) -> None:
+    def __init__(
+        self, context: JobContext, has_long_work: Callable[[], bool], has_long_rounds: Callable[[], bool]
+    ) -> None:
+        self._has_long_rounds = has_long_rounds
         self._has_long_work = has_long_work
         self.unfit = context.routes.unfit
         """The owners that are passed over."""
@@ -128,12 +131,16 @@ class OutlierDetector:
 
     def serve_busy(self, _question: AskBusy, _version: RingVersion, now: Instant) -> BusyReport:
         """Say whether this node has long work."""
-        return BusyReport(self._has_long_work() or now.monotonic_s < self._context.scheduler.busy_s + BUSY_AFTER_S)
+        context = self._context
+        is_busy = self._has_long_work() or now.monotonic_s < context.scheduler.busy_s + BUSY_AFTER_S
+        return BusyReport(
+            is_busy, is_busy and context.cluster_version.has(features.TAKEOVER) and self._has_long_rounds()
+        )
 
     def _on_busy_report(self, node_id: NodeId, event: PeerAnswered, now: Instant) -> None:
         report = reply_of(event, BusyReport)
-        if isinstance(report, BusyReport) and report.is_busy:
-            self._context.routes.note_busy(node_id, now)
+        if isinstance(report, BusyReport):
+            self._context.routes.note_report(node_id, report, now)
 
     def answer(self, key: Key, outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
         """Return the reply to a peer's single update. If that is a probe, say whether this node is busy."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest, Version, WriteRequest
 from zephyr.protocol.operations import (
     Call,
@@ -25,10 +26,12 @@ from zephyr.protocol.operations import (
 )
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.jobs import BODY_PAUSE_S, UNCONFIRMED, JobContext, QuorumJob, refused
+from zephyr.replication.paxos.offers import Receipts
 from zephyr.replication.paxos.outliers import SLOW_S
 from zephyr.replication.placement import ReplicaPlacement
 from zephyr.replication.reads import NO_VERSION, QuorumRead
-from zephyr.replication.write_states import OwnerState, WriteFacts, WriteStep, owners_in
+from zephyr.replication.silence import PATIENCE_MIN_S
+from zephyr.replication.write_states import OwnerState, WriteFacts, WriteStep, acknowledges, owners_in
 from zephyr.replication.writes import QuorumWrite
 from zephyr.store.large.head import is_head, without_change
 from zephyr.store.record import VERSION_BYTES
@@ -36,6 +39,9 @@ from zephyr.store.record import VERSION_BYTES
 BODY_PAUSE_MAX_S: Final = 0.1
 """Longest pause before an owner that is fetching a body gets the write again."""
 _WRITE_GUESS: Final = int(Operation.WRITE_GUESS)
+_ACCEPT: Final = int(Operation.ACCEPT)
+_REFUSING: Final = (OwnerState.DISAGREES, OwnerState.NEWER_ROUND)
+_CONFLICT: Final = "conflict with a concurrent write"
 
 
 class Prepare(QuorumRead):
@@ -60,6 +66,7 @@ class Prepare(QuorumRead):
         self.is_local = False
         """Whether only this node's replica was asked."""
         self._local_removal = b""
+        self._has_met_abstention = False
 
     def read_locally(self, placement: ReplicaPlacement, now: Instant) -> bool:
         """Ask only this node's replica. Return whether the round can build on its reply until a peer confirms that."""
@@ -119,25 +126,35 @@ class Prepare(QuorumRead):
             self.context.history.note_use(self.best)
         return True
 
-    # --- bodies ---------------------------------------------------------------------------------------
+    # --- owners that abstain or lack the body -----------------------------------------------------------
 
     def counts_when_repaired(self, reply: Message | Refusal) -> bool:
         """Do not count an owner that has got only a head."""
         return not (isinstance(reply, Repaired) and reply.lacks_body)
 
     def give_up(self, now: Instant) -> None:
-        """Start again after a pause, if an owner may have fetched the body by then."""
-        if self._awaits_body():
+        """Report a conflict if an owner abstains. Start again after a pause, if one may have the body by then."""
+        if self._has_met_abstention:
+            self.fail(refused(_CONFLICT, Failure.CONFLICT), now)
+        elif self._awaits_body():
             self.wait(now, self.failed(), BODY_PAUSE_S)
         else:
             QuorumRead.give_up(self, now)
 
     def await_slow_owners(self, overdue_s: float, now: Instant) -> None:
-        """Do not wait long for a silent owner, if another one lacks only the body."""
-        if self._awaits_body() and now.monotonic_s >= overdue_s:
-            self.give_up(now)
-        elif self._awaits_body():
-            self.wake_at(overdue_s)
+        """Do not wait long for a silent owner, if another one abstains or lacks only the body."""
+        if self._has_met_abstention or self._awaits_body():
+            if now.monotonic_s >= overdue_s or self.context.silence.silent.issuperset(self.waiting):
+                self.give_up(now)
+            else:
+                self.wake_at(min(overdue_s, now.monotonic_s + PATIENCE_MIN_S))
+
+    def on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
+        """Ask another owner in place of one that abstains, and look soon whether that one is silent."""
+        if refusal.status == Status.ABSTAINS:
+            self._has_met_abstention = True
+            self.wake_at(min(self.due_s, now.monotonic_s + BODY_PAUSE_S))
+        QuorumJob.on_refusal(self, node_id, refusal, now)
 
     def _awaits_body(self) -> bool:
         return is_head(self.best) and self.waits().has_unready_owner
@@ -148,23 +165,159 @@ class Accept(QuorumWrite):
 
     It makes one attempt, because the record depends on what the round has read. Where a plain write would make
     another, it ends with `Failure.CONFLICT`.
+
+    From cluster version 7 on, the first acknowledgement of a peer divides it in two. Before, this replica abstains, and
+    only witnesses get the record, with its receipts. After, the other owners get it too, whatever they have fenced.
     """
 
     def __init__(
         self,
-        context: JobContext,
+        read: Prepare,
         request: WriteRequest,
-        slot: int,
-        deadline_s: float,
-        done: Callable[[Any, Outcome, Instant], None] | None = None,
-        *,
+        done: Callable[[Any, Outcome, Instant], None],
         record: bytes,
+        receipts: Receipts | None,
     ) -> None:
-        super().__init__(context, request, slot, deadline_s, done)
+        super().__init__(read.context, request, read.slot, read.deadline_s, done)
+        self.is_fast = read.is_local
+        self.base = read.best[:VERSION_BYTES]
+        self.mark = read.mark
+        self._promisers = read.copies
         self.record = record
+        self.receipts = receipts
+        self.is_confirmed = False
+        """Whether a peer has acknowledged the record."""
         self.awaits_ring = False
         """Whether the cause of a conflict was the ring, and not another round."""
+        self.fenced_ids = b""
+        """The offers that a witness has refused."""
+        self._is_abstaining = False
+        self._spares: tuple[NodeId, ...] = ()
+        """Witnesses that are probably silent. Asking one could leave the proposal in doubt, so they come last."""
+        self._patient_until_s = 0.0
         self._pause_s = BODY_PAUSE_S / 2
+
+    def call(self) -> Call:
+        """Return `AcceptOffers`, or `WriteRecord` without any offer or to overrule a fence that is void."""
+        if self.receipts is None or (self.is_confirmed and self.fenced_ids):
+            return QuorumWrite.call(self)
+        return _ACCEPT, (self.request.key, self.record, b"", b"", self.receipts.packed)
+
+    def call_bytes(self) -> int:
+        """Count the receipts too."""
+        return QuorumWrite.call_bytes(self) + (0 if self.receipts is None else len(self.receipts.packed))
+
+    def facts(self, now: Instant) -> WriteFacts:
+        """Say whether the first acknowledgement has come."""
+        facts = QuorumWrite.facts(self, now)
+        facts.is_abstaining = self._is_abstaining and not self.is_confirmed
+        facts.is_confirmed = self.is_confirmed
+        return facts
+
+    # --- before the first acknowledgement -------------------------------------------------------------
+
+    def begin_here(self, now: Instant) -> bool:
+        """Keep this replica's vote, and choose the peers that come first. Send nothing if either is impossible."""
+        context, key, ballot = self.context, self.request.key, self.version
+        if self.receipts is None and (self.need < 2 or not context.cluster_version.has(features.TAKEOVER)):
+            return QuorumWrite.begin_here(self, now)
+        if context.replica.promise_above(key, ballot, now):
+            self.note(context.id, OwnerState.NEWER_ROUND)
+            self._conflict(now)
+            return False
+        if self.need < 2 or not self._chooses_first_peers(now):
+            self.fail(refused("no witness of this update is among the key's reachable owners"), now)
+            return False
+        self._is_abstaining = True
+        self._patient_until_s = (now.monotonic_s + self.deadline_s) / 2
+        context.abstentions.begin(key, ballot)
+        return QuorumWrite.begin_here(self, now)
+
+    def _chooses_first_peers(self, now: Instant) -> bool:
+        """Leave all peers but the answering witnesses for later. Return whether any peer is a witness."""
+        has_witness = False
+        for peer in self.placement.peers:
+            if self.receipts is not None and peer not in self.receipts.witnesses:
+                self.note(peer, OwnerState.DISAGREES)
+                continue
+            has_witness = True
+            if not self.is_fast and self._may_be_silent(peer, now):
+                self._spares += (peer,)
+                self.note(peer, OwnerState.DISAGREES)
+        return has_witness
+
+    def _may_be_silent(self, peer: NodeId, now: Instant) -> bool:
+        """Doubt the first owner too: if this node has its updates, a coordinator has bypassed it."""
+        context = self.context
+        return peer not in self._promisers and (
+            peer == self.placement.reachable[0]
+            or context.routes.is_suspected(peer)
+            or context.silence.is_overdue(peer, now)
+        )
+
+    def advance(self, now: Instant) -> None:
+        """Turn to the spare witnesses if the others have failed or are silent, and none has refused."""
+        if self._spares and not self.is_confirmed and self.context.silence.silent.issuperset(self.waiting):
+            is_refused = bool(self.fenced_ids) or self.awaits_ring or OwnerState.NEWER_ROUND in self.states.values()
+            for spare in () if is_refused else self._spares:
+                self.states[spare] = OwnerState.ASKED
+                self.ask(spare, self.call(), self.call_bytes(), now)
+            self._spares = ()
+        QuorumWrite.advance(self, now)
+
+    def on_silent(self, _node_id: NodeId, now: Instant) -> None:
+        """Look for another witness."""
+        self.advance(now)
+
+    def is_hopeless(self, now: Instant) -> bool:
+        """Return whether to stop waiting for the last peers, after another has refused.
+
+        That leaves the proposal in doubt, so a short silence is not enough.
+        """
+        routes = self.context.routes
+        if not self._is_abstaining or not any(state in _REFUSING for state in self.states.values()):
+            return False
+        return now.monotonic_s >= self._patient_until_s or all(
+            routes.is_gone(peer) or (peer in routes.silent and routes.is_suspected(peer)) for peer in self.waiting
+        )
+
+    # --- replies --------------------------------------------------------------------------------------
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Record a reply. An owner that disagrees after the round has ended gets the record too."""
+        if type(reply) is not Refusal or not self._is_disagreement(reply):
+            QuorumWrite.take(self, node_id, reply, now)
+            state = self.states[node_id]
+            if state is OwnerState.NEWER_WRITE and self.is_fast and not self.is_confirmed:
+                self.note(node_id, OwnerState.DISAGREES)  # Only a stored record confirms its base.
+            elif acknowledges(state):
+                self.is_confirmed = True
+            return
+        if reply.status == Status.OTHER_RING:
+            self.context.note_other_ring(node_id, reply, now)
+            self.awaits_ring = not self.is_fast
+        elif reply.status == Status.FENCED:
+            self.fenced_ids += reply.detail(bytes) or b""
+        elif self.context.cluster_version.has(features.TAKEOVER):
+            self.context.abstentions.note_contention(self.request.key, now)
+        self.note(node_id, OwnerState.DISAGREES)
+        if self.state == "tail":
+            self._insist(now)
+
+    def _is_disagreement(self, refusal: Refusal) -> bool:
+        """Despite another ring, keep waiting for the last peer, whose reply tells whether anyone has the record."""
+        if refusal.status == Status.OTHER_RING:
+            return not self.is_confirmed and (self._is_abstaining or self.is_fast)
+        if refusal.status == Status.FENCED:
+            return self.receipts is not None
+        return self.is_fast and refusal.status in (Status.OTHER_BASE, Status.ABSTAINS)
+
+    def on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
+        """Go on after a disagreement."""
+        if self.states[node_id] is OwnerState.DISAGREES:
+            self.advance(now)
+        else:
+            QuorumJob.on_refusal(self, node_id, refusal, now)
 
     def take_failure(self, owner: NodeId, status: int, reason: str) -> None:
         """Do not give up on an owner that lacks only the body."""
@@ -172,15 +325,47 @@ class Accept(QuorumWrite):
         if status == Status.NO_BODY and is_head(self.record):
             self.states[owner] = OwnerState.FETCHING
 
+    def store_here(self, now: Instant) -> None:
+        """Cast the vote. It counts even if a newer record has arrived, whose round must have read another voter."""
+        QuorumWrite.store_here(self, now)
+        context = self.context
+        is_overwritten = self._is_abstaining and self.has_problems and self.states[context.id] is OwnerState.NEWER_ROUND
+        if is_overwritten and self.placement.version == context.replica.version:
+            self.states[context.id] = OwnerState.NEWER_WRITE
+        self._end_abstention()
+
+    def _end_abstention(self) -> None:
+        if self._is_abstaining:
+            self._is_abstaining = False
+            self.context.abstentions.end(self.request.key)
+
+    # --- steps ----------------------------------------------------------------------------------------
+
     def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
-        """Report a conflict, and set the timer for the owners that are fetching."""
+        """Report a conflict, insist, or set the timer for the owners that are fetching or may be silent."""
+        is_held_up = step is WriteStep.WAIT and self.has_problems
         if step is WriteStep.CONFLICT:
-            self.end(self.failed(Failure.CONFLICT, "conflict with a concurrent write"), now)
-        elif step is WriteStep.WAIT and self.has_problems and OwnerState.FETCHING in self.states.values():
+            self._conflict(now)
+        elif step is WriteStep.INSIST:
+            self._insist(now)
+            self.advance(now)
+        elif is_held_up and OwnerState.FETCHING in self.states.values():
             self.state = "asking" if self.waiting else "idle"
             self.wake_at(min(self.due_s, now.monotonic_s + self._pause_s))
+        elif is_held_up and not self.is_confirmed and (facts.is_abstaining or facts.is_fast_path):
+            self.context.silence.watch(self.waiting, now.monotonic_s, now)
+            self.wake_at(min(self.due_s, now.monotonic_s + SLOW_S))
         else:
             QuorumWrite.take_step(self, step, facts, now)
+
+    def _conflict(self, now: Instant) -> None:
+        self.end(self.failed(Failure.CONFLICT, _CONFLICT), now)
+
+    def _insist(self, now: Instant) -> None:
+        assert self.is_confirmed, "only witnesses get a record that no peer has acknowledged"
+        for owner in owners_in(OwnerState.DISAGREES, self.states):
+            self.states[owner] = OwnerState.ASKED
+            self.ask(owner, Accept.call(self), self.call_bytes(), now)
 
     def on_unsettled_ring(self, now: Instant, fallback: Outcome | None = None) -> None:
         """Report a conflict, because the owners of the next ring have promised nothing."""
@@ -190,22 +375,34 @@ class Accept(QuorumWrite):
         self.end(self.failed(Failure.CONFLICT, detail), now)
 
     def wake(self, now: Instant) -> None:
-        """Ask the owners again that were fetching the body."""
-        fetching, key = owners_in(OwnerState.FETCHING, self.states), self.request.key
-        if not fetching or self.state == "tail":
+        """Ask the owners again that were fetching the body, or look whether the last peers may still answer."""
+        fetching = owners_in(OwnerState.FETCHING, self.states)
+        if self.state == "tail" or (not fetching and now.monotonic_s >= self.deadline_s):
             super().wake(now)
         elif now.monotonic_s >= self.deadline_s:
             self.fail(self.failed(Failure.UNKNOWN, f"{self.progress()}; {fetching[0]} is catching up"), now)
+        elif fetching:
+            self._ask_again(fetching, now)
+        elif not self.is_confirmed and self.is_hopeless(now):
+            self._conflict(now)
         else:
-            self.state, self._pause_s = "asking", min(2 * self._pause_s, BODY_PAUSE_MAX_S)
-            head = without_change(self.record)  # They have the delta, which may be megabytes.
-            for owner in fetching:
-                self.states[owner] = OwnerState.ASKED
-                if owner == self.context.id:
-                    self.store_here(now)
-                else:
-                    self.ask(owner, call_of(WriteRecord(key, head)), len(key) + len(head), now)
             self.advance(now)
+
+    def _ask_again(self, fetching: list[NodeId], now: Instant) -> None:
+        self.state, self._pause_s = "asking", min(2 * self._pause_s, BODY_PAUSE_MAX_S)
+        key, head = self.request.key, without_change(self.record)  # They have the delta, which may be megabytes.
+        for owner in fetching:
+            self.states[owner] = OwnerState.ASKED
+            if owner == self.context.id:
+                self.store_here(now)
+            else:
+                self.ask(owner, call_of(WriteRecord(key, head)), len(key) + len(head), now)
+        self.advance(now)
+
+    def end(self, outcome: Outcome, now: Instant) -> None:
+        """Give up a vote that was not cast."""
+        self._end_abstention()
+        QuorumJob.end(self, outcome, now)
 
 
 class FastAccept(Accept):
@@ -214,68 +411,21 @@ class FastAccept(Accept):
     Until a peer confirms, this node does not store the record. So nobody has it if all peers refuse.
     """
 
-    def __init__(
-        self, read: Prepare, request: WriteRequest, done: Callable[[Any, Outcome, Instant], None], record: bytes
-    ) -> None:
-        super().__init__(read.context, request, read.slot, read.deadline_s, done, record=record)
-        self.is_confirmed = False
-        """Whether a peer has stored the record."""
-        self._base = read.best[:VERSION_BYTES]
-        self._mark = read.mark
-
     def call(self) -> Call:
-        """Return `FastAcceptRecord`."""
-        return _WRITE_GUESS, (self.request.key, self.record, self._base, self._mark)
+        """Return `AcceptOffers`, or `FastAcceptRecord` without any offer."""
+        key, base, mark = self.request.key, self.base, self.mark
+        if self.receipts is None:
+            return _WRITE_GUESS, (key, self.record, base, mark)
+        return _ACCEPT, (key, self.record, base, mark, self.receipts.packed)
 
     def facts(self, now: Instant) -> WriteFacts:
         """Say that only this node was read."""
-        facts = QuorumWrite.facts(self, now)
+        facts = Accept.facts(self, now)
         facts.is_fast_path = True
         return facts
 
-    def on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
-        """Despite another ring, keep waiting for the last peer, whose reply tells whether anyone has the record."""
-        if self.states[node_id] is OwnerState.DISAGREES:
-            self.advance(now)
-        else:
-            QuorumJob.on_refusal(self, node_id, refusal, now)
-
-    def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
-        """Record a reply. An owner that disagrees after the round has ended gets the record too."""
-        if isinstance(reply, Refusal) and self._is_disagreement(reply):
-            if reply.status == Status.OTHER_RING:
-                self.context.note_other_ring(node_id, reply, now)
-            self.note(node_id, OwnerState.DISAGREES)
-            if self.state == "tail":
-                self._insist(now)
-        else:
-            QuorumWrite.take(self, node_id, reply, now)
-            self.is_confirmed = self.is_confirmed or self.states[node_id] is OwnerState.STORED
-
-    def take_step(self, step: WriteStep, facts: WriteFacts, now: Instant) -> None:
-        """Resend a confirmed record unconditionally. Until then, keep checking whether the last peer is suspected."""
-        if step is WriteStep.INSIST:
-            self._insist(now)
-            self.advance(now)
-        elif step is WriteStep.WAIT and self.has_problems and not self.is_confirmed:
-            self.wake_at(min(self.due_s, now.monotonic_s + SLOW_S))
-        else:
-            Accept.take_step(self, step, facts, now)
-
-    def _is_disagreement(self, refusal: Refusal) -> bool:
-        return refusal.status == Status.OTHER_BASE or (refusal.status == Status.OTHER_RING and not self.is_confirmed)
-
-    def _insist(self, now: Instant) -> None:
-        for owner in owners_in(OwnerState.DISAGREES, self.states):
-            self.states[owner] = OwnerState.ASKED
-            self.ask(owner, QuorumWrite.call(self), len(self.request.key) + len(self.record), now)
-
-    def wake(self, now: Instant) -> None:
-        """Go on waiting for a peer that is only late. The fast path is closed until it answers."""
-        self.context.latencies.note_overdue(self.waiting)
-        if self.state != "asking" or now.monotonic_s >= self.deadline_s:
-            Accept.wake(self, now)
-        elif not self.is_confirmed and all(self.context.routes.is_suspected(owner) for owner in self.waiting):
-            self.end(self.failed(Failure.CONFLICT, "the owners have different records"), now)
-        else:
-            self.advance(now)
+    def is_hopeless(self, now: Instant) -> bool:
+        """Before cluster version 7, wait until the last peers are suspected."""
+        if self._is_abstaining:
+            return Accept.is_hopeless(self, now)
+        return all(self.context.routes.is_suspected(owner) for owner in self.waiting)

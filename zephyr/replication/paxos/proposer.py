@@ -76,13 +76,17 @@ class PaxosProposer(ProposerContext):
 
     def has_long_work(self) -> bool:
         """Return whether slices are due, or a long round waits for its replicas."""
-        return self.context.scheduler.task_count > 0 or any(
-            item.deadline_extension is not None for item in self.current.values()
-        )
+        return self.context.scheduler.task_count > 0 or self.has_long_rounds()
+
+    def has_long_rounds(self) -> bool:
+        """Return whether a rival could undo much work."""
+        return any(item.deadline_extension is not None for item in self.current.values())
 
     def check_invariants(self) -> None:
         """Assert what must hold between any two calls."""
         self.delegations.check_invariants()
+        for key in self.context.abstentions.ballots:
+            assert self.current[key].state.name == "accepting", "an abstention was left behind"
         for round_ in self.current.values():
             queue, state = round_.queue, round_.state.name
             assert queue.batch or queue.waiting, "an empty queue was left behind"

@@ -35,6 +35,9 @@ class QueuedUpdate(QuorumJob[UpdateRequest]):
         """The monotonic second from which the update is late. Unlike `deadline_s`, it never moves."""
         self.is_queued_late = False
         """Whether the update was late when it took its place in the queue."""
+        self.offer_id = b""
+        self.witnesses: tuple[NodeId, ...] = ()
+        """Of the offer that has brought the update here, or that this coordinator has made of it. Empty without one."""
 
     def fail(self, outcome: Outcome, now: Instant) -> None:
         """Report an unknown outcome, whatever the cause, once the update's round has written."""
@@ -48,6 +51,12 @@ class QueuedUpdate(QuorumJob[UpdateRequest]):
 
     def may_run_at(self, _owner: NodeId, _now: Instant) -> bool:
         """Return whether this node may delegate the update to an owner."""
+        raise NotImplementedError
+
+    def run_beside(
+        self, _request: UpdateRequest, _avoided: NodeId, _done: Callable[[Any, Outcome, Instant], None], _now: Instant
+    ) -> None:
+        """Start another update with the same key and deadline, at any owner but one."""
         raise NotImplementedError
 
     def prolong(self, _until_s: float, _took_s: float, _now: Instant) -> None:

@@ -5,14 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
-from zephyr.replication.jobs import JobContext, QuorumJob
+from zephyr.protocol.requests import Signal
+from zephyr.replication.jobs import JobContext, QuorumJob, refused
+from zephyr.replication.paxos.confirmation import ChosenBases
 from zephyr.replication.paxos.delegation import Delegations
 from zephyr.replication.paxos.evaluation import DeadlineExtension, EvaluationTask
+from zephyr.replication.paxos.offers import split_ids
 from zephyr.replication.paxos.proposal import Proposal
 from zephyr.replication.paxos.queue import UpdateQueue, in_time
 from zephyr.replication.paxos.transitions import ENDED, NEW, TRANSITIONS, RoundState
 from zephyr.replication.paxos.values import RoundValues
 from zephyr.replication.paxos.waits import RoundWaits
+from zephyr.replication.paxos.witness import Witness
 from zephyr.updates.updater import Evaluation
 
 
@@ -24,6 +28,8 @@ class ProposerContext:
         self.values = values
         self.waits = RoundWaits(context)
         self.delegations = Delegations()
+        self.witness = Witness(context)
+        self.chosen_bases = ChosenBases(context.id)
         self.round_count = 0
         self.update_count = 0
         self.retry_count = 0
@@ -71,6 +77,14 @@ class PaxosRound:
         self.in_doubt = proposal
         for update in self.queue.batch:
             update.may_be_applied = proposal is not None
+
+    def decline(self, fenced_ids: bytes, now: Instant) -> None:
+        """Return the updates whose offers were refused. The next attempt evaluates the others without them."""
+        assert self.in_doubt is None
+        fenced = split_ids(fenced_ids)
+        for update in self.queue.batch:
+            if update.offer_id in fenced and update.outcome is None:
+                update.fail(refused("the other owners have refused this offer", signal=Signal.FENCED), now)
 
     def drop_sliced(self) -> None:
         """Drop the time-sliced evaluation, and release its memory."""

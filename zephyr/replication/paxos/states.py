@@ -7,6 +7,7 @@ that still waits for slow owners would keep the round in memory.
 from __future__ import annotations
 
 from typing import Final
+from zlib import crc32
 
 from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, Version, WriteRequest
@@ -14,6 +15,7 @@ from zephyr.replication.jobs import OTHER_RING_PAUSE_S, refused
 from zephyr.replication.paxos import late_writes
 from zephyr.replication.paxos.evaluation import DeadlineExtension, EvaluationTask
 from zephyr.replication.paxos.lineage import LineageQuery, is_applied
+from zephyr.replication.paxos.offers import receipts_of
 from zephyr.replication.paxos.phases import Accept, FastAccept, Prepare
 from zephyr.replication.paxos.proposal import Proposal, Recovery
 from zephyr.replication.paxos.queue import QueuedUpdate, in_time
@@ -37,7 +39,9 @@ from zephyr.updates.updater import BaseValue, Evaluation
 RETRIES_MAX: Final = 32
 """Limit of times that one round starts again."""
 CONFLICT_PAUSE_S: Final = 0.01
-"""Longest pause after a round's first conflict. It depends on the node, so that two nodes do not keep colliding."""
+"""Longest pause after a round's first conflict. It depends on the ballot, so that rivals do not keep colliding."""
+RIVAL_ROUND_TRIPS: Final = 3
+"""After its prepare, a rival may still have to fetch the record, repair an owner, and write."""
 BODY_POLL_S: Final = 0.005
 _CAME_BETWEEN: Final = "a concurrent write changed the key, and this write may or may not have been applied"
 
@@ -96,12 +100,12 @@ class Ready(RoundState):
         request = ReadRequest(queue.key, None, None, trace)
         replaced = b"" if proposal is None or proposal.is_unconfirmed else proposal.ballots[-1]
         read = Prepare(context, request, queue.slot, deadline_s, ballot=ballot, replaced=replaced)
-        if self._has_fast_path(placement) and read.read_locally(placement, now):
+        if self._has_fast_path(placement, now) and read.read_locally(placement, now):
             _take_promises(round_, read, now)
         else:
             round_.enter(Preparing(round_, read), now)
 
-    def _has_fast_path(self, placement: ReplicaPlacement) -> bool:
+    def _has_fast_path(self, placement: ReplicaPlacement, now: Instant) -> bool:
         """Return whether this node and any one peer are a quorum for reads, and nothing speaks against trying."""
         round_, context = self.round, self.round.context
         if round_.retries or round_.sliced is not None or not placement.is_owner or placement.second:
@@ -112,8 +116,11 @@ class Ready(RoundState):
             if update.request.quorum or update.request.sent_version or context.updater.is_slow(update.request):
                 return False
         for peer in placement.peers:
-            if context.routes.is_suspected(peer) or peer in context.latencies.overdue:
+            if context.routes.is_suspected(peer) or context.silence.is_overdue(peer, now):
                 return False
+        if context.cluster_version.has(features.TAKEOVER):
+            # A later owner gets updates because the first one is silent, which it may not have noticed itself.
+            return placement.reachable[0] == context.id and not context.abstentions.is_contended(round_.queue.key, now)
         return context.cluster_version.has(features.FAST_PATH)
 
 
@@ -152,6 +159,8 @@ class Preparing(RoundState):
         _share_trace(read.request.trace, self.round.queue.batch)
         if outcome.failure is None:
             _take_promises(self.round, read, now)
+        elif outcome.failure is Failure.CONFLICT:
+            _retry(self.round, now, _conflict_pause_s(self.round, read.ballot))
         else:
             self.round.fail(outcome, now)
 
@@ -236,7 +245,9 @@ class Evaluating(Promised):
         """Note the plain writes that have been applied. Return False if the round must wait for a lineage query."""
         unknown: list[QueuedUpdate] = []
         for update in self.round.queue.batch:
-            if version := update.request.sent_version:
+            if update.request.kind == "confirm":
+                self._confirm(update, base, now)
+            elif version := update.request.sent_version:
                 was_applied = is_applied(version, self.read, base.record, self.inquiry)
                 if was_applied is None:
                     unknown.append(update)
@@ -248,6 +259,14 @@ class Evaluating(Promised):
             if update.outcome is None:
                 update.end(Outcome(Failure.UNKNOWN, _CAME_BETWEEN), now)
         return True
+
+    def _confirm(self, update: QueuedUpdate, base: BaseValue, now: Instant) -> None:
+        """Decide a confirmation, as `zephyr.replication.paxos.confirmation` says."""
+        ballot = update.request.sent_version
+        if ballot and ballot == self.read.best[:VERSION_BYTES]:
+            base.applied += (ballot,)
+        elif update.outcome is None:
+            update.end(self.round.proposer.chosen_bases.outcome_of(ballot, update.need), now)
 
     def _sorts_out_late(self, base: BaseValue, now: Instant) -> bool:
         """Refuse the late writes that could undo another. Return False if the round must ask the owners first."""
@@ -389,13 +408,24 @@ class Accepting(RoundState):
         proposal.add_ballot(read.ballot)
         round_.set_in_doubt(proposal)
         record = proposal.record
+        # Once a witness has the receipts, the fence of another one is void.
+        needs_witness = proposal.lacks_witness or len(proposal.ballots) == 1
+        receipts = receipts_of(round_.queue.batch, proposal.outcomes, record) if needs_witness else None
+        proposal.lacks_witness = receipts is not None
         request = WriteRequest(round_.queue.key, None if record_is_tombstone(record) else b"")
         request.quorum, request.trace = _strictest_quorum(round_.queue.batch, read.placement), read.request.trace
+        if receipts is not None and round_.context.id in receipts.witnesses:
+            if fenced_ids := round_.proposer.witness.keep_own(receipts.packed, read.ballot, now):
+                self._take_back()
+                self._drop_fenced(fenced_ids, now)
+                return
+            receipts.witnesses = read.placement.peers
+            proposal.lacks_witness = False
         round_.waits.reserve(record_expanded_bytes(record))
         if read.is_local:
-            FastAccept(read, request, self._on_written, record).start(now)
+            FastAccept(read, request, self._on_written, record, receipts).start(now)
         else:
-            Accept(read.context, request, read.slot, read.deadline_s, self._on_written, record=record).start(now)
+            Accept(read, request, self._on_written, record, receipts).start(now)
 
     def _on_written(self, write: Accept, outcome: Outcome, now: Instant) -> None:
         round_, proposal = self.round, self.proposal
@@ -404,17 +434,33 @@ class Accepting(RoundState):
         _share_trace(write.request.trace, round_.queue.batch)
         if outcome.failure is None:
             round_.queue.written = self.read.ballot
+            round_.proposer.chosen_bases.add(proposal.base, outcome.answered)
             round_.succeed(proposal.outcomes, write, now)
             return
-        proposal.is_unconfirmed = isinstance(write, FastAccept) and not write.is_confirmed
+        proposal.is_unconfirmed = write.is_fast and not write.is_confirmed
+        proposal.lacks_witness = proposal.lacks_witness and not write.is_confirmed
         if not write.may_be_applied:
-            proposal.ballots.pop()
-            if not proposal.ballots:
-                round_.set_in_doubt(None)
-        if outcome.failure is Failure.CONFLICT:
+            self._take_back()
+        if write.fenced_ids and not write.may_be_applied:
+            self._drop_fenced(write.fenced_ids, now)
+        elif outcome.failure is Failure.CONFLICT:
             _retry(round_, now, self._pause_s(write))
         else:
             round_.fail(outcome, now)
+
+    def _take_back(self) -> None:
+        """Note that no owner has the record under this ballot."""
+        self.proposal.ballots.pop()
+        if not self.proposal.ballots:
+            self.round.set_in_doubt(None)
+
+    def _drop_fenced(self, fenced_ids: bytes, now: Instant) -> None:
+        """Go on without these offers. A proposal in doubt cannot change, so its coordinators must ask the witnesses."""
+        if self.round.in_doubt is None:
+            self.round.decline(fenced_ids, now)
+            _retry(self.round, now)
+        else:
+            self.round.fail(Outcome(Failure.UNKNOWN, "another owner has taken over during this write"), now)
 
     def _pause_s(self, write: Accept) -> float:
         """Return for how long to back off after a conflict."""
@@ -422,7 +468,7 @@ class Accepting(RoundState):
             return 0.0
         if write.awaits_ring:
             return OTHER_RING_PAUSE_S if write.placement.version == self.round.context.replica.version else 0.0
-        return CONFLICT_PAUSE_S * (self.round.retries + 1) * write.version[-1] / 255
+        return _conflict_pause_s(self.round, write.version)
 
 
 # --- transitions that several states make -------------------------------------------------------------
@@ -443,6 +489,16 @@ def _take_promises(round_: PaxosRound, read: Prepare, now: Instant) -> None:
         round_.enter(Evaluating(round_, read), now)
     else:
         round_.enter(Recovering(round_, read, round_.in_doubt), now)
+
+
+def _conflict_pause_s(round_: PaxosRound, ballot: Version) -> float:
+    """Scatter the pauses over the length of a rival's round. Equal ones could meet the same phase of each."""
+    context, longest_s = round_.context, CONFLICT_PAUSE_S * (round_.retries + 1)
+    if not context.cluster_version.has(features.TAKEOVER):
+        return longest_s * ballot[-1] / 255
+    peers = context.placements.of(round_.queue.slot).peers
+    round_trip_s = min([context.latencies.distance_s(peer) for peer in peers], default=0.0)
+    return round_trip_s + (longest_s + RIVAL_ROUND_TRIPS * round_trip_s) * (1 + crc32(ballot) % 256) / 256
 
 
 def _retry(round_: PaxosRound, now: Instant, pause_s: float = 0.0) -> None:

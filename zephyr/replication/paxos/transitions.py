@@ -1,4 +1,6 @@
-"""The state machine of a Paxos round (docs/write-protocol.md). `zephyr.replication.paxos.states` does the work.
+"""The state machines of a Paxos round and of a takeover (docs/write-protocol.md).
+
+`zephyr.replication.paxos.states` does the work of a round:
 
     state         waits for                                                  holds
     ready         the end of the turn, to begin an attempt
@@ -39,6 +41,7 @@ TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
         "evaluating": "a quorum has promised",
         "recovering": "a quorum has promised, and a proposal is in doubt",
         "ready": "the newest record is not below the ballot",
+        "backing off": "an owner that it needs abstains",
         "ended": "there is no quorum, or no retry is left",
     },
     "evaluating": {
@@ -54,12 +57,33 @@ TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
     },
     "accepting": {
         "ended": "a quorum has the record, there is no quorum, or no retry is left",
-        "ready": "no peer confirms the fast path, or the ring has changed",
+        "ready": "no peer confirms the fast path, an offer is fenced, or the ring has changed",
         "backing off": "a rival has a higher ballot, or the ring is about to change",
     },
     "ended": {},
 }
 """State -> the states that may follow -> when. `PaxosRound.move_to` allows no others."""
+
+TakeoverName: TypeAlias = Literal[
+    "fencing", "confirming", "withdrawn", "chosen", "confirmed", "answered", "no-testimony", "long-reply", "unconfirmed"
+]
+
+TAKEOVER_TRANSITIONS: Final[dict[TakeoverName, dict[TakeoverName, str]]] = {
+    "fencing": {
+        "withdrawn": "all witnesses have fenced the offer",
+        "chosen": "a write quorum has voted for one ballot, under the offer's ring",
+        "confirming": "there is a receipt, but no such quorum",
+        "answered": "the proposer has replied after all",
+        "long-reply": "the reply was too long for its receipt",
+        "no-testimony": "there is no receipt, and a witness is silent, has restarted or has forgotten",
+    },
+    "confirming": {
+        "confirmed": "a successful round has built on the record",
+        "answered": "the proposer has replied after all",
+        "unconfirmed": "another write has replaced the record, or there is no quorum",
+    },
+}
+"""The same for `zephyr.replication.paxos.takeover`. The states without a row are its results."""
 
 
 class RoundState:

@@ -1,0 +1,50 @@
+"""Decides when a coordinator goes around an owner, and which offers it can take back.
+
+Coordinators that disagree about an owner cause rival rounds. Those are harmless only with three owners, majority
+quorums and abstention, and only there does a silence suffice. Anywhere else, the owner must have failed a probe
+(`zephyr.replication.paxos.outliers`). So must one that has announced a long update, which a rival would undo.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol import features
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.replication.paxos.queue import QueuedUpdate
+
+QUICK_OWNERS: Final = 3
+TAKEOVER_PATIENCES: Final = 2
+"""With less time left, the owner's own reply is the better hope."""
+
+
+def witnesses_of(update: QueuedUpdate, proposer: NodeId) -> tuple[NodeId, ...]:
+    """Return the witnesses of an offer to this owner. There are none if they could not run the update without it."""
+    placement = update.placement
+    if not update.context.cluster_version.has(features.TAKEOVER) or not _has_spare_owner(update):
+        return ()
+    return tuple([owner for owner in placement.writers if owner != proposer and owner not in placement.unreachable])
+
+
+def _has_spare_owner(update: QueuedUpdate) -> bool:
+    """Return whether both quorums are majorities, and can do without one of the reachable owners."""
+    placement = update.placement
+    least = min(placement.write_need(update.request.quorum), placement.default_read_need)
+    return 2 * least > len(placement.owners) and update.need < len(placement.reachable)
+
+
+def is_bypassed(update: QueuedUpdate, owner: NodeId, now: Instant) -> bool:
+    """Return whether an update must go to a later owner. If two owners seem silent, the fault is probably here."""
+    routes, writers = update.context.routes, update.placement.writers
+    if owner in routes.unfit:
+        return True
+    if owner not in routes.silent or routes.has_long_rounds(owner, now):
+        return False
+    return len(writers) == QUICK_OWNERS and _has_spare_owner(update) and len(routes.silent.intersection(writers)) == 1
+
+
+def is_worth_a_takeover(update: QueuedUpdate, owner: NodeId, now: Instant) -> bool:
+    """Return whether to fence an open offer to a silent owner."""
+    context = update.context
+    has_time = now.monotonic_s + TAKEOVER_PATIENCES * context.silence.patience_s(owner, now) < update.deadline_s
+    return has_time and (owner in context.routes.unreachable or is_bypassed(update, owner, now))

@@ -1,0 +1,127 @@
+"""What a witness remembers of recent offers, in bounded memory.
+
+    the offer's id       an accept with it   a fence of it
+    has a receipt        is served           returns the receipt
+    is fenced            is refused          holds
+    is unknown           is served           holds from now on
+    may have had one     is served           cannot tell
+    may have been fenced is refused          cannot tell
+
+Forgetting moves the *horizon* of the id's series, below which the last two rows apply. So a coordinator whose clock is
+ahead does not disturb the offers of another. Flushes, eviction and ring changes do not touch this table.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from zephyr.protocol.model import Instant
+from zephyr.replication.paxos.offers import SERIES_AT
+from zephyr.resources.ledger import MemoryAccount
+
+FENCED: Final = b""
+"""The entry of a fenced offer."""
+ENTRY_BYTES: Final = 160
+"""Memory of an entry without its content: the id, two objects, and a place in a dictionary."""
+BUCKETS: Final = 8
+"""Entries are forgotten by buckets, each with at most this fraction of the memory and of the time."""
+SERIES_MAX: Final = 1024
+
+
+class _Bucket:
+    def __init__(self, until_s: float) -> None:
+        self.until_s = until_s
+        """The monotonic second from which it takes no more entries."""
+        self.entries: dict[bytes, bytes] = {}
+        self.size_bytes = 0
+
+
+class _Horizon:
+    """The highest ids of each series that were forgotten."""
+
+    def __init__(self) -> None:
+        self._by_series: dict[bytes, bytes] = {}
+        self._of_all = b""
+        """The highest id of the series that were forgotten themselves."""
+
+    def covers(self, offer_id: bytes) -> bool:
+        return offer_id <= self._of_all or offer_id <= self._by_series.get(offer_id[SERIES_AT:], b"")
+
+    def add(self, offer_id: bytes) -> None:
+        by_series, series = self._by_series, offer_id[SERIES_AT:]
+        if offer_id > by_series.get(series, b""):
+            by_series[series] = offer_id
+            if len(by_series) > SERIES_MAX:
+                oldest = min(by_series.values())
+                self._of_all = max(self._of_all, by_series.pop(oldest[SERIES_AT:]))
+
+
+class ReceiptTable:
+    """Maps the ids of offers to their receipts, or to `FENCED`. It forgets the oldest first."""
+
+    def __init__(self, account: MemoryAccount, kept_s: float) -> None:
+        self._account = account
+        self._kept_s = kept_s
+        self._buckets: list[_Bucket] = []
+        self._forgotten = _Horizon()
+        self._forgotten_fences = _Horizon()
+        self._highest_fence = b""
+        """Most ids are above it, and need no lookup."""
+
+    def get(self, offer_id: bytes) -> bytes | None:
+        """Return the latest entry of an offer."""
+        for bucket in reversed(self._buckets):
+            entry = bucket.entries.get(offer_id)
+            if entry is not None:
+                return entry
+        return None
+
+    def may_be_forgotten(self, offer_id: bytes) -> bool:
+        """Return whether an offer without an entry may have had one."""
+        return self._forgotten.covers(offer_id)
+
+    def may_be_fenced(self, offer_id: bytes) -> bool:
+        """Return whether an offer is fenced, or may have been."""
+        if offer_id > self._highest_fence:
+            return False
+        entry = self.get(offer_id)
+        return self._forgotten_fences.covers(offer_id) if entry is None else entry == FENCED
+
+    def fence(self, offer_id: bytes, now: Instant) -> None:
+        """Fence an offer that has never had an entry."""
+        self._highest_fence = max(self._highest_fence, offer_id)
+        self.add(offer_id, FENCED, now)
+
+    def add(self, offer_id: bytes, entry: bytes, now: Instant) -> None:
+        """Keep an entry. There is always room, because older ones give way."""
+        account, buckets = self._account, self._buckets
+        if (
+            not buckets
+            or now.monotonic_s >= buckets[-1].until_s
+            or buckets[-1].size_bytes * BUCKETS > account.bytes_max
+        ):
+            buckets.append(_Bucket(now.monotonic_s + self._kept_s / BUCKETS))
+        bucket, size_bytes = buckets[-1], ENTRY_BYTES + len(entry)
+        bucket.entries[offer_id] = entry
+        bucket.size_bytes += size_bytes
+        account.add(size_bytes)
+        while buckets and account.free_bytes() < 0:
+            self._forget_oldest()
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return self._buckets[0].until_s + self._kept_s if self._buckets else inf
+
+    def poll(self, now: Instant) -> None:
+        """Forget the entries whose coordinators no longer wait."""
+        while self.deadline() <= now.monotonic_s:
+            self._forget_oldest()
+
+    def _forget_oldest(self) -> None:
+        bucket = self._buckets.pop(0)
+        self._account.add(-bucket.size_bytes)
+        for offer_id, entry in bucket.entries.items():
+            self._forgotten.add(offer_id)
+            if entry == FENCED:
+                self._forgotten_fences.add(offer_id)

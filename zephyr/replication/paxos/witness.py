@@ -1,0 +1,105 @@
+"""The witness: an acceptor that keeps a receipt for each offer in an accept, and refuses the offers that are fenced.
+
+No copy of a proposal exists before a witness has its receipts. So an offer that all its witnesses have fenced has had
+no effect, and never will (`zephyr.replication.paxos.takeover`).
+
+A receipt is a *vote* if the proposer may count the reply towards its quorum. An entry of the table has the ballot, the
+version of the ring under which the witness has voted or else `NO_RING`, and the reply.
+
+The table is kept only in memory. So a new process treats all offers from before its start as forgotten.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol.calls import Services
+from zephyr.protocol.model import NO_RING, Instant, RingVersion, Version
+from zephyr.protocol.operations import AcceptOffers, Fence, Refusal, Testimony, Written, bad_request
+from zephyr.protocol.peer import Status
+from zephyr.replication.jobs import JobContext
+from zephyr.replication.paxos.offers import ID_BYTES, REPLY_AT, split_receipts
+from zephyr.replication.paxos.receipts import FENCED, ReceiptTable
+from zephyr.store.record import VERSION_BYTES, version_after, version_is_of_update
+
+_RING_END: Final = VERSION_BYTES + len(NO_RING)
+
+
+class Witness:
+    """Serves accepts with receipts, and fences."""
+
+    def __init__(self, context: JobContext) -> None:
+        self.table = ReceiptTable(context.ledger.accounts["receipts"], context.settings.request_timeout)
+        self._replica = context.replica
+        self._started = context.replica.started
+        self._first_id = version_after(self._started.unix_ms)
+
+    def offer(self, services: Services) -> None:
+        """Register the operations."""
+        services.add(AcceptOffers, self.serve_accept)
+        services.add(Fence, self.serve_fence)
+
+    def serve_accept(self, request: AcceptOffers, version: RingVersion, now: Instant) -> Written | Refusal:
+        """Refuse a proposal with a fenced offer, before any promise. Otherwise let the replica answer."""
+        receipts, record = split_receipts(request.receipts), request.record
+        if receipts is None or len(version) != len(NO_RING):
+            return bad_request("not a list of receipts")
+        if fenced := self._fenced_ids(receipts, now):
+            return Refusal(Status.FENCED, (fenced,))
+        if request.mark:
+            reply = self._replica.accept_fast(
+                request.key, record, version, now, base=request.base, base_mark=request.mark
+            )
+        else:
+            reply = self._replica.accept(request.key, record, version, now)
+        ballot = record[:VERSION_BYTES]
+        if type(reply) is not Written:
+            if isinstance(reply, Refusal) and reply.status == Status.NO_BODY:
+                self._keep(receipts, ballot + NO_RING, now)
+        elif reply.applied:
+            self._keep(receipts, ballot + version, now)
+        elif reply.newest <= ballot:
+            self._keep(receipts, ballot + NO_RING, now)
+        elif not request.mark and not version_is_of_update(reply.newest):
+            self._keep(receipts, ballot + version, now)  # The proposer counts a newer plain write as a vote.
+        return reply
+
+    def keep_own(self, packed: bytes, ballot: Version, now: Instant) -> bytes:
+        """Witness a proposal of this node, to which another has passed its offers. Return the fenced ids instead."""
+        receipts = split_receipts(packed)
+        assert receipts is not None
+        fenced = self._fenced_ids(receipts, now)
+        if not fenced:
+            self._keep(receipts, ballot + NO_RING, now)
+        return fenced
+
+    def serve_fence(self, request: Fence, _version: RingVersion, now: Instant) -> Testimony:
+        """Return the receipt of an offer, or fence it. Any ring's members remember what they have seen."""
+        offer_id = request.offer_id
+        entry = self.table.get(offer_id)
+        if entry is None:
+            if self.table.may_be_forgotten(offer_id) or self._predates_start(offer_id, now):
+                return Testimony(is_fenced=False)
+            self.table.fence(offer_id, now)
+        if entry is None or entry == FENCED:
+            return Testimony(is_fenced=True)
+        return Testimony(entry[_RING_END:], entry[:VERSION_BYTES], entry[VERSION_BYTES:_RING_END])
+
+    def _fenced_ids(self, receipts: list[bytes], now: Instant) -> bytes:
+        fenced = b""
+        for receipt in receipts:
+            offer_id = receipt[:ID_BYTES]
+            if self.table.may_be_fenced(offer_id) or self._predates_start(offer_id, now):
+                fenced += offer_id
+        return fenced
+
+    def _keep(self, receipts: list[bytes], header: bytes, now: Instant) -> None:
+        for receipt in receipts:
+            self.table.add(receipt[:ID_BYTES], header + receipt[REPLY_AT:], now)
+
+    def _predates_start(self, offer_id: bytes, now: Instant) -> bool:
+        """Date the start by today's clock too, because the clock may have been far ahead then."""
+        if offer_id >= self._first_id:
+            return False
+        uptime_ms = int((now.monotonic_s - self._started.monotonic_s) * 1000)
+        return offer_id < version_after(max(0, now.unix_ms - uptime_ms))

@@ -1,0 +1,182 @@
+"""Detects silent peers within about a tenth of a second, so that requests can go around them.
+
+    the peer is   when                                             and then
+    answering     it replies to any call
+    overdue       it has owed a reply for the *patience*           the fast path closes
+    silent        it has then left a ping unanswered for as long   reads hedge, and its updates are taken over
+
+The patience grows with the latency of the other peers, which shows the load of the cluster, and with the distance of
+this one. A node whose own timer is late waits longer, because the reply may be in its socket.
+
+Silence is a local guess, and is often wrong. It changes no lease, suspicion or ring, and no safety rule depends on it.
+Only a peer for which a request waits is pinged, so a healthy cluster sends nothing. Pings need cluster version 7.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from math import inf
+from typing import Final
+
+from zephyr.context import NodeContext
+from zephyr.protocol import features
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.protocol.operations import AskBusy, BusyReport, reply_of
+from zephyr.replication.requests import RequestTable
+from zephyr.replication.routes import Routes
+
+PATIENCE_MIN_S: Final = 0.06
+PATIENCE_ROUND_TRIPS: Final = 3
+"""The patience grows by so many usual latencies."""
+PATIENCE_SHARE_MAX: Final = 0.2
+"""Its limit, as a share of `--request-timeout`. A takeover must fit into the rest."""
+LAG_IGNORED_S: Final = 0.01
+LAG_MAX_S: Final = 0.5
+PING_PERIOD_S: Final = 0.5
+"""A silent peer is pinged again after this time, because a ping is lost with its connection."""
+
+
+class _Peer:
+    def __init__(self) -> None:
+        self.heard_s = -inf
+        self.asked_s = inf
+        """Monotonic second of the first call since `heard_s` that the peer should answer at once."""
+        self.patience_s = PATIENCE_MIN_S
+        self.patience_until_s = -inf
+        """The patience is computed again from then on."""
+
+
+class _Watch:
+    """The wait for any reply of a peer."""
+
+    def __init__(self, due_s: float) -> None:
+        self.due_s = due_s
+        self.pinged_s = inf
+
+
+class SilenceDetector:
+    """Tracks which peers owe replies, pings those for which requests wait, and tells the requests of a silent one."""
+
+    def __init__(self, node: NodeContext, routes: Routes, requests: RequestTable) -> None:
+        self.silent = routes.silent
+        self._calls = node.calls
+        self._outbox = node.outbox
+        self._cluster_version = node.cluster_version
+        self._timeout_s = node.settings.request_timeout
+        self._routes = routes
+        self._requests = requests
+        self._unreachable = routes.unreachable
+        """As of the last `poll`."""
+        self._peers: dict[NodeId, _Peer] = {}
+        self._watches: dict[NodeId, _Watch] = {}
+
+    def _peer(self, node_id: NodeId) -> _Peer:
+        peer = self._peers.get(node_id)
+        if peer is None:
+            peer = self._peers[node_id] = _Peer()
+        return peer
+
+    def note_call(self, node_id: NodeId, now: Instant) -> None:
+        """Note a call that the peer can answer without other nodes."""
+        peer = self._peer(node_id)
+        peer.asked_s = min(peer.asked_s, now.monotonic_s)
+
+    def note_reply(self, node_id: NodeId, now: Instant) -> None:
+        """Note any reply."""
+        peer = self._peer(node_id)
+        peer.heard_s = now.monotonic_s
+        peer.asked_s = inf
+        if len(self._watches) > 0:
+            self._unwatch(node_id)
+
+    def _unwatch(self, node_id: NodeId) -> None:
+        self._watches.pop(node_id, None)
+        self.silent.discard(node_id)
+
+    def owed_s(self, node_id: NodeId, now: Instant) -> float:
+        """Return for how long a peer has owed a reply."""
+        return max(0.0, now.monotonic_s - self._peer(node_id).asked_s)
+
+    def is_overdue(self, node_id: NodeId, now: Instant) -> bool:
+        """Return whether a peer is overdue or silent."""
+        owed_s = self.owed_s(node_id, now)
+        return owed_s >= PATIENCE_MIN_S and (node_id in self.silent or owed_s >= self.patience_s(node_id, now))
+
+    def patience_s(self, node_id: NodeId, now: Instant) -> float:
+        """Return the time within which a peer should reply."""
+        peer = self._peer(node_id)
+        if now.monotonic_s >= peer.patience_until_s:
+            latencies = self._routes.latencies
+            usual_s = max(latencies.usual_s(without=node_id), latencies.distance_s(node_id))
+            limit_s = max(PATIENCE_MIN_S, PATIENCE_SHARE_MAX * self._timeout_s)
+            peer.patience_s = min(PATIENCE_MIN_S + PATIENCE_ROUND_TRIPS * usual_s, limit_s)
+            peer.patience_until_s = now.monotonic_s + PATIENCE_MIN_S / 2
+        return peer.patience_s
+
+    def watch(self, node_ids: Iterable[NodeId], since_s: float, now: Instant) -> None:
+        """Find out whether peers are silent, for which a request has waited since that monotonic second.
+
+        Any reply ends the watch, so a request that goes on waiting calls this again.
+        """
+        for node_id in node_ids:
+            if node_id not in self._watches and self._cluster_version.has(features.TAKEOVER):
+                peer = self._peer(node_id)
+                due_s = max(min(since_s, peer.asked_s), peer.heard_s) + self.patience_s(node_id, now)
+                self._watches[node_id] = _Watch(due_s)
+                self._outbox.wake_by(due_s)
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return min([watch.due_s for watch in self._watches.values()]) if self._watches else inf
+
+    def poll(self, now: Instant) -> None:
+        """Ping the watched peers that are overdue or silent, and judge those that were pinged."""
+        if self._unreachable is not self._routes.unreachable:
+            self._follow_members()
+        for node_id, watch in list(self._watches.items()):
+            if not self._cluster_version.has(features.TAKEOVER):
+                self._unwatch(node_id)
+            elif watch.due_s > now.monotonic_s:
+                continue
+            elif watch.pinged_s == inf or node_id in self.silent:
+                self._ping(node_id, watch, now)
+            else:
+                self._judge(node_id, watch, now)
+
+    def _follow_members(self) -> None:
+        """Forget the peers that are gone, and those that are back. All coordinators then agree on them at once."""
+        routes = self._routes
+        for node_id in list(self._peers):
+            if routes.is_gone(node_id) or (node_id in self._unreachable and node_id not in routes.unreachable):
+                del self._peers[node_id]
+                self._unwatch(node_id)
+        self._unreachable = routes.unreachable
+
+    def _ping(self, node_id: NodeId, watch: _Watch, now: Instant) -> None:
+        watch.pinged_s = now.monotonic_s
+        watch.due_s = now.monotonic_s + (PING_PERIOD_S if node_id in self.silent else self.patience_s(node_id, now))
+        self.note_call(node_id, now)
+        on_answered = partial(self._on_answered, node_id, now.monotonic_s)
+        deadline_s = now.monotonic_s + self._timeout_s
+        self._outbox.emit(self._calls.open(node_id, AskBusy(), deadline_s, on_answered, is_control=False))
+
+    def _on_answered(self, node_id: NodeId, pinged_s: float, event: PeerAnswered, now: Instant) -> None:
+        report = reply_of(event, BusyReport)
+        if isinstance(report, BusyReport):
+            self._routes.latencies.answered(node_id, now.monotonic_s - pinged_s)
+            self.note_reply(node_id, now)
+            self._routes.note_report(node_id, report, now)
+
+    def _judge(self, node_id: NodeId, watch: _Watch, now: Instant) -> None:
+        lag_s = now.monotonic_s - watch.due_s
+        if lag_s > LAG_MAX_S:  # This node was paused, perhaps before the ping had left.
+            self._ping(node_id, watch, now)
+            return
+        watch.due_s = watch.pinged_s + self.patience_s(node_id, now) + (2 * lag_s if lag_s > LAG_IGNORED_S else 0.0)
+        if watch.due_s <= now.monotonic_s:
+            watch.due_s = now.monotonic_s + PING_PERIOD_S
+            self.silent.add(node_id)
+            self._routes.rank_again()
+            self._requests.tell_of_silence(node_id, now)
