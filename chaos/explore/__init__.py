@@ -4,6 +4,7 @@ It has no separate model of the protocol: it takes the real replication code thr
 faults.
 
     cases      what is explored: the operations, their coordinators, the clocks, and what the owners hold at first
+    incidents  the faults that a case names, such as a hang or a change of the ring
     large      the heads and bodies of a large hash
     nodes      the real code of one node, and a memo of its reactions
     world      the nodes with the messages between them, and the steps that can follow
@@ -13,5 +14,5 @@ faults.
     scripts    a run as text, and its replay
     run        the command
 
-It uses only the entry points of `Coordinator` and its messages, so it covers any protocol that keeps those.
+Apart from its faults, it uses only the entry points of `Coordinator` and its messages.
 """

@@ -7,10 +7,13 @@ from typing import Any, NamedTuple
 
 from zephyr.chaos.checks.calls import Call, Step, StepReply
 from zephyr.chaos.checks.key_model import OK, items_text
+from zephyr.chaos.explore.incidents import Incident, parse_incident
 from zephyr.chaos.explore.large import Revision
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, NOTHING, OWNERS, SETTINGS, Content, Setup, instant
+from zephyr.protocol import features
 from zephyr.protocol.model import Condition, Failure, NodeId, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
 from zephyr.redis.requests import replies_for, request_for
+from zephyr.replication.paxos.offers import REPLY_BYTES_MAX
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_value
 
 CLOCK_STEP_MS = 20
@@ -64,7 +67,10 @@ LARGE_STARTS = {
     "large, evicted at n1": (_GHOST, _WHOLE, _WHOLE),
 }
 """The same for a large hash. A head brings one delta, so an owner that has missed two must fetch the body."""
-_ALL_STARTS = STARTS | LARGE_STARTS
+_LONG_VALUE = "x" * REPLY_BYTES_MAX
+_LONG = Content(pack_record(_VERSION, _LONG_VALUE.encode()), VERSION_ZERO)
+_ALL_STARTS = STARTS | LARGE_STARTS | {"long": (_LONG, _LONG, _LONG)}
+_HARMLESS = {Incident(name, "n1") for name in ("silence", "hang", "return", "crash")}
 _PROLOGUES = {"just updated": "incr", "just promised": "cas"}
 """Start -> the update that has just ended at n1. The `cas` asks for an absent key, so it leaves only promises."""
 
@@ -150,6 +156,21 @@ class Case(NamedTuple):
     cluster_version: int = 4
     healing: tuple[NodeId, ...] = ()
     """Nodes that are copying other slots, and so pass updates on instead of waiting for a body."""
+    apart: tuple[NodeId, ...] = ()
+    """Nodes that take n1 for unreachable. For them n2 is the first owner, which has the fast path."""
+    upgrading: tuple[NodeId, ...] = ()
+    """Nodes that still use the cluster version before takeovers."""
+    together: tuple[NodeId, ...] = ()
+    """Nodes whose operations begin in one turn, so that their offers share a batch."""
+    incidents: tuple[Incident, ...] = ()
+
+    @property
+    def promises_progress(self) -> bool:
+        """Whether only the first owner has trouble, and no plain write competes. Requests at others must succeed."""
+        has_plain_write = any(name in ("set", "delete") for name, _ in self.operations)
+        has_takeover = self.cluster_version >= features.TAKEOVER and not (self.earlier or self.upgrading)
+        is_excused = has_plain_write or self.start == "long" or bool(self.healing or self.apart)
+        return has_takeover and not is_excused and bool(self.incidents) and _HARMLESS.issuperset(self.incidents)
 
     @property
     def contents(self) -> tuple[Content, ...]:
@@ -164,12 +185,14 @@ class Case(NamedTuple):
     @property
     def first_write(self) -> Step:
         """The step that has given the key its value, if it has one."""
-        return ("put", "hash", _members_text(_THIRD.members)) if self.is_large else ("set", FIRST_VALUE)
+        if self.is_large:
+            return "put", "hash", _members_text(_THIRD.members)
+        return "set", _LONG_VALUE if self.start == "long" else FIRST_VALUE
 
     @property
     def has_value(self) -> bool:
         """Whether the key has a value at first."""
-        return self.is_large or _VALUE in self.contents
+        return self.is_large or _VALUE in self.contents or _LONG in self.contents
 
     def numbered(self) -> list[Operation]:
         """Return the operations."""
@@ -193,20 +216,29 @@ class Case(NamedTuple):
                 offsets_ms.get(node_id, 0),
                 unfit="n1" if node_id in self.doubters else "",
                 is_idle=node_id in self.idle,
-                cluster_version=3 if node_id in self.earlier else self.cluster_version,
+                cluster_version=self._version_at(node_id),
                 is_healing=node_id in self.healing,
+                unreachable="n1" if node_id in self.apart else "",
+                has_pings=bool(self.incidents),
             )
             for node_id in sorted({*OWNERS, *(node_id for _, node_id in self.operations)})
         ]
+
+    def _version_at(self, node_id: NodeId) -> int:
+        if node_id in self.upgrading:
+            return min(self.cluster_version, features.TAKEOVER - 1)
+        return 3 if node_id in self.earlier else self.cluster_version
 
     def text(self) -> str:
         """Return the case as one line, which `parse_case` reads."""
         parts = [", ".join(f"{name} at {node_id}" for name, node_id in self.operations), self.start]
         parts += [f"{name} {' '.join(nodes)}" for name in _LISTS if (nodes := getattr(self, name))]
+        if self.incidents:
+            parts.append(f"then {', '.join(incident.text() for incident in self.incidents)}")
         return "; ".join([*parts, f"version {self.cluster_version}"])
 
 
-_LISTS = ("clocks", "doubters", "idle", "earlier", "healing")
+_LISTS = ("clocks", "doubters", "idle", "earlier", "healing", "apart", "upgrading", "together")
 
 
 def parse_case(text: str) -> Case:
@@ -215,8 +247,9 @@ def parse_case(text: str) -> Case:
     operations = tuple((name, node_id) for name, _, node_id in map(str.split, listed.split(",")))
     more = {name: tuple(words) for name, *words in map(str.split, rest)}
     misfits = {name for name, _ in operations} - {*(LARGE_NAMES if start in LARGE_STARTS else NAMES)}
-    if unknown := misfits | {start} - {*_ALL_STARTS} | {*more} - {*_LISTS, "version"}:
+    if unknown := misfits | {start} - {*_ALL_STARTS} | {*more} - {*_LISTS, "then", "version"}:
         raise ValueError(f"unknown in a case: {', '.join(sorted(unknown))}")
-    [version] = more.get("version", ("4",))
-    clocks, doubters, idle, earlier, healing = (more.get(name, ()) for name in _LISTS)
-    return Case(operations, start, clocks, doubters, idle, earlier, int(version), healing)
+    incidents = tuple(map(parse_incident, " ".join(more["then"]).split(","))) if "then" in more else ()
+    [version] = more.get("version", (str(features.TAKEOVER if incidents else 4),))
+    lists: dict[str, Any] = {name: more.get(name, ()) for name in _LISTS}
+    return Case(operations, start, cluster_version=int(version), incidents=incidents, **lists)

@@ -21,12 +21,12 @@ from zephyr.config import Settings
 from zephyr.context import NodeContext
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import AnswerPeer, CompleteRequest, Effect, PeerAnswered, SendPeer
-from zephyr.protocol.model import UNSENT, Instant, NodeId, Outcome, Request, Version
+from zephyr.protocol.model import UNSENT, FlushMark, Instant, NodeId, Outcome, Request, RingVersion, Version
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.replica import Replica
 from zephyr.resources.ledger import MemoryLedger
-from zephyr.ring.ring import RingMember, build_ring
+from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, pack_record
 from zephyr.store.store import Store
@@ -39,7 +39,8 @@ KEY = next(key for number in count() if RING.owners(key_slot(key := b"key-%d" % 
 SLOT = key_slot(KEY)
 BEGIN_S = 10.0
 """The monotonic second at which a case begins. The ring has been stable since second 0."""
-_NEWER_RING = int(Status.OTHER_RING), (bytes([2] * 16),)
+NEXT_RING_VERSION = bytes([2] * 16)
+_NEWER_RING = int(Status.OTHER_RING), (bytes([3] * 16),)
 POLLS_MAX = 100
 """Limit of timers that are due at one moment."""
 _RESTARTED_CALL_IDS = 10_000
@@ -77,6 +78,9 @@ class Setup(NamedTuple):
     restarted_s: float = 0.0
     """The monotonic second of its start, if that is during the case."""
     is_healing: bool = False
+    unreachable: NodeId = ""
+    has_pings: bool = False
+    """Whether its pings travel. Otherwise a peer is silent whenever a request has waited long enough for it."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -92,6 +96,7 @@ class Message:
     fields: tuple[Any, ...]
     stream: str
     """Messages with the same stream share a direction of a TCP connection."""
+    ring_version: RingVersion = RING_VERSION
 
 
 class ClientRequest(Protocol):
@@ -104,7 +109,37 @@ class ClientRequest(Protocol):
         """Return the operation with its answer."""
 
 
-Input: TypeAlias = Message | ClientRequest | Literal["timer", "eviction"]
+@dataclass(frozen=True, slots=True)
+class Silence:
+    """A node takes a peer for silent."""
+
+    node_id: NodeId
+    peer: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class News:
+    """The next version of the ring record (`zephyr.chaos.explore.incidents`)."""
+
+    name: str
+    flushed: Version = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Together:
+    """Requests that arrive in one turn."""
+
+    requests: tuple[ClientRequest, ...]
+
+
+Input: TypeAlias = Message | ClientRequest | Together | Silence | News | Literal["timer", "eviction", "forget"]
+
+
+@cache
+def ring_with(*owners: NodeId) -> Ring:
+    """Return a ring that gives the key these owners, in this order."""
+    rings = (build_ring(map(RingMember, owners), max(len(owners), len(OWNERS)), points) for points in range(1, 20))
+    return next(ring for ring in rings if ring.owners(SLOT) == owners)
 
 
 @cache
@@ -149,6 +184,9 @@ def build_coordinator(setup: Setup) -> Coordinator:
         store.bodies.install(KEY, revision.version, revision.body())
     if setup.unfit:
         coordinator.routes.unfit.add(setup.unfit)
+    if setup.unreachable:
+        coordinator.routes.unreachable[setup.unreachable] = True
+        coordinator.routes.placements.set_unreachable(frozenset([setup.unreachable]))
     if not setup.is_idle:
         begin = instant(BEGIN_S, setup.clock_offset_ms)
         coordinator.skew.heard("n0", begin.unix_ms, begin)
@@ -171,6 +209,12 @@ class Shell:
         self._services = Services()
         self._coordinator.offer(self._services)
         self._clients: dict[int, ClientRequest] = {}
+        self._ringless_calls: set[int] = set()
+        """The ids of the calls whose callers may ignore a refusal for the ring."""
+
+    def takeovers(self) -> set[str]:
+        """Return the results of the node's takeovers."""
+        return set(self._coordinator.updates.offers.takeovers)
 
     def deadline(self) -> float:
         """Return the monotonic second of the next timer."""
@@ -185,6 +229,8 @@ class Shell:
 
     def awaits(self, answer: Message, now_s: float) -> bool:
         """Return whether a request depends on an answer: then a refusal in its place makes the node ask for a ring."""
+        if answer.call_id in self._ringless_calls or answer.sender in self._coordinator.routes.silent:
+            return True
         refusal = self._memo.message(answer.sender, answer.receiver, answer.call_id, True, *_NEWER_RING)
         self._receive(refusal, instant(now_s, self._setup.clock_offset_ms))
         return bool(self._coordinator.context.newer_rings)
@@ -197,12 +243,15 @@ class Shell:
             self._receive(given, now)
         elif given == "eviction":
             coordinator.replica.store.lose(SLOT, KEY)
+        elif given == "forget":
+            coordinator.updates.witness.table.poll(instant(now_s + 2 * SETTINGS.request_timeout))
+        elif isinstance(given, Silence):
+            self._take_for_silent(given.peer, now)
+        elif isinstance(given, News):
+            self._learn(given, now)
         elif not isinstance(given, str):
-            result = coordinator.submit(given.request(), now)
-            if isinstance(result, Outcome):
-                self.ended.append(given.call(result))
-            else:
-                self._clients[result] = given
+            for client in given.requests if isinstance(given, Together) else (given,):
+                self._submit(client, now)
         self._execute(coordinator.end_turn(now), now)
         for _ in range(POLLS_MAX):
             if self.deadline() > now_s:
@@ -210,12 +259,38 @@ class Shell:
             self._execute(coordinator.poll(now) + coordinator.replica.hints.poll(RING, OWNERS, now), now)
         raise AssertionError("a timer is due again and again")
 
+    def _submit(self, client: ClientRequest, now: Instant) -> None:
+        result = self._coordinator.submit(client.request(), now)
+        if isinstance(result, Outcome):
+            self.ended.append(client.call(result))
+        else:
+            self._clients[result] = client
+
+    def _take_for_silent(self, peer: NodeId, now: Instant) -> None:
+        context = self._coordinator.context
+        for other in sorted(context.silence.silent):
+            context.silence.note_reply(other, now)
+        context.silence.watch([peer], now.monotonic_s, now)
+        context.silence.silent.add(peer)
+        context.routes.rank_again()
+        context.requests.tell_of_silence(peer, now)
+
+    def _learn(self, news: News, now: Instant) -> None:
+        coordinator = self._coordinator
+        if news.flushed:
+            coordinator.context.clock.observe(news.flushed, now.unix_ms)
+            coordinator.replica.store.flush((FlushMark(b"", news.flushed, now.unix_ms + 3_600_000),))
+        owners = {"reorder": ("n2", "n1", "n3"), "removal": ("n2", "n3")}.get(news.name)
+        second = ring_with("n4", "n1", "n2") if news.name == "join" else None
+        coordinator.use(ring_with(*owners) if owners else RING, NEXT_RING_VERSION, second)
+        coordinator.restart(now)
+
     def _receive(self, message: Message, now: Instant) -> None:
         if message.is_answer:
             event = PeerAnswered(message.call_id - self._first_call_id, message.code, message.fields)
             self._execute(self._coordinator.context.calls.on_answered(event, now), now)
             return
-        answer = self._services.serve(message.code, message.fields, RING_VERSION, now)
+        answer = self._services.serve(message.code, message.fields, message.ring_version, now)
         if isinstance(answer, Later):
             self.owed[answer.ticket] = message
         else:
@@ -229,8 +304,13 @@ class Shell:
                 self.sent.append(self._memo.answer(self.owed.pop(effect.ticket), effect.status, effect.payload))
             elif isinstance(effect, SendPeer):
                 route = self._setup.node_id, effect.node_id, effect.call_id + self._first_call_id
-                call = self._memo.message(*route, False, int(effect.operation), effect.arguments)
-                if call.code == Operation.BUSY or (call.code == Operation.UPDATE and call.fields[0] != KEY):
+                version = effect.ring_version or self._coordinator.replica.version
+                call = self._memo.message(*route, False, int(effect.operation), effect.arguments, version)
+                codes = [code for code, _ in call.fields] if call.code == Operation.MANY else [call.code]
+                if Operation.BUSY in codes or Operation.FENCE in codes:
+                    self._ringless_calls.add(call.call_id)
+                is_unsent_ping = call.code == Operation.BUSY and not self._setup.has_pings
+                if is_unsent_ping or (call.code == Operation.UPDATE and call.fields[0] != KEY):
                     # An outlier detection probe ends without a result. `Setup.unfit` stands for a bad one.
                     self._receive(self._memo.answer(call, UNSENT, ("no probes",)), now)
                 else:
@@ -269,6 +349,8 @@ class Memo:
 
     def __init__(self, *, is_exact: bool = False) -> None:
         """If it `is_exact`, no answer counts as idle."""
+        self.takeovers: set[str] = set()
+        """The results of the takeovers in all these states."""
         self._is_exact = is_exact
         self._messages: dict[tuple[object, ...], Message] = {}
         self._states: dict[object, NodeState] = {}
@@ -278,9 +360,9 @@ class Memo:
     def message(self, *values: Any) -> Message:
         """Return the message with these fields."""
         if values not in self._messages:
-            sender, receiver, call_id, is_answer, code, fields = values
+            sender, receiver, call_id, is_answer, code, fields, *ring_version = values
             stream = f"{is_answer} {sender} {receiver}"
-            self._messages[values] = Message(sender, receiver, call_id, is_answer, code, fields, stream)
+            self._messages[values] = Message(sender, receiver, call_id, is_answer, code, fields, stream, *ring_version)
         return self._messages[values]
 
     def answer(self, call: Message, status: int, payload: tuple[Any, ...]) -> Message:
@@ -308,6 +390,7 @@ class Memo:
         shell = self._shell(state)
         shell.feed(given, now_s)
         sent, ended, content = tuple(shell.sent), tuple(shell.ended), shell.checked_content(now_s)
+        self.takeovers |= shell.takeovers()
         is_quiet = not (sent or ended or self._is_exact) and content == state.content
         is_idle = False
         if is_quiet and isinstance(given, Message) and given.is_answer:

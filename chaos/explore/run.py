@@ -28,7 +28,7 @@ from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 SHOWN_FAILURES_MAX = 3
 """Limit of scripts for each part. The shortest are shown."""
-_ROW = "{:<8} {:>6} {:>7} {:>11} {:>9} {:>9} {:>6}"
+_ROW = "{:<8} {:>6} {:>7} {:>11} {:>9} {:>9} {:>6}  {}"
 
 
 class Result(NamedTuple):
@@ -42,6 +42,8 @@ class Result(NamedTuple):
     violation: str
     script: str
     """Both are empty without a violation."""
+    takeovers: frozenset[str] = frozenset()
+    """The results of the takeovers in all runs."""
 
 
 def explore(case: Case, bounds: Bounds, *, is_exact: bool = False) -> Result:
@@ -51,7 +53,8 @@ def explore(case: Case, bounds: Bounds, *, is_exact: bool = False) -> Result:
     violation = search.run()
     script = violation and script_of(case, search.path, memo)
     cpu_s = time.process_time() - began_s
-    return Result(search.state_count, search.order_count, search.cut_count > 0, cpu_s, violation, script)
+    takeovers = frozenset(memo.takeovers)
+    return Result(search.state_count, search.order_count, search.cut_count > 0, cpu_s, violation, script, takeovers)
 
 
 def _positive(text: str) -> int:
@@ -90,7 +93,9 @@ def _run_part(name: str, options: argparse.Namespace, pool: ProcessPoolExecutor)
     failures = [result for result in results if result.violation]
     states, orders = sum(result.state_count for result in results), sum(result.order_count for result in results)
     cut, cpu_s = sum(result.is_cut for result in results), sum(result.cpu_s for result in results)
-    print(_ROW.format(name, len(cases), len(failures), f"{states:,}", f"{orders:.2g}", cut, f"{cpu_s:.0f}"), flush=True)
+    takeovers = " ".join(sorted({takeover for result in results for takeover in result.takeovers}))
+    row = _ROW.format(name, len(cases), len(failures), f"{states:,}", f"{orders:.2g}", cut, f"{cpu_s:.0f}", takeovers)
+    print(row.rstrip(), flush=True)
     return failures
 
 
@@ -110,7 +115,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             parser.error(f"cannot replay {options.replay}: {error}")
         print(f"{replayed.script}\n\n{replayed.violation or 'No violation.'}")
         return int(bool(replayed.violation))
-    print(_ROW.format("part", "cases", "failed", "states", "orders", "cut cases", "CPU s"), flush=True)
+    print(_ROW.format("part", "cases", "failed", "states", "orders", "cut cases", "CPU s", "takeovers"), flush=True)
     with ProcessPoolExecutor(options.jobs, initializer=_collect_rarely) as pool:
         failures = [_run_part(name, options, pool) for name in options.part or PARTS]
     for of_part in failures:

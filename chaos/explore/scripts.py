@@ -16,12 +16,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from zephyr.chaos.explore.cases import Case, parse_case
-from zephyr.chaos.explore.nodes import BEGIN_S, KEY, Memo, Message, instant
+from zephyr.chaos.explore.nodes import BEGIN_S, KEY, Memo, Message, Silence, instant
 from zephyr.chaos.explore.search import check, describe
 from zephyr.chaos.explore.verdict import Judge
 from zephyr.chaos.explore.world import FAULTS, State, Step, World
 from zephyr.protocol.operations import OK, OPERATIONS
-from zephyr.protocol.peer import Operation
+from zephyr.protocol.peer import Operation, status_name
 from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.record import (
     VERSION_BYTES,
@@ -74,13 +74,15 @@ class _Player:
         elif message.code == OK:
             names, title = OPERATIONS[self._operations[message.receiver, message.call_id]].reply.__struct_fields__, []
         else:
-            return f"failed {_shown(message.fields)}"
-        fields = zip(names, message.fields, strict=False) if len(names) > 1 else [(names[0], message.fields)]
-        shown = [f"{name}={_shown(value)}" for name, value in fields if name != "unix_ms" and value not in _UNSHOWN]
+            return status_name(message.code) if message.code > OK else f"failed {_shown(message.fields)}"
+        fields = zip(names, message.fields, strict=False) if len(names) != 1 else [(names[0], message.fields)]
+        shown = [f"{name}={_shown(value)}" for name, value in fields if name not in _OPAQUE and value not in _UNSHOWN]
         return " ".join(title + shown)
 
 
+_OPAQUE = ("unix_ms", "offer_id", "receipts", "reply", "voted_by")
 _UNSHOWN = (KEY, VERSION_ZERO, b"", "", (), None)
+_SHOWN_BYTES_MAX = 40
 
 
 def _shown(value: object) -> str:
@@ -90,14 +92,14 @@ def _shown(value: object) -> str:
         return str(value)
     version = value[:VERSION_BYTES]
     if version_tag(version) not in _NODES:
-        return repr(value)[1:]
+        return repr(value[:_SHOWN_BYTES_MAX])[1:]
     since_ms, counter = version_unix_ms(version) - instant(BEGIN_S).unix_ms, int.from_bytes(version[6:8]) >> 1
     text = f"{since_ms}.{counter}{'u' * version_is_of_update(version)}/{_NODES[version_tag(version)]}"
     if value == version:
         return text
     if is_head(value):
         return f"head of {_shown(revision_of(value))}@{text}"
-    return f"{'tombstone' if record_is_tombstone(value) else repr(record_value(value))[2:-1]}@{text}"
+    return f"{'tombstone' if record_is_tombstone(value) else repr(record_value(value)[:_SHOWN_BYTES_MAX])[2:-1]}@{text}"
 
 
 def _head(state: State, step: Step) -> str:
@@ -107,6 +109,8 @@ def _head(state: State, step: Step) -> str:
         older = sum(message.stream == subject.stream for message in state.flight[state.flight.index(subject) + 1 :])
         head = f"{subject.sender} {'answers' if subject.is_answer else 'calls'} {subject.receiver}"
         return head + f", overtaking {older}" * bool(older) + ", lost" * (name == "loss")
+    if isinstance(subject, Silence):
+        return f"{subject.node_id} takes {subject.peer} for silent"
     if name == "begin":
         return f"#{subject.number} begins at {subject.node_id}"
     return name if subject is None else f"{name} at {subject}"

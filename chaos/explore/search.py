@@ -101,7 +101,8 @@ class Search:
         if sum([node.call_count for node in state.nodes if node is not None]) >= self._bounds.calls:
             self.cut_count += len(steps) > 1
             return [(step, 0) for step in steps[:1]]
-        faults = self._world.faults(state, self._bounds.faults) if self._bounds.faults else []
+        has_faults = self._bounds.faults or self._world.case.incidents
+        faults = self._world.faults(state, self._bounds.faults) if has_faults else []
         if state.log.is_complete:
             steps = steps[:1]
         elif (answer := self._world.idle_answer(state)) is not None:

@@ -3,7 +3,9 @@
 A read asks each pair of owners, as if no message in flight ever arrived. Of a large hash, it reads all members.
 `zephyr.chaos.checks.values` then judges the calls, so the explorer has no excuses of its own. It only reports what has
 happened: an eviction at its moment, and a lost message, a timeout, a crash, a restart or an unfit or healing owner as a
-fault that lasts for the whole run.
+fault that lasts for the whole run. So is any incident. A flush counts as a call that never ends.
+
+A case that promises progress also fails if a request at a healthy node does.
 """
 
 from __future__ import annotations
@@ -16,16 +18,19 @@ from zephyr.chaos.checks.history import Fault, History, KeyFact, Run
 from zephyr.chaos.checks.key_model import OK
 from zephyr.chaos.checks.values import check_values
 from zephyr.chaos.explore.cases import TAG_CALL, Operation
-from zephyr.chaos.explore.nodes import OWNERS, SETTINGS, Content, Input, Setup
-from zephyr.chaos.explore.world import END_S, Log, State, World
+from zephyr.chaos.explore.nodes import BEGIN_S, OWNERS, SETTINGS, Content, Input, Message, Setup
+from zephyr.chaos.explore.world import END_S, FLUSH, PAUSE_MAX_S, Log, State, World
+from zephyr.protocol import peer
 from zephyr.protocol.model import UNSENT, NodeId
-from zephyr.store.record import VERSION_ZERO
+from zephyr.store.record import VERSION_BYTES, VERSION_ZERO
 
 TICK_S = 0.001
 """The time between two events of a history. Only their order counts."""
 READS_BEGIN_S = END_S + 2
 READS = {owner: Operation(10 + at, f"without-{owner}", "get", has_tag=False) for at, owner in enumerate(OWNERS, 1)}
 """Owner -> the final read that asks it last."""
+_FLUSH = Call(TAG_CALL - 1, "http", "n0", "", (("flush",),), outcome="info")
+_ACCEPTS = (peer.Operation.ACCEPT, peer.Operation.WRITE_GUESS, peer.Operation.WRITE)
 _RUN = Run("explorer", OWNERS, len(OWNERS), 0, 0, SETTINGS.request_timeout, 0, has_key_facts=True)
 
 Contents = tuple[Content | None, ...]
@@ -39,6 +44,7 @@ class Judge:
         self.verdicts: dict[tuple[Log, tuple[Call, ...], bool], str] = {}
         """(log, final reads, whether there was a fault) -> the violation, if any."""
         self._world = world
+        self._promises_progress = world.case.promises_progress
         self._readers = [read._replace(name="hgetall") if world.case.is_large else read for read in READS.values()]
         self._reads: dict[Contents, tuple[Call, ...]] = {}
 
@@ -47,11 +53,13 @@ class Judge:
         contents = tuple([None if node is None else node.content for node in state.nodes[: len(OWNERS)]])
         if contents not in self._reads:
             self._reads[contents] = self._read(contents)
-        has_fault = state.fault not in ("", "eviction") or bool(self._world.case.doubters or self._world.case.healing)
+        case = self._world.case
+        is_troubled = bool(state.course.happened or case.doubters or case.healing or case.apart)
+        has_fault = is_troubled or state.fault not in ("", "eviction")
         facts = state.log, self._reads[contents], has_fault
         if facts not in self.verdicts:
             self.verdicts[facts] = self._check(state.log, self._reads[contents], has_fault=has_fault)
-        return self.verdicts[facts]
+        return self.verdicts[facts] or (_lost_request(state) if self._promises_progress else "")
 
     def _read(self, contents: Contents) -> tuple[Call, ...]:
         """Read from new nodes with these contents. All reads ask their owners before any of them repairs one."""
@@ -97,6 +105,27 @@ class Judge:
                 begun_s[event.number] = at * TICK_S
             elif isinstance(event, Call):
                 history.add(event._replace(invoked_s=begun_s[event.number], completed_s=at * TICK_S))
+            elif event == FLUSH:
+                history.add(_FLUSH._replace(invoked_s=at * TICK_S, completed_s=END_S))
             else:
                 history.add(KeyFact("evicted", "key", event, at * TICK_S))
         return history
+
+
+def _lost_request(state: State) -> str:
+    """Describe a request at a healthy node that has not succeeded, or return an empty string."""
+    for call in state.log.events:
+        if not isinstance(call, Call) or call.coordinator == OWNERS[0]:
+            continue
+        if call.outcome == "fail" or (call.outcome == "info" and not _has_outrun_a_witness(state)):
+            return f"the first owner's trouble has cost a request: {call.text()}"
+    return ""
+
+
+def _has_outrun_a_witness(state: State) -> bool:
+    """Return whether the first owner has stopped after a second proposal. That hides a record with only one receipt."""
+    if not state.course.dead and state.now_s + PAUSE_MAX_S < BEGIN_S + SETTINGS.request_timeout:
+        return False
+    inputs = [given for node in state.nodes if node is not None for given, _ in node.inputs]
+    calls = [item for item in inputs if isinstance(item, Message) and item.sender == OWNERS[0] and not item.is_answer]
+    return len({call.fields[1][VERSION_BYTES:] for call in calls if call.code in _ACCEPTS}) > 1
