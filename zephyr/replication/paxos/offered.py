@@ -106,11 +106,11 @@ class OfferedUpdate(QueuedUpdate):
         self.state = "idle"
         self.lost = unknown
         self.wake_at(self.deadline_s)
-        if self._takeover is not None and self._takeover.outcome is not None:
+        if self._takeover is not None and self._takeover.outcome is not None and self._takeover.reply is None:
             self._takeover = None  # They may know more by now.
         if self._may_take_over(now):
             self._take_over(owner, now)
-        elif self._takeover is None:
+        elif self._takeover is None or self._takeover.outcome is not None:
             self.end(unknown, now)
 
     def _on_taken_over(self, takeover: Takeover, _outcome: Outcome, now: Instant) -> None:
