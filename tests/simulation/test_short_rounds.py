@@ -7,6 +7,7 @@ from tests.support.simulation.updates import KEY, KeyClient, increment
 from zephyr.protocol.model import Condition, Failure, WriteRequest
 from zephyr.protocol.operations import BATCHED
 from zephyr.protocol.peer import Operation
+from zephyr.replication.paxos.abstention import CONTENDED_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record, record_value
 from zephyr.updates.updater import Updater
@@ -151,6 +152,7 @@ def test_a_peer_that_gossips_but_answers_no_call_costs_one_guess_and_no_more():
     client.cluster.tcp_stalled[client.third] = True
     assert [client.count() for _ in range(3)] == [Failure.UNKNOWN, 8, 9]
     client.cluster.tcp_stalled.clear()
+    client.cluster.wait(CONTENDED_S)
     assert [client.count(), client.count(), client.calls] == [10, 11, SHORT]
 
 

@@ -199,15 +199,16 @@ def test_a_new_process_refuses_writes_from_before_its_start_but_only_for_one_dea
 
 
 @pytest.mark.thorough
-def test_an_update_whose_answer_is_lost_is_not_offered_again():
-    client = KeyClient()
+@pytest.mark.parametrize(("version", "failure"), [(6, Failure.UNKNOWN), (7, None)])
+def test_an_update_whose_answer_is_lost_is_not_offered_again(version, failure):
+    client = KeyClient(version_max=version)
     cluster = client.cluster
     result = cluster.submit(client.outsider, increment())
     cluster.until(lambda: stored_value(cluster, client.second, KEY) == b"1")
     for call_id in [*cluster.node(client.outsider).calls._open]:
         cluster._return(cluster.nodes[client.outsider], call_id, (UNANSWERED, ("connection reset",)))
     cluster.wait(0.5)
-    assert (cluster.outcome(result).failure, client.value()) == (Failure.UNKNOWN, 1)
+    assert (cluster.outcome(result).failure, client.value()) == (failure, 1)
 
 
 @pytest.mark.thorough
@@ -223,7 +224,7 @@ def test_an_owner_with_a_wrong_clock_fails_no_update(offset_ms):
 
 @pytest.mark.thorough
 def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
-    client = KeyClient()
+    client = KeyClient(version_max=6)
     cluster = client.cluster
     for passes in (PASSES_MIN, 2 * PASSES_MIN, 4 * PASSES_MIN):
         cluster.tcp_stalled[client.first] = True
@@ -240,11 +241,11 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
 
 
 @pytest.mark.slow
-def test_an_update_ends_when_its_owner_is_declared_dead():
+def test_an_update_without_witnesses_ends_when_its_owner_is_declared_dead():
     client = KeyClient()
     cluster = client.cluster
     cluster.stop(client.first)
-    result = cluster.submit(client.outsider, increment(timeout_s=60))
+    result = cluster.submit(client.outsider, increment(timeout_s=60, quorum="1"))
     cluster.until(lambda: client.first in cluster.node(client.outsider).coordinator.routes.unreachable, 60, poll_s=0.1)
     cluster.wait(0.3)
     assert cluster.outcome(result).failure is Failure.UNKNOWN
@@ -267,11 +268,12 @@ def count_during_stalls(client, stalls, stall_s, period_s):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("period_s", [0.25, 0.29])
-def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s):
-    client = KeyClient()
+@pytest.mark.parametrize("version", [6, 7])
+def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s, version):
+    client = KeyClient(version_max=version)
     prompt = count_during_stalls(client, 36, period_s - 0.02, period_s)
     assert not any(prompt[:5])
-    assert all(prompt[200:])
+    assert all(prompt[200:]), [number for number, is_prompt in enumerate(prompt) if not is_prompt]
     client.cluster.wait((PASSES_MIN + 2) * PROBE_S)
     assert client.unfit() == []
 
@@ -347,9 +349,9 @@ def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
 CHOOSE_OWNER, RETRY = Update.choose_owner, states._retry
 
 
-def forward_back(update):
+def forward_back(update, now):
     update.offered_by_ring = b""
-    return CHOOSE_OWNER(update)
+    return CHOOSE_OWNER(update, now)
 
 
 def forget_and_retry(round_, *arguments):
@@ -381,7 +383,8 @@ MUTANTS = {
     ),
     "a put gives in to updates": (writes, "version_is_of_update", lambda _: False, test_a_put_outlasts_many_rounds),
     "an unknown update is offered again": (
-        dispatch, "DECLINED", (Failure.UNKNOWN,), test_an_update_whose_answer_is_lost_is_not_offered_again,
+        Update, "lose_offer", lambda update, _owner, _unknown, now: update.start(now),
+        lambda: test_an_update_whose_answer_is_lost_is_not_offered_again(7, None),
     ),
     "a declined update fails": (
         dispatch, "DECLINED", (), lambda: test_an_owner_with_a_wrong_clock_fails_no_update(2000),

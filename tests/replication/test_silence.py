@@ -1,0 +1,106 @@
+"""When a peer counts as overdue or silent, and what reads do about it."""
+
+import pytest
+
+from tests.support.replication.replicas import at, build, found, key_owned_by, record_at, route, sends, version_found
+from zephyr.protocol import features
+from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.silence import PATIENCE_MIN_S, PING_PERIOD_S
+
+
+class Watcher:
+    """n1, which has waited for n2 since second 1."""
+
+    def __init__(self, cluster_version=features.TAKEOVER, **latencies_s):
+        self.node = build("n1", "n2", "n3", "n4", cluster_version=cluster_version)
+        self.silence, self.now_s, self.calls = self.node.context.silence, 1.0, []
+        for node_id, latency_s in latencies_s.items():
+            self.node.latencies.answered(node_id, latency_s)
+        self.silence.watch(["n2"], self.now_s, at(self.now_s))
+
+    def tick(self, lag_s=0.0):
+        self.now_s = self.node.deadline() + lag_s
+        self.calls += sends(self.node.poll(at(self.now_s)))
+
+    def seconds_until_silent(self, lag_s=0.0):
+        while not self.silence.silent:
+            self.tick(lag_s)
+            assert self.now_s < 5
+        return self.now_s - 1
+
+
+@pytest.mark.parametrize(
+    ("latencies_s", "seconds"),
+    [({}, 0.12), ({"n2": 0.04}, 0.36), ({"n3": 0.05, "n4": 0.05}, 0.42), ({"n3": 0, "n4": 1}, 0.12), ({"n3": 9}, 0.8)],
+    ids=["quick", "distant", "loaded", "one other is slow", "at the limit"],
+)
+def test_silence_takes_one_ping_and_longer_with_distance_or_load(latencies_s, seconds):
+    watcher = Watcher(**latencies_s)
+    assert watcher.seconds_until_silent() == pytest.approx(seconds)
+    assert [(call.node_id, call.operation) for call in watcher.calls] == [("n2", Operation.BUSY)]
+
+
+@pytest.mark.parametrize("lag_s", [0.05, 3])
+def test_a_node_whose_timer_is_late_waits_longer_but_not_for_ever(lag_s):
+    watcher = Watcher()
+    watcher.tick()
+    watcher.tick(lag_s)
+    assert not watcher.silence.silent
+    assert watcher.seconds_until_silent(lag_s=0.05) < lag_s + 0.4
+
+
+def test_a_silent_peer_is_pinged_until_it_answers():
+    watcher = Watcher()
+    silent_s = watcher.seconds_until_silent()
+    watcher.tick()
+    assert (len(watcher.calls), watcher.now_s) == (2, pytest.approx(1 + silent_s + PING_PERIOD_S))
+    watcher.node.failed(watcher.calls[0].call_id, "closed", at(2), sent=True)
+    assert watcher.silence.silent == {"n2"}
+    watcher.node.replied(watcher.calls[1].call_id, Status.OK, (False,), at(2))
+    assert (watcher.silence.silent, watcher.node.deadline()) == (set(), float("inf"))
+
+
+def test_a_peer_that_is_reachable_again_starts_without_blame():
+    watcher = Watcher()
+    watcher.seconds_until_silent()
+    for unreachable in (["n2"], []):
+        route(watcher.node, unreachable)
+        watcher.node.poll(at(watcher.now_s))
+        assert watcher.silence.silent == {*unreachable}
+
+
+def test_an_older_cluster_sends_no_pings_but_knows_who_is_overdue():
+    watcher = Watcher(features.TAKEOVER - 1)
+    assert watcher.node.deadline() == float("inf")
+    call, *_ = sends(watcher.node.begin(WriteRequest(b"key", b"v"), at(1)).effects)
+    assert [watcher.silence.is_overdue(call.node_id, at(1 + share * PATIENCE_MIN_S)) for share in (0.9, 1.1)] == [0, 1]
+
+
+def reads_in(calls):
+    return [call for call in calls if call.operation in (Operation.READ, Operation.DIGEST)]
+
+
+def test_a_read_hedges_without_budget_once_its_owner_is_silent_and_the_next_one_avoids_that_owner():
+    watcher = Watcher()
+    node = watcher.node
+    key, node.latencies.budget = key_owned_by(node, lambda owners: "n4" not in owners), 0
+    assert [call.node_id for call in node.begin(ReadRequest(key), at(1)).effects] == ["n2"]
+    watcher.seconds_until_silent()
+    assert [call.node_id for call in reads_in(watcher.calls)] == ["n3"]
+    assert [call.node_id for call in node.begin(ReadRequest(key), at(watcher.now_s)).effects] == ["n3"]
+
+
+def test_a_read_starts_again_if_the_owner_of_the_newest_record_hangs_before_it_has_sent_it():
+    watcher = Watcher()
+    node = watcher.node
+    [digest] = node.begin(ReadRequest(key_owned_by(node, lambda owners: "n4" not in owners)), at(1)).effects
+    [fetch] = node.replied(digest.call_id, Status.OK, version_found(record_at(1)), at(1))
+    assert (fetch.node_id, fetch.operation) == ("n2", Operation.READ)
+    while node.requests.unanswered_count:
+        watcher.calls = []
+        watcher.tick()
+        for call in reads_in(watcher.calls):
+            assert call.node_id == "n3"
+            node.replied(call.call_id, Status.OK, found(None), at(watcher.now_s))
+    assert watcher.now_s < 1.3
