@@ -9,13 +9,12 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.protocol.keys import Key
-from zephyr.protocol.model import Version
+from zephyr.protocol.model import NodeId, Version
 from zephyr.replication.paxos.promises import Promises, UnfulfilledPromises
+from zephyr.replication.tenure import Tenure
 from zephyr.store.record import (
-    CLOCK_DRIFT_MAX_MS,
     VERSION_BYTES,
     record_origin,
-    version_after,
     version_is_of_update,
     version_unix_ms,
 )
@@ -87,20 +86,15 @@ class WriteHistory:
         self.origins = RecentVersions()
         self.promises = Promises()
         self.unfulfilled = UnfulfilledPromises()
-        self._began: Version = b""
+        self.tenure = Tenure()
 
-    @property
-    def horizon(self) -> Version:
-        """The version up to which this replica may not know of a round, because it has forgotten or was no owner."""
-        return max(self._began, self.origins.forgotten)
+    def horizon(self, node_id: NodeId, slot: int) -> Version:
+        """Return the version up to which this replica may not know of a round: it has forgotten, or was no owner."""
+        return max(self.tenure.began_for(node_id, slot), self.origins.forgotten)
 
     def last_unfulfilled(self, key: Key, signature: bytes) -> Version:
         """Return the highest ballot without this signature whose round may have left a key as it was."""
-        return max(self._began, self.unfulfilled.not_signed_by(key, signature))
-
-    def begin(self, unix_ms: int) -> None:
-        """Note that the owners have changed. Earlier rounds have versions from clocks that may be ahead."""
-        self._began = version_after(unix_ms + CLOCK_DRIFT_MAX_MS)
+        return max(self.tenure.began, self.unfulfilled.not_signed_by(key, signature))
 
     def is_kept_out(self, key: Key, record: bytes, unix_ms: int) -> bool:
         """Return whether a record is a recent plain write below a promised ballot.

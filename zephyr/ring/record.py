@@ -409,6 +409,12 @@ def cluster_version_of(version: RingVersion) -> int:
     return max(1, version[6] - _CLUSTER_VERSION_BASE)
 
 
+def is_next_version(earlier: RingVersion, version: RingVersion) -> bool:
+    """Return whether two records have consecutive numbers in one cluster, at one cluster version from 2 on."""
+    is_alike = earlier[:7] == version[:7] and cluster_version_of(version) >= features.CLUSTER_ID
+    return is_alike and int.from_bytes(version[7:11], "big") == int.from_bytes(earlier[7:11], "big") + 1
+
+
 def _check_absence(found: _RecordJson) -> None:
     if found.away is None:
         return

@@ -94,6 +94,8 @@ class _HealthProbe:
     next_s: float
     """When the probe ends if it has a result."""
     has_result: bool = False
+    has_met_silence: bool = False
+    """Whether the owner was already silent. A quick reply then only shows that the probe has met the end of a stall."""
 
 
 @dataclass(slots=True)
@@ -168,6 +170,7 @@ class OutlierDetector:
         next_s = now.monotonic_s + self._period_s(node_id) + jitter_s
         wait_s = self._wait_s(node_id, now) + jitter_s
         probe = self._probes[node_id] = _HealthProbe(now.monotonic_s, now.monotonic_s + wait_s, wait_s, next_s)
+        probe.has_met_silence = node_id in context.routes.silent and node_id in self._late
         message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
         on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
@@ -222,7 +225,7 @@ class OutlierDetector:
         if not self._context.cluster_version.has(features.SIGNALS):
             read_signal(reply)
         is_busy = reply.signal == Signal.OWNER_IS_BUSY.value or self._context.routes.is_busy(node_id, now)
-        if took_s > max(distant_s, self._loaded_s(node_id)) and not is_busy:
+        if (probe.has_met_silence or took_s > max(distant_s, self._loaded_s(node_id))) and not is_busy:
             self._late[node_id] = min(late + 1, LATE_MAX)
             if late + 1 >= LATE_MAX or node_id in self.unfit:
                 self._failed(node_id, f"it repeatedly replies late, most recently after {took_s * 1000:.0f} ms", now)

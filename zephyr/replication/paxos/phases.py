@@ -67,6 +67,8 @@ class Prepare(QuorumRead):
         """Whether only this node's replica was asked."""
         self._local_removal = b""
         self._has_met_abstention = False
+        self.may_inquire = False
+        """Whether a lineage query to the promisers may follow."""
 
     def read_locally(self, placement: ReplicaPlacement, now: Instant) -> bool:
         """Ask only this node's replica. Return whether the round can build on its reply until a peer confirms that."""
@@ -101,6 +103,13 @@ class Prepare(QuorumRead):
     def promisers(self) -> list[NodeId]:
         """Return the owners whose promises count."""
         return [owner for owner, copy in self.copies.items() if copy.counts]
+
+    def order(self, now: Instant) -> tuple[NodeId, ...]:
+        """Before a lineage query, follow the ring. The heir of a removed member comes last there, and knows least."""
+        order = QuorumRead.order(self, now)
+        if not self.may_inquire or self.placement.reachable[0] != self.context.id:
+            return order
+        return tuple(sorted(self.placement.reachable, key=self.context.routes.is_avoided))
 
     def question(self, _node_id: NodeId, *, wants_record: bool) -> ReadRecord:
         """Ask for a promise too."""

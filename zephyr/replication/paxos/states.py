@@ -11,7 +11,7 @@ from zlib import crc32
 
 from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, Version, WriteRequest
-from zephyr.replication.jobs import OTHER_RING_PAUSE_S, refused
+from zephyr.replication.jobs import refused, ring_pause_s
 from zephyr.replication.paxos import late_writes
 from zephyr.replication.paxos.evaluation import DeadlineExtension, EvaluationTask
 from zephyr.replication.paxos.lineage import LineageQuery, is_applied
@@ -103,6 +103,7 @@ class Ready(RoundState):
         if self._has_fast_path(placement, now) and read.read_locally(placement, now):
             _take_promises(round_, read, now)
         else:
+            read.may_inquire = proposal is not None or any(update.request.sent_version for update in queue.batch)
             round_.enter(Preparing(round_, read), now)
 
     def _has_fast_path(self, placement: ReplicaPlacement, now: Instant) -> bool:
@@ -467,7 +468,8 @@ class Accepting(RoundState):
         if self.proposal.is_unconfirmed and OwnerState.NEWER_ROUND not in write.states.values():
             return 0.0
         if write.awaits_ring:
-            return OTHER_RING_PAUSE_S if write.placement.version == self.round.context.replica.version else 0.0
+            is_current = write.placement.version == self.round.context.replica.version
+            return ring_pause_s(self.round.retries) if is_current else 0.0
         return _conflict_pause_s(self.round, write.version)
 
 

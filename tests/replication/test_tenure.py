@@ -1,0 +1,53 @@
+"""Owners vouch for the rounds of earlier rings only if any majority of such owners has seen each of them."""
+
+from itertools import combinations
+
+import pytest
+
+from tests.support.replication.replicas import UNIX_MS, ring
+from zephyr.replication.tenure import KEPT_MS, Tenure
+from zephyr.ring.record import Place, ReplicationConfig, first_record
+from zephyr.ring.transition import SurvivingRing
+
+IDS = ("n1", "n2", "n3", "n4", "n5")
+FIRST = first_record(UNIX_MS, [Place("n1", 1.0, "", 0)], ReplicationConfig(3, 64), "n1", "begin").upgrade("n1", 7)
+SLOTS = range(0, 16384, 1000)
+
+
+def steps(before, after, lost=()):
+    former = SurvivingRing(before, lost, after) if lost else before
+    return [(before,), (former, after), (after, former), (after,)]
+
+
+def follow(periods, *, skips=False):
+    """Return a tenure after these rings, and the beginning of the first."""
+    tenure, record, beginnings = Tenure(), FIRST, []
+    for second, rings in enumerate(periods):
+        tenure.follow(rings, record.version, UNIX_MS + 1000 * second)
+        beginnings.append(tenure.began)
+        record = record.next("n1", "skipped").next("n1", "step") if skips else record.next("n1", "step")
+    return tenure, beginnings[0]
+
+
+@pytest.mark.parametrize(("replicas", "before", "after"), [(3, 5, 4), (3, 5, 3), (3, 3, 1), (3, 3, 5), (5, 5, 3)])
+@pytest.mark.parametrize("has_deaths", [False, True])
+def test_a_quorum_that_vouches_for_an_earlier_ring_meets_each_of_its_majorities(replicas, before, after, has_deaths):
+    rings = ring(*IDS[:before], replicas=replicas), ring(*IDS[:after], replicas=replicas)
+    periods = steps(*rings, IDS[after:before] if has_deaths else ())
+    for count in (2, 3, 4):
+        (tenure, first), read = follow(periods[:count]), periods[count - 1][0]
+        for slot in SLOTS:
+            vouching = [owner for owner in read.owners(slot) if tenure.began_for(owner, slot) == first]
+            for quorum in combinations(vouching, min(read.owners_per_slot // 2 + 1, len(read.owners(slot)))):
+                assert 2 * len({*quorum} & {*rings[0].owners(slot)}) > rings[0].owners_per_slot
+
+
+def test_the_survivors_of_a_death_vouch_unless_they_have_skipped_a_record_or_it_is_long_ago():
+    before = ring(*IDS)
+    dead, *survivors = before.owners(0)
+    periods = steps(before, ring(*{*IDS} - {dead}), (dead,))
+    tenure, first = follow(periods)
+    assert {owner for owner in IDS if tenure.began_for(owner, 0) == first} == {*survivors}
+    tenure.poll(UNIX_MS + 4000 + KEPT_MS)
+    for forgetful in (tenure, follow(periods, skips=True)[0]):
+        assert {forgetful.began_for(owner, 0) for owner in IDS} == {forgetful.began}
