@@ -139,7 +139,8 @@ class TakeoverRun(LossCluster):
                 simulation.pause(victim, stall_s)
                 self.send_for(stall_s * self.rng.uniform(1.5, 2.5))
             return
-        {"kill": simulation.crash, "cut off": simulation.split}.get(self.fault, simulation.stop)(victim)
+        faults: dict[str, Callable[[NodeId], None]] = {"kill": simulation.crash, "cut off": simulation.split}
+        faults.get(self.fault, simulation.stop)(victim)
         self.send_for(0.5)
         self.send_for(2.5, CALM_STEP_S)
         if self.fault == "pause":

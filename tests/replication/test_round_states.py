@@ -18,7 +18,7 @@ from zephyr.protocol.model import UNANSWERED
 from zephyr.protocol.operations import ReadRecord, Refusal
 from zephyr.protocol.peer import Status
 from zephyr.replication.paxos.round import PaxosRound
-from zephyr.replication.paxos.transitions import TRANSITIONS, Name, RoundState
+from zephyr.replication.paxos.transitions import TAKEOVER_TRANSITIONS, TRANSITIONS, Name, RoundState
 from zephyr.store.record import HybridLogicalClock, pack_record
 
 ROWS = [(state, following, when) for state, row in TRANSITIONS.items() for following, when in row.items()]
@@ -142,3 +142,10 @@ def test_any_other_transition_is_refused():
 def test_the_manual_has_the_same_table():
     text = (Path(__file__).parents[2] / "docs/write-protocol.md").read_text()
     assert re.findall(r"^\| \*([a-z ]+)\* \| \*([a-z ]+)\* \| (.+) \|$", text, re.MULTILINE) == ROWS
+
+
+def test_the_manual_has_the_table_of_a_takeover():
+    manual = (Path(__file__).parents[2] / "docs/write-protocol.md").read_text()
+    for state, row in TAKEOVER_TRANSITIONS.items():
+        for following, when in row.items():
+            assert f"| `{state}` | `{following}` | {when} |" in manual

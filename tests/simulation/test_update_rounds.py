@@ -9,6 +9,7 @@ from tests.support.simulation.directed import hold_calls
 from tests.support.simulation.replication import owners_of, stored_value
 from tests.support.simulation.updates import KEY, KeyClient, increment, passed_over
 from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.network import Path, Uniform
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.chaos.sim.update_client import UpdateClient, _Increment
 from zephyr.protocol.events import LoopWorked
@@ -271,9 +272,11 @@ def count_during_stalls(client, stalls, stall_s, period_s):
 @pytest.mark.parametrize("version", [6, 7])
 def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s, version):
     client = KeyClient(version_max=version)
+    if version >= 7:
+        client.cluster.set_path(Path(Uniform(0.0002, 0.004)))  # The next owner has no fast path, and needs six hops.
     prompt = count_during_stalls(client, 36, period_s - 0.02, period_s)
     assert not any(prompt[:5])
-    assert all(prompt[200:]), [number for number, is_prompt in enumerate(prompt) if not is_prompt]
+    assert all(prompt[200:])
     client.cluster.wait((PASSES_MIN + 2) * PROBE_S)
     assert client.unfit() == []
 

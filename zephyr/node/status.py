@@ -21,6 +21,7 @@ from zephyr.protocol.keys import (
 from zephyr.protocol.loss_report import LossReport
 from zephyr.protocol.model import NO_RING, ClusterView, EtcdStatus, Instant, Member, NodeId
 from zephyr.replication.coordinator import Coordinator
+from zephyr.replication.paxos.transitions import TAKEOVER_RESULTS
 from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.empty_start import EmptyStart
 from zephyr.ring.ring import Ring
@@ -79,6 +80,7 @@ class RequestsStatus(NamedTuple):
     update_rounds: int
     update_retries: int
     unfit_owners: int
+    takeovers: Mapping[str, int]
     read_repairs: int
     catch_ups: Mapping[str, int]
     """Catch-ups of large collections, by result."""
@@ -102,6 +104,7 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
         update_rounds=coordinator.proposer.round_count,
         update_retries=coordinator.proposer.retry_count,
         unfit_owners=len(coordinator.updates.outliers.unfit),
+        takeovers={result: coordinator.updates.offers.takeovers[result] for result in TAKEOVER_RESULTS},
         catch_ups={"log": fetcher.deltas_applied, "snapshot": fetcher.snapshots_taken, "lost": fetcher.lost},
         read_repairs=coordinator.context.repaired_count,
         unconfirmed=coordinator.replica.unconfirmed_count,

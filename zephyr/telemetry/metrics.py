@@ -126,6 +126,9 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         "zephyr_update_rounds": _counter("Completed Paxos rounds. Each runs all updates that wait for a key."),
         "zephyr_update_retries": _counter("Paxos rounds retried because of another write or a ring change."),
         "zephyr_unfit_owners": _gauge("Live members that outlier detection skips for updates."),
+        "zephyr_takeovers": _counter(
+            "Updates that this node tried to take from a silent or dead owner.", "result", series_max=7
+        ),
         "zephyr_unconfirmed": _counter(
             "Requests delayed or rejected because this node had no valid ownership lease."
         ),
@@ -521,6 +524,7 @@ def _replication(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_update_rounds", requests.update_rounds
     yield "zephyr_update_retries", requests.update_retries
     yield "zephyr_unfit_owners", requests.unfit_owners
+    yield "zephyr_takeovers", requests.takeovers
     yield "zephyr_unconfirmed", requests.unconfirmed
     yield "zephyr_peer_latency_seconds", requests.peer_latencies
     yield "zephyr_peer_unanswered", requests.peer_unanswered

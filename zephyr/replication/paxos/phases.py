@@ -105,11 +105,15 @@ class Prepare(QuorumRead):
         return [owner for owner, copy in self.copies.items() if copy.counts]
 
     def order(self, now: Instant) -> tuple[NodeId, ...]:
-        """Before a lineage query, follow the ring. The heir of a removed member comes last there, and knows least."""
-        order = QuorumRead.order(self, now)
-        if not self.may_inquire or self.placement.reachable[0] != self.context.id:
+        """Ask a bypassed first owner last. Before a lineage query, follow the ring, where newcomers tend to be last."""
+        context, order, first = self.context, QuorumRead.order(self, now), self.placement.reachable[0]
+        if first != context.id and context.cluster_version.has(features.TAKEOVER):
+            order = (*[owner for owner in order if owner != first], first)
+        elif first == context.id and self.may_inquire:
+            order = self.placement.reachable
+        else:
             return order
-        return tuple(sorted(self.placement.reachable, key=self.context.routes.is_avoided))
+        return tuple(sorted(order, key=context.routes.is_avoided))
 
     def question(self, _node_id: NodeId, *, wants_record: bool) -> ReadRecord:
         """Ask for a promise too."""

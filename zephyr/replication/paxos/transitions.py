@@ -83,7 +83,10 @@ TAKEOVER_TRANSITIONS: Final[dict[TakeoverName, dict[TakeoverName, str]]] = {
         "unconfirmed": "another write has replaced the record, or there is no quorum",
     },
 }
-"""The same for `zephyr.replication.paxos.takeover`. The states without a row are its results."""
+"""The same for `zephyr.replication.paxos.takeover`."""
+TAKEOVER_RESULTS: Final = sorted(
+    {name for row in TAKEOVER_TRANSITIONS.values() for name in row if name not in TAKEOVER_TRANSITIONS}
+)
 
 
 class RoundState:
