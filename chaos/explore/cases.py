@@ -162,6 +162,8 @@ class Case(NamedTuple):
     """Nodes that still use the cluster version before takeovers."""
     together: tuple[NodeId, ...] = ()
     """Nodes whose operations begin in one turn, so that their offers share a batch."""
+    full: tuple[NodeId, ...] = ()
+    """Owners without room for any value, which delegate the updates of a large hash."""
     incidents: tuple[Incident, ...] = ()
 
     @property
@@ -169,7 +171,7 @@ class Case(NamedTuple):
         """Whether only the first owner has trouble, and no plain write competes. Requests at others must succeed."""
         has_plain_write = any(name in ("set", "delete") for name, _ in self.operations)
         has_takeover = self.cluster_version >= features.TAKEOVER and not (self.earlier or self.upgrading)
-        is_excused = has_plain_write or self.start == "long" or bool(self.healing or self.apart)
+        is_excused = has_plain_write or self.start == "long" or bool(self.healing or self.apart or self.full)
         return has_takeover and not is_excused and bool(self.incidents) and _HARMLESS.issuperset(self.incidents)
 
     @property
@@ -218,6 +220,7 @@ class Case(NamedTuple):
                 is_idle=node_id in self.idle,
                 cluster_version=self._version_at(node_id),
                 is_healing=node_id in self.healing,
+                has_room=node_id not in self.full,
                 unreachable="n1" if node_id in self.apart else "",
                 has_pings=bool(self.incidents),
             )
@@ -238,7 +241,7 @@ class Case(NamedTuple):
         return "; ".join([*parts, f"version {self.cluster_version}"])
 
 
-_LISTS = ("clocks", "doubters", "idle", "earlier", "healing", "apart", "upgrading", "together")
+_LISTS = ("clocks", "doubters", "idle", "earlier", "healing", "apart", "upgrading", "together", "full")
 
 
 def parse_case(text: str) -> Case:

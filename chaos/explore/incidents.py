@@ -11,7 +11,8 @@
     removal NODE    n1 leaves the ring
 
 In the last four, that node has the news first. Without a node, they and `forget` reach all nodes at once.
-`eviction`, `crash`, `restart` and `loss` are the faults of `zephyr.chaos.explore.world`. A loss names the callee.
+`eviction`, `crash`, `restart` and `loss` are the faults of `zephyr.chaos.explore.world`.
+A loss names the node that was called.
 """
 
 from __future__ import annotations

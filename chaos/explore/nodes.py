@@ -78,6 +78,7 @@ class Setup(NamedTuple):
     restarted_s: float = 0.0
     """The monotonic second of its start, if that is during the case."""
     is_healing: bool = False
+    has_room: bool = True
     unreachable: NodeId = ""
     has_pings: bool = False
     """Whether its pings travel. Otherwise a peer is silent whenever a request has waited long enough for it."""
@@ -153,7 +154,7 @@ def build_coordinator(setup: Setup) -> Coordinator:
     node = NodeContext(settings, MemoryLedger(settings))
     node.cluster_version.change_to(setup.cluster_version)
     store = Store(
-        memory_bytes_max=1 << 20,
+        memory_bytes_max=1 << 20 if setup.has_room else 1,
         tombstone_bytes_max=1 << 16,
         tombstone_grace_ms=3_600_000,
         ghosts_max=10,

@@ -2,7 +2,7 @@
 
 Each part has every combination of its operations. A combination runs in several *variants*, which differ in the
 coordinators, the order of their clocks and the start. There are too many for one run, so each combination takes the
-next ones in turn.
+next ones in turn. The parts for takeovers list their cases instead.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Part(NamedTuple):
             if _outsiders(coordinators) == sorted(_outsiders(coordinators))  # They differ only in their names.
         ]
         orders.sort(key=lambda order: crc32(repr(order).encode()))  # Any few in a row are then a mixture.
-        combinations = combinations_with_replacement(self.names, len(self.casts[0].coordinators))
+        combinations = combinations_with_replacement(self.names, len(self.casts[0].coordinators) if self.casts else 0)
         changing = [names for names in combinations if {*names} - {"get", "hgetall"}]
         starts, cases = self.starts, []
         for variant in range(min(self.variants, len(orders) * len(starts))):
@@ -109,13 +109,80 @@ _WITHOUT_BODY = (
     "hdel at n4, hgetall at n1; large, evicted at n1; healing n1",
 )
 """The first owner has an outdated body, and fetches the right one; or it passes its own and a peer's update on."""
+_TWO_FAST_PATHS = (
+    "incr at n1, incr at n2; present; clocks n1 n2; apart n2",
+    "incr at n1, cas at n2; present; clocks n2 n1; apart n2",
+    "incr at n1, incr at n2; present; clocks n1 n2; doubters n2; upgrading n2",
+    "incr at n1, incr at n2; present; clocks n2 n1; doubters n2; upgrading n1 n2",
+)
+"""From cluster version 7 on, a node has the fast path only if it takes itself for the first owner."""
+
+_TROUBLES = ("silence n1", "hang n1", "crash n1")
+_ALONE = (
+    "incr at n4; present",
+    "incr at n2; n1 behind; clocks n2 n1",
+    "cas at n3; n2 missed a deletion",
+    "incr at n4; expired, n2 behind",
+    "getdel at n4; last copy at n3",
+    "getdel at n4; long",
+    "incr at n4; present; upgrading n1",
+    "incr at n4, incr at n4; present; together n4",
+    "hincr at n4; large",
+    "hincr at n4; large, evicted at n1; full n1",
+)
+_IN_COMPANY = (
+    "incr at n4, incr at n3; present",
+    "incr at n4, incr at n2; n2 behind; clocks n2 n1",
+    "incr at n4, incr at n1; n1 behind; clocks n1 n2",
+    "incr at n4, incr at n2; present; doubters n2",
+    "cas at n4, cas at n3; absent",
+    "incr at n4, get at n3; present",
+    "getdel at n4, set at n3; present; clocks n3 n1",
+    "incr at n4, incr at n4, set at n3; n1 behind; clocks n1 n3; together n4",
+    "hincr at n4, hdel at n3; large, n2 missed two deltas",
+    "hincr at n4, delete at n3; large, n1 lacks the body",
+)
+_MISHAPS = (
+    "hang n1, return n1",
+    "silence n1, silence n2",
+    "silence n1, crash n2",
+    "silence n1, loss n3",
+    "silence n1, forget",
+    "forget n2, crash n1",
+    "silence n1, restart n1",
+    "silence n1, restart n2",
+    "restart n2, silence n1",
+    "silence n1, eviction n2",
+    "silence n1, flush n2",
+    "flush n1, crash n1",
+    "silence n1, reorder n3",
+    "reorder n1, silence n1",
+    "silence n1, join n1",
+    "join, crash n1",
+    "hang n1, removal n2",
+)
+_WITH_MISHAPS = (
+    "incr at n4, incr at n3; n1 behind; clocks n2 n1",
+    "incr at n4, incr at n4, set at n3; present; together n4",
+    "hincr at n4; large",
+)
+
+
+def _takeovers(cases: tuple[str, ...], incidents: tuple[str, ...], reorderings: int) -> Part:
+    texts = tuple(f"{case}; then {listed}" for case in cases for listed in incidents)
+    return Part((), 0, Bounds(reorderings, 60), always=texts)
+
 
 PARTS = {
     "pairs": Part(_PAIRS, 4, Bounds(calls=20), always=(_LAST_COPY,)),
-    "duels": Part(_DUELS, 2, Bounds(calls=8), ("set", "incr", "cas", "getdel")),
+    "duels": Part(_DUELS, 2, Bounds(calls=8), ("set", "incr", "cas", "getdel"), _TWO_FAST_PATHS),
     "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True), always=(_LOST_ANSWER,)),
     "restarts": Part(_DUELS, 2, Bounds(2, 30, ("restart",), may_overtake=True), ("incr", "cas"), (_FORGOTTEN,)),
     "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
     "large": Part(_LARGE, 2, Bounds(2, 30, may_overtake=True), LARGE_NAMES, _WITHOUT_BODY, (*LARGE_STARTS,)),
     "bodies": Part(_LARGE, 2, Bounds(0, 30, FAULTS), LARGE_NAMES, _WITHOUT_BODY, (*LARGE_STARTS,)),
+    "takeover": _takeovers(_ALONE, _TROUBLES, 2),
+    "company": _takeovers(_IN_COMPANY, _TROUBLES, 1),
+    "mishaps": _takeovers(_ALONE[:1], _MISHAPS, 1),
+    "pile-ups": _takeovers(_WITH_MISHAPS, _MISHAPS, 0),
 }
