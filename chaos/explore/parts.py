@@ -112,10 +112,10 @@ _WITHOUT_BODY = (
 _TWO_FAST_PATHS = (
     "incr at n1, incr at n2; present; clocks n1 n2; apart n2",
     "incr at n1, cas at n2; present; clocks n2 n1; apart n2",
-    "incr at n1, incr at n2; present; clocks n1 n2; doubters n2; upgrading n2",
-    "incr at n1, incr at n2; present; clocks n2 n1; doubters n2; upgrading n1 n2",
+    "incr at n1, incr at n2; present; clocks n2 n1; apart n2; upgrading n1",
 )
 """From cluster version 7 on, a node has the fast path only if it takes itself for the first owner."""
+_TWO_FIRST_OWNERS = "incr at n1, incr at n2; present; clocks n1 n2; then reorder n2"
 
 _TROUBLES = ("silence n1", "hang n1", "crash n1")
 _ALONE = (
@@ -139,9 +139,10 @@ _IN_COMPANY = (
     "incr at n4, get at n3; present",
     "getdel at n4, set at n3; present; clocks n3 n1",
     "incr at n4, incr at n4, set at n3; n1 behind; clocks n1 n3; together n4",
-    "hincr at n4, hdel at n3; large, n2 missed two deltas",
     "hincr at n4, delete at n3; large, n1 lacks the body",
 )
+_FETCHING = "hincr at n4, hdel at n3; large, n2 missed two deltas; then {} n1"
+"""A witness fetches the body. During a hang, that has too many orders for a reordering."""
 _MISHAPS = (
     "hang n1, return n1",
     "silence n1, silence n2",
@@ -168,9 +169,9 @@ _WITH_MISHAPS = (
 )
 
 
-def _takeovers(cases: tuple[str, ...], incidents: tuple[str, ...], reorderings: int) -> Part:
+def _takeovers(cases: tuple[str, ...], incidents: tuple[str, ...], reorderings: int, *more: str) -> Part:
     texts = tuple(f"{case}; then {listed}" for case in cases for listed in incidents)
-    return Part((), 0, Bounds(reorderings, 60), always=texts)
+    return Part((), 0, Bounds(reorderings, 60), always=texts + more)
 
 
 PARTS = {
@@ -182,7 +183,7 @@ PARTS = {
     "large": Part(_LARGE, 2, Bounds(2, 30, may_overtake=True), LARGE_NAMES, _WITHOUT_BODY, (*LARGE_STARTS,)),
     "bodies": Part(_LARGE, 2, Bounds(0, 30, FAULTS), LARGE_NAMES, _WITHOUT_BODY, (*LARGE_STARTS,)),
     "takeover": _takeovers(_ALONE, _TROUBLES, 2),
-    "company": _takeovers(_IN_COMPANY, _TROUBLES, 1),
-    "mishaps": _takeovers(_ALONE[:1], _MISHAPS, 1),
-    "pile-ups": _takeovers(_WITH_MISHAPS, _MISHAPS, 0),
+    "company": _takeovers(_IN_COMPANY, _TROUBLES, 1, _FETCHING.format("silence"), _FETCHING.format("crash")),
+    "mishaps": _takeovers(_ALONE[:1], _MISHAPS, 1, _TWO_FIRST_OWNERS),
+    "pile-ups": _takeovers(_WITH_MISHAPS, _MISHAPS, 0, _FETCHING.format("hang")),
 }

@@ -9,7 +9,12 @@ from zephyr.chaos.explore.run import explore, main
 from zephyr.chaos.explore.scripts import replay
 from zephyr.chaos.explore.search import Bounds, Search
 from zephyr.chaos.explore.world import FAULTS
+from zephyr.replication.paxos import bypass
 from zephyr.replication.paxos.promises import Promises
+from zephyr.replication.paxos.receipts import ReceiptTable
+from zephyr.replication.paxos.takeover import Takeover
+from zephyr.replication.paxos.transitions import TAKEOVER_TRANSITIONS
+from zephyr.replication.paxos.witness import Witness
 from zephyr.replication.replica import Replica
 
 EVERY_ORDER = Bounds(calls=20)
@@ -22,6 +27,9 @@ QUICK = {
     "incr at n1, incr at n2; just updated; clocks n1 n2; doubters n2": Bounds(2, may_overtake=True),
     "set at n2, incr at n4; n1 behind; clocks n2 n4": Bounds(0, faults=FAULTS),
     "set at n4, getdel at n1, set at n2; absent; clocks n4 n1 n2": Bounds(1, may_overtake=True),
+    "incr at n4, incr at n4, set at n3; present; together n4; then hang n1, return n1": Bounds(0),
+    "incr at n4, incr at n3; present; then crash n1": Bounds(1),
+    "incr at n4; present; then silence n1, silence n2": Bounds(0),
 }
 
 
@@ -73,6 +81,7 @@ def test_each_fault_has_its_effects(fault, outcomes, values):
     [
         ("set at n1, get at n2; n2 behind", Bounds()),
         pytest.param("set at n2, incr at n1; present; clocks n2 n1", Bounds(), marks=pytest.mark.thorough),
+        pytest.param("incr at n2; present; then crash n1", Bounds(), marks=pytest.mark.thorough),
         pytest.param("incr at n2; n2 behind", Bounds(faults=("loss", "eviction")), marks=pytest.mark.thorough),
     ],
 )
@@ -92,6 +101,62 @@ def test_the_first_owner_has_a_body_or_fetches_it_or_passes_the_update_on(start,
     assert not violation
     assert {line.split()[0] for line in script.splitlines() if "WRITE record=head" in line} == {writer}
     assert ("PULL_BODY" in script) == fetches
+
+
+def test_the_parts_reach_each_result_of_a_takeover():
+    cases = {
+        "incr at n4; present; then crash n1": 1,
+        "getdel at n4; long; then silence n1": 0,
+        "getdel at n4, set at n3; present; clocks n3 n1; then hang n1": 0,
+        "incr at n4; present; then restart n2, silence n1": 0,
+    }
+    reached = set()
+    for case, reorderings in cases.items():
+        assert any(case in part.always and reorderings <= part.bounds.reorderings for part in PARTS.values())
+        result = explore(parse_case(case), Bounds(reorderings))
+        assert not result.violation, f"{result.violation}\n\n{result.script}"
+        reached |= result.takeovers
+    assert reached == {name for row in TAKEOVER_TRANSITIONS.values() for name in row} - {*TAKEOVER_TRANSITIONS}
+
+
+@pytest.mark.parametrize(
+    ("script", "line"),
+    [
+        ("incr at n4; present; then reorder\nreorder", "n4 calls n2: UPDATE"),
+        ("incr at n4; present; then removal n1\nremoval at n1\n#1 begins at n4", "n1 answers n4: other ring"),
+        ("incr at n4; present; then join\njoin", "n1 calls n4: ACCEPT"),
+        ("incr at n4; present; then flush\nflush", "n1 answers n4: record=1@"),
+        ("incr at n4; present; then hang n1\nhang at n1", "n2 answers n1: fenced"),
+        ("incr at n4, incr at n4; present; together n4; version 7", "ACCEPT record=13@0.0u/n1"),
+        ("hincr at n4; large, evicted at n1; full n1; version 7", "n1 calls n2: UPDATE"),
+        ("incr at n2; present; apart n2; version 7", "n2 calls n3: WRITE_GUESS"),
+        ("incr at n2; present; upgrading n2; version 7", "n1 calls n2: WRITE_GUESS"),
+    ],
+)
+def test_each_incident_and_each_role_has_its_effect(script, line):
+    played, violation = replay(script)
+    assert not violation
+    assert line in played
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("owner", "name", "returned", "case", "finding"),
+    [
+        (ReceiptTable, "may_be_fenced", False, "incr at n4; present; then hang n1", "key: "),
+        (ReceiptTable, "may_be_forgotten", False, "incr at n4; present; then forget, crash n1", "key: "),
+        (Witness, "_predates_start", False, "incr at n4; present; then restart n2, silence n1", "key: "),
+        (Takeover, "_is_quorum", True, "incr at n4; present; then silence n1", "key: "),
+        (bypass, "is_worth_a_takeover", False, "incr at n4; present; then hang n1", "the first owner's trouble"),
+    ],
+)
+def test_a_broken_takeover_is_found(monkeypatch, *, owner, name, returned, case, finding):
+    with monkeypatch.context() as changed:
+        changed.setattr(owner, name, lambda *_: returned)
+        result = explore(parse_case(case), Bounds(1))
+        assert result.violation.startswith(finding)
+        assert replay(result.script).violation == result.violation
+    assert not replay(result.script).violation
 
 
 def test_a_failure_prints_a_script_that_fails_alike_until_the_bug_is_gone(monkeypatch, tmp_path, capsys):
