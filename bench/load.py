@@ -14,14 +14,17 @@ import itertools
 import json
 import os
 import random
+import resource
 import socket
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Coroutine, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
+
+import uvloop
 
 from bench.rows import NotMeasurableError
 from bench.servers import RESPONSE_MAX_S, Server, cores, require
@@ -246,3 +249,13 @@ class Resp:
             raise NotMeasurableError("redis-benchmark got an error")
         seconds = max(share / float(result["rps"]) for result in results)
         return Sent(share * len(servers), 0, seconds, max(float(result["p99_latency_ms"]) for result in results))
+
+
+_Result = TypeVar("_Result")
+
+
+def run_clients(clients: Coroutine[Any, Any, _Result]) -> _Result:
+    """Run a load that may need thousands of connections."""
+    _, descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
+    return uvloop.run(clients)

@@ -10,21 +10,17 @@ import asyncio
 import contextlib
 import functools
 import itertools
-import resource
 import time
 from collections import Counter
 from dataclasses import asdict, dataclass
 
 import aiohttp
-import uvloop
 from prometheus_client.parser import text_string_to_metric_families
 
-from bench.load import SMALL, failed_rows, on_load_core
+from bench.load import SMALL, failed_rows, on_load_core, run_clients
 from bench.rows import OPTIONS, Measured, NotMeasurableError, median, row
-from bench.servers import Nodes, Server, cpu_s, running, stop_servers
+from bench.servers import Nodes, Server, cpu_s, with_etcd
 from bench.throttle import throttled
-from zephyr.errors import ZephyrError
-from zephyr.local.etcd import EmbeddedEtcd
 
 FACTORS = (1, 3, 10)
 BATCH = 500
@@ -151,25 +147,15 @@ async def _level(nodes: list[Server], factor: int) -> Level:
 
 
 async def _measure(core_share: float) -> list[Level]:
-    etcd = EmbeddedEtcd()
-    try:
-        await etcd.start()
-        nodes = running(Nodes(3, etcd=etcd.endpoint))
+    async with with_etcd(Nodes(3)) as nodes:
         pids = [node.process.pid for node in nodes]
         with on_load_core(), throttled(pids, core_share) if core_share < 1 else contextlib.nullcontext():
             return [await _level(nodes, factor) for factor in FACTORS]
-    except ZephyrError as error:
-        raise NotMeasurableError(str(error)) from None
-    finally:
-        stop_servers()
-        await etcd.close()
 
 
 @functools.cache
 def _levels(core_share: float = 1.0) -> list[Level]:
-    _, descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
-    return uvloop.run(_measure(core_share))
+    return run_clients(_measure(core_share))
 
 
 def _worst(values: list[float], unit: str) -> Measured:

@@ -14,8 +14,8 @@ import subprocess
 import tempfile
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Any
 
@@ -25,7 +25,7 @@ from bench.rows import NotMeasurableError
 from tools import releases
 from zephyr.errors import ZephyrError
 from zephyr.local.cluster import LocalCluster
-from zephyr.local.etcd import free_port
+from zephyr.local.etcd import EmbeddedEtcd, free_port
 from zephyr.local.process import NodeProcess, launch
 
 START_MAX_S = 90.0
@@ -137,7 +137,7 @@ class BaselineServer(Server):
 class NodeServer(Server):
     """A ZephyrCache node. It starts when it joins a cluster."""
 
-    _cluster: LocalCluster
+    cluster: LocalCluster
 
     def __init__(
         self, number: int, code: Code, flags: Sequence[str], *, is_pinned: bool,
@@ -151,14 +151,14 @@ class NodeServer(Server):
 
     def join(self, cluster: LocalCluster) -> None:
         """Start as a node of this cluster."""
-        self._cluster = cluster
+        self.cluster = cluster
         self.headers = cluster.headers
         cluster.nodes.append(self.node)
         self.start()
 
     def start(self) -> None:
         """Start the node with the cluster's flags and its own."""
-        self._cluster.start(self.node, *self._arguments)
+        self.cluster.start(self.node, *self._arguments)
         assert self.node.process is not None
         self.process = self.node.process
 
@@ -293,3 +293,17 @@ def stop_servers(keep: Collection[System] = ()) -> None:
     for key in [key for key in _running if key[0] not in keep]:
         for server in _running.pop(key):
             server.stop()
+
+
+@contextlib.asynccontextmanager
+async def with_etcd(nodes: Nodes) -> AsyncIterator[list[Server]]:
+    """Run a new cluster with an etcd of its own. Raises NotMeasurableError."""
+    etcd = EmbeddedEtcd()
+    try:
+        await etcd.start()
+        yield running(replace(nodes, etcd=etcd.endpoint))
+    except ZephyrError as error:
+        raise NotMeasurableError(str(error)) from None
+    finally:
+        stop_servers()
+        await etcd.close()

@@ -14,6 +14,7 @@ import redis
 from django.test import override_settings
 
 from bench.failover.sessions import ClusterStore, DjangoStore, Store, configure_django
+from bench.redis_cluster import redis_servers
 from bench.servers import POLL_S, START_MAX_S, require
 from tools.redis_nodes import redis_nodes
 from tools.releases import ROOT
@@ -69,24 +70,10 @@ def cluster_client(folder: Path) -> Setup:
 
 
 @contextlib.contextmanager
-def redis_cluster(folder: Path) -> Setup:
+def redis_cluster(_folder: Path) -> Setup:
     """Run the same client against a Redis Cluster with default settings: three primaries, each with a replica."""
-    with contextlib.ExitStack() as stack:
-        servers = {}
-        for _ in range(6):
-            port = free_port()
-            (data := folder / str(port)).mkdir()
-            arguments = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(data)]
-            arguments += ["--cluster-enabled", "yes"]
-            servers[port] = stack.enter_context(_running(data, "redis-server", *arguments))
-            _wait(port, lambda client: client.ping())
-        create = [require("redis-cli", "redis-tools"), "--cluster", "create", *(f"127.0.0.1:{at}" for at in servers)]
-        create += ["--cluster-replicas", "1", "--cluster-yes"]
-        subprocess.run(create, check=True, capture_output=True, timeout=START_MAX_S)
-        for port in servers:
-            # A replica is not promoted before its first synchronization.
-            _wait(port, lambda client: client.info().get("master_link_status", "up") == "up")
-            _wait(port, lambda client: client.cluster("INFO")["cluster_state"] == "ok")
-        port = next(iter(servers))
-        with redis.RedisCluster("127.0.0.1", port, decode_responses=True) as client:
-            yield ClusterStore(client), servers[port].kill
+    with (
+        redis_servers(3) as (first, *_),
+        redis.RedisCluster("127.0.0.1", first.redis_port, decode_responses=True) as client,
+    ):
+        yield ClusterStore(client), first.process.kill
