@@ -29,6 +29,7 @@ from bench import (
     detection,
     eviction,
     failover,
+    felt,
     growth,
     http,
     idle,
@@ -44,6 +45,7 @@ from bench import (
     ring,
     size,
     store,
+    strain,
     turns,
 )  # fmt: skip
 from bench.builds import program_of
@@ -57,7 +59,7 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
-        cached, near, memory, compression, eviction, detection, idle, members,
+        cached, near, memory, compression, eviction, detection, idle, members, felt, strain,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
@@ -106,7 +108,7 @@ def _measure(row: Row, console: Console) -> Finding:
     "--keys", default=KEYS, type=click.IntRange(10_000), help="Scales size and growth; implies --no-document."
 )
 @click.option("--nodes", default=MEMBERS, type=click.IntRange(8, 200), help="Size of members, in waves of eight.")
-@click.option("--cases", default="", help="A regular expression for the cases of longest-turn; implies --no-document.")
+@click.option("--cases", default="", help="A pattern for the cases of longest-turn or felt; implies --no-document.")
 def main(
     names: tuple[str, ...],
     json_path: Path,

@@ -29,7 +29,7 @@ SUCCESSORS = {
     "store-digest": "store-put",
 }  # fmt: skip
 """Names of retired rows, and the rows that answer their questions now."""
-SLOW = ("detection", "idle", "members", "memory-node")
+SLOW = ("detection", "idle", "members", "memory-node", "felt", "strain")
 """Prefixes of the rows that `all` leaves out, because they take most of an hour."""
 
 
@@ -43,7 +43,7 @@ class Options:
     keys: int = KEYS
     members: int = MEMBERS
     cases: str = ""
-    """A regular expression for the cases of `longest-turn`."""
+    """A regular expression for the cases of `longest-turn`, or the systems of `felt`."""
     rows: frozenset[str] = frozenset()
     """Names of the selected rows."""
 

@@ -1,5 +1,6 @@
 """The benchmarks select, send and report what docs/benchmarks.md says. No speed is asserted."""
 
+import asyncio
 import http.server
 import re
 import shutil
@@ -12,10 +13,12 @@ from types import SimpleNamespace
 import pytest
 
 import bench.__main__ as program  # It also registers the rows.
+from bench.application import Application, Batch
 from bench.load import STANDARD, Http
 from bench.report import Finding, update_document
 from bench.rows import DOCUMENT, RELEASE, SUCCESSORS, Measured, Options, selected
 from bench.soak.results import Usage, leaks
+from zephyr.chaos.redis_codec import receive_frame
 
 PAGE = DOCUMENT.read_text()
 
@@ -72,6 +75,24 @@ def test_an_earlier_commit_is_compiled_while_the_run_still_has_a_network(monkeyp
     with pytest.raises(SystemExit):
         program.main(arguments, standalone_mode=False)
     assert built == ["against"] * is_built
+
+
+@pytest.mark.parametrize(("count", "lost", "doubled"), [(0, 1, 0), (1, 0, 0), (3, 0, 0), (4, 0, 1)])
+async def test_a_counter_may_exceed_its_acknowledged_increments_only_by_the_unknown_ones(count, lost, doubled):
+    connections = [[b":1", b"-TRYAGAIN overloaded", b"-ERR outcome unknown: n2", b""], [b"$1\r\n%d" % count]]
+
+    async def serve(reader, writer):
+        for reply in connections.pop(0):
+            await receive_frame(reader)
+            writer.write(reply and reply + b"\r\n")
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        application = Application([server.sockets[0].getsockname()[1]])
+        await application.send(Batch("hot", *["INCR key"] * 4))
+        tally = await application.finish()
+    assert [*tally.causes] == ["TRYAGAIN overloaded", "ERR outcome unknown: n#", "connection closed"]
+    assert (tally.sent, tally.failed, tally.lost, tally.doubled) == (4, 3, lost, doubled)
 
 
 def test_the_soak_tells_a_leak_from_bursts():
