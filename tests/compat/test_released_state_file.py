@@ -1,4 +1,4 @@
-"""The files that nodes of releases 0.3.0 to 0.5.0 have saved load whole. Never change or regenerate those files."""
+"""The files that nodes of releases 0.3.0 to 0.6.0 have saved load whole. Never change or regenerate those files."""
 
 import functools
 from dataclasses import replace
@@ -14,10 +14,15 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_content_type
 from zephyr.store.removals import DELETED, EXPIRED, removal_cause, tombstone_removal
 
-SAVED_UNIX_MS = {"db55e03d": 1_798_306_716_897, "9fef630c": 1_798_417_270_584, "28e12a76": 1_798_592_334_620}
-COUNTS = {"db55e03d": (14, 3, 3), "9fef630c": (19, 6, 6), "28e12a76": (19, 6, 6)}
+SAVED_UNIX_MS = {
+    "db55e03d": 1_798_306_716_897,
+    "9fef630c": 1_798_417_270_584,
+    "28e12a76": 1_798_592_334_620,
+    "284a5ee9": 1_798_770_494_227,
+}
+COUNTS = {"db55e03d": (14, 3, 3), "9fef630c": (19, 6, 6), "28e12a76": (19, 6, 6), "284a5ee9": (20, 6, 6)}
 """Values, tombstones and large collections."""
-SINCE_0_4 = pytest.mark.parametrize("release", ["9fef630c", "28e12a76"], indirect=True)
+SINCE_0_4 = pytest.mark.parametrize("release", ["9fef630c", "28e12a76", "284a5ee9"], indirect=True)
 SIZES = {b"small": 3, b"large": 600}
 
 
@@ -102,3 +107,9 @@ def test_what_was_gone_stays_gone_and_tombstones_keep_their_causes(restored):
 @SINCE_0_4
 def test_a_value_keeps_its_http_headers(restored):
     assert record_content_type(stored(restored, b"page")) == b"text/html\r\nContent-Encoding: br"
+
+
+@pytest.mark.parametrize("release", ["284a5ee9"], indirect=True)
+def test_a_compressed_value_stays_compressed(restored):
+    assert len(stored(restored, b"compressed")) < 1000
+    assert ask(restored, b"getrange compressed 0 -1") == b"a page " * 1000
