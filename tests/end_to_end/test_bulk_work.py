@@ -124,7 +124,7 @@ async def test_some_patient_jobs_end_as_at_redis(start_nodes, compare):
 
 @pytest.mark.chaos
 @pytest.mark.parametrize("is_full", [False, True], ids=["empty", "overflowing"])
-@pytest.mark.parametrize("version", [5, 6])
+@pytest.mark.parametrize("version", range(5, CLUSTER_VERSION_MAX + 1))
 async def test_all_patient_jobs_end_as_at_redis(start_nodes, compare, version, is_full):
     nodes = await start_nodes(version, is_full=is_full)
     for job in all_jobs(40_000 if is_full else 100_000):  # The limits follow the memory.

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import http.client
+import itertools
 import json
 import signal
 import socket
@@ -86,7 +87,7 @@ def test_only_the_requests_that_waited_beyond_their_deadline_are_refused(lone_no
 async def test_neither_direct_nor_forwarded_writes_in_a_paused_node_undo_later_ones(start_cluster, connect):
     cluster = await start_cluster(3)
     paused, other, _ = cluster.nodes
-    paths = [f"/kv/key-{number}" for number in range(24)]
+    paths = [f"/kv/key-{number}" for number in range(48)]
 
     async def write_all(value: bytes) -> None:
         for path in paths:
@@ -98,11 +99,16 @@ async def test_neither_direct_nor_forwarded_writes_in_a_paused_node_undo_later_o
         async with cluster.session.put(url, data=b"old" * 50_000, headers={"If-Match": "*"}) as response:
             return response.status
 
+    firsts = [(await cluster.json(other, f"/debug/ring?key={path[4:]}"))["owners"][0] for path in paths]
+    assert paused.id in {*firsts[::2]} & {*firsts[1::2]}, "some updates of each kind are forwarded to the paused node"
     await write_all(b"first")
     direct = connect(paused)
     paused.signal(signal.SIGSTOP)
     direct.send(request("PUT", paths[0], b"old"))
-    assert 504 in await asyncio.gather(*map(update, paths)), "some updates were forwarded to the paused node"
+    # An update that needs all owners cannot be taken over. Any other is, and its first offer must then stay void.
+    queries = itertools.cycle(["w=all", "timeout=30s"])
+    statuses = await asyncio.gather(*(update(f"{path}?{next(queries)}") for path in paths))
+    assert (504 in statuses[::2], set(statuses[1::2])) == (True, {204})
     await write_all(b"new")
     paused.signal(signal.SIGCONT)
     status, _ = direct.response()

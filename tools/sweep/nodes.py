@@ -29,8 +29,8 @@ PATIENT = ("--request-timeout", "60s")
 """A busy machine is no fault. The benchmark judges time."""
 IDLE_SHARE = 0.3
 SETTLE_MAX_S = 20.0
-_IN_USE = re.compile(r'(?m)^zephyr_buffer_bytes{account="(?!scripts)(\S+)"} (?!0\.0$)(\S+)')
-"""Matches the accounts that are not empty. Scripts stay cached on purpose."""
+_IN_USE = re.compile(r'(?m)^zephyr_buffer_bytes{account="(?!scripts|receipts)(\S+)"} (?!0\.0$)(\S+)')
+"""Matches the accounts that are not empty. Scripts stay cached, and receipts stay for the long request timeout."""
 _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
