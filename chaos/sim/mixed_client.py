@@ -113,7 +113,12 @@ class MixedClients:
             replies = self._replies(call, block, request, outcome) if block else self._http_replies(call, outcome)
             answer(_ended(call, outcome, replies))
 
-        simulation.when_served(call.coordinator, lambda node: simulation.submit_then(node, request, done), done)
+        def submit(node: SimulatedNode) -> None:
+            if isinstance(request, UpdateRequest):  # Without it, a paused owner would run the update at any later time.
+                request.late_s = simulation.now_s + simulation.settings.request_timeout
+            simulation.submit_then(node, request, done)
+
+        simulation.when_served(call.coordinator, submit, done)
 
     def _flush(self, call: Call, simulated: SimulatedNode, done: Callable[[Outcome], None]) -> None:
         """Flush as `zephyr.api.commands` does: with the version of a deletion that owners have acknowledged."""
