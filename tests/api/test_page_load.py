@@ -91,7 +91,7 @@ async def test_slots_are_counted_by_their_live_copies_and_healing_by_its_slowest
     await expect(page.locator(".live-copies li")).to_have_text(counts)
     left = "n1 and n2 still fetch 1\u202f234 slots from the other owners, for about 12 s."
     await expect(page.locator(".healing")).to_have_text(f"50 %: {left}")
-    await expect(page.locator(".key-figures dd").nth(1)).to_have_text("0 7 of the slots have no live copy")
+    await expect(page.locator(".key-figures dd").nth(1)).to_have_text("0 while 7 of the slots have no live copy")
     await expect(page.locator(".live-copies li")).to_have_class(["calm", "watch", "watch", "gone"])
     await expect(page.locator(".banner")).to_have_attribute("data-code", "rebalancing")
     assert await page.locator(".ring .fetching").count() == 2

@@ -170,7 +170,7 @@ KINDS = {
         "Those keys miss, or have an older value, until they are written again.",
         "Flush the prefixes in which an older value would do harm.", "ZephyrDataLost"),
     "started-empty": Kind(
-        "info", "Started empty",
+        "info", "Started empty, after all nodes were stopped",
         "Keys from before the stop miss until they are written again.",
         "To keep the data across a full stop, set --state-dir."),
 }  # fmt: skip

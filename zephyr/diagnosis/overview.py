@@ -149,7 +149,7 @@ def _redundancy(survey: Survey, faults: Sequence[Finding], slots_by_copies: Sequ
     held = {0: "no live copy", 1: "1 copy"}.get(fewest, f"{fewest} copies")
     if fewest < full:
         percent = 100 * slots_by_copies[fewest] // SLOTS
-        remark = f"{f'{percent} %' if percent else slots_by_copies[fewest]} of the slots have {held}"
+        remark = f"while {f'{percent} %' if percent else slots_by_copies[fewest]} of the slots have {held}"
     else:
         remark = "while a node is in doubt" if doubtful else f"at once; each slot has {held}"
     states = [state(copies) for copies in range(len(slots_by_copies))]
