@@ -228,7 +228,11 @@ async def test_one_upgraded_node_on_each_side_names_a_partition(tmp_path):
         nodes = [namespaced(network, number, tmp_path) for number in range(5)]
         for number in (1, 2, 3):
             nodes[number].program = (*network.launcher(number), *releases.program(releases.PREVIOUS))
-        async with LocalCluster(nodes, etcd=ReachableEtcd(network)) as cluster:
+        async with LocalCluster(nodes[1:4], etcd=ReachableEtcd(network)) as cluster:  # The founders choose the version.
+            for node in (nodes[0], nodes[4]):
+                cluster.nodes.append(node)
+                cluster.start(node)
+            await cluster.wait_formed()
             await cluster.wait_healthy()
             network.part([0, 1, 2], [3, 4])
             await until_warnings(cluster, nodes[0], ("partition", ["n4", "n5"]))
