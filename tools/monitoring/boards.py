@@ -210,6 +210,8 @@ NODE = Board(
               {"{{instance}}": f'rate(zephyr_peer_bytes_total{{direction="sent"}}[{RATE}])'}, "areas"),
         Panel("Hedged reads", "Reads that asked another replica because one was slow.", "cps",
               {"{{instance}}": f"rate(zephyr_hedged_reads_total[{RATE}])"}),
+        Panel("Takeovers", "Updates whose owner was silent or dead, by what became of them.", "cps",
+              {"{{result}}": f"sum by (result) (rate(zephyr_takeovers_total[{RATE}]))"}),
     ),
 )  # fmt: skip
 
