@@ -97,18 +97,15 @@ def test_too_few_owners_are_not_called_fully_replicated(node, capfdbinary, field
     assert result == (0, f"note: few\nhealthy: ring 7 has 2 owners{end}\n".encode(), "")
 
 
-def test_a_finding_is_printed_once_as_text_and_leaves_the_exit_code_alone(node, capfdbinary):
+def test_a_finding_is_printed_as_text_and_leaves_the_format_of_stdout_and_the_exit_code_alone(node, capfdbinary):
     found = {"code": "partition", "severity": "warning", "summary": "n\x1b5", "evidence": ["Seen."], "past": False}
     found |= {"impact": "Felt.", "next_step": "Repair.", "runbook": "findings"}
     well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "replicas": 3}
     node.will_answer(200, {**well, "findings": [found, {**found, "past": True}], "notices": [found["summary"]]})
-    code, out, _ = run(capfdbinary, "health", "--cluster", "--url", node.url)
-    assert (code, out.decode()) == (
+    assert run(capfdbinary, "health", "--cluster", "--url", node.url) == (
         0,
-        (
-            "warning: n\\x1b5 [partition]\n  Seen.\n  Felt.\n  Next: Repair.\n  See docs/runbook.md#findings\n"
-            "healthy: ring 7 has 3 owners, and all data is fully replicated; needs attention: partition\n"
-        ),
+        b"note: n\\x1b5\nhealthy: ring 7 has 3 owners, and all data is fully replicated\n",
+        "warning: n\\x1b5 [partition]\n  Seen.\n  Felt.\n  Next: Repair.\n  See docs/runbook.md#findings\n",
     )
 
 

@@ -18,9 +18,9 @@ def warnings_of(document: Mapping[str, Any]) -> list[Finding]:
     return [found for found in document.get("findings", ()) if not found["past"] and found["severity"] != "info"]
 
 
-def print_finding(found: Finding, *, told: Container[str] = (), err: bool = False) -> None:
-    """Print a finding, without the evidence that is `told` elsewhere."""
-    click.echo(printable(f"{found['severity']}: {found['summary']} [{found['code']}]"), err=err)
+def print_finding(found: Finding, *, told: Container[str] = ()) -> None:
+    """Print a finding to stderr, because scripts read stdout. Leave out the evidence that is `told` elsewhere."""
+    click.echo(printable(f"{found['severity']}: {found['summary']} [{found['code']}]"), err=True)
     evidence = (sentence for sentence in found["evidence"] if sentence.removesuffix(".") not in told)
     for line in (*evidence, found["impact"], f"Next: {found['next_step']}", f"See docs/runbook.md#{found['runbook']}"):
-        click.echo(f"  {printable(line)}", err=err)
+        click.echo(f"  {printable(line)}", err=True)

@@ -66,14 +66,12 @@ def _print_cluster_health(document: dict[str, Any]) -> None:
     for problem in document["problems"]:
         click.echo(printable(problem))
     for notice in notices:
-        if all(notice != found["summary"] for found in warnings):
-            click.echo(f"note: {printable(notice)}")
+        click.echo(f"note: {printable(notice)}")
     if not document["healthy"]:
         raise CliError("the cluster is not healthy", EXIT_ERROR)
     ring = document["ring"]
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
-    open_codes = f"; needs attention: {', '.join(found['code'] for found in warnings)}" if warnings else ""
-    click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners{_copies(document)}{drained}{open_codes}")
+    click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners{_copies(document)}{drained}")
 
 
 def _copies(document: dict[str, Any]) -> str:

@@ -56,7 +56,7 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
         print_table(titles, table)
         for found in warnings_of(cluster):
             if found["nodes"] or found["sides"]:
-                print_finding(found, err=True)
+                print_finding(found)
     check_agreement(document)
     return 0
 

@@ -46,7 +46,7 @@ class Diagnosis(NamedTuple):
     """Current ones before past ones, and the worst first."""
     problems: list[str]
     notices: list[str]
-    """The symptoms. Scripts read them, so they call members by their ids."""
+    """The symptoms, which call members by their ids, and then the summaries of the faults in `_NOTICED`."""
 
 
 def diagnose(survey: Survey) -> Diagnosis:
