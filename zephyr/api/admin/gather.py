@@ -222,9 +222,9 @@ class StatusCollector:
             }
             return f'{json.dumps(summary)[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode()
 
-        return ClusterSnapshot(
-            document(with_keys, sees_keys=True), list(nodes), left_out, document(without_keys, sees_keys=False)
-        )
+        whole = document(with_keys, sees_keys=True)
+        await asyncio.sleep(0)  # Requests get a turn between the two diagnoses.
+        return ClusterSnapshot(whole, list(nodes), left_out, document(without_keys, sees_keys=False))
 
     def _own_entry(self, view: ClusterView, own: OwnDocuments) -> NodeEntry:
         entry = _unanswered_entry(self._node_id, _http_of(view, self._node_id))
