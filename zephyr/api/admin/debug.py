@@ -138,10 +138,10 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
         },
         "ring": _ring(node),
         "upgrade": _upgrade(status.upgrade),
-        "observations": node.observations(now),
         "data_loss": _data_loss(status.data_loss),
         "disagreements": disagreements(view),
         "members": [_member(status.gossip, row, started, now) for row in view.members],
+        "observations": node.observations(now),  # The chaos scripts take the first row with an id for the member's.
     }
 
 
