@@ -14,6 +14,7 @@ from zephyr.api.admin.names import ROUND_LOOKUPS_MAX, DisplayNames
 from zephyr.config import format_address
 from zephyr.protocol.model import Member, MemberView
 from zephyr.protocol.operations import PageText
+from zephyr.system.clock import monotonic_s
 from zephyr.system.dns import Resolver
 
 ONE, TWO, ADDRESS = "0bcd65104ab6", "77aa00c0ffee", "192.0.2.1"
@@ -90,7 +91,7 @@ async def test_a_peer_names_a_member_that_failed_before_this_node_started(server
     collector = StatusCollector("n1", SimpleNamespace(reaches=lambda _member: True, read=read))
     rows = row(gossip="dead", etcd="absent"), row("n2")
     await shown(server, *rows, names=collector.names)
-    await collector._entry(rows[1], dict)
+    await collector._entry(rows[1], dict, monotonic_s())
     await collector.close()
     assert collector.names.of(rows) == {ONE: name, "n2": "n2"}
 

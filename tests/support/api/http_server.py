@@ -345,7 +345,8 @@ async def serving(
 async def reloading(served: Served) -> AsyncIterator[None]:
     """Load the tokens and the certificate of the settings, and follow their files. It sets `served.security`."""
     served.security = ClientSecurity(served.api.commands.settings, served.api)
-    served.api.pages.host.security_status = lambda: {"security": served.security.status("")}
+    quiet = served.api.pages.host.security_status()
+    served.api.pages.host.security_status = lambda: {**quiet, "security": served.security.status("")}
     with patch.multiple(watched_files, POLL_INTERVAL_S=0.05, SETTLE_S=0.01):
         watching = asyncio.create_task(served.security.watch())
         try:
