@@ -96,7 +96,11 @@ class TakeoverRun(LossCluster):
             case = f"{self.fault} of owner {self.rank + 1}"
             assert not self.failures.keys() - {"reset"}, f"{case}: requests fail: {dict(self.failures)}"
             assert failed_count or self.slowest_s < SLOWEST_MAX_S, f"{case}: a request takes {self.slowest_s:.2f} s"
-        return {"failed": failed_count, "slowest ms": 1000 * self.slowest_s, "takeovers": self.takeovers().total()}
+        return {
+            "failed requests": failed_count,
+            "slowest ms": 1000 * self.slowest_s,
+            "takeovers": self.takeovers().total(),
+        }
 
     def takeovers(self) -> Counter[str]:
         """Return the number of takeovers, by their result."""

@@ -26,7 +26,7 @@ def copy_by_no_owner(client, monkeypatch):
         key for key in map(b"copy-%d".__mod__, range(99)) if client.first not in owners_of(client.cluster, key)
     )
     restore = [b"restore", target, b"0", reference_to(KEY, client.cluster.ask(client.first, ReadRequest(KEY)).record)]
-    monkeypatch.setattr(Update, "choose_owner", lambda update: update.context.id)
+    monkeypatch.setattr(Update, "choose_owner", lambda update, _now: update.context.id)
     return target, client.run(client.first, restore)
 
 

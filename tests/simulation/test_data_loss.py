@@ -116,7 +116,7 @@ def test_no_node_rules_out_a_loss_on_the_word_of_a_process_that_has_died():
     cluster.start_all()
     for _ in range(60):
         cluster.wait(0.05)
-        assert all(node.status(cluster.simulation.instant()).data_loss != ((), True) for node in cluster.nodes())
+        assert all(node.status(cluster.simulation.instant()).data_loss[:2] != ((), True) for node in cluster.nodes())
 
 
 @slow
@@ -278,7 +278,7 @@ def test_nothing_is_claimed_below_cluster_version_6_and_the_upgrade_reports_noth
     cluster.simulation.version_max = 6
     restart(cluster, *cluster.ids)
     cluster.wait(3)
-    assert status(cluster) == ((), False)
+    assert status(cluster) == ((), False, ())
     assert b"founder" not in cluster.nodes()[0].record.text
     cluster.simulation.finish_upgrade("n1")
     assert cluster.reports() == ()

@@ -102,9 +102,9 @@ def test_a_node_that_is_a_little_late_with_the_ring_delays_requests_by_about_as_
 
 @pytest.mark.thorough
 def test_the_workload_feels_a_hung_owner_only_before_cluster_version_7():
-    assert TakeoverRun(HANG_OF_FIRST_OWNER, 3, cluster_version=6).run()["failed"] > 100
+    assert TakeoverRun(HANG_OF_FIRST_OWNER, 3, cluster_version=6).run()["failed requests"] > 100
     figures = TakeoverRun(HANG_OF_FIRST_OWNER, 3).run()
-    assert (figures["failed"], figures["takeovers"] > 10) == (0, True)
+    assert (figures["failed requests"], figures["takeovers"] > 10) == (0, True)
 
 
 @pytest.mark.thorough
