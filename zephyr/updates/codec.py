@@ -65,8 +65,8 @@ def decode_update(message: ForwardUpdate) -> UpdateRequest:
         sent_version=message.sent_version,
     )
     if request.kind == "commands":
-        request.commands, request.value = decode_block(message.value), b""
-        request.seed, request.step, request.room_bytes = message.step, 0, message.room_bytes
+        request.commands, request.value = decode_block(request.value), b""
+        request.seed, request.step, request.room_bytes = request.step, 0, message.room_bytes
         request.is_tracked = message.is_tracked
     return request
 
@@ -145,11 +145,11 @@ def decoding_outcome(reply: UpdateOutcome, request: UpdateRequest) -> Work[Outco
 
 def decode_outcome(reply: UpdateOutcome, request: UpdateRequest, decoded: Reply = None) -> Outcome | None:
     """Return the outcome in the reply to a request. None if it is malformed."""
-    record = reply.record
-    needs_record = request.kind == "increment" and not reply.failure
-    if reply.failure not in _FAILURES or (needs_record if record is None else not record_is_valid(record)):
+    record, name = reply.record, reply.failure
+    needs_record = request.kind == "increment" and not name
+    if name not in _FAILURES or (needs_record if record is None else not record_is_valid(record)):
         return None
-    failure = _FAILURES[reply.failure]
+    failure = _FAILURES[name]
     outcome = Outcome(failure, reply.detail, record, reply.version, reply.existed, reply.answered, reply.asked)
     outcome.hinted, outcome.missing_bytes = reply.hinted, reply.missing_bytes
     if reply.reads:

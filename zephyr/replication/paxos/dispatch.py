@@ -117,8 +117,8 @@ class UpdateDispatcher:
             if 0 < len(offer_id) < ID_BYTES:
                 return bad_request("not the id of an offer")
             request = decode_update(message)
-            if message.late_unix_ms:
-                request.late_s = now.monotonic_s + (message.late_unix_ms - now.unix_ms) / 1000
+            if late_unix_ms := message.late_unix_ms:
+                request.late_s = now.monotonic_s + (late_unix_ms - now.unix_ms) / 1000
                 request.first_late_s = request.late_s - message.extended_ms / 1000
             request.signature = message.signature
             size_bytes += decoded_bytes(request.commands, len(message.value))

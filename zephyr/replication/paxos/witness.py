@@ -46,10 +46,8 @@ class Witness:
             return bad_request("not a list of receipts")
         if fenced := self._fenced_ids(receipts, now):
             return Refusal(Status.FENCED, (fenced,))
-        if request.mark:
-            reply = self._replica.accept_fast(
-                request.key, record, version, now, base=request.base, base_mark=request.mark
-            )
+        if mark := request.mark:
+            reply = self._replica.accept_fast(request.key, record, version, now, base=request.base, base_mark=mark)
         else:
             reply = self._replica.accept(request.key, record, version, now)
         ballot = record[:VERSION_BYTES]
@@ -60,7 +58,7 @@ class Witness:
             self._keep(receipts, ballot + version, now)
         elif reply.newest <= ballot:
             self._keep(receipts, ballot + NO_RING, now)
-        elif not request.mark and not version_is_of_update(reply.newest):
+        elif not mark and not version_is_of_update(reply.newest):
             self._keep(receipts, ballot + version, now)  # The proposer counts a newer plain write as a vote.
         return reply
 
