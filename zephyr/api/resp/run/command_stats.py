@@ -46,9 +46,9 @@ class CommandStats:
         counts.took_s += took_s * count
         self._counts.observe(spec.operation, status, took_s, count)
 
-    def count_error(self, spec: CommandSpec, error: Error) -> None:
+    def count_error(self, spec: CommandSpec, error: Error, count: int = 1) -> None:
         """Count the error of a command that is otherwise counted by `count_calls` or `count_barrier`."""
-        self._statistics.count_error(self._session.sender(), spec, error)
+        self._statistics.count_error(self._session.sender(), spec, error, count)
 
     def count_calls(  # noqa: PLR0917
         self, first: CommandBlock, count: int, status: int, request_bytes: int, reply_bytes: int, encoding_s: float

@@ -111,7 +111,7 @@ class Pipeline:
         return self.replies.task is None and not (self.replies.ready or self._is_at_barrier) and self.window.has_room()
 
     def prepare(self) -> None:
-        """Build the requests for the plain commands at the head of the queue. `take` starts them."""
+        """Build the requests for the plain commands that pass the gate next. `take` starts them."""
         session, prepared, queue = self._session, self._prepared, self._queue
         if prepared or session.transaction is not None or self._unfinished is not None:
             return
@@ -124,7 +124,7 @@ class Pipeline:
             if not is_plain(spec, argv):
                 break
             prepared.append(self._call_for(spec, argv[1], argv, is_checked=False))
-            if session.has_quit:
+            if session.has_quit or len(prepared) == TAKEN_AT_ONCE_MAX:
                 break
         prepared.reverse()
         while session.has_quit and len(queue) > len(prepared):

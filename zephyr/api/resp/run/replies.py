@@ -11,7 +11,7 @@ from typing import Any
 
 from zephyr.api.admission.reservation import SMALL_BYTES
 from zephyr.api.callbacks import never
-from zephyr.api.errors import UNSERVED_STATUSES
+from zephyr.api.errors import UNSERVED_STATUSES, RefusedError
 from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
 from zephyr.api.resp.run.command_stats import CommandStats
 from zephyr.api.resp.run.window import CommandBlock, SlidingWindow, sent_bytes
@@ -70,7 +70,7 @@ class ReplyWriter:
             call, done = calls[done], done + 1
             reply = self._result(call)
             if _is_unusual(reply) or (encoding_s and session.pace.is_over()):
-                self._finishes(self._encode_call(call, reply, encoding_s), encoding_s)
+                done += self._add_unusual(done - 1, reply, encoding_s) - 1
                 continue
             data, size_bytes = encode(reply, session.protocol), sent_bytes(call.argv)
             self.ready.append(data)
@@ -100,6 +100,24 @@ class ReplyWriter:
         if outcome.refusals:
             self._session.count_refusals(call.spec, outcome.refusals)
         return command_reply(call.request, call.argv, outcome, (call.ended or call.began).unix_ms, self._value_max)
+
+    def _add_unusual(self, at: int, reply: object, encoding_s: float) -> int:
+        """Encode the reply to the call at this position of the window. Return how many calls that has answered."""
+        calls = self._window.calls
+        if type(reply) is RefusedError and (count := _refused_alike(calls, at)) > 1:
+            self._add_refusals(calls[at], count, reply)
+            return count
+        self._finishes(self._encode_call(calls[at], reply, encoding_s), encoding_s)
+        return 1
+
+    def _add_refusals(self, first: CommandBlock, count: int, refused: RefusedError) -> None:
+        """Encode a run of equal refusals once, so that they leave an overloaded node time for its work."""
+        error, status = error_reply(refused), status_of(refused)
+        data = encode(error, self._session.protocol)
+        self.ready += [data] * count
+        self.has_unserved |= status in UNSERVED_STATUSES
+        self.accounts.count_error(first.spec, error, count)
+        self.accounts.count_calls(first, count, status, sent_bytes(first.argv), len(data), 0.0)
 
     def _encode_call(self, call: CommandBlock, reply: object, encoding_s: float) -> Generator[None, None, None]:
         """Encode any reply."""
@@ -183,6 +201,21 @@ class ReplyWriter:
 
 def _room_bytes(call: CommandBlock) -> int:
     return call.room_bytes() if call.group is None else call.group.room_bytes
+
+
+def _refused_alike(calls: list[CommandBlock], start: int) -> int:
+    """Return how many calls of one command, from this position on, began together and have the same refusal."""
+    first, end = calls[start], start
+    refused = first.outcome
+    while type(refused) is RefusedError and end < len(calls):
+        call = calls[end]
+        other = call.outcome
+        if type(other) is not RefusedError or other.problem is not refused.problem or other.detail != refused.detail:
+            break
+        if call.group is not None or call.spec is not first.spec or call.began is not first.began:
+            break
+        end += 1
+    return end - start
 
 
 def _is_unusual(reply: object) -> bool:
