@@ -36,6 +36,10 @@ from zephyr.store.uses import UNREPORTED_MAX
 
 PAUSE_PER_MEMBER_S: Final = 0.05
 """Time between two batches, for each member of the ring. A larger cluster thus makes no more calls per node."""
+CALM_PAUSES: Final = 10
+CALM_PAUSE_MAX_S: Final = 5.0
+CALM_SHARE: Final = 1 / 1024
+"""Only writes cause evictions. So a batch waits for several pauses, until this share of the memory has been written."""
 SORTED_MAX: Final = 2000
 """Limit of reads that one slice assigns to their owners, in about 1 ms. A full slice does not wait."""
 
@@ -58,14 +62,20 @@ class UseReports:
         self._transfers = transfers
         self._store = transfers.store
         self._outboxes: dict[NodeId, _PendingReport] = {}
-        self._due_s = -inf
+        self._due_s = self._calm_due_s = -inf
+        self._calm_until_bytes = 0
+        """The store's count of written bytes from which the next batch no longer waits for `_calm_due_s`."""
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         reads = self._store.uses.unreported
         if len(reads) >= SORTED_MAX:
             return -inf
-        return self._due_s if reads or self._outboxes else inf
+        if self._outboxes:
+            return self._due_s
+        if not reads:
+            return inf
+        return self._calm_due_s if self._store.uses.written_bytes < self._calm_until_bytes else self._due_s
 
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Assign the latest reads to the other owners, and send to those that have no call in flight."""
@@ -81,7 +91,7 @@ class UseReports:
                     self._outboxes[node_id] = _PendingReport(self._transfers.calls, keys_max)
                 self._outboxes[node_id].used.append(key)
         del reads[:SORTED_MAX]
-        self._due_s = now.monotonic_s + PAUSE_PER_MEMBER_S * max(members, 3)
+        self._pause(PAUSE_PER_MEMBER_S * max(members, 3), now)
         effects: list[Effect] = []
         for node_id, outbox in list(self._outboxes.items()):
             if node_id not in living:
@@ -89,6 +99,11 @@ class UseReports:
             elif outbox.caller.is_due(now):
                 effects += self._send(node_id, outbox, now)
         return effects
+
+    def _pause(self, pause_s: float, now: Instant) -> None:
+        self._due_s = now.monotonic_s + pause_s
+        self._calm_due_s = now.monotonic_s + max(pause_s, min(CALM_PAUSES * pause_s, CALM_PAUSE_MAX_S))
+        self._calm_until_bytes = self._store.uses.written_bytes + int(self._store.bytes_max * CALM_SHARE)
 
     def _send(self, node_id: NodeId, outbox: _PendingReport, now: Instant) -> list[Effect]:
         """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
