@@ -236,6 +236,16 @@ def test_each_client_takes_only_its_own_kind_of_function_and_keeps_its_signature
             client("1").cached()(function)
 
 
+def test_the_decorator_needs_no_parentheses_and_explains_an_option_without_a_name():
+    async def later(customer): ...
+
+    for client, function in ((Client("1"), pair), (AsyncClient("1"), later)):
+        assert client.cached(function).key(1) == client.cached()(function).key(1)
+        for ttl in (60, 0, "10m", timedelta(1)):
+            with pytest.raises(TypeError, match=r"by name, as in @cache.cached\(ttl=60\)"):
+                client.cached(ttl)
+
+
 @pytest.mark.slow
 def test_a_type_checker_sees_the_arguments_and_the_result_in_the_lone_client(tmp_path):
     assemble(tmp_path)

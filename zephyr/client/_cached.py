@@ -119,6 +119,8 @@ class Decorator:
         """Return a real function, so that frameworks can inspect it. Raises TypeError or ValueError."""
         if isinstance(function, classmethod | property):
             raise TypeError(f"put @{type(function).__name__} above cached, and not below it")
+        if not callable(function):
+            raise TypeError("cached takes a function, and its options by name, as in @cache.cached(ttl=60)")
         if inspect.iscoroutinefunction(function) != self._is_async:
             raise TypeError("Client caches plain functions, and AsyncClient those with async def")
         name = getattr(function, "__qualname__", "the function") if options.key else self._name(function)

@@ -10,7 +10,7 @@ import io
 import json
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 
 from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
@@ -133,8 +133,14 @@ class AsyncClient:
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         return await self._get_or_set(key, make, policy, Stats())
 
+    @overload
+    def cached(
+        self, function: Callable[Arguments, Coroutine[Any, Any, Result]], /
+    ) -> CachedFunction[Arguments, Coroutine[Any, Any, Result], Coroutine[Any, Any, None]]: ...
+    @overload
     def cached(
         self,
+        /,
         *,
         ttl: Ttl = None,
         stale: Ttl = None,
@@ -147,11 +153,26 @@ class AsyncClient:
     ) -> Callable[
         [Callable[Arguments, Coroutine[Any, Any, Result]]],
         CachedFunction[Arguments, Coroutine[Any, Any, Result], Coroutine[Any, Any, None]],
-    ]:
-        """Return a decorator that calls a function through `get_or_set`."""
+    ]: ...
+    def cached(
+        self,
+        function: Callable[..., object] | None = None,
+        /,
+        *,
+        ttl: Ttl = None,
+        stale: Ttl = None,
+        lease: Ttl = LEASE_S,
+        key: Callable[..., Key] | None = None,
+        serializer: Serializer = json,
+        typed: bool = False,
+        ignore: str | Iterable[str] = (),
+        stale_if_error: bool = False,
+    ) -> Any:
+        """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         options = CachedOptions(policy, key, ignore, typed=typed)
-        return lambda function: self._decorator.wrap(function, options, self._get_or_set, self.delete)
+        wrap = functools.partial(self._decorator.wrap, options=options, get_or_set=self._get_or_set, delete=self.delete)
+        return wrap if function is None else wrap(function)
 
     async def scan(self, prefix: Key = "") -> AsyncIterator[bytes]:
         """Yield the keys with a prefix. A key can appear more than once."""

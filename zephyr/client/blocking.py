@@ -11,7 +11,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 
 from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps
@@ -86,8 +86,12 @@ class Client:
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         return self._get_or_set(key, make, policy, Stats())
 
+    @overload
+    def cached(self, function: Callable[Arguments, Result], /) -> CachedFunction[Arguments, Result, None]: ...
+    @overload
     def cached(
         self,
+        /,
         *,
         ttl: Ttl = None,
         stale: Ttl = None,
@@ -97,11 +101,26 @@ class Client:
         typed: bool = False,
         ignore: str | Iterable[str] = (),
         stale_if_error: bool = False,
-    ) -> Callable[[Callable[Arguments, Result]], CachedFunction[Arguments, Result, None]]:
-        """Return a decorator that calls a function through `get_or_set`."""
+    ) -> Callable[[Callable[Arguments, Result]], CachedFunction[Arguments, Result, None]]: ...
+    def cached(
+        self,
+        function: Callable[..., object] | None = None,
+        /,
+        *,
+        ttl: Ttl = None,
+        stale: Ttl = None,
+        lease: Ttl = LEASE_S,
+        key: Callable[..., Key] | None = None,
+        serializer: Serializer = json,
+        typed: bool = False,
+        ignore: str | Iterable[str] = (),
+        stale_if_error: bool = False,
+    ) -> Any:
+        """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         options = CachedOptions(policy, key, ignore, typed=typed)
-        return lambda function: self._decorator.wrap(function, options, self._get_or_set, self.delete)
+        wrap = functools.partial(self._decorator.wrap, options=options, get_or_set=self._get_or_set, delete=self.delete)
+        return wrap if function is None else wrap(function)
 
     def scan(self, prefix: Key = "") -> Iterator[bytes]:
         """Yield the keys with a prefix. A key can appear more than once."""

@@ -46,6 +46,14 @@ def report(customer: int, page: int = 1) -> dict[str, int]:
 async def later(customer: int) -> list[str]:
     return []
 
+@cache.cached
+def bare(customer: int) -> bytes:
+    return b""
+
+@AsyncClient().cached
+async def bare_later(customer: int) -> bytes:
+    return b""
+
 class Shop:
     @cache.cached(ignore="self")
     def total(self, customer: int = 0) -> float:
@@ -65,6 +73,8 @@ async def main(shop: Shop) -> None:
     assert_type(report(customer=1), dict[str, int])
     assert_type(await later(1), list[str])
     await later.invalidate(1)
+    assert_type(bare(1) + await bare_later(1), bytes)
+    bare.invalidate("1")  # type: ignore[arg-type]
     report("1")  # type: ignore[arg-type]
     report.invalidate()  # type: ignore[call-arg]
     later.invalidate(1)  # type: ignore[unused-coroutine]
