@@ -131,13 +131,13 @@ def test_an_iterator_in_a_result_is_refused_and_not_used_up(annotation, result, 
         returning(cache, annotation, result)()
 
 
-@pytest.mark.parametrize("annotation", [Sale, Row])
+@pytest.mark.parametrize(("annotation", "fields"), [(Sale, {"day": DAY, "total": Decimal(1)}), (Row, {"day": DAY})])
 @pytest.mark.parametrize(
     "stored", ['{"total": "1"}', '{"day": "May", "total": "1"}', "[]", "", b"\x80\x04N.", "[" * 5000]
 )
-def test_a_stored_value_that_no_longer_fits_is_a_miss_and_is_replaced(annotation, stored, cache):
+def test_a_stored_value_that_no_longer_fits_is_a_miss_and_is_replaced(annotation, fields, stored, cache):
     cache.set("k", stored)
-    load = returning(cache, annotation, {"day": DAY, "total": Decimal(1)})
+    load = returning(cache, annotation, fields)
     assert (load().day, load().day, load.stats()) == (DAY, DAY, Stats(hits=1, misses=1, fills=1))
 
 
@@ -167,6 +167,17 @@ def test_a_result_that_contradicts_its_annotation_raises_and_frees_the_key(annot
     with pytest.raises(TypeError, match=rf"load returned a {type(result).__name__} that does not fit"):
         returning(cache, annotation, result)()
     assert cache.lookup("k").cause == "deleted"
+
+
+async def test_a_lossy_conversion_is_left_out_and_its_warning_has_no_argument(cache, lone_node, caplog):
+    async with AsyncClient(lone_node.http, timeout=WAIT_MAX_S) as client:
+
+        @client.cached(typed=True)
+        async def page(word) -> Page:
+            return {"total": 1, "word": word}
+
+        assert [await page("fish"), await page("fish")] == [{"total": 1, "word": "fish"}] * 2
+    assert (list(cache.scan()), "page is not cached" in caplog.text, "fish" in caplog.text) == ([], True, False)
 
 
 def test_a_class_that_neither_library_knows_is_refused_when_the_function_is_defined(cache):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import inspect
 import sys
+import typing
+from collections import ChainMap
 from collections.abc import Callable, Container, Mapping
 from types import FrameType
 from typing import Any
@@ -35,6 +37,20 @@ def scopes_of(function: Callable[..., object]) -> list[Mapping[str, Any]]:
             scopes.append(frame.f_locals)
         frame = frame.f_back
     return scopes
+
+
+def locals_of(function: Callable[..., object]) -> dict[str, Any]:
+    """Return the names of all `scopes_of` a function."""
+    return dict(ChainMap(*map(dict, scopes_of(function))))
+
+
+def evaluated(annotation: object, global_names: dict[str, Any], local_names: dict[str, Any]) -> Any:
+    """Evaluate one annotation, since a function's others may use names that only type checkers have."""
+
+    def holder() -> None: ...
+
+    holder.__annotations__ = {"return": annotation}
+    return typing.get_type_hints(holder, global_names, local_names, include_extras=True)["return"]
 
 
 class FirstArgument:
@@ -73,6 +89,10 @@ class FirstArgument:
         if takes_class or self._parameter == "self" or (is_ambiguous and self._may_take_an_instance()):
             raise TypeError(f"{self._name} is a method, so pass its {'class' if takes_class else 'instance'} first")
         return args
+
+    def is_owner(self, value: object) -> bool:
+        """Tell whether a value is the method's instance or class."""
+        return self._is_owner(value if isinstance(value, type) else type(value))
 
     def _is_owner(self, kind: type) -> bool:
         return any(base.__qualname__ == self._owner for base in kind.__mro__)

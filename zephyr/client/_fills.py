@@ -126,7 +126,8 @@ class Fill:
         try:
             body, content_type = self._policy.encode(result)
         except UnstorableError as error:
-            self._count(error)
+            self._stats.errors += 1
+            log.warning("the result of %s is not cached: %s", self._policy.function_name, str(error))
             yield from self.release()
             return error.result
         result = self._policy.decode(body, content_type)
@@ -273,9 +274,9 @@ class Fill:
             log.warning("the value of %r is unreadable, and counts as a miss: %s", self._key, type(error).__name__)
             return None
 
-    def _count(self, error: ClientError | UnstorableError) -> None:
+    def _count(self, error: ClientError) -> None:
         self._stats.errors += 1
-        if isinstance(error, RejectedError | UnstorableError):  # An outage is logged once for all calls.
+        if isinstance(error, RejectedError):  # An outage is logged once for all calls.
             log.warning("the result for %r is not cached: %r", self._key, str(error))
 
 

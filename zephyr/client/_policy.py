@@ -56,7 +56,7 @@ class Policy:
             raise ValueError("stale_if_error needs a stale of at least 1 s, because only then is an old value kept")
         self.stale_if_error = stale_if_error
         self.serializer = serializer
-        self._function_name = ""
+        self.function_name = ""
         self.value_ttl_s = None if ttl_s is None else min(ttl_s + stale_s, DURATION_MAX_S)
         self.aged_below_s = int(stale_s)
         """Nodes report whole seconds. The fraction counts as fresh, so that no value outlives `ttl` and `stale`."""
@@ -66,7 +66,7 @@ class Policy:
     def for_function(self, name: str, serializer: Serializer | None) -> Policy:
         """Return these options for one of the functions that a decorator may be applied to."""
         policy = copy.copy(self)
-        vars(policy).update(_function_name=name, serializer=serializer)
+        vars(policy).update(function_name=name, serializer=serializer)
         return policy
 
     def encode(self, result: object) -> tuple[bytes, str]:
@@ -74,10 +74,10 @@ class Policy:
         try:
             data = result if self.serializer is None else self.serializer.dumps(result)
         except TypeError as error:
-            if self.serializer is not json or not self._function_name:
+            if self.serializer is not json or not self.function_name:
                 raise
             raise TypeError(
-                f"{self._function_name} returned a {type(result).__qualname__} that json cannot store ({error}): "
+                f"{self.function_name} returned a {type(result).__qualname__} that json cannot store ({error}): "
                 "give cached typed=True, and the function a return annotation"
             ) from None
         if not isinstance(data, Value):

@@ -1,24 +1,23 @@
 """The serializer of `cached(typed=True)`: JSON, with the function's return annotation as the schema.
 
-pydantic does the work if it is installed and knows the type, and otherwise msgspec. A result is stored only if it reads
-back equal, because JSON silently loses masked secrets, the fields of subclasses, and types below `Any`.
+pydantic does the work if it is installed and knows the type, and otherwise msgspec. A result is stored only if two
+steps keep all its data. The conversion to the annotated type can drop keys, and make 7 of "007". The round trip through
+JSON can lose masked secrets, undeclared attributes, and types below `Any`.
 """
 
 from __future__ import annotations
 
-import contextlib
 import inspect
-import typing
-from collections import ChainMap
 from collections.abc import Callable, Iterator
 from enum import Enum
 from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
-from zephyr.client._definitions import globals_of, scopes_of, signature_of
+from zephyr.client._definitions import evaluated, globals_of, locals_of, signature_of
 from zephyr.client._keys import have_one_form
 from zephyr.client._policy import UnstorableError
+from zephyr.client._records import Original
 
 PYDANTIC_MIN = (2, 11)
 """The first version that can read fields by their names although they have aliases."""
@@ -30,6 +29,8 @@ class _Codec(NamedTuple):
     """Checks a result, and turns a dict into the annotated type."""
     encode: Callable[[Any], bytes]
     decode: Callable[[Any], Any]
+    refusal: type[Exception] = ValueError
+    """What `convert` raises. In older versions of msgspec, that is no ValueError."""
 
 
 class TypedJson:
@@ -42,7 +43,7 @@ class TypedJson:
         if self._annotation is inspect.Signature.empty:
             raise TypeError(f"typed=True needs a return annotation, and {name} has none")
         self._globals = globals_of(function)
-        self._locals = dict(ChainMap(*map(dict, scopes_of(function))))
+        self._locals = locals_of(function)
         self._codec: _Codec | None = None
         try:
             self._build()
@@ -50,19 +51,33 @@ class TypedJson:
             self._locals = {}
 
     def dumps(self, result: object, /) -> str:
-        """Raises TypeError if the result contradicts the annotation, and UnstorableError if JSON would change it."""
-        codec = self._built()
+        """Raises TypeError if the result contradicts the annotation, and UnstorableError if it would change."""
+        # Imported late, because it needs decimal and uuid, which would slow down each start of the CLI.
+        from zephyr.client._lossless import is_lossless, is_same  # noqa: PLC0415
+
+        codec, original = self._built(), Original(result)
         try:
-            value = codec.convert(result)
-        except (ValueError, TypeError) as error:
-            if not _holds_iterator(result):  # msgspec refuses to convert some valid results, such as enums.
-                with contextlib.suppress(UnstorableError):
-                    return _exact_json(codec, result)
-            kind = type(result).__qualname__
-            raise TypeError(f"{self._name} returned a {kind} that does not fit its return annotation") from error
+            value = codec.convert(original.working_copy())
+        except (codec.refusal, ValueError, TypeError) as error:
+            if not _reads_back_equal(codec, result):  # msgspec refuses to convert some valid results, such as enums.
+                kind = type(result).__qualname__
+                raise TypeError(f"{self._name} returned a {kind} that does not fit its return annotation") from error
+            value = result
+        except Exception as error:
+            raise UnstorableError(original.restored(), f"a validator raised {type(error).__name__}") from error
         if _holds_iterator(value):
             raise TypeError(f"{self._name} returned an iterator, which storing would use up: annotate it as a list")
-        return _exact_json(codec, value)
+        result = original.restored()
+        if not is_lossless(result, value):
+            raise UnstorableError(result, "its return annotation would drop or change data: return that very type")
+        try:
+            text = codec.encode(value).decode()
+            if is_same(value, codec.decode(text)):
+                return text
+            reason = "JSON would change it: annotate its exact types, and tag similar ones in a union"
+        except Exception as error:  # noqa: BLE001  # a validator may not expect the stored form
+            reason = f"it cannot be written as JSON and read: {type(error).__name__}"
+        raise UnstorableError(result if is_same(result, value) else value, reason)
 
     def loads(self, data: str | bytes, /) -> Any:
         """Raises ValueError if a stored value does not fit the annotation."""
@@ -75,10 +90,7 @@ class TypedJson:
             raise TypeError(f"typed=True needs the return annotation of {self._name} at run time: {error}") from None
 
     def _build(self) -> _Codec:
-        def holder() -> None: ...  # The parameters' annotations may use names that only type checkers have.
-
-        holder.__annotations__ = {"return": self._annotation}
-        kind = typing.get_type_hints(holder, self._globals, self._locals, include_extras=True)["return"]
+        kind = evaluated(self._annotation, self._globals, self._locals)
         refusals = []
         for make in (_by_pydantic, _by_msgspec):
             try:
@@ -108,16 +120,15 @@ def _holds_iterator(value: object) -> bool:
     return False
 
 
-def _exact_json(codec: _Codec, value: object) -> str:
-    """Return JSON that reads back as an equal value. Raises UnstorableError."""
+def _reads_back_equal(codec: _Codec, value: object) -> bool:
+    """Tell whether a value fits the schema. JSON may still lose what its `==` overlooks."""
+    if _holds_iterator(value):
+        return False
     try:
-        text = codec.encode(value).decode()
-        read = codec.decode(text)
-    except (ValueError, TypeError) as error:
-        raise UnstorableError(value, f"it cannot be written as JSON and read: {type(error).__name__}") from error
-    if read != value and not have_one_form(read, value):
-        raise UnstorableError(value, "JSON would change it: annotate its exact types, and tag similar ones in a union")
-    return text
+        read = codec.decode(codec.encode(value))
+        return read == value or have_one_form(read, value)
+    except Exception:  # noqa: BLE001  # from the application's classes
+        return False
 
 
 def _by_pydantic(kind: Any) -> _Codec:
@@ -139,4 +150,9 @@ def _by_pydantic(kind: Any) -> _Codec:
 def _by_msgspec(kind: Any) -> _Codec:
     msgspec = import_module("msgspec")
     msgspec.json.schema(kind)  # Otherwise, only the first result would show that a class is unknown.
-    return _Codec(partial(msgspec.convert, type=kind), msgspec.json.encode, msgspec.json.Decoder(kind).decode)
+    return _Codec(
+        partial(msgspec.convert, type=kind),
+        msgspec.json.encode,
+        msgspec.json.Decoder(kind).decode,
+        msgspec.ValidationError,
+    )

@@ -1,11 +1,13 @@
 """The distribution of the client alone, and Python without what Windows lacks."""
 
 import atexit
+import contextlib
 import functools
 import os
 import re
 import runpy
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -112,22 +114,31 @@ def python_example(page, heading):
     return re.search(r"```python\n(.*?)```", section, re.DOTALL)[1]
 
 
+@contextlib.contextmanager
+def refusing_url():
+    """Yield the URL of a cache that is down. Its port stays taken, so that nothing else can listen there."""
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{taken.getsockname()[1]}"
+
+
 def assemble(folder):
     """Write the package `zephyr_client` into a folder, without building it."""
     runpy.run_path(ROOT / "client/backend.py")["assemble"](folder)
 
 
 @functools.cache
-def released_client():
-    """Import the lone client of 0.5.0, as `released_client`."""
+def released_client(commit="28e12a76"):
+    """Import the lone client of a release, by default 0.5.0, under a name of its own."""
+    name = f"released_client_{commit}"
     folder = Path(tempfile.mkdtemp(prefix="released-client-"))
     atexit.register(shutil.rmtree, folder)
-    releases.unpack("28e12a76", folder / "tree", "client", "zephyr", "LICENSE")
+    releases.unpack(commit, folder / "tree", "client", "zephyr", "LICENSE")
     runpy.run_path(folder / "tree/client/backend.py")["assemble"](folder)
-    for path in (folder / "zephyr_client").rename(folder / "released_client").rglob("*.py"):
-        path.write_text(path.read_text().replace("zephyr_client", "released_client"))
+    for path in (folder / "zephyr_client").rename(folder / name).rglob("*.py"):
+        path.write_text(path.read_text().replace("zephyr_client", name))
     sys.path.append(str(folder))
-    return import_module("released_client")
+    return import_module(name)
 
 
 def build(folder):
