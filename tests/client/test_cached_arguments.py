@@ -241,7 +241,9 @@ def test_a_call_key_and_invalidate_agree_and_need_the_instance_or_class(call, ki
     )
     load(*args, **kwargs)
     load.invalidate(*owner, *args, **kwargs)
-    assert keys == [load.key(*owner, *args, **kwargs)] * 2
+    assert keys[:2] == [load.key(*owner, *args, **kwargs)] * 2
+    positional = [part[0] for part in parts if part[0] in "abcd"]
+    assert len(keys) == 2 or set(positional[: len(args)]) & set(ignored)
     if owner:
         with pytest.raises(TypeError, match="is a method, so pass its"):
             load.invalidate(*args, **kwargs)
@@ -273,6 +275,56 @@ def test_ignored_arguments_may_have_any_value_and_be_left_out_of_an_invalidation
     assert {load.key(1), load.key(1, object(), object()), load.key(b=object(), number=1)} == {b"shop.load(number=1)"}
     with pytest.raises(TypeError, match="missing a required argument: 'number'"):
         load.key(a=1)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("parameters", "args", "kwargs", "removed"),
+    [
+        ("a, page=1", [2], {}, ["page=1", "page=2"]),
+        ("a, page=1", [1], {}, ["page=1"]),
+        ("a, page=1", [object()], {}, ["page=1"]),
+        ("a, page=1", [None, 2], {}, ["page=2"]),
+        ("a, page=1", [None], {"page": 2}, ["page=2"]),
+        ("a, b, page=1", [object(), 2], {}, ["page=1", "page=2"]),
+        ("a, b, page=1", [2], {"b": 0}, ["page=1", "page=2"]),
+        ("shop, a, /, page=1, b=0", [7, 2], {}, ["shop=7,page=1", "shop=7,page=2"]),
+        ("a, shop: str, page: int = 1", ["x", 2], {}, ["shop=2,page=1", "shop='x',page=2"]),
+        ("a, *ids", [1, 2], {}, ["ids=tuple(2)", "ids=tuple(1,2)"]),
+    ],
+)
+def test_an_invalidation_removes_each_key_that_it_can_mean(kind, parameters, args, kwargs, removed, *, caplog):
+    parts = [parameters, "**rest"]
+    load, owner, keys = define(inspect.getmodule(Client), kind, "self", parts, ignore="self a b rest")
+    load.invalidate(*owner, *args, **kwargs)
+    assert ([key.decode().partition("(")[2][:-1] for key in keys], caplog.messages) == (removed, [])
+
+
+@pytest.mark.parametrize("options", [{}, {"key": lambda pk: repr(pk)}])  # noqa: PLW0108
+@pytest.mark.parametrize(
+    ("annotation", "fitting", "warnings"),
+    [
+        *((kind, 1, 1) for kind in (int, "int", float, "typing.Annotated[int, 0]", typing.NewType("Id", int))),
+        *((kind, None, 1) for kind in (int | None, "typing.Optional[date]", typing.Literal[1], list[int], Decimal)),
+        *((kind, 1, 0) for kind in (int | str, typing.Any, "Unknown", "any text", typing.SupportsInt, Filter, [1])),
+    ],
+)
+def test_an_argument_that_contradicts_a_simple_annotation_warns_once(annotation, fitting, warnings, options, caplog):
+    def load(pk=None): ...
+
+    client = Client("1")
+    client._get_or_set = client.delete = lambda *_: None
+    key = client.cached(**options)(load).key("fish")
+    load.__annotations__["pk"] = annotation
+    for use in (lambda f, pk: f(pk), lambda f, pk: f(pk=pk), lambda f, pk: f.invalidate(pk)):
+        cached = client.cached(**options)(load)
+        caplog.clear()
+        use(cached, fitting)
+        assert not caplog.messages
+        for _ in range(2):
+            use(cached, "fish")
+            assert len(caplog.messages) == caplog.text.count("the argument pk of") == warnings
+        assert (cached.key("fish"), "fish" in caplog.text) == (key, False)
 
 
 def test_a_class_method_takes_its_class_or_an_instance_and_a_namespace_takes_nothing():

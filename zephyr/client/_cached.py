@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import inspect
 import json
 from collections.abc import Callable, Iterable
+from itertools import chain, combinations, islice
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
+from zephyr.client._argument_types import ArgumentTypes
 from zephyr.client._definitions import FirstArgument, signature_of
 from zephyr.client._keys import call_key, function_name, shortened
 from zephyr.client._policy import Policy
 from zephyr.client._typed import TypedJson
 from zephyr.client.messages import Stats
 from zephyr.client.operations import Key, to_bytes
+
+READINGS_MAX = 64
+"""The ways to read one `invalidate` that are tried. That is all of them for six ignored parameters."""
 
 Arguments = ParamSpec("Arguments")
 Rest = ParamSpec("Rest")
@@ -133,10 +139,19 @@ class Decorator:
         async def awaitable(*args: Any, **kwargs: Any) -> Any:
             return await blocking(*args, **kwargs)
 
+        def delete_each(named: list[bytes]) -> None:
+            for key in named:
+                delete(key)
+
+        async def await_each(named: list[bytes]) -> None:
+            for key in named:
+                await delete(key)
+
+        remove = await_each if self._is_async else delete_each
         cached = functools.wraps(function)(awaitable if self._is_async else blocking)
         vars(cached).update(
             key=keys.named,
-            invalidate=lambda *args, **kwargs: delete(keys.named(*args, **kwargs)),
+            invalidate=lambda *args, **kwargs: remove(keys.to_invalidate(args, kwargs)),
             stats=lambda: dataclasses.replace(stats),
         )
         return cached
@@ -164,11 +179,19 @@ class _Keys:
         """The name of `**kwargs`."""
         if not self._keywords and (unknown := sorted(self._ignored.difference(self._parameters))):
             raise ValueError(f"ignore names {unknown[0]!r}, but {name} has only: {', '.join(self._parameters)}")
+        positional = [item.name for item in parameters if item.kind <= item.POSITIONAL_OR_KEYWORD]
+        self._ignored_positions = [index for index, name in enumerate(positional) if name in self._ignored]
+        may_be_shifted = self._key and hasattr(function, "__wrapped__")  # Another decorator may supply an argument.
+        checked = [] if may_be_shifted else [item for item in parameters if item.name not in self._ignored]
+        self._types = ArgumentTypes(function, name, checked)
+        self._classes = list(map(self._types.classes_of, self._parameters))
 
-    def of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+    def of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, warns: bool = True) -> bytes:
         """Return the key of a call. Raises TypeError."""
         key = self._key
         if self._is_plain and not kwargs and len(args) == len(self._parameters):  # Binding takes a tenth of a hit.
+            if warns and not all(map(isinstance, args, self._classes)):
+                self._types.check(dict(zip(self._parameters, args, strict=True)))
             text = key(*args) if key else self._of_arguments(dict(zip(self._parameters, args, strict=True)))
             return shortened(to_bytes(text))
         try:
@@ -177,6 +200,8 @@ class _Keys:
             if key is None or not hasattr(self._function, "__wrapped__"):
                 raise
             return shortened(to_bytes(key(*args, **kwargs)))  # Another decorator supplies an argument.
+        if warns:
+            self._types.check(call.arguments)
         call.apply_defaults()
         return shortened(to_bytes(key(*call.args, **call.kwargs) if key else self._of_arguments(call.arguments)))
 
@@ -191,8 +216,29 @@ class _Keys:
         return call_key(self._name, arguments)
 
     def named(self, /, *args: Any, **kwargs: Any) -> bytes:
-        """Return the key for the arguments of `invalidate` or `key`. Raises TypeError."""
+        """Return the key for the arguments of `key`. Raises TypeError."""
         return self.of_call(self._first_argument.checked(args, kwargs), kwargs)
+
+    def to_invalidate(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[bytes]:
+        """Return each key that the arguments of `invalidate` can mean. Raises TypeError.
+
+        If `orders(database, page=1)` ignores its database, the 2 in `invalidate(2)` may be either parameter.
+        """
+        args = self._first_argument.checked(args, kwargs)
+        first = 1 if args and self._first_argument.is_owner(args[0]) else 0
+        positions = [position for position in self._ignored_positions if position >= first]
+        omissions = chain.from_iterable(combinations(positions, count) for count in range(len(positions), 0, -1))
+        keywords = {name: value for name, value in kwargs.items() if name not in self._ignored}
+        others = []
+        for omitted in islice(omissions, READINGS_MAX):
+            filled = list(args)
+            for position in omitted:
+                if position < len(filled):
+                    filled.insert(position, None)
+            if len(filled) > len(args):
+                with contextlib.suppress(Exception):  # No call can have had these arguments.
+                    others.append(self.of_call(tuple(filled), keywords, warns=False))
+        return list(dict.fromkeys([self.of_call(args, kwargs, warns=not others), *others]))
 
 
 def _run_of(function: Callable[..., object]) -> object:
