@@ -10,14 +10,17 @@ One process makes a missing report while the others wait. A report that a change
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 
 from aiohttp import web
 
 try:
-    from zephyr_client import AsyncClient
+    from zephyr_client import AsyncClient, ClientError
 except ModuleNotFoundError:  # The server's package has the same client.
-    from zephyr.client import AsyncClient
+    from zephyr.client import AsyncClient, ClientError
+
+log = logging.getLogger(__name__)
 
 TITLES: dict[str, str] = {}
 """This stands for the database."""
@@ -44,7 +47,10 @@ def application(nodes: list[str]) -> web.Application:
     async def rename(request: web.Request) -> web.Response:
         name = request.match_info["name"]
         TITLES[name] = await request.text()
-        await report.invalidate(name)  # After the change. A report that is being made is not stored either.
+        try:
+            await report.invalidate(name)  # After the change. A report that is being made is not stored either.
+        except ClientError:  # The change is made, so the request must not fail.
+            log.exception("the report %r may be stale for 11 minutes", name)
         return web.Response(status=204)
 
     app = web.Application()

@@ -19,7 +19,7 @@ import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
 from tests.support.clients.both_clients import CLIENTS
-from tests.support.clients.lone_client import ROOT, python_example
+from tests.support.clients.lone_client import ROOT, python_example, refusing_url
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, Client, ClientError, ConditionFailedError, RejectedError, Stats
 from zephyr.client.asynchronous import IN_FLIGHT_MAX
@@ -369,9 +369,35 @@ def test_the_manuals_fill_with_curl_stores_nothing_without_the_fill_lease(cache,
     assert cache.get_or_set("report:42", pytest.fail, serializer=json) == {"total": 5}
 
 
-def test_the_manual_invalidates_a_group_more_often_than_flushes_could(cache):
+def run_the_recipe_for_groups(cache):
     names = {"cache": cache, "__name__": "shop"}
-    exec(python_example("docs/web-application.md", "Invalidating a group of keys"), names)  # noqa: S102
+    recipe = python_example("docs/web-application.md", "Invalidating a group of keys")
+    exec(recipe.replace("zephyr_client", "zephyr.client"), names)  # noqa: S102
+    return names
+
+
+async def test_the_example_and_the_recipe_for_groups_only_log_that_the_cache_is_down(caplog):
+    names = runpy.run_path(str(ROOT / "examples/web_application.py"))["application"].__globals__
+    names["AsyncClient"] = partial(AsyncClient, retries=0)
+    with refusing_url() as url:
+        run_the_recipe_for_groups(Client(url, retries=0))
+        async with TestClient(TestServer(names["application"]([url]))) as client:
+            assert ((await client.put("/reports/1", data="new")).status, names["TITLES"]) == (204, {"1": "new"})
+    assert re.findall(r"may be stale for (\d+) minutes", caplog.text) == ["10", "11"]
+
+
+async def test_an_ambiguous_invalidation_of_the_async_client_removes_both_results(async_cache, cache):
+    @async_cache.cached(ignore="_database")
+    async def orders(_database, page=1):
+        return page
+
+    assert [await orders(object(), page) for page in (1, 2, 3)] == [1, 2, 3]
+    await orders.invalidate(2)
+    assert list(cache.scan()) == [orders.key(page=3)]
+
+
+def test_the_manual_invalidates_a_group_more_often_than_flushes_could(cache):
+    names = run_the_recipe_for_groups(cache)
     report, version = names["report"], names["version"]
     for _ in range(20):
         for tenant in (7, 7, 8):

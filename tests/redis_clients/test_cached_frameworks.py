@@ -13,7 +13,7 @@ import flask
 import pytest
 
 import zephyr.client
-from tests.support.clients.lone_client import TYPED_APPLICATION, assemble, python_example, run
+from tests.support.clients.lone_client import TYPED_APPLICATION, assemble, python_example, refusing_url, run
 from zephyr.client.testing import redirect
 
 pytestmark = pytest.mark.clients
@@ -120,13 +120,31 @@ print(*map(repr, prices), repr(Product.price_of(product.pk)), Product.price_of.s
 """
 
 
-def test_django_invalidates_when_a_change_is_committed(nodes, urls, tmp_path):
+def run_django(tmp_path, url):
     assemble(tmp_path)
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop/__init__.py").touch()
     (tmp_path / "shop/models.py").write_text(python_example("docs/web-application.md", "Django"))
-    output = run(sys.executable, "-c", DJANGO, cwd=tmp_path, env={"ZEPHYR_URL": next(iter(nodes.values())).http})
+    return run(sys.executable, "-c", DJANGO, cwd=tmp_path, env={"ZEPHYR_URL": url})
+
+
+def test_django_invalidates_when_a_change_is_committed(nodes, urls, tmp_path):
+    output = run_django(tmp_path, next(iter(nodes.values())).http)
     assert output == "Decimal('1.50') " * 3 + "Decimal('2.00') 2\n"
+
+
+def test_no_recipe_fails_a_request_while_the_cache_is_down(recipe, tmp_path, caplog):
+    async def sum_sales(since):
+        return database.read(since)
+
+    database = Database()
+    with refusing_url() as url, redirect(url):
+        web = recipe("Flask", read_price=database.read, write_price=database.write).app.test_client()
+        assert (web.put("/prices/7", data="2").status_code, web.get("/prices/7").json) == (204, {"price": "2"})
+        assert "may be stale for 70 minutes" in caplog.text
+        app = recipe("FastAPI", get_session=lambda: SimpleNamespace(sum_sales=sum_sales)).app
+        assert fastapi.testclient.TestClient(app).get("/sales?since=2026-05-02T10:00:00Z").json()["total"] == "2"
+        assert run_django(tmp_path, url) == "Decimal('1.50') " * 2 + "Decimal('2.00') " * 2 + "0\n"
 
 
 def test_pyright_sees_the_signatures_of_cached_functions_and_methods(tmp_path):
