@@ -31,6 +31,7 @@ from zephyr.api.admin.history import LoadHistory
 from zephyr.api.admin.incident import latest_incident
 from zephyr.api.admin.peer_pages import OwnPage, PeerPages
 from zephyr.api.admin.reservations import Disk, DiskReservations
+from zephyr.api.admin.routing import SlotMapCache, routing_page
 from zephyr.api.admin.trends import of_events, of_load
 from zephyr.api.admission.controller import Caller
 from zephyr.api.backend import Backend, ask
@@ -109,6 +110,7 @@ class AdminEndpoints:
         self.history = LoadHistory(self.metrics.requests)
         self._copies = ReplicaCounter(self.served_node)
         self._reservations = DiskReservations(self.served_node, self.disk, self.links)
+        self._slot_map = SlotMapCache()
         self._stop_lock = asyncio.Lock()
         self._browser = KeyBrowser(self.backend, self.now, self.served_node)
         self.application = web.Application(middlewares=[self._answer])
@@ -339,6 +341,12 @@ class AdminEndpoints:
         while not node.ring.fill():  # noqa: ASYNC110  # not polling: filling at once would stall the loop
             await asyncio.sleep(0)
         return self._json(debug.ring_page(node))
+
+    async def _routing(self, _request: web.Request) -> web.Response:
+        return self._json(routing_page(self.served_node()))
+
+    async def _slots(self, _request: web.Request) -> web.Response:
+        return self._page(await self._slot_map.body(self.served_node()), b"application/json")
 
     async def _plan(self, request: web.Request) -> web.Response:
         """Show the slots that a change of the ring would move. The plan is computed in slices, like a new ring."""

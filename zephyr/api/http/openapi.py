@@ -25,6 +25,7 @@ from zephyr.documents.certificate import Certificate, CertificateStub
 from zephyr.documents.cluster import ClusterSummary, Health, NodeEntry
 from zephyr.documents.fields import Id, Share
 from zephyr.documents.info import Info, NodeHistory
+from zephyr.documents.routing import Routing, SlotMap
 from zephyr.documents.schema import schema_of
 from zephyr.documents.views import DataLoss, Loss, MemberVersions, UpgradeSummary, Views
 from zephyr.protocol.keys import DATABASES
@@ -427,6 +428,8 @@ def _schemas() -> dict[str, Json]:
         "Cluster": _object(ClusterSummary, nodes=[entry]),
         "History": _object(nodes=list[NodeHistory]),
         "Health": _schema(Health),
+        "Routing": _schema(Routing),
+        "SlotMap": _schema(SlotMap),
         "Upgrade": _object(
             UpgradeSummary, obstacles=list[str], members=[_object(MemberVersions, id=Id, gossip=GossipMemberState)]
         ),
