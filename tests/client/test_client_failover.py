@@ -57,6 +57,13 @@ AT_MOST_ONCE = {
 INCONCLUSIVE = pytest.mark.parametrize(("status", "is_node"), [(None, True), (504, True), (502, False), (503, False)])
 
 
+@pytest.fixture(autouse=True)
+def only_failover(monkeypatch):
+    """The scripts have no answer for a survey, or for a hedge on a busy machine. `test_client_routing` covers both."""
+    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
+    monkeypatch.setattr("zephyr.client._routing.READS_PER_SURVEY", float("inf"))
+
+
 @pytest.fixture
 def serve():
     with contextlib.ExitStack() as stack:

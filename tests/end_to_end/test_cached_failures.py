@@ -57,7 +57,7 @@ def test_the_error_is_raised_unless_the_value_is_known_to_be_still_there(meanwhi
         "invalidated": lambda: cache.delete("k"),
         "flushed": lambda: cache.flush(""),
         "filling": lambda: cache.set("k", "zephyr-fill-1", content_type="application/vnd.zephyr.fill"),
-        "unreachable": lambda: monkeypatch.setattr(cache, "_send", lambda send: Failed(send.url, OSError())),
+        "unreachable": lambda: monkeypatch.setattr(cache, "_send", lambda send, _watch: Failed(send.url, OSError())),
     }[meanwhile]
     with pytest.raises(ConnectionRefusedError, match="database"):
         cache.get_or_set("k", partial(fail, change), **SERVES_STALE)

@@ -281,9 +281,9 @@ class Silence:
         monkeypatch.setattr("zephyr.client._outage.SLOW_SHARE", 0)
         monkeypatch.setattr("zephyr.client._outage.PROBE_PAUSE_S", 0.01)
 
-    def send(self, send):
+    def send(self, send, watch):
         if not self.matches(send.request):
-            return self._send(send)
+            return self._send(send, watch)
         self.waits += threading.current_thread() is threading.main_thread()
         return Failed(send.url, TimeoutError(), was_sent=True)
 

@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 import re
+import signal
 from collections import Counter
 from datetime import timedelta
 from pathlib import Path
@@ -10,8 +11,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.clients.both_clients import CLIENTS, ThreadedClient
-from tests.support.waiting import WAIT_MAX_S, until
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from zephyr.client import AsyncClient, ConditionFailedError, OutcomeUnknownError, RejectedError
+from zephyr.client.messages import NODE_HEADER
+from zephyr.client.operations import entry_of
 
 KEYS = ["..", "a/../b", "a b+c", "%41", "?#", "ключ", bytes(range(256))]
 
@@ -124,6 +127,34 @@ async def test_a_kill_under_load_fails_no_read_or_plain_write_and_counts_no_step
     assert steps - set(stored) <= set(unknown)
     figure("counter steps", len(steps), "")
     figure("steps with an unknown outcome", len(unknown), "")
+
+
+@pytest.mark.thorough
+async def test_reads_find_their_owners_and_leave_one_that_hangs(start_cluster, monkeypatch):
+    monkeypatch.setattr("zephyr.client._routing.REFRESH_S", 1)
+    cluster, served_by, owners = await start_cluster(4), [], {}
+    urls, keys = [node.http for node in cluster.nodes], [f"k{number}" for number in range(60)]
+    monkeypatch.setattr(
+        "zephyr.client.operations.entry_of", lambda got: served_by.append(got.headers[NODE_HEADER]) or entry_of(got)
+    )
+
+    async def reaches_owners(cache):
+        served_by.clear()
+        for key in keys:
+            assert await cache.get(key) == b"v"
+            owners[key] = (await cache.request("GET", f"/debug/ring?key={key}")).json()["owners"]
+        return len(set(served_by)) > 1 and all(node in owners[key] for key, node in zip(keys, served_by, strict=True))
+
+    async with AsyncClient(urls, timeout=NEVER_S) as one, ThreadedClient(urls, timeout=NEVER_S) as other:
+        await one.set_many(dict.fromkeys(keys, "v"), w="all")
+        for cache in (one, other):
+            await until(lambda cache=cache: reaches_owners(cache))
+            [busiest] = [node for node in cluster.nodes if node.id == Counter(served_by).most_common()[0][0]]
+            busiest.process.send_signal(signal.SIGSTOP)
+            try:
+                assert set(await asyncio.wait_for(asyncio.gather(*map(cache.get, keys)), WAIT_MAX_S)) == {b"v"}
+            finally:
+                busiest.process.send_signal(signal.SIGCONT)
 
 
 async def test_a_prefix_that_looks_like_a_pattern_stays_literal_and_gets_a_warning(lone_node):

@@ -7,11 +7,14 @@ connection must be closed.
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import select
 import socket
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
 from ssl import SSLContext, SSLEOFError
+from typing import Any, Protocol, TypeVar
 
 HEAD_BYTES_MAX = 64 << 10
 LINE_BYTES_MAX = 1 << 20
@@ -30,9 +33,20 @@ _LENGTH = re.compile(r"(\d{1,18})(?:[ \t]*,[ \t]*\1)*", re.ASCII)
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?\r?")
 _FRAMING = {"content-length", "transfer-encoding"}
 
+Result = TypeVar("Result")
+
 
 class ProtocolError(OSError):
     """The response is not HTTP, or it is incomplete."""
+
+
+class Watch(Protocol):
+    """Interrupts the waits of a connection."""
+
+    slice_s: float
+
+    def check(self) -> None:
+        """Act on a silence of `slice_s`. An exception ends the wait."""
 
 
 class Connection:
@@ -40,24 +54,52 @@ class Connection:
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
+        self._timeout_s = 0.0
+        self._watch: Watch | None = None
         self._buffer = b""
         self._body: Iterator[bytes] = iter(())
         self._stays_open = False
 
     @classmethod
-    def open(cls, address: str, port: int, timeout_s: float, tls: SSLContext | None, name: str) -> Connection:
+    def open(
+        cls, address: str, port: int, timeout_s: float, tls: SSLContext | None, name: str, *, watch: Watch | None = None
+    ) -> Connection:
         """Connect to an address. With TLS, the server must have a certificate for `name`."""
+        family, kind, protocol, _, target = socket.getaddrinfo(address, port, type=socket.SOCK_STREAM)[0]
+        connection = cls(sock := socket.socket(family, kind, protocol))
         with contextlib.ExitStack() as on_failure:
-            sock = on_failure.enter_context(socket.create_connection((address, port), timeout_s))
+            on_failure.callback(connection.close)
+            sock.settimeout(0)
+            with contextlib.suppress(BlockingIOError):
+                sock.connect(target)
+            connection.set_timeout(timeout_s, watch)
+            connection._patiently(_await_connection, sock)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection = cls(sock if tls is None else tls.wrap_socket(sock, server_hostname=name))
+            if tls is not None:
+                connection._sock = secure = tls.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)
+                connection._patiently(lambda _: secure.do_handshake(), None)
             on_failure.pop_all()
         return connection
 
-    def set_timeout(self, timeout_s: float) -> None:
+    def set_timeout(self, timeout_s: float, watch: Watch | None = None) -> None:
         """Limit each wait for the other side."""
-        if timeout_s != self._sock.gettimeout():  # Setting it takes a system call.
-            self._sock.settimeout(timeout_s)
+        self._timeout_s, self._watch = timeout_s, watch
+        slice_s = timeout_s if watch is None or watch.slice_s > timeout_s else watch.slice_s
+        if slice_s != self._sock.gettimeout():  # Setting it takes a system call.
+            self._sock.settimeout(slice_s)
+
+    def _patiently(self, wait: Callable[[Any], Result], argument: object) -> Result:
+        """Repeat an operation that times out after each slice, until the whole timeout has passed."""
+        deadline_s = 0.0
+        while True:
+            try:
+                return wait(argument)
+            except TimeoutError as error:
+                deadline_s = deadline_s or time.monotonic() + self._timeout_s - (self._sock.gettimeout() or 0)
+                if self._watch is None or error.errno or time.monotonic() >= deadline_s:
+                    raise
+            self._watch.check()
+            self.set_timeout(self._timeout_s, self._watch)
 
     def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> None:
         """Send a request, whose parts the caller has checked."""
@@ -67,12 +109,19 @@ class Connection:
         head = ("\r\n".join(lines) + "\r\n\r\n").encode(errors="surrogateescape")
         try:
             if body and len(body) > JOINED_BYTES_MAX:
-                self._sock.sendall(head)
-                self._sock.sendall(body)
+                self._send_all(head)
+                self._send_all(body)
             else:
-                self._sock.sendall(head + (body or b""))
+                self._send_all(head + (body or b""))
         except (ConnectionError, SSLEOFError):
             pass  # A node may refuse a value before it has read all of it. Its response can still be read.
+
+    def _send_all(self, data: bytes) -> None:
+        if self._watch is None:
+            self._sock.sendall(data)
+            return
+        while data:  # After a timeout, `sendall` does not tell how much it has sent.
+            data = data[self._patiently(self._sock.send, data) :]
 
     def read_head(self, method: str) -> tuple[int, dict[str, str]]:
         """Return the status and headers of the final response, with names in lower case."""
@@ -113,6 +162,10 @@ class Connection:
     def is_reusable(self) -> bool:
         """Tell whether the response that was just read lets another request follow."""
         return self._stays_open and not self._buffer
+
+    def rest(self) -> None:
+        """Drop the watch, which would keep the client of this idle connection alive."""
+        self._watch = None
 
     def has_ended(self) -> bool:
         """Tell whether the server has closed this idle connection, which is all that makes it readable."""
@@ -162,7 +215,7 @@ class Connection:
     def _until_closed(self) -> Iterator[bytes]:
         piece, self._buffer = self._buffer, b""
         yield piece
-        while piece := self._sock.recv(RECEIVE_BYTES):
+        while piece := self._patiently(self._sock.recv, RECEIVE_BYTES):
             yield piece
 
     def _take_until(self, end: re.Pattern[bytes]) -> bytes:
@@ -174,6 +227,21 @@ class Connection:
         return taken
 
     def _receive(self, when: str = "in the middle of the response") -> bytes:
-        if not (data := self._sock.recv(RECEIVE_BYTES)):
+        if not (data := self._patiently(self._sock.recv, RECEIVE_BYTES)):
             raise ProtocolError(f"the connection was closed {when}")
         return data
+
+
+def _await_connection(sock: socket.socket) -> None:
+    """Wait for the socket's timeout until it has connected. Unlike `connect`, this can be repeated."""
+    timeout_s = sock.gettimeout() or 0
+    if hasattr(select, "poll"):
+        poll = select.poll()
+        poll.register(sock, select.POLLOUT)
+        has_ended = bool(poll.poll(max(1, timeout_s * 1000)))
+    else:
+        has_ended = any(select.select([], [sock], [sock], timeout_s))
+    if not has_ended:
+        raise TimeoutError("timed out")
+    if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+        raise OSError(code, os.strerror(code))

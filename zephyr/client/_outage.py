@@ -16,8 +16,8 @@ from typing import Any
 
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Steps
-from zephyr.client.messages import Entry, Miss, Response
-from zephyr.client.operations import Key, Operations, checked, conditions, entry_of, is_miss
+from zephyr.client.messages import Entry, Miss, Response, is_miss
+from zephyr.client.operations import Key, Operations, checked, conditions, entry_of
 from zephyr.system.clock import monotonic_s
 
 SLOW_SHARE = 0.02

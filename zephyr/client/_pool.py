@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import os
 import threading
-from typing import TypeAlias
 
 from zephyr.client._http import Connection
-from zephyr.client.urls import Url
+from zephyr.client.failover import Node
 from zephyr.system.clock import monotonic_s
 
 IDLE_CONNECTIONS_MAX = 64
 IDLE_MAX_S = 15.0
 """Well below a node's `--idle-timeout`, so that no request meets a connection that the node is closing."""
-
-Node: TypeAlias = tuple[Url, str]
-"""A URL, and one of its addresses."""
 
 
 class Pool:
@@ -39,6 +35,7 @@ class Pool:
 
     def give(self, node: Node, connection: Connection) -> None:
         """Keep a connection for the next request."""
+        connection.rest()
         with self._lock():
             self._idle.append((node, connection, monotonic_s()))
             if len(self._idle) > IDLE_CONNECTIONS_MAX:

@@ -12,6 +12,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 
+from zephyr.client._async_race import AsyncRace
 from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
 from zephyr.client._lookups import Lookups, outcome_of
@@ -199,6 +200,34 @@ class AsyncClient:
         return self._drivers.current().get_or_set(key, make, policy, stats)
 
 
+class _Connector(aiohttp.TCPConnector):
+    """Limits the idle connections over all nodes, which aiohttp does not. Those in use follow `IN_FLIGHT_MAX`."""
+
+    def __init__(self) -> None:
+        # It gets only IP addresses. With aiodns, the default resolver would open files for each loop.
+        super().__init__(limit=0, resolver=aiohttp.ThreadedResolver())
+        self._idle_transports: dict[asyncio.Transport, None] = {}
+        """The oldest first."""
+
+    async def connect(self, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
+        connection = await super().connect(*arguments, **options)
+        if (transport := connection.transport) is not None:
+            self._idle_transports.pop(transport, None)
+            connection.add_callback(functools.partial(self._on_released, transport, connection.protocol))
+        return connection
+
+    def _on_released(self, transport: asyncio.Transport, protocol: Any) -> None:
+        if protocol.should_close or sys.exc_info()[0] is asyncio.CancelledError:
+            transport.abort()  # An orderly end of TLS would wait for the node, even after the session has closed.
+            return
+        if len(self._idle_transports) >= IN_FLIGHT_MAX:
+            still_open = [other for other in self._idle_transports if not other.is_closing()]
+            if len(still_open) >= IN_FLIGHT_MAX:
+                still_open.pop(0).abort()
+            self._idle_transports = dict.fromkeys(still_open)
+        self._idle_transports[transport] = None
+
+
 class _OnOneLoop:
     """Takes the place of `PerLoop` for a session that the application owns."""
 
@@ -326,7 +355,7 @@ class _LoopDriver:
             await asyncio.sleep(step.seconds)
             return None
         if isinstance(step, Probe | Background):
-            _begin(self._probe(step.steps), self._probes)
+            self._begin_in_background(step.steps)
             return None
         if isinstance(step, Resolve):
             lookup, left_s = self._lookups.join(step)
@@ -334,6 +363,16 @@ class _LoopDriver:
                 with contextlib.suppress(asyncio.TimeoutError):
                     await asyncio.wait_for(asyncio.wrap_future(lookup), left_s)
             return outcome_of(step, lookup)
+        if step.hedge is None:
+            return await self._send(step)
+        with AsyncRace(step.hedge, self._begin_in_background) as race:
+            return await self._send(step)
+        return race.winner
+
+    def _begin_in_background(self, steps: Steps[None]) -> asyncio.Task[None]:
+        return _begin(self._probe(steps), self._probes)
+
+    async def _send(self, step: Send) -> Response | Failed:
         try:
             return await self._exchange(step)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
@@ -342,15 +381,16 @@ class _LoopDriver:
             return Failed(step.url, error, was_sent=True)
 
     async def _probe(self, steps: Steps[None]) -> None:
-        if self._session is None or not self._session.closed:
-            await self._drive(steps)
+        """Take steps until they end, or the application has closed its session."""
+        outcome = None
+        with contextlib.suppress(StopIteration):
+            while self._session is None or not self._session.closed:
+                outcome = await self._perform(steps.send(outcome))
 
     async def _exchange(self, send: Send) -> Response:
         url, request, body = send.url, send.request, send.request.body
         if self._session is None:
-            # The connector gets only IP addresses. With aiodns, its default resolver would open files for each loop.
-            connector = aiohttp.TCPConnector(limit=IN_FLIGHT_MAX, resolver=aiohttp.ThreadedResolver())
-            self._session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+            self._session = aiohttp.ClientSession(connector=_Connector(), cookie_jar=aiohttp.DummyCookieJar())
         async with self._session.request(
             request.method,
             URL(f"{url.scheme}://{format_address(send.address, url.port)}{url.prefix}{request.target}", encoded=True),

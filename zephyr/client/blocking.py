@@ -7,7 +7,6 @@ import contextlib
 import functools
 import json
 import sys
-import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -15,13 +14,14 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 
 from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps
-from zephyr.client._http import Connection
+from zephyr.client._http import Connection, Watch
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client._pool import Pool
+from zephyr.client._race import AbandonedError, Leash, Race, in_thread
 from zephyr.client.errors import ClientError, UnavailableError
-from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result, Send, Step, Steps
+from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response, Stats
 from zephyr.client.operations import Key, Operations, Options, Ttl
 
@@ -53,6 +53,7 @@ class Client:
         self._decorator = Decorator(is_async=False)
         self._lookups = Lookups()
         self._pool = Pool()
+        self._background = Leash()
         weakref.finalize(self, self._pool.close)
 
     get = _blocking(Operations.get)
@@ -130,7 +131,8 @@ class Client:
             yield from keys
 
     def close(self) -> None:
-        """Close the pooled connections."""
+        """Close the pooled connections, and end the work in the background."""
+        self._background.is_cut, self._background = True, Leash()
         self._outages.forget()
         self._pool.close()
 
@@ -172,18 +174,20 @@ class Client:
             result: Result = stop.value
             return result
 
-    def _run(self, steps: Steps[Result]) -> Result:
+    def _run(self, steps: Steps[Result], watch: Watch | None = None) -> Result:
         outcome = None
         try:
             while True:
-                outcome = self._perform(steps.send(outcome))
+                outcome = self._perform(steps.send(outcome), watch)
         except StopIteration as stop:
             result: Result = stop.value
             return result
 
-    def _perform(self, step: Step) -> object:
+    def _perform(self, step: Step, watch: Watch | None = None) -> object:
+        if watch is not None:
+            watch.check()
         if isinstance(step, Send):
-            return self._send(step)
+            return self._send(step, watch) if step.hedge is None else self._race(step, step.hedge)
         if isinstance(step, Resolve):
             lookup, left_s = self._lookups.join(step)
             concurrent.futures.wait([lookup], left_s)
@@ -191,32 +195,41 @@ class Client:
         if isinstance(step, Pause):
             time.sleep(step.seconds)
         else:
-            with contextlib.suppress(RuntimeError):  # No thread can start, as while the interpreter exits.
-                threading.Thread(target=self._run, args=(step.steps,), daemon=True).start()
+            in_thread(self._run, step.steps, self._background)
         return None
 
-    def _send(self, send: Send) -> Response | Failed:
+    def _race(self, send: Send, hedge: Hedge) -> Response | Failed | Overtaken | None:
+        race = Race(hedge, self._run)
         try:
-            connection = self._pool.take((send.url, send.address)) or self._connect(send)
+            return self._send(send, race)
+        except AbandonedError:
+            return race.winner
+        finally:
+            if race.second is not None:
+                race.second.is_cut = True
+
+    def _send(self, send: Send, watch: Watch | None) -> Response | Failed:
+        try:
+            connection = self._pool.take((send.url, send.address)) or self._connect(send, watch)
         except (OSError, UnicodeError) as error:
             return Failed(send.url, error)
         try:
-            return self._exchange(connection, send)
+            return self._exchange(connection, send, watch)
         except BaseException as error:
             connection.close()
             if isinstance(error, OSError):
                 return Failed(send.url, error, was_sent=True)
             raise
 
-    def _connect(self, send: Send) -> Connection:
+    def _connect(self, send: Send, watch: Watch | None) -> Connection:
         url, timeout_s = send.url, send.request.timeout_s * CONNECT_SHARE
         tls = self._operations.tls if url.scheme == "https" else None
         assert tls is not None or url.scheme == "http"
-        return Connection.open(send.address, url.port, timeout_s, tls, url.host)
+        return Connection.open(send.address, url.port, timeout_s, tls, url.host, watch=watch)
 
-    def _exchange(self, connection: Connection, send: Send) -> Response:
+    def _exchange(self, connection: Connection, send: Send, watch: Watch | None) -> Response:
         url, request = send.url, send.request
-        connection.set_timeout(request.timeout_s)
+        connection.set_timeout(request.timeout_s, watch)
         connection.send(request.method, url.prefix + request.target or "/", send.headers, request.body)
         status, headers = connection.read_head(request.method)
         if request.silence_max_s and status == 200 and headers.get("content-type", "").startswith("text/event-stream"):

@@ -1,6 +1,7 @@
 """Client-side failover and retries: which node gets a request, and when the request is sent again.
 
-A client stays with one node until that node fails. What happens then depends on what the failure proves:
+A client stays with one node until that node fails; `zephyr.client._routing` has the exceptions for reads. What happens
+then depends on what the failure proves:
 
     failure                         applied?    next attempt
     no connection                   no          the next node
@@ -54,6 +55,8 @@ _RANDOM = random.SystemRandom()
 log = logging.getLogger(__package__)
 
 Result = TypeVar("Result")
+Node: TypeAlias = tuple[Url, str]
+"""A URL, and one of its addresses."""
 
 
 class Resolve(NamedTuple):
@@ -66,12 +69,28 @@ class Resolve(NamedTuple):
     """Gets the addresses in the lookup's thread, even if nobody waits any longer."""
 
 
+class Overtaken(NamedTuple):
+    """The result of a `Send` whose hedge has won."""
+
+    response: Response
+    took_s: float
+    """The latency of the second node alone."""
+
+
+class Hedge(NamedTuple):
+    """Steps that begin beside a `Send` after a silence. If they have a result first, that `Send` is abandoned."""
+
+    after_s: float
+    steps: Callable[[], Generator[Any, Any, Overtaken | None]]
+
+
 class Send(NamedTuple):
     """Send a request exactly once. The result is a `Response`."""
 
     url: Url
     address: str
     request: Request
+    hedge: Hedge | None = None
 
     @property
     def headers(self) -> dict[str, str]:
@@ -139,7 +158,7 @@ class Attempts:
 
     def fail_over(self, result: Failed | Response) -> bool:
         """Record a failure. Return whether the next node may be tried at once."""
-        log.info("an attempt failed: %r", str(result if isinstance(result, Failed) else result.error()))
+        _log_failure(result)
         if isinstance(result, Failed):
             self._failures.append(result)
             self._is_in_doubt |= result.was_sent
@@ -151,6 +170,13 @@ class Attempts:
             return False  # Trying every node would multiply the load on an overloaded cluster.
         self._retries -= 1
         return self._may_go_on() and self._retries >= 0
+
+    def skip(self, result: Failed | Response) -> bool:
+        """Record the failure of an optional attempt, which costs no retry. Return whether time is left."""
+        if not self._may_go_on():
+            return self.fail_over(result)
+        _log_failure(result)
+        return True
 
     def start_over(self) -> Pause | None:
         """Return the pause before the next round, or None to give up. A cluster that is down fails at once."""
@@ -199,9 +225,11 @@ class Nodes:
         self._urls = list(urls)
         self._is_shuffled = is_shuffled
         self._has_begun = False
+        self._literals = {url: [url.host] for url in urls if _is_address(url)}
         self._addresses: dict[Url, list[str]] = {}
+        """The addresses of the other URLs, which have names."""
         self._resolved: set[Url] = set()
-        self._failed: tuple[tuple[Url, str], ...] = ()
+        self._failed: tuple[Node, ...] = ()
         """Addresses that have failed, the next one to probe first."""
         self._refresh_at_s = self._probe_at_s = 0.0
 
@@ -255,14 +283,23 @@ class Nodes:
         self._urls = _with_first(self._urls, url)
 
     def _round(self, attempts: Attempts) -> Steps[Response | None]:
+        return self._in_order(attempts, self._attempt)
+
+    def _attempt(self, node: Node, request: Request) -> Steps[Response | Failed]:
+        result: Response | Failed = yield Send(node[0], node[1], request)
+        self._note(node[0], node[1], result)
+        return result
+
+    def _in_order(
+        self, attempts: Attempts, attempt: Callable[[Node, Request], Steps[Response | Failed]]
+    ) -> Steps[Response | None]:
         for url in self._urls:
-            if failure := (yield from self._resolve(url, attempts.request.timeout_s)):
+            if url not in self._resolved and (failure := (yield from self._resolve(url, attempts.request.timeout_s))):
                 self._demote(url)
                 if not attempts.fail_over(failure):
                     return None
-            for address in ([url.host] if _is_address(url) else self._addresses.get(url, []))[:ADDRESSES_TRIED_MAX]:
-                result = yield Send(url, address, attempts.request)
-                self._note(url, address, result)
+            for address in self._addresses_of(url)[:ADDRESSES_TRIED_MAX]:
+                result = yield from attempt((url, address), attempts.request)
                 if isinstance(result, Response) and not result.is_transient:
                     self._resolved.add(url)
                     return result
@@ -303,6 +340,9 @@ class Nodes:
     def _has_failed(self, url: Url) -> bool:
         return all((url, address) in self._failed for address in self._known(url))
 
+    def _addresses_of(self, url: Url) -> list[str]:
+        return self._literals.get(url) or self._addresses.get(url, [])
+
     def _known(self, url: Url) -> list[str]:
         return self._addresses.get(url, [url.host])
 
@@ -313,6 +353,10 @@ class Nodes:
 
     def _ordered(self, items: list[Result]) -> list[Result]:
         return _RANDOM.sample(items, len(items)) if self._is_shuffled else items
+
+
+def _log_failure(result: Failed | Response) -> None:
+    log.info("an attempt failed: %r", str(result if isinstance(result, Failed) else result.error()))
 
 
 def _is_address(url: Url) -> bool:

@@ -59,6 +59,14 @@ class Stats:
     """Results that were not stored because the cache failed or refused them, or because JSON would change them."""
 
 
+class KeyRead(NamedTuple):
+    """What the choice of a node for a read of keys depends on."""
+
+    key: bytes | None
+    """None for several keys."""
+    quorum: int | str | None
+
+
 class Request(NamedTuple):
     """A request for any node."""
 
@@ -72,6 +80,7 @@ class Request(NamedTuple):
     is_idempotent: bool = True
     silence_max_s: float | None = None
     """If set, an event stream is returned as `Response.lines`, and may be silent for this long."""
+    read: KeyRead | None = None
 
 
 class Response(NamedTuple):
@@ -133,3 +142,8 @@ class Response(NamedTuple):
         except ClientError:
             return {}
         return document if isinstance(document, dict) else {}
+
+
+def is_miss(response: Response) -> bool:
+    """Tell a missing key from the 404 of a wrong URL."""
+    return response.status == 404 and b'"urn:zephyr:problem:not-found"' in response.body

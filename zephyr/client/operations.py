@@ -17,10 +17,11 @@ from ssl import SSLContext
 from typing import Any, TypeAlias, TypedDict, TypeVar
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
+from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError
 from zephyr.client.failover import Attempts, Nodes, Steps
-from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, Miss, Request, Response
+from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, is_miss
 from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
 from zephyr.text.readers import unquoted
 
@@ -89,9 +90,9 @@ class Operations:
         self._parameters = _present({"timeout": deadline, "database": database or None})
         self._ca, self._is_shuffled = ca, shuffle
         self.tls: SSLContext | None = None
+        self._credentials = _present({"Authorization": bearer(token) or None})
         self._nodes = self._nodes_at(parsed)
         self._redirected = parsed, self._nodes
-        self._authorization = bearer(token)
         self.timeout_s: float = timeout
         self._retries, self._wait_max_s = retries, max_wait
 
@@ -108,7 +109,7 @@ class Operations:
     def _nodes_at(self, urls: list[Url]) -> Nodes:
         if self.tls is None and any(url.scheme == "https" for url in urls):
             self.tls = tls_context(self._ca)
-        return Nodes(urls, is_shuffled=self._is_shuffled)
+        return Router(urls, self._credentials, is_shuffled=self._is_shuffled)
 
     # --- one key ------------------------------------------------------------------------------------
 
@@ -124,7 +125,7 @@ class Operations:
 
     def lookup(self, key: Key, *, r: Quorum = None) -> Steps[Entry | Miss]:
         """Return a value with its metadata, or why the key has none."""
-        found = entry_of((yield from self.request("GET", self._target(key_path(key), r=r))))
+        found = entry_of((yield from self._read(key, r, self.timeout_s)))
         return Miss("filling") if isinstance(found, Entry) and found.content_type == MARKER_TYPE else found
 
     def set(
@@ -192,10 +193,20 @@ class Operations:
         incr: int | None = None,
     ) -> Steps[Response]:
         """Send a read or an update by a deadline. An attempt has half the timeout, so that two fit."""
+        if method == "GET" and not headers:
+            return self._read(key, None, self.timeout_s / 2, give_up_at_s)
         is_write, path = method not in ("GET", "HEAD"), key_path(key)
         target = self._target(path, ttl=_duration(ttl), incr=incr) if is_write else self._target(path)
         request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
         return self._send(request, give_up_at_s)
+
+    def _read(self, key: Key, r: Quorum, timeout_s: float, give_up_at_s: float = math.inf) -> Steps[Response]:
+        """Unlike `_send`, this need not check the request."""
+        read = KeyRead(to_bytes(key), r)
+        path = key_path(key)
+        target = self._target(path) if r is None else self._target(path, r=r)
+        request = Request("GET", target, None, self._credentials, timeout_s, read=read)
+        return self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
 
     # --- fill leases: a key that is being filled counts as missing ----------------------------------
 
@@ -272,7 +283,8 @@ class Operations:
         if self._database or len(body) > 2 * BATCH_BYTES_MAX:  # Batches have only database 0, and no huge value.
             return [(key, {"status": 413}) for key in batch]
         target, headers = self._target("/batch", **quorums), {"Content-Type": "application/json"}
-        response = yield from self._send(Request("POST", target, body, headers, self.timeout_s, is_write))
+        read = None if is_write else KeyRead(None, quorums["r"])
+        response = yield from self._send(Request("POST", target, body, headers, self.timeout_s, is_write, read=read))
         return zip(batch, checked(response).json(), strict=True)
 
     def scan_page(self, prefix: Key = "", cursor: str | None = None) -> Steps[tuple[list[bytes], str | None]]:
@@ -323,8 +335,8 @@ class Operations:
         for name, text in request.headers.items():
             if _LINE_BREAK.search(text):
                 raise ValueError(f"{name} cannot contain a line break or NUL")
-        if self._authorization:
-            request = request._replace(headers={"Authorization": self._authorization, **request.headers})
+        if self._credentials:
+            request = request._replace(headers={**self._credentials, **request.headers})
         return self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
 
     def _target(self, path: str, **parameters: object) -> str:
@@ -348,11 +360,6 @@ def checked(response: Response) -> Response:
     if error := response.error():
         raise error
     return response
-
-
-def is_miss(response: Response) -> bool:
-    """Tell a missing key from the 404 of a wrong URL."""
-    return response.status == 404 and b'"urn:zephyr:problem:not-found"' in response.body
 
 
 def key_path(key: Key) -> str:

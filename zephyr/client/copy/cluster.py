@@ -29,8 +29,8 @@ from zephyr.client.copy.values import (
     Written,
 )
 from zephyr.client.errors import ClientError, UnavailableError, UnreachableError
-from zephyr.client.messages import Response
-from zephyr.client.operations import PAGE_KEYS_MAX, is_miss, key_path
+from zephyr.client.messages import Response, is_miss
+from zephyr.client.operations import PAGE_KEYS_MAX, key_path
 from zephyr.client.urls import parse_url
 from zephyr.compat.responses import current_value_headers, is_first_release
 from zephyr.config import SLOTS

@@ -1,0 +1,130 @@
+"""The two attempts of a hedged read on real sockets, in both clients."""
+
+import asyncio
+import contextlib
+import socket
+import subprocess
+import sys
+import threading
+import weakref
+
+import pytest
+
+from tests.support.cli.scripted_node import server_tls
+from tests.support.clients.both_clients import CLIENTS
+from tests.support.clients.hanging_node import PROGRAM, STAGES, HangingNode
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
+from zephyr.client import AsyncClient, Client, UnavailableError
+
+BOTH = pytest.mark.parametrize("kind", CLIENTS)
+
+
+@pytest.fixture(autouse=True)
+async def no_leaks(monkeypatch):
+    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: 0.01)
+    before = set(threading.enumerate())
+    yield
+    await until(lambda: all(thread.name.startswith("asyncio") for thread in set(threading.enumerate()) - before))
+
+
+def connect(kind, *nodes, **options):
+    return kind([node.url for node in nodes], **{"shuffle": False, "timeout": NEVER_S, **options})
+
+
+@BOTH
+@pytest.mark.parametrize("stage", STAGES)
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_a_read_leaves_a_node_that_hangs_at_any_stage_and_closes_its_connection(kind, stage, has_tls, tmp_path):
+    tls, ca = server_tls(tmp_path) if has_tls else (None, None)
+    with HangingNode(b"hung", tls, stage) as hung, HangingNode(b"well", tls) as well:
+        async with connect(kind, hung, well, ca=ca) as cache:
+            assert await cache.get("k") == b"well"
+            assert not asyncio.current_task().cancelling()
+            await until(lambda: not hung.open and not well.open)
+
+
+@BOTH
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_a_first_attempt_that_wins_ends_the_second_and_keeps_its_connection(kind, has_tls, tmp_path):
+    tls, ca = server_tls(tmp_path) if has_tls else (None, None)
+    may_answer = threading.Event()
+    with HangingNode(b"slow", tls) as slow, HangingNode(b"hung", tls, "head") as hung:
+        slow.before_response = lambda _target: may_answer.wait(WAIT_MAX_S)
+        async with connect(kind, slow, hung, ca=ca) as cache:
+            read = asyncio.ensure_future(cache.get("k"))
+            await until(lambda: hung.open)
+            may_answer.set()
+            assert await read == b"slow"
+            await until(lambda: not hung.open)
+            assert len(slow.open) == 1
+
+
+@BOTH
+async def test_the_timeout_still_holds_if_all_nodes_hang(kind):
+    with HangingNode(b"a", None, "head") as one, HangingNode(b"b", None, "connect") as other:
+        async with connect(kind, one, other, timeout=0.05, retries=0) as cache:
+            with pytest.raises(UnavailableError, match="timed out"):
+                await cache.get("k")
+
+
+@pytest.mark.parametrize("has_won", [False, True])
+async def test_a_cancelled_read_stays_cancelled_and_ends_both_attempts(has_won, monkeypatch):
+    with HangingNode(b"a", None, "head") as one, HangingNode(b"b", None, None if has_won else "head") as other:
+        async with connect(AsyncClient, one, other) as cache:
+            read = asyncio.ensure_future(cache.get("k"))
+            if has_won:
+                monkeypatch.setattr("zephyr.client._routing._is_value_or_miss", lambda *_: read.cancel())
+            else:
+                await until(lambda: other.open)
+                read.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await read
+            await until(lambda: not one.open and not other.open)
+
+
+def test_a_pooled_connection_does_not_keep_its_client_alive(monkeypatch):
+    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
+    with HangingNode(b"a") as one, HangingNode(b"b") as other:
+        cache = connect(Client, one, other)
+        assert cache.get("k") == b"a"
+        cache = weakref.ref(cache)
+        assert cache() is None
+
+
+@BOTH
+async def test_the_idle_connections_are_bounded_over_all_nodes(kind, monkeypatch):
+    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
+    monkeypatch.setattr("zephyr.client._pool.IDLE_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("zephyr.client.asynchronous.IN_FLIGHT_MAX", 2)
+    owner_of = lambda router, key: (sorted(router._urls)[int(key)], "127.0.0.1")  # noqa: E731
+    monkeypatch.setattr("zephyr.client._routing.Router._owner_of", owner_of)
+    with contextlib.ExitStack() as stack:
+        nodes = [stack.enter_context(HangingNode(b"%d" % number)) for number in range(4)]
+        async with connect(kind, *nodes, shuffle=True) as cache:
+            assert len({await cache.get(key) for key in "01230123"}) == 4
+            await until(lambda: sum(len(node.open) for node in nodes) == 2)
+
+
+async def test_a_frozen_node_that_never_ends_tls_keeps_no_socket_of_the_async_client(tmp_path, monkeypatch):
+    (tls, ca), thaw, sockets, connect_socket = server_tls(tmp_path), threading.Event(), [], socket.socket.connect
+    monkeypatch.setattr("socket.socket.connect", lambda sock, to: sockets.append(sock) or connect_socket(sock, to))
+    with HangingNode(b"hung", tls) as hung, HangingNode(b"well", tls) as well:
+        is_asked = threading.Event()
+        hung.before_response = lambda _target: is_asked.set() or thaw.wait(NEVER_S)
+        well.before_response = lambda _target: is_asked.wait(WAIT_MAX_S)
+        try:
+            async with connect(AsyncClient, hung, well, ca=ca) as cache:
+                assert await cache.get("k") == b"well"
+            await asyncio.sleep(0)
+            assert {sock.fileno() for sock in sockets} == {-1}
+        finally:
+            thaw.set()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("stage", ["connect", "head"])
+def test_threads_of_a_forked_process_leave_a_hung_node(stage, tmp_path):
+    tls, ca = server_tls(tmp_path)
+    with HangingNode(b"hung", tls, stage) as hung, HangingNode(b"well", tls) as well:
+        command = [sys.executable, "-Werror::ResourceWarning", "-c", PROGRAM, ca, hung.url, well.url]
+        assert b"ResourceWarning" not in subprocess.run(command, check=True, capture_output=True).stderr

@@ -1,0 +1,274 @@
+"""Chooses the nodes for strict reads of keys, which any node answers alike (docs/decisions/client.md#routing-of-reads).
+
+A read of one key first goes to an owner, if the client has the address of one. If that fails, the read goes on like any
+other request, with all its retries, at the *home* node: the first one in failover order.
+
+Each attempt is hedged: after a silence, a second node is asked too.
+
+    the second node                        the first node                    and then the first node
+    fails, or comes second                 keeps its whole timeout           counts as usual
+    gives a value or a miss                has answered others meanwhile     counts as usual
+    does so                                has answered nobody               has failed, and comes last
+    does so within the time of a silence   has answered nobody               is hung too: its reads need no budget
+
+A *survey* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they are.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from zephyr.client._hedging import HedgeBudget, Latency
+from zephyr.client._topology import NodeFacts, Quorums, SlotMap
+from zephyr.client.errors import ClientError
+from zephyr.client.failover import (
+    PROBE,
+    REFRESH_S,
+    Attempts,
+    Background,
+    Failed,
+    Hedge,
+    Node,
+    Nodes,
+    Overtaken,
+    Pause,
+    Send,
+    Steps,
+    log,
+)
+from zephyr.client.messages import NODE_HEADER, Request, Response, is_miss
+from zephyr.client.urls import Url
+from zephyr.system.clock import monotonic_s
+
+READS_PER_SURVEY = 16
+"""A client that reads less often in its life, or in `REFRESH_S`, would gain nothing."""
+CONNECTION_GAP_MAX_S = 10.0
+"""If each node would get a read less often, its connections would expire. A new one costs more than the saved hop."""
+GAP_WEIGHT = 1 / 16
+SECOND_NODES_MAX = 8
+BUDGET_POLL_S = 0.05
+
+
+class _Peer:
+    """What the responses from one address have shown."""
+
+    def __init__(self) -> None:
+        self.id = ""
+        self.proxy_until_s = -math.inf
+        """Until then, the address counts as a proxy's, because its id has changed."""
+        self.heard_s = -math.inf
+        self.is_hung = False
+        self.facts: NodeFacts | None = None
+        self.asked_s = -math.inf
+        """When it last responded to a request for its facts."""
+
+
+class Router(Nodes):
+    """Adds owners and hedges to the failover order."""
+
+    def __init__(self, urls: Sequence[Url], credentials: Mapping[str, str], *, is_shuffled: bool) -> None:
+        super().__init__(urls, is_shuffled=is_shuffled)
+        self._asking = PROBE._replace(headers={**PROBE.headers, **credentials})
+        self._peers: dict[Node, _Peer] = {}
+        self._quorums = Quorums()
+        self._of_keys, self._of_batches = Latency(), Latency()
+        self._budget = HedgeBudget()
+        self._slots: SlotMap | None = None
+        self._by_id: dict[str, Node] = {}
+        self._reads = 0
+        """The number of reads since the last survey."""
+        self._survey_at_s = self._read_s = self._gap_s = 0.0
+
+    def exchange(self, attempts: Attempts) -> Steps[Response]:
+        """Get a response from some node. Raises ClientError."""
+        if attempts.request.is_write:
+            self._quorums.note_write(attempts.request.target)
+        return super().exchange(attempts)
+
+    def _round(self, attempts: Attempts) -> Steps[Response | None]:
+        read, urls = attempts.request.read, self._urls
+        is_alone = len(urls) == 1 and len(self._addresses_of(urls[0])) == 1
+        if read is None or is_alone or self._quorums.is_weak(read.quorum):
+            return super()._round(attempts)
+        if read.key is None or not self._is_shuffled:
+            return self._in_order(attempts, self._hedged)
+        return self._from_owner(attempts, read.key)
+
+    def _note(self, url: Url, address: str, result: object) -> None:
+        super()._note(url, address, result)
+        peer = self._peer((url, address))
+        if not isinstance(result, Response):
+            peer.facts, peer.asked_s = None, -math.inf  # It may come back with other settings.
+            return
+        peer.heard_s, peer.is_hung = monotonic_s(), False
+        if (node_id := result.headers.get(NODE_HEADER, peer.id)) != peer.id:
+            if peer.id:
+                peer.proxy_until_s = peer.heard_s + REFRESH_S
+                self._by_id = {name: node for name, node in self._by_id.items() if node != (url, address)}
+            peer.id = node_id
+
+    def _peer(self, node: Node) -> _Peer:
+        if (peer := self._peers.get(node)) is None:
+            peers = self._peers.copy()
+            for url, address in peers:
+                if address not in self._known(url):
+                    self._peers.pop((url, address), None)
+            peer = self._peers.setdefault(node, _Peer())
+        return peer
+
+    def _avoid(self, node: Node) -> None:
+        """Put a node last until it has answered a probe. The others keep their order."""
+        url, address = node
+        super()._note(url, address, None)
+        if url in self._addresses:
+            self._addresses[url] = sorted(self._addresses[url], key=lambda other: (url, other) in self._failed)
+        self._urls = sorted(self._urls, key=self._has_failed)
+
+    # --- owners -------------------------------------------------------------------------------------
+
+    def _from_owner(self, attempts: Attempts, key: bytes) -> Steps[Response | None]:
+        now_s = monotonic_s()
+        self._gap_s += (min(now_s - self._read_s, CONNECTION_GAP_MAX_S) - self._gap_s) * GAP_WEIGHT
+        self._read_s = now_s
+        self._reads += 1
+        if now_s >= self._survey_at_s and self._reads >= READS_PER_SURVEY:
+            self._survey_at_s, self._reads = now_s + REFRESH_S, 0
+            yield Background(self._survey())
+        if (owner := self._owner_of(key)) is not None:
+            result = yield from self._hedged(owner, attempts.request)
+            if isinstance(result, Response) and _stands(result):
+                return result
+            self._avoid(owner)
+            if not attempts.skip(result):
+                return None
+        return (yield from self._in_order(attempts, self._hedged))
+
+    def _owner_of(self, key: bytes) -> Node | None:
+        """Return None if the home node is an owner itself, or is the better choice."""
+        slots, by_id = self._slots, self._by_id
+        if slots is None or self._gap_s * len(by_id) > CONNECTION_GAP_MAX_S:
+            return None
+        home, chosen = self._home(), None
+        for node in map(by_id.get, slots.owners(key)):
+            if node == home:
+                return None
+            if chosen is None and node is not None and self._is_usable(node):
+                chosen = node
+        return chosen
+
+    def _is_usable(self, node: Node) -> bool:
+        return node not in self._failed and node[1] in self._addresses_of(node[0])
+
+    def _nodes_of(self, url: Url) -> list[Node]:
+        return [(url, address) for address in self._addresses_of(url)]
+
+    def _home(self) -> Node:
+        url = self._urls[0]
+        return url, self._known(url)[0]
+
+    def _survey(self) -> Steps[None]:
+        home = self._home()
+        peer = self._peer(home)
+        facts = (yield from self._ask_facts(home)) if peer.id and monotonic_s() >= peer.proxy_until_s else None
+        if facts is None or facts.member_count <= facts.replicas or self._quorums.is_weak(None):
+            self._slots = None
+            return
+        if self._slots is None or self._slots.ring != facts.ring:
+            result = yield Send(*home, self._asking._replace(target="/cluster/slots"))
+            self._slots = SlotMap.read(result) if isinstance(result, Response) else None
+        self._by_id = {name: node for name, node in self._by_id.items() if self._is_usable(node)}
+        for url in self._urls:
+            yield from self._resolve(url, PROBE.timeout_s)
+            for node in self._nodes_of(url):
+                peer = self._peer(node)
+                if node not in self._failed and (yield from self._facts(node)) and monotonic_s() >= peer.proxy_until_s:
+                    self._by_id = {**self._by_id, peer.id: node} if node == home else {peer.id: node, **self._by_id}
+
+    def _facts(self, node: Node) -> Steps[NodeFacts | None]:
+        peer = self._peer(node)
+        is_known = peer.facts is not None or monotonic_s() < peer.asked_s + REFRESH_S
+        return peer.facts if is_known else (yield from self._ask_facts(node))
+
+    def _ask_facts(self, node: Node) -> Steps[NodeFacts | None]:
+        result = yield from self._attempt(node, self._asking._replace(target="/cluster/routing"))
+        if not isinstance(result, Response) or result.is_transient:
+            return None
+        peer = self._peer(node)
+        peer.facts, peer.asked_s = NodeFacts.read(result), monotonic_s()
+        self._quorums.follow([facts for other in self._peers.copy().values() if (facts := other.facts)])
+        return peer.facts
+
+    # --- hedges -------------------------------------------------------------------------------------
+
+    def _hedged(self, node: Node, request: Request) -> Steps[Response | Failed]:
+        latency = self._of_keys if request.body is None else self._of_batches
+        silence_s, began_s = latency.silence_s(request.timeout_s), monotonic_s()
+        self._budget.earn()
+        hedge = Hedge(silence_s, partial(self._ask_others, node, request))
+        result: Response | Failed | Overtaken = yield Send(node[0], node[1], request, hedge)
+        if isinstance(result, Overtaken):
+            latency.add(result.took_s)
+            self._judge(node, result, silence_s)
+            return result.response
+        if isinstance(result, Response) and result.status in (200, 404):
+            latency.add(monotonic_s() - began_s)
+        self._note(node[0], node[1], result)
+        return result
+
+    def _judge(self, node: Node, second: Overtaken, silence_s: float) -> None:
+        peer = self._peer(node)
+        if peer.is_hung or monotonic_s() - peer.heard_s < silence_s / 2:
+            return
+        log.info("a node is silent, and another has answered instead: %r", f"{node[0]} at {node[1]}")
+        self._avoid(node)
+        peer.is_hung = second.took_s < silence_s
+
+    def _ask_others(self, first: Node, request: Request) -> Steps[Overtaken | None]:
+        """Ask one node after the other, the failed ones last, until one gives a value or a miss."""
+        assert request.read is not None
+        # The connection is not kept, because the client may have been closed meanwhile.
+        again, tried, is_paid = request._replace(headers={**request.headers, **PROBE.headers}), [first], False
+        while len(tried) <= SECOND_NODES_MAX and (node := (yield from self._next_node(tried))):
+            tried.append(node)
+            while not (is_paid := is_paid or self._peer(first).is_hung or self._budget.spend(monotonic_s())):
+                yield Pause(BUDGET_POLL_S)
+            if not (yield from self._facts(node)):
+                continue
+            if self._quorums.is_weak(request.read.quorum):
+                break
+            began_s = monotonic_s()
+            result = yield from self._attempt(node, again)
+            if isinstance(result, Response) and _is_value_or_miss(request, result):
+                return Overtaken(result, monotonic_s() - began_s)
+            is_paid = isinstance(result, Failed) and not result.was_sent
+        return None
+
+    def _next_node(self, tried: list[Node]) -> Steps[Node | None]:
+        failed = None
+        for url in self._urls:
+            if not self._nodes_of(url):
+                yield from self._resolve(url, PROBE.timeout_s)
+            for node in self._nodes_of(url):
+                if node not in tried:
+                    if node not in self._failed:
+                        return node
+                    failed = failed or node
+        return failed
+
+
+def _stands(response: Response) -> bool:
+    """Return whether the home node would have given the same response as this owner."""
+    return response.is_from_node and (
+        response.status == 200 or not (response.is_transient or response.status in (401, 403))
+    )
+
+
+def _is_value_or_miss(request: Request, response: Response) -> bool:
+    if response.status != 200 or not response.is_from_node:
+        return is_miss(response)
+    try:
+        return request.body is None or all(row["status"] in (200, 404) for row in response.json())
+    except (ClientError, LookupError, TypeError):
+        return False
