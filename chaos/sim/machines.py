@@ -29,7 +29,7 @@ from zephyr.peer.link import CONNECT_TIMEOUT_S
 from zephyr.protocol.events import LoopLagged, OpenStream, PeerDisconnected, PeerRefused, SendPeer, StreamFailed
 from zephyr.protocol.model import Member, NodeId
 from zephyr.protocol.operations import Answer
-from zephyr.runtime.runtime import LAG_PERIOD_S
+from zephyr.runtime.loop_monitor import LAG_PERIOD_S
 
 UNACKNOWLEDGED_MAX_S = UNACKNOWLEDGED_MAX_MS / 1000
 ELECTION_S = 1.5

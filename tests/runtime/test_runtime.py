@@ -10,6 +10,7 @@ import time
 from math import inf
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -17,6 +18,7 @@ import uvloop
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.config import Settings
 from zephyr.protocol.events import LoopLagged, LoopWorked, TimerFired
+from zephyr.runtime.loop_monitor import LoopMonitor
 from zephyr.runtime.runtime import Runtime
 from zephyr.system.clock import monotonic_s
 
@@ -44,7 +46,7 @@ class Node:
         return [], self.due_s
 
     def handle(self, event, now):
-        if type(event) is LoopLagged:
+        if type(event) in (LoopLagged, LoopWorked):
             return []
         assert type(event) is TimerFired
         self.heard_s.append(now.monotonic_s)
@@ -87,28 +89,27 @@ async def test_a_moment_for_which_nobody_waits_any_more_is_no_event(runtime):
 
 async def test_a_timer_that_was_due_while_the_machine_slept_fires_when_it_wakes(runtime, monkeypatch):
     slept_s = 0.0
-    for module in ("runtime", "driver"):
+    for module in ("loop_monitor", "driver"):
         monkeypatch.setattr(f"zephyr.runtime.{module}.monotonic_s", lambda: monotonic_s() + slept_s)
-    runtime.metrics = SimpleNamespace(observe_event_loop_lag=lambda _lag_s: None)
     runtime.node.due_s = monotonic_s() + 10 * WAIT_MAX_S
     runtime.driver.dispatch(LoopLagged(0))
-    meter = asyncio.create_task(runtime._measure_lag())
-    await asyncio.sleep(0)
+    runtime._monitor.start(Mock(), Mock())
     slept_s = 3600.0
     await asyncio.wait_for(runtime.node.heard.wait(), WAIT_MAX_S)
-    meter.cancel()
+    runtime._monitor.stop()
 
 
-async def test_the_core_hears_when_the_share_of_work_changes(runtime, monkeypatch):
-    seconds, cpu_s = itertools.count(), iter([0, 0.01, 1, 1.9, 2, 2.91, 3, 3.02])
-    monkeypatch.setattr("zephyr.runtime.runtime.WORK_PERIOD_S", 0)
-    monkeypatch.setattr("zephyr.runtime.runtime.monotonic_s", lambda: next(seconds))
-    monkeypatch.setattr("zephyr.runtime.runtime.time", SimpleNamespace(thread_time=lambda: next(cpu_s, 0)))
-    heard = asyncio.Queue()
-    runtime.driver = SimpleNamespace(dispatch=heard.put_nowait)
-    meter = asyncio.create_task(runtime._measure_work())
-    events = [await asyncio.wait_for(heard.get(), WAIT_MAX_S) for _ in range(2)]
-    meter.cancel()
+async def test_the_core_hears_when_the_share_of_work_changes(monkeypatch):
+    now_s, cpu_s, events = 0, 0, []
+    monkeypatch.setattr("zephyr.runtime.loop_monitor.monotonic_s", lambda: now_s)
+    monkeypatch.setattr("zephyr.runtime.loop_monitor.thread_time", lambda: cpu_s)
+    monitor = LoopMonitor(SimpleNamespace(dispatch=events.append), Mock())
+    monitor.start(Mock(), Mock())
+    for share, _tick in itertools.product([0.01, 0.9, 0.91, 0.02], range(5)):
+        now_s, cpu_s = now_s + 0.1, cpu_s + 0.1 * share
+        monitor.stop()
+        monitor._tick()
+    monitor.stop()
     assert events == [LoopWorked(0.9), LoopWorked(0.0)]
 
 

@@ -122,12 +122,29 @@ async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkey
     monkeypatch.setattr(memory_guard, "CALM_PERIOD_S", 0)
     monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: 1 << 20)
     monkeypatch.setattr(memory_guard.heap, "trim", lambda: trimmed_at.append(store.memory.restored_bytes >> 20))
-    guard = asyncio.create_task(guard_of(Settings(), store, MemoryLedger(Settings()), 1).run())
+    guard = guard_of(Settings(), store, MemoryLedger(Settings()), 1)
+    task = asyncio.create_task(guard.run())
     for mebibytes in 0, 40, 30, 20, 10, 0, 0:
         store.memory.restored_bytes = mebibytes << 20
+        guard.tick(0, 0)
         await asyncio.sleep(0)
-    guard.cancel()
+    task.cancel()
     assert trimmed_at == [20, 0]
+
+
+@pytest.mark.parametrize(("cpu_share", "buffer_mib", "count"), [(0, 0, 3), (0.2, 0, 24), (0, 2, 24)])
+async def test_only_a_process_at_rest_is_measured_less_often_than_at_each_tick(
+    cpu_share, buffer_mib, count, monkeypatch
+):
+    process, measure = Process(monkeypatch, Settings()), Mock(return_value=MIB)
+    monkeypatch.setattr(memory_guard.heap, "private_bytes", measure)
+    task = asyncio.create_task(process.guard.run())
+    for tick in range(24):
+        process.ledger.total.peak_bytes = buffer_mib * MIB
+        process.guard.tick(tick / 8, cpu_share * tick / 8)
+        await asyncio.sleep(0)
+    task.cancel()
+    assert measure.call_count == count
 
 
 @pytest.mark.parametrize("memory_mib", [16, 1536, 4096])

@@ -217,11 +217,6 @@ class NodeView:
         """Return the memory that an entry with this key takes, apart from its record."""
         return self._node.store.values.size(key, b"")
 
-    def store_turnover(self) -> tuple[int, int, int]:
-        """Return the bytes that the store has written so far, has in use, and holds of a state file."""
-        store = self._node.store
-        return store.uses.written_bytes, store.bytes_used, store.memory.restored_bytes
-
     def store_usage(self) -> StoreUsage:
         """Return the store's size and limits."""
         store = self._node.store

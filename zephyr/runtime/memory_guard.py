@@ -58,9 +58,12 @@ leaves this margin for the smallest total of the buffers at `PEAK_FACTOR`, and f
 STORE_SHARE_MIN = 1 / 4
 GAPS_SHARE_MIN = 1 / 4
 """Defragmentation is worth its time if this share of `--memory` is resident, and not accounted for."""
-CALM_PERIOD_S = 0.1
+CALM_PERIOD_S = 1.0
 PRESSED_PERIOD_S = 0.02
 """Time between two measurements, far from and near the soft limit."""
+CALM_CPU_S = 0.01
+CALM_BUFFERS_BYTES = 1 << 20
+"""A process grows only by working. So the next `tick` measures after this much CPU time, or while buffers are large."""
 TRIM_TIME_SHARE = 1 / 20
 TRIM_GROWTH_BYTES = 4 << 20
 """Trimming takes at most this share of the time, unless the process has grown by this much since."""
@@ -142,6 +145,8 @@ class MemoryGuard:
         """The highest lasting size that no measurement has refuted since. A mere reservation does not lower it."""
         self._moving_bytes = 0
         """The temporary growth of the store's tables while defragmentation moves their keys."""
+        self._due = asyncio.Event()
+        self._calm_until_s = self._calm_until_cpu_s = 0.0
         self._trim_at_s = 0.0
         self._restored_bytes = 0
         """The most memory that a state file has taken since the last trim."""
@@ -162,7 +167,15 @@ class MemoryGuard:
                 rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust(self._node.store_usage()) else REST_MIN_S
                 compact_at_s = monotonic_s() + rest_s
             is_near = self._lasting_bytes + 2 * self._passing_bytes > self._limits.soft_bytes
-            await asyncio.sleep(PRESSED_PERIOD_S if is_near else CALM_PERIOD_S)
+            self._due.clear()
+            await (asyncio.sleep(PRESSED_PERIOD_S) if is_near else self._due.wait())
+
+    def tick(self, now_s: float, cpu_s: float) -> None:
+        """Begin a measurement if the process may have changed."""
+        has_buffers = self._passing_bytes + self._ledger.total.peak_bytes > CALM_BUFFERS_BYTES
+        if has_buffers or now_s >= self._calm_until_s or cpu_s >= self._calm_until_cpu_s:
+            self._calm_until_s, self._calm_until_cpu_s = now_s + CALM_PERIOD_S, cpu_s + CALM_CPU_S
+            self._due.set()
 
     def _used_bytes(self) -> int:
         return self._node.store_usage().bytes_used
