@@ -40,6 +40,7 @@ from bench import (
     near,
     others,
     overload,
+    quiet,
     replication,
     resp,
     ring,
@@ -59,7 +60,7 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
-        cached, near, memory, compression, eviction, detection, idle, members, felt, strain,
+        cached, near, memory, compression, eviction, detection, idle, members, felt, strain, quiet,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
