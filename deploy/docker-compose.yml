@@ -158,9 +158,9 @@ services:
           .if version_atleast(3.2)
             tune.lua.bool-sample-conversion normal  # it warns unless one is chosen
           .endif
-            lua-load /tmp/watchdog.lua
+            lua-load-per-thread /tmp/watchdog.lua  # with lua-load, all reads would share one lock
         .else
-            .warning "This HAProxy has no Lua, so connections to a silent node stay open."
+            .warning "This HAProxy has no Lua, so reads wait longer for a silent node, and its connections stay open."
         .endif
 
         resolvers docker
@@ -175,6 +175,9 @@ services:
             balance roundrobin
             option httpchk GET /readyz
             default-server resolvers docker resolve-prefer ipv4 init-addr none inter 1s rise 1 fall 2
+        .if feature(LUA)
+            timeout check 5s                # slow nodes pass, and the watchdog finds a silent one sooner
+        .endif
         .if defined(PROXY_TLS)
             default-server check-ssl verify none
         .endif
@@ -192,6 +195,17 @@ services:
             http-request disable-l7-retry unless METH_GET
             # A paused node says nothing.
             http-request set-timeout server 5s if METH_GET !{ path /debug/events } !{ url_param(timeout) -m found }
+          .if feature(LUA)
+            # The first attempt to read a key is closed if its response is overdue. That counts as an empty response.
+            acl has_body req.hdr_val(content-length) gt 0
+            acl has_body req.hdr(transfer-encoding) -m found
+            http-request set-var(txn.first_read) bool(1) if METH_GET { path_reg ^/kv/. } !has_body { nbsrv(nodes) gt 1 }
+            tcp-response inspect-delay 5s
+            tcp-response content accept unless { var(txn.first_read) -m found }
+            tcp-response content unset-var(txn.first_read)
+            tcp-response content lua.await_response
+            tcp-response content close if { var(txn.overdue) -m found }
+          .endif
             # A client that allows more than those 5 s gets its time, even at a silent node.
             acl short_timeout url_param(timeout) -m reg '^([0-4]([.][0-9]+)?s?|5s?|[0-4]?[0-9]{1,3}ms)$$'
             use_backend unwatched if { url_param(timeout) -m found } !short_timeout !{ path_beg /debug }
@@ -211,51 +225,107 @@ services:
             server-template node 200 node:8080 check
             server any node:8080 backup resolve-opts allow-dup-ip
         .endif
-      # Closes the connections to a node that has gone silent. docs/decisions/deployment.md#compose-proxy says why no setting does.
+      # Takes reads from a silent node, then marks it down, and at last closes its connections.
+      # docs/decisions/deployment.md#compose-proxy says why no setting does.
       WATCHDOG: |
-        -- This follows the 4 s of two failed checks. It exceeds the 5 s after which a read goes to another node.
-        local SILENT_MAX_MS = 5500
+        local FIRST_READ_MAX_MS = 1000
+        local LAG_MAX_MS = 1000  -- behind the fastest node
+        local SILENT_MAX_MS = 8500  -- by then, the node's last read has had its 5 s, and has gone to another
         local STEP_MS = 250
         local NO_ADDRESS = "<unknown>"
+        local KEEPS_CONNECTIONS = {nodes = false, redis = false, unwatched = true}
+
+        -- After YIELD, HAProxy calls this again when the node sends or closes, or at the wake time.
+        core.register_action("await_response", {"tcp-res"}, function(txn)
+            if txn.res:input() > 0 or not txn.res:may_recv() then return act.CONTINUE end
+            local now = core.now()
+            local now_ms = now.sec * 1000 + now.usec // 1000
+            local deadline_ms = txn:get_priv() or now_ms + FIRST_READ_MAX_MS
+            if now_ms >= deadline_ms then
+                -- If the client has closed its half of the connection, HAProxy would send 400 instead of retrying.
+                if txn.req:may_recv() then txn:set_var("txn.overdue", true) end
+                return act.CONTINUE
+            end
+            txn:set_priv(deadline_ms)
+            act.wake_time(deadline_ms - now_ms)
+            return act.YIELD
+        end)
 
         -- An unready node answers 503. A stopping one refuses new connections while it finishes its requests.
-        local function answers(server)
-            local stats = server:get_stats()
-            return stats.status:find("^UP") or (stats.check_status or ""):find("L7STS") or (stats.last_chk or ""):find("refused")
+        -- While a check waits, its status is that of the last one, after a star.
+        local function has_answered(stats)
+            local status = stats.check_status or ""
+            return status == "L7OK" or status == "L7STS" or (status == "L4CON" and (stats.last_chk or ""):find("refused"))
         end
 
-        local function watch(nodes)
+        local function close_connections(node)
+            if not KEEPS_CONNECTIONS[node.backend] then node.server:shut_sess() end
+        end
+
+        local function observe(nodes)
             local answering = {}  -- by address, because the server `any` has no check of its own
             for _, node in ipairs(nodes) do
                 local address = node.server:get_addr()
+                node.stats = nil
                 if address ~= NO_ADDRESS then
                     -- If DNS has dropped a node, another one may take its place.
-                    if node.address and node.address ~= address then node.server:shut_sess() end
+                    if node.address and node.address ~= address then
+                        close_connections(node)
+                        node.silent_ms = 0
+                    end
                     node.address = address
-                    answering[address] = answering[address] or answers(node.server)
+                    node.stats = node.server:get_stats()
+                    answering[address] = answering[address] or has_answered(node.stats)
                 end
             end
             for _, node in ipairs(nodes) do
                 node.silent_ms = (not node.address or answering[node.address]) and 0 or node.silent_ms + STEP_MS
+            end
+        end
+
+        -- The fastest ready node of each backend always stays. The others return with their next successful check.
+        local function mark_laggards_down(nodes)
+            local delays_ms, fastest_ms = {}, {}
+            for _, node in ipairs(nodes) do
+                local stats = node.stats
+                if stats and stats.status:find("^UP") then
+                    delays_ms[node] = math.max(node.silent_ms, stats.check_duration or 0)
+                    local ready_ms = (stats.check_status or ""):find("L7OK") and delays_ms[node] or math.huge
+                    fastest_ms[node.backend] = math.min(ready_ms, fastest_ms[node.backend] or math.huge)
+                end
+            end
+            for node, delay_ms in pairs(delays_ms) do
+                if delay_ms > fastest_ms[node.backend] + LAG_MAX_MS then node.server:check_force_down() end
+            end
+        end
+
+        local function disconnect_silent(nodes)
+            for _, node in ipairs(nodes) do
                 if node.silent_ms >= SILENT_MAX_MS then
-                    node.server:shut_sess()
+                    close_connections(node)
                     node.address, node.silent_ms = nil, 0
                 end
             end
         end
 
-        core.register_task(function()
+        local function watch()
             local nodes = {}
             for name, backend in pairs(core.backends) do
-                if name == "nodes" or name == "redis" then
-                    for _, server in pairs(backend.servers) do table.insert(nodes, {server = server, silent_ms = 0}) end
+                if KEEPS_CONNECTIONS[name] ~= nil then
+                    for _, server in pairs(backend.servers) do
+                        table.insert(nodes, {server = server, backend = name, silent_ms = 0})
+                    end
                 end
             end
             while true do
-                watch(nodes)
+                observe(nodes)
+                mark_laggards_down(nodes)
+                disconnect_silent(nodes)
                 core.msleep(STEP_MS)
             end
-        end)
+        end
+
+        if core.thread == 1 then core.register_task(watch) end
 
 volumes:
   etcd: {}

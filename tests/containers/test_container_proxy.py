@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import re
 import ssl
+import time
 from dataclasses import dataclass
 
 import pytest
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.containers, pytest.mark.timeout(600), pytest.mark.para
 
 HOST, HTTP_PORT, REDIS_PORT = "127.0.0.2", 18410, 18409
 NODES = 3
+READ_MAX_S = 2
 ENDS_WITHIN_S = 11
 BEYOND_THE_WATCHDOG_S = 14
 BEYOND_ALL_TIMEOUTS_S = 135
@@ -178,6 +180,32 @@ async def test_a_write_to_a_silent_node_ends_and_is_not_repeated(proxy, fault):
 
 
 @pytest.mark.repetition
+@pytest.mark.parametrize("proxy", ["open"], indirect=True)
+async def test_no_read_waits_for_a_paused_node(proxy):
+    async def read_steadily(key: str) -> list[float]:
+        connection, seconds = await proxy.connect(), []
+        for _ in range(10 * BEYOND_THE_WATCHDOG_S):
+            began_s = time.monotonic()
+            assert await connection.ask(f"GET /kv/{key}") == 200
+            seconds.append(time.monotonic() - began_s)
+            await asyncio.sleep(0.1)
+        return seconds
+
+    keys, writer = "abcdef", await proxy.connect()
+    assert {await writer.ask(f"PUT /kv/{key}", b"value") for key in keys} == {201}
+    victim = (await proxy.checkout.nodes())[0].id
+    readers = asyncio.gather(*map(read_steadily, keys))
+    await run("docker", "pause", victim)
+    try:
+        slowest_s = max(map(max, await readers))
+    finally:
+        await run("docker", "unpause", victim)
+    print(f"slowest read: {slowest_s:.2f} s")  # noqa: T201
+    assert slowest_s < promised(READ_MAX_S)
+    await proxy.one_for_each_node()
+
+
+@pytest.mark.repetition
 @pytest.mark.networks
 @pytest.mark.parametrize("proxy", ["open"], indirect=True)
 async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_nothing(proxy):
@@ -190,10 +218,11 @@ async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_
 @pytest.mark.repetition
 @pytest.mark.parametrize("proxy", ["open"], indirect=True)
 async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
-    connections = []
+    patient_put = "PUT /kv/patient-{}?timeout=60s"
+    connections = {}
 
     async def at_each_node(request: str) -> asyncio.Future[list[int | None]]:
-        connections.extend(new := [await proxy.connect() for _ in range(NODES)])
+        connections[request] = new = [await proxy.connect() for _ in range(NODES)]
         tasks = [asyncio.create_task(item.ask(request.format(turn))) for turn, item in enumerate(new)]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         return asyncio.gather(*tasks)
@@ -201,8 +230,8 @@ async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
     victim = (await proxy.checkout.nodes())[0].id
     await run("docker", "pause", victim)
     try:
-        patient = await at_each_node("PUT /kv/patient-{}?timeout=60s")
-        hasty = await at_each_node("PUT /kv/hasty-{}?timeout=3s")
+        # The proxy uses the victim for only a second more, so these must not wait for each other.
+        patient, hasty = await asyncio.gather(at_each_node(patient_put), at_each_node("PUT /kv/hasty-{}?timeout=3s"))
         reads = []
         for _ in range(4 * BEYOND_THE_WATCHDOG_S):  # Also the last one that the victim gets must be retried.
             reads.append(await at_each_node("GET /kv/missing"))
@@ -213,7 +242,7 @@ async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
     finally:
         await run("docker", "unpause", victim)
     await patient
-    assert victim in {connection.node for connection in connections[:NODES]}  # Out of the ring, it may answer 503.
+    assert victim in {item.node for item in connections[patient_put]}  # Out of the ring, it may answer 503.
 
 
 @pytest.mark.repetition
