@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.clients.model_cluster import HUNG, ModelCluster, slot_map
 from zephyr.client import OutcomeUnknownError, Response
-from zephyr.client._topology import SlotMap
+from zephyr.client._topology import slot_of
 from zephyr.client.failover import PROBE_EVERY_S, REFRESH_S
 from zephyr.client.operations import TIMEOUT_S
 from zephyr.ring.slots import key_slot
@@ -200,6 +200,5 @@ def test_a_malformed_map_costs_only_the_hop(model, body):
 
 
 def test_the_client_computes_the_slots_of_the_nodes():
-    slots = SlotMap("", range(16_384), [range(16_384)])
     for key in map(bytes, itertools.product(b"{}ab", repeat=5)):
-        assert slots.owners(key) == [key_slot(key)]
+        assert slot_of(key) == key_slot(key)

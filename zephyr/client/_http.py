@@ -7,6 +7,7 @@ connection must be closed.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import select
@@ -54,6 +55,7 @@ class Connection:
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
+        self._poll: select.poll | None = None
         self._timeout_s = 0.0
         self._watch: Watch | None = None
         self._buffer = b""
@@ -136,11 +138,11 @@ class Connection:
                 break
         else:
             raise ProtocolError("the server sends only interim responses")
-        headers: dict[str, str] = {}
-        for line in lines:
-            name, _colon, text = line.partition(":")
-            name, text = name.lower(), text.strip(" \t\r")
-            headers[name] = f"{headers[name]}, {text}" if name in headers else text
+        headers = dict(map(_field, lines))
+        if len(headers) < len(lines):
+            headers = {}
+            for name, text in map(_field, lines):
+                headers[name] = f"{headers[name]}, {text}" if name in headers else text
         options = headers.get("connection", "").lower()
         self._stays_open = "close" not in options if found[1] == "1" else "keep-alive" in options
         self._body = iter(()) if method == "HEAD" or status in (204, 304) else self._framed(headers)
@@ -171,9 +173,10 @@ class Connection:
         """Tell whether the server has closed this idle connection, which is all that makes it readable."""
         if not hasattr(select, "poll"):  # Windows. Elsewhere, `select` refuses descriptors from 1,024 on.
             return bool(select.select([self._sock], [], [], 0)[0])
-        poll = select.poll()
-        poll.register(self._sock, select.POLLIN)
-        return bool(poll.poll(0))
+        if self._poll is None:
+            self._poll = select.poll()
+            self._poll.register(self._sock, select.POLLIN)
+        return bool(self._poll.poll(0))
 
     def close(self) -> None:
         """Close the socket."""
@@ -190,6 +193,9 @@ class Connection:
         if length is None:
             self._stays_open = False
             return self._until_closed()
+        if length == str(len(self._buffer)):
+            body, self._buffer = self._buffer, b""
+            return iter((body,))
         if not (found := _LENGTH.fullmatch(length)):
             raise ProtocolError(f"the response has the length {length[:40]!r}")
         return self._exactly(int(found[1]))
@@ -230,6 +236,12 @@ class Connection:
         if not (data := self._patiently(self._sock.recv, RECEIVE_BYTES)):
             raise ProtocolError(f"the connection was closed {when}")
         return data
+
+
+@functools.lru_cache(maxsize=64)  # Most lines are those of the last response.
+def _field(line: str) -> tuple[str, str]:
+    name, _colon, text = line.partition(":")
+    return name.lower(), text.strip(" \t\r")
 
 
 def _await_connection(sock: socket.socket) -> None:

@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from zephyr.client._hedging import HedgeBudget, Latency
-from zephyr.client._topology import NodeFacts, Quorums, SlotMap
+from zephyr.client._topology import NodeFacts, Quorums, SlotMap, slot_of
 from zephyr.client.errors import ClientError
 from zephyr.client.failover import (
     PROBE,
@@ -76,7 +76,10 @@ class Router(Nodes):
         self._of_keys, self._of_batches = Latency(), Latency()
         self._budget = HedgeBudget()
         self._slots: SlotMap | None = None
-        self._by_id: dict[str, Node] = {}
+        self._owners: tuple[list[Node | None], Sequence[int]] = [], ()
+        """Nodes in the failover order of the last survey, and for each slot the position of its first owner there.
+
+        So a few nodes get most reads of a client, and the clients spread a hot key over its owners."""
         self._reads = 0
         """The number of reads since the last survey."""
         self._survey_at_s = self._read_s = self._gap_s = 0.0
@@ -98,7 +101,7 @@ class Router(Nodes):
 
     def _note(self, url: Url, address: str, result: object) -> None:
         super()._note(url, address, result)
-        peer = self._peer((url, address))
+        peer = self._peers.get((url, address)) or self._peer((url, address))
         if not isinstance(result, Response):
             peer.facts, peer.asked_s = None, -math.inf  # It may come back with other settings.
             return
@@ -106,7 +109,8 @@ class Router(Nodes):
         if (node_id := result.headers.get(NODE_HEADER, peer.id)) != peer.id:
             if peer.id:
                 peer.proxy_until_s = peer.heard_s + REFRESH_S
-                self._by_id = {name: node for name, node in self._by_id.items() if node != (url, address)}
+                nodes, positions = self._owners
+                self._owners = [None if node == (url, address) else node for node in nodes], positions
             peer.id = node_id
 
     def _peer(self, node: Node) -> _Peer:
@@ -136,7 +140,7 @@ class Router(Nodes):
         if now_s >= self._survey_at_s and self._reads >= READS_PER_SURVEY:
             self._survey_at_s, self._reads = now_s + REFRESH_S, 0
             yield Background(self._survey())
-        if (owner := self._owner_of(key)) is not None:
+        if (owner := self._owner_of(key)) is not None and (owner[0] is not self._urls[0] or owner != self._home()):
             result = yield from self._hedged(owner, attempts.request)
             if isinstance(result, Response) and _stands(result):
                 return result
@@ -146,20 +150,12 @@ class Router(Nodes):
         return (yield from self._in_order(attempts, self._hedged))
 
     def _owner_of(self, key: bytes) -> Node | None:
-        """Return None if the home node is an owner itself, or is the better choice."""
-        slots, by_id = self._slots, self._by_id
-        if slots is None or self._gap_s * len(by_id) > CONNECTION_GAP_MAX_S:
+        """Return None where the home node is the better choice."""
+        nodes, positions = self._owners
+        if not nodes or self._gap_s * len(nodes) > CONNECTION_GAP_MAX_S:
             return None
-        home, chosen = self._home(), None
-        for node in map(by_id.get, slots.owners(key)):
-            if node == home:
-                return None
-            if chosen is None and node is not None and self._is_usable(node):
-                chosen = node
-        return chosen
-
-    def _is_usable(self, node: Node) -> bool:
-        return node not in self._failed and node[1] in self._addresses_of(node[0])
+        node = nodes[positions[slot_of(key)]]
+        return None if node is None or node in self._failed or node[1] not in self._addresses_of(node[0]) else node
 
     def _nodes_of(self, url: Url) -> list[Node]:
         return [(url, address) for address in self._addresses_of(url)]
@@ -173,18 +169,20 @@ class Router(Nodes):
         peer = self._peer(home)
         facts = (yield from self._ask_facts(home)) if peer.id and monotonic_s() >= peer.proxy_until_s else None
         if facts is None or facts.member_count <= facts.replicas or self._quorums.is_weak(None):
-            self._slots = None
+            self._owners = [], ()
             return
         if self._slots is None or self._slots.ring != facts.ring:
             result = yield Send(*home, self._asking._replace(target="/cluster/slots"))
             self._slots = SlotMap.read(result) if isinstance(result, Response) else None
-        self._by_id = {name: node for name, node in self._by_id.items() if self._is_usable(node)}
+        found: dict[str, Node] = {}
         for url in self._urls:
             yield from self._resolve(url, PROBE.timeout_s)
             for node in self._nodes_of(url):
                 peer = self._peer(node)
                 if node not in self._failed and (yield from self._facts(node)) and monotonic_s() >= peer.proxy_until_s:
-                    self._by_id = {**self._by_id, peer.id: node} if node == home else {peer.id: node, **self._by_id}
+                    found.setdefault(peer.id, node)
+        slots = self._slots
+        self._owners = ([], ()) if slots is None else ([*found.values(), None], slots.first_owners(found))
 
     def _facts(self, node: Node) -> Steps[NodeFacts | None]:
         peer = self._peer(node)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import random
 from array import array
 from binascii import crc_hqx
 from collections.abc import Collection
+from itertools import repeat
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
@@ -97,7 +97,7 @@ class SlotMap(NamedTuple):
     ring: str
     members: list[str]
     ranks: list[array[int]]
-    """Each has one owner of every slot. Their order is random, so that clients spread a hot key over its owners."""
+    """Each has one owner of every slot, as an index of `members`."""
 
     @classmethod
     def read(cls, response: Response) -> SlotMap | None:
@@ -107,13 +107,19 @@ class SlotMap(NamedTuple):
             found = cls(str(told["ring"]), list(map(str, told["members"])), [array("H", row) for row in told["owners"]])
         except _MALFORMED:
             return None
-        random.SystemRandom().shuffle(found.ranks)
-        return found if all(len(rank) == SLOTS and max(rank) < len(found.members) for rank in found.ranks) else None
+        is_whole = all(len(rank) == SLOTS and max(rank) < len(found.members) for rank in found.ranks)
+        return found if is_whole and found.ranks else None
 
-    def owners(self, key: bytes) -> list[str]:
-        """Return the ids of a key's owners. The slot is that of `zephyr.ring.slots`, which needs the server."""
-        if _BRACE in key:
-            tag, brace, _ = key.partition(b"{")[2].partition(b"}")
-            key = tag if tag and brace else key
-        slot, members = crc_hqx(key, 0) % SLOTS, self.members
-        return [members[rank[slot]] for rank in self.ranks]
+    def first_owners(self, node_ids: Collection[str]) -> array[int]:
+        """Return for each slot the position of the first of these nodes that owns it, or else their number."""
+        positions = {node_id: at for at, node_id in enumerate(node_ids)}
+        position_of = [positions.get(member, len(node_ids)) for member in self.members].__getitem__
+        return array("H", map(min, repeat(len(node_ids)), *[map(position_of, rank) for rank in self.ranks]))
+
+
+def slot_of(key: bytes) -> int:
+    """Return the slot of `zephyr.ring.slots`, which needs the server."""
+    if _BRACE in key:
+        tag, brace, _ = key.partition(b"{")[2].partition(b"}")
+        key = tag if tag and brace else key
+    return crc_hqx(key, 0) % SLOTS

@@ -21,9 +21,10 @@ from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
-from zephyr.client.failover import CONNECT_SHARE, Background, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
+from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response, Stats
 from zephyr.client.operations import Key, Operations, Options, Ttl
+from zephyr.client.urls import Url
 from zephyr.text.readers import format_address
 
 try:
@@ -67,6 +68,11 @@ async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType)
 @functools.lru_cache(maxsize=8)
 def _timeout(seconds: float) -> aiohttp.ClientTimeout:
     return aiohttp.ClientTimeout(total=seconds, sock_connect=seconds * CONNECT_SHARE)
+
+
+@functools.lru_cache(maxsize=1024)
+def _base(url: Url, address: str) -> str:
+    return f"{url.scheme}://{format_address(address, url.port)}{url.prefix}"
 
 
 def _begin(work: Coroutine[Any, Any, Result], tasks: set[asyncio.Task[Any]]) -> asyncio.Task[Result]:
@@ -351,23 +357,23 @@ class _LoopDriver:
             return result
 
     async def _perform(self, step: Step) -> object:
-        if isinstance(step, Pause):
-            await asyncio.sleep(step.seconds)
-            return None
-        if isinstance(step, Probe | Background):
-            self._begin_in_background(step.steps)
-            return None
+        if isinstance(step, Send):
+            if step.hedge is None:
+                return await self._send(step)
+            with AsyncRace(step.hedge, self._begin_in_background) as race:
+                return await self._send(step)
+            return race.winner
         if isinstance(step, Resolve):
             lookup, left_s = self._lookups.join(step)
             if left_s:
                 with contextlib.suppress(asyncio.TimeoutError):
                     await asyncio.wait_for(asyncio.wrap_future(lookup), left_s)
             return outcome_of(step, lookup)
-        if step.hedge is None:
-            return await self._send(step)
-        with AsyncRace(step.hedge, self._begin_in_background) as race:
-            return await self._send(step)
-        return race.winner
+        if isinstance(step, Pause):
+            await asyncio.sleep(step.seconds)
+        else:
+            self._begin_in_background(step.steps)
+        return None
 
     def _begin_in_background(self, steps: Steps[None]) -> asyncio.Task[None]:
         return _begin(self._probe(steps), self._probes)
@@ -393,7 +399,7 @@ class _LoopDriver:
             self._session = aiohttp.ClientSession(connector=_Connector(), cookie_jar=aiohttp.DummyCookieJar())
         async with self._session.request(
             request.method,
-            URL(f"{url.scheme}://{format_address(send.address, url.port)}{url.prefix}{request.target}", encoded=True),
+            URL(_base(url, send.address) + request.target, encoded=True),
             data=io.BytesIO(body) if body and len(body) > WHOLE_BODY_BYTES_MAX else body,
             headers=send.headers,
             timeout=_timeout(request.timeout_s),

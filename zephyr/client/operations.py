@@ -115,8 +115,8 @@ class Operations:
 
     def get(self, key: Key, *, r: Quorum = None) -> Steps[bytes | None]:
         """Return a value, or None if the key is missing."""
-        entry = yield from self.get_entry(key, r=r)
-        return None if entry is None else entry.value
+        found = yield from self.lookup(key, r=r)
+        return found.value if isinstance(found, Entry) else None
 
     def get_entry(self, key: Key, *, r: Quorum = None) -> Steps[Entry | None]:
         """Return a value with its ETag, content type and TTL, or None if the key is missing."""
@@ -202,8 +202,8 @@ class Operations:
 
     def _read(self, key: Key, r: Quorum, timeout_s: float, give_up_at_s: float = math.inf) -> Steps[Response]:
         """Unlike `_send`, this need not check the request."""
-        read = KeyRead(to_bytes(key), r)
-        path = key_path(key)
+        read = KeyRead(encoded := to_bytes(key), r)
+        path = key_path(encoded)
         target = self._target(path) if r is None else self._target(path, r=r)
         request = Request("GET", target, None, self._credentials, timeout_s, read=read)
         return self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
@@ -370,11 +370,13 @@ def key_path(key: Key) -> str:
 def _quoted(key: Key) -> str:
     if not (encoded := to_bytes(key)):
         raise ValueError("the key is empty; it needs at least one byte")
-    return "".join([_QUOTED[byte] for byte in encoded])
+    return encoded.decode("latin-1").translate(_QUOTED)
 
 
 def to_bytes(value: Value) -> bytes:
     """Return a key or value as it is stored. Raises TypeError."""
+    if type(value) is bytes:
+        return value
     if not isinstance(value, Value):
         raise TypeError(f"keys and values are str or bytes, not {type(value).__name__}")
     return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)

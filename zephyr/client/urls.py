@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from binascii import b2a_base64
 from collections.abc import Iterable
@@ -32,11 +33,16 @@ class Url(NamedTuple):
     @property
     def authority(self) -> str:
         """The `Host` header."""
-        return format_address(self.host, self.port).removesuffix(f":{SCHEME_PORTS[self.scheme]}")
+        return _authority(self.scheme, self.host, self.port)
 
     def __repr__(self) -> str:
         """Leave out the credentials."""
         return f"{self.scheme}://{self.authority}{self.prefix}"
+
+
+@functools.lru_cache(maxsize=1024)
+def _authority(scheme: str, host: str, port: int) -> str:
+    return format_address(host, port).removesuffix(f":{SCHEME_PORTS[scheme]}")
 
 
 REDIRECTS: list[list[Url]] = []
