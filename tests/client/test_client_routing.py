@@ -95,6 +95,65 @@ def test_slow_nodes_get_at_most_a_tenth_more_reads_and_none_fails(model, callers
     assert cluster.asked().total() <= 1.1 * count * callers
 
 
+def test_nodes_that_stall_in_turn_get_at_most_a_tenth_more_reads(model):
+    cluster, rng = model(10), random.Random(1)
+    cluster.read(40)
+    cluster.requests.clear()
+    cluster.latency_s = lambda node: max(0.005, 0.5 - (cluster.now_s + 0.13 * node) % 1.3)
+
+    def reads():
+        for _ in range(40):
+            yield from cluster.client.get(f"k{rng.random()}")
+
+    assert cluster.run(*(reads() for _ in range(50))) == [None] * 50
+    assert cluster.asked().total() <= 1.1 * 40 * 50
+
+
+@URLS
+def test_a_hung_node_stays_behind_nodes_that_refuse_a_request(model, urls):
+    cluster = model(3, urls)
+    slow(cluster, 0)
+    cluster.read(1)
+    for refusing, serving in ((1, 2), (2, 1), (1, 2)):
+        cluster.statuses = {refusing: 503}
+        assert cluster.run(cluster.client.incr("n")) == [serving]
+
+
+@pytest.mark.parametrize("reads_before", [0, 40])
+def test_a_hedge_skips_the_other_address_of_the_hung_node(model, reads_before):
+    cluster = model(4, "names")
+    cluster.is_dual_stack = True
+    cluster.read(reads_before)
+    slow(cluster, 0)
+    began_s = cluster.now_s
+    cluster.read(20, gap_s=0)
+    assert (cluster.run(cluster.client.incr("n")), cluster.now_s - began_s < 0.35) == ([1], True)
+
+
+def test_a_second_node_that_has_refused_is_asked_again(model):
+    cluster = model(2)
+    slow(cluster, 0)
+    cluster.statuses[1] = 503
+    cluster.later(0.4, cluster.statuses.clear)
+    assert (cluster.run(cluster.client.get("k")), cluster.took_s < 0.6) == ([b"1"], True)
+
+
+def test_one_slow_read_hardly_delays_the_next_hedge(model):
+    cluster = model(3)
+    cluster.read(10)
+    cluster.latency_s = lambda _node: 4
+    cluster.read(1, gap_s=600)
+    slow(cluster, 0)
+    assert (cluster.run(cluster.client.get("k")) != [b"0"], cluster.took_s < 0.35) == (True, True)
+
+
+def test_event_loops_for_a_few_reads_each_keep_to_one_connection(model):
+    cluster = model(10)
+    for _ in range(5):
+        cluster.client.nodes.note_cold_start()
+        assert set(cluster.read(10).values()) == {0}
+
+
 def test_the_silence_follows_the_latency_of_a_distant_cluster(model):
     cluster = model(3)
     cluster.latency_s = lambda _node: 0.4

@@ -8,6 +8,7 @@ import sys
 import threading
 import weakref
 
+import aiohttp
 import pytest
 
 from tests.support.cli.scripted_node import server_tls
@@ -82,6 +83,14 @@ async def test_a_cancelled_read_stays_cancelled_and_ends_both_attempts(has_won, 
             await until(lambda: not one.open and not other.open)
 
 
+async def test_reads_that_would_fill_a_given_session_leave_room_for_their_hedges(monkeypatch):
+    monkeypatch.setattr("zephyr.client._hedging.SAVED_HEDGES_MAX", 100)
+    with HangingNode(b"hung", None, "head") as hung, HangingNode(b"well") as well:
+        session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=20))
+        async with session, connect(AsyncClient, hung, well, session=session) as cache:
+            assert set(await asyncio.wait_for(asyncio.gather(*map(cache.get, "k" * 25)), WAIT_MAX_S)) == {b"well"}
+
+
 def test_a_pooled_connection_does_not_keep_its_client_alive(monkeypatch):
     monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
     with HangingNode(b"a") as one, HangingNode(b"b") as other:
@@ -95,7 +104,8 @@ def test_a_pooled_connection_does_not_keep_its_client_alive(monkeypatch):
 async def test_the_idle_connections_are_bounded_over_all_nodes(kind, monkeypatch):
     monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
     monkeypatch.setattr("zephyr.client._pool.IDLE_CONNECTIONS_MAX", 2)
-    monkeypatch.setattr("zephyr.client.asynchronous.IN_FLIGHT_MAX", 2)
+    monkeypatch.setattr("zephyr.client.asynchronous.IDLE_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("zephyr.client._routing.COLD_READS", 0)
     owner_of = lambda router, key: (sorted(router._urls)[int(key)], "127.0.0.1")  # noqa: E731
     monkeypatch.setattr("zephyr.client._routing.Router._owner_of", owner_of)
     with contextlib.ExitStack() as stack:

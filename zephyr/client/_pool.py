@@ -9,7 +9,7 @@ from zephyr.client._http import Connection
 from zephyr.client.failover import Node
 from zephyr.system.clock import monotonic_s
 
-IDLE_CONNECTIONS_MAX = 64
+IDLE_CONNECTIONS_MAX = 128
 IDLE_MAX_S = 15.0
 """Well below a node's `--idle-timeout`, so that no request meets a connection that the node is closing."""
 

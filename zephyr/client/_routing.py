@@ -8,8 +8,8 @@ Each attempt is hedged: after a silence, a second node is asked too.
     the second node                        the first node                    and then the first node
     fails, or comes second                 keeps its whole timeout           counts as usual
     gives a value or a miss                has answered others meanwhile     counts as usual
-    does so                                has answered nobody               has failed, and comes last
-    does so within the time of a silence   has answered nobody               is hung too: its reads need no budget
+    does so                                has answered nobody               is silent, and comes last
+    does so within the time of a silence   has answered nobody               is hung too: its reads leave on credit
 
 A *survey* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they are.
 """
@@ -46,9 +46,12 @@ READS_PER_SURVEY = 16
 """A client that reads less often in its life, or in `REFRESH_S`, would gain nothing."""
 CONNECTION_GAP_MAX_S = 10.0
 """If each node would get a read less often, its connections would expire. A new one costs more than the saved hop."""
+COLD_READS = 32
 GAP_WEIGHT = 1 / 16
 SECOND_NODES_MAX = 8
 BUDGET_POLL_S = 0.05
+START_OVER_S = 0.25
+START_OVER_MAX_S = 1.0
 
 
 class _Peer:
@@ -59,7 +62,7 @@ class _Peer:
         self.proxy_until_s = -math.inf
         """Until then, the address counts as a proxy's, because its id has changed."""
         self.heard_s = -math.inf
-        self.is_hung = False
+        self.is_silent = self.is_hung = False
         self.facts: NodeFacts | None = None
         self.asked_s = -math.inf
         """When it last responded to a request for its facts."""
@@ -80,6 +83,7 @@ class Router(Nodes):
         """Nodes in the failover order of the last survey, and for each slot the position of its first owner there.
 
         So a few nodes get most reads of a client, and the clients spread a hot key over its owners."""
+        self._cold_reads = 0
         self._reads = 0
         """The number of reads since the last survey."""
         self._survey_at_s = self._read_s = self._gap_s = 0.0
@@ -89,6 +93,10 @@ class Router(Nodes):
         if attempts.request.is_write:
             self._quorums.note_write(attempts.request.target)
         return super().exchange(attempts)
+
+    def note_cold_start(self) -> None:
+        """Keep the next reads at the home node. A new event loop has no connections, and may serve only one request."""
+        self._cold_reads = COLD_READS
 
     def _round(self, attempts: Attempts) -> Steps[Response | None]:
         read, urls = attempts.request.read, self._urls
@@ -105,7 +113,8 @@ class Router(Nodes):
         if not isinstance(result, Response):
             peer.facts, peer.asked_s = None, -math.inf  # It may come back with other settings.
             return
-        peer.heard_s, peer.is_hung = monotonic_s(), False
+        peer.heard_s = monotonic_s()
+        peer.is_silent = peer.is_hung = False
         if (node_id := result.headers.get(NODE_HEADER, peer.id)) != peer.id:
             if peer.id:
                 peer.proxy_until_s = peer.heard_s + REFRESH_S
@@ -130,6 +139,14 @@ class Router(Nodes):
             self._addresses[url] = sorted(self._addresses[url], key=lambda other: (url, other) in self._failed)
         self._urls = sorted(self._urls, key=self._has_failed)
 
+    def _demote(self, url: Url, address: str = "") -> None:
+        """Keep the silent nodes behind one that has refused a request."""
+        super()._demote(url, address)
+        silent = {node for node, peer in self._peers.copy().items() if peer.is_silent}
+        if url in self._addresses:
+            self._addresses[url] = sorted(self._addresses[url], key=lambda other: (url, other) in silent)
+        self._urls = sorted(self._urls, key=lambda other: (other, self._known(other)[0]) in silent)
+
     # --- owners -------------------------------------------------------------------------------------
 
     def _from_owner(self, attempts: Attempts, key: bytes) -> Steps[Response | None]:
@@ -140,7 +157,9 @@ class Router(Nodes):
         if now_s >= self._survey_at_s and self._reads >= READS_PER_SURVEY:
             self._survey_at_s, self._reads = now_s + REFRESH_S, 0
             yield Background(self._survey())
-        if (owner := self._owner_of(key)) is not None and (owner[0] is not self._urls[0] or owner != self._home()):
+        if self._cold_reads > 0:
+            self._cold_reads -= 1
+        elif (owner := self._owner_of(key)) is not None and (owner[0] is not self._urls[0] or owner != self._home()):
             result = yield from self._hedged(owner, attempts.request)
             if isinstance(result, Response) and _stands(result):
                 return result
@@ -216,44 +235,56 @@ class Router(Nodes):
         return result
 
     def _judge(self, node: Node, second: Overtaken, silence_s: float) -> None:
-        peer = self._peer(node)
-        if peer.is_hung or monotonic_s() - peer.heard_s < silence_s / 2:
+        peer, now_s = self._peer(node), monotonic_s()
+        if now_s - peer.heard_s < silence_s / 2:
             return
-        log.info("a node is silent, and another has answered instead: %r", f"{node[0]} at {node[1]}")
+        if not peer.is_silent:
+            log.info("a node is silent, and another has answered instead: %r", f"{node[0]} at {node[1]}")
+        if node == self._home():
+            self._move(*second.node, second.response)
         self._avoid(node)
-        peer.is_hung = second.took_s < silence_s
+        peer.is_silent = True
+        if not peer.is_hung and second.took_s < silence_s and self._budget.exempt(now_s):
+            peer.is_hung = True
 
     def _ask_others(self, first: Node, request: Request) -> Steps[Overtaken | None]:
-        """Ask one node after the other, the failed ones last, until one gives a value or a miss."""
+        """Ask one node after the other, until one gives a value or a miss, or the first attempt ends these steps."""
         assert request.read is not None
         # The connection is not kept, because the client may have been closed meanwhile.
-        again, tried, is_paid = request._replace(headers={**request.headers, **PROBE.headers}), [first], False
-        while len(tried) <= SECOND_NODES_MAX and (node := (yield from self._next_node(tried))):
-            tried.append(node)
-            while not (is_paid := is_paid or self._peer(first).is_hung or self._budget.spend(monotonic_s())):
-                yield Pause(BUDGET_POLL_S)
-            if not (yield from self._facts(node)):
+        again = request._replace(headers={**request.headers, **PROBE.headers})
+        tried, is_paid, pause_s = [first], False, START_OVER_S
+        while not self._quorums.is_weak(request.read.quorum):
+            if len(tried) > SECOND_NODES_MAX or (node := (yield from self._next_node(tried))) is None:
+                yield Pause(pause_s)
+                tried, pause_s = [first], min(2 * pause_s, START_OVER_MAX_S)
                 continue
-            if self._quorums.is_weak(request.read.quorum):
-                break
-            began_s = monotonic_s()
-            result = yield from self._attempt(node, again)
-            if isinstance(result, Response) and _is_value_or_miss(request, result):
-                return Overtaken(result, monotonic_s() - began_s)
-            is_paid = isinstance(result, Failed) and not result.was_sent
+            tried.append(node)
+            while not (is_paid := is_paid or self._budget.spend(monotonic_s(), is_exempt=self._peer(first).is_hung)):
+                yield Pause(BUDGET_POLL_S)
+            if (yield from self._facts(node)) and not self._quorums.is_weak(request.read.quorum):
+                began_s = monotonic_s()
+                result = yield from self._attempt(node, again)
+                if isinstance(result, Response) and _is_value_or_miss(request, result):
+                    return Overtaken(node, result, monotonic_s() - began_s)
+                is_paid = isinstance(result, Failed) and not result.was_sent
         return None
 
     def _next_node(self, tried: list[Node]) -> Steps[Node | None]:
-        failed = None
+        """Follow the failover order. Failed nodes come later, and another address of the first node comes last."""
+        doubtful: list[tuple[bool, Node]] = []
         for url in self._urls:
-            if not self._nodes_of(url):
+            if not self._addresses_of(url):
                 yield from self._resolve(url, PROBE.timeout_s)
             for node in self._nodes_of(url):
                 if node not in tried:
-                    if node not in self._failed:
+                    if not (is_same := self._may_be_same(tried[0], node)) and node not in self._failed:
                         return node
-                    failed = failed or node
-        return failed
+                    doubtful.append((is_same, node))
+        return min(doubtful)[1] if doubtful else None
+
+    def _may_be_same(self, one: Node, other: Node) -> bool:
+        ids = self._peer(one).id, self._peer(other).id
+        return ids[0] == ids[1] if all(ids) else one[0] == other[0] and (":" in one[1]) != (":" in other[1])
 
 
 def _stands(response: Response) -> bool:

@@ -12,7 +12,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 
-from zephyr.client._async_race import AsyncRace
+from zephyr.client._async_race import AsyncRace, AsyncRaces
 from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
 from zephyr.client._lookups import Lookups, outcome_of
@@ -42,6 +42,10 @@ elif TYPE_CHECKING:
 
 IN_FLIGHT_MAX = 100
 """Limit of concurrent operations on a loop. Further ones queue, and their timeout starts only afterwards."""
+IDLE_CONNECTIONS_MAX = 2 * IN_FLIGHT_MAX
+"""Each burst of reads divides differently among the nodes."""
+HEDGES_SHARE = 1 / 20
+"""Operations leave this share of a given session's connections to the second attempts of reads."""
 TURN_WAIT_MAX_S = 30.0
 RELEASE_WAIT_MAX_S = 0.25
 """How long an exception or a cancellation waits for its fill lease's removal, which then goes on in the background."""
@@ -226,9 +230,9 @@ class _Connector(aiohttp.TCPConnector):
         if protocol.should_close or sys.exc_info()[0] is asyncio.CancelledError:
             transport.abort()  # An orderly end of TLS would wait for the node, even after the session has closed.
             return
-        if len(self._idle_transports) >= IN_FLIGHT_MAX:
+        if len(self._idle_transports) >= IDLE_CONNECTIONS_MAX:
             still_open = [other for other in self._idle_transports if not other.is_closing()]
-            if len(still_open) >= IN_FLIGHT_MAX:
+            if len(still_open) >= IDLE_CONNECTIONS_MAX:
                 still_open.pop(0).abort()
             self._idle_transports = dict.fromkeys(still_open)
         self._idle_transports[transport] = None
@@ -260,7 +264,9 @@ class _LoopDriver:
         self._owns_session = session is None
         # A request's middlewares replace those of its session, for which aiohttp has no public name.
         self._middlewares = (*(getattr(session, "_middlewares", None) or ()), _once)
-        self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
+        limit = (session and session.connector and session.connector.limit) or sys.maxsize
+        self._turns = asyncio.Semaphore(min(IN_FLIGHT_MAX, limit - int(limit * HEDGES_SHARE)))
+        self._races = AsyncRaces()
         self._running = 0
         """The number of operations that hold the semaphore."""
         self._probes: set[asyncio.Task[Any]] = set()
@@ -360,7 +366,7 @@ class _LoopDriver:
         if isinstance(step, Send):
             if step.hedge is None:
                 return await self._send(step)
-            with AsyncRace(step.hedge, self._begin_in_background) as race:
+            with AsyncRace(self._races, step.hedge, self._begin_in_background) as race:
                 return await self._send(step)
             return race.winner
         if isinstance(step, Resolve):
@@ -396,6 +402,7 @@ class _LoopDriver:
     async def _exchange(self, send: Send) -> Response:
         url, request, body = send.url, send.request, send.request.body
         if self._session is None:
+            self._outages.operations.nodes.note_cold_start()
             self._session = aiohttp.ClientSession(connector=_Connector(), cookie_jar=aiohttp.DummyCookieJar())
         async with self._session.request(
             request.method,

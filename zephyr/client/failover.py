@@ -72,6 +72,7 @@ class Resolve(NamedTuple):
 class Overtaken(NamedTuple):
     """The result of a `Send` whose hedge has won."""
 
+    node: Node
     response: Response
     took_s: float
     """The latency of the second node alone."""

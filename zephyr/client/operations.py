@@ -20,7 +20,7 @@ from urllib.parse import quote, unquote_to_bytes, urlencode
 from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError
-from zephyr.client.failover import Attempts, Nodes, Steps
+from zephyr.client.failover import Attempts, Steps
 from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, is_miss
 from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
 from zephyr.text.readers import unquoted
@@ -97,7 +97,7 @@ class Operations:
         self._retries, self._wait_max_s = retries, max_wait
 
     @property
-    def nodes(self) -> Nodes:
+    def nodes(self) -> Router:
         """Where requests go: to the client's own URLs, or to those of `testing.redirect`."""
         if not REDIRECTS or not self._is_redirectable:
             return self._nodes
@@ -106,7 +106,7 @@ class Operations:
                 self._redirected = urls, self._nodes_at(urls)
         return self._redirected[1]
 
-    def _nodes_at(self, urls: list[Url]) -> Nodes:
+    def _nodes_at(self, urls: list[Url]) -> Router:
         if self.tls is None and any(url.scheme == "https" for url in urls):
             self.tls = tls_context(self._ca)
         return Router(urls, self._credentials, is_shuffled=self._is_shuffled)

@@ -36,6 +36,7 @@ class ModelCluster:
         self.id_of = lambda node: f"n{node}"
         self.statuses, self.settings, self.bodies = {}, {}, {}
         """A node's status for keys, or None if it is down; the nodes' quorums; other bodies for the two documents."""
+        self.is_dual_stack = False
         self.requests = []
         self._events, self._order = [], itertools.count()
         for module in ("failover", "_routing"):
@@ -73,7 +74,7 @@ class ModelCluster:
             self.wait(gap_s)
         return served
 
-    def _later(self, delay_s, action):
+    def later(self, delay_s, action):
         heapq.heappush(self._events, (self.now_s + delay_s, next(self._order), action))
 
     def _step(self, steps, result, done, is_cancelled):
@@ -94,17 +95,18 @@ class ModelCluster:
         if isinstance(step, Send):
             delay_s, result = self._respond(step)
             if hedge := step.hedge:
-                self._later(
+                self.later(
                     hedge.after_s, lambda: self._step(hedge.steps(), None, lambda won: won and go_on(won), has_ended)
                 )
         elif isinstance(step, Resolve):
             name = step.url.host.removesuffix(".test")
             result = [f"127.0.1.{node}" for node in (self.listed if name == "all" else [name])]
+            result += [f"::ffff:{address}" for address in result if self.is_dual_stack]
         elif isinstance(step, Pause):
             delay_s = step.seconds
         else:
             self._step(step.steps, None, bool, [])
-        self._later(delay_s, lambda: go_on(result))
+        self.later(delay_s, lambda: go_on(result))
 
     def _respond(self, send):
         node, request = int(send.address.rpartition(".")[2]), send.request
