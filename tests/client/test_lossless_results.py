@@ -267,6 +267,16 @@ def test_the_items_of_an_iterator_survive_a_lossy_conversion():
     assert today(list[Open], iter([{"dropped": 1}])) == Outcome([{"dropped": 1}])
 
 
+def test_an_iterator_that_breaks_off_gives_its_error_and_no_partial_result():
+    def rows():
+        yield 1
+        raise ConnectionError
+
+    listed = pydantic.BeforeValidator(lambda items: [*items])
+    with pytest.raises(ConnectionError):
+        today(Annotated[list[int], listed], rows())
+
+
 def test_a_contradiction_raises_with_a_msgspec_whose_error_is_no_value_error(monkeypatch):
     def convert(*_, **__):
         raise msgspec.ValidationError

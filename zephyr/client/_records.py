@@ -76,6 +76,11 @@ class Original:
         self._drawn: dict[int, list[object]] = {}
         """What has been taken from each iterator, by its id."""
 
+    @property
+    def has_used_iterator(self) -> bool:
+        """Whether validation has begun to read an iterator."""
+        return bool(self._drawn)
+
     def working_copy(self) -> object:
         """Return a copy to validate, or the result itself if it cannot be copied."""
         return self._copy_of(self._result)

@@ -64,6 +64,8 @@ class TypedJson:
                 raise TypeError(f"{self._name} returned a {kind} that does not fit its return annotation") from error
             value = result
         except Exception as error:
+            if original.has_used_iterator:  # It may have raised this, and the result lacks its remaining items.
+                raise
             raise UnstorableError(original.restored(), f"a validator raised {type(error).__name__}") from error
         if _holds_iterator(value):
             raise TypeError(f"{self._name} returned an iterator, which storing would use up: annotate it as a list")
