@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import random
@@ -24,9 +25,6 @@ LOAD_S, QUICK_LOAD_S, CAPACITY_S = 12.0, 2.0, 3.0
 CALLERS, PIPELINE = 200, 500
 NODES = Nodes(4, arguments=("--redis", "127.0.0.1:{redis}"), is_pinned=False)
 """One of them is no owner of a key."""
-
-_capacity: list[float] = []
-"""Increments a second. It is measured once, so that both builds are offered the same."""
 
 
 def _increments(depth: int = 1) -> Iterator[Batch]:
@@ -55,17 +53,6 @@ class Run:
     async def saturated(self) -> None:
         """Send as much as the nodes complete."""
         await self.application.saturate(_increments(), CALLERS, _end())
-
-    async def overloaded(self) -> None:
-        """Send ten times that, in pipelines."""
-        batches = _increments(PIPELINE)
-        with on_load_core():
-            began_s, tally = time.monotonic(), self.application.tally
-            await self.application.saturate(batches, 2 * len(self.nodes), after(CAPACITY_S))
-            _capacity.append(max(PIPELINE, tally.sent - tally.failed) / (time.monotonic() - began_s))
-            print(f"    {self.code} completes {_capacity[-1]:,.0f}/s, and gets {10 * _capacity[0]:,.0f}/s", flush=True)
-            self.application.tally = Tally()
-            await self.application.offer(batches, 10 * _capacity[0], _end())
 
     async def throttled(self) -> None:
         """Send at the moderate rate and then at the highest, to nodes with a CPU limit."""
@@ -129,7 +116,6 @@ class Run:
 
 STRAINS: dict[str, tuple[str, Nodes, Callable[[Run], Awaitable[None]]]] = {
     "saturated": ("at saturation", NODES, Run.saturated),
-    "overload": ("at ten times the capacity", replace(NODES, is_pinned=True), Run.overloaded),
     "throttled": ("with a tenth of a core for each node", NODES, Run.throttled),
     "distant": ("with round trips of 20 ms between nodes", DistantNodes(**vars(NODES), round_trip_ms=20), Run.steady),
     "long": ("beside long commands", NODES, Run.beside_long_commands),
@@ -146,16 +132,44 @@ async def _run(name: str, code: Code) -> Tally:
         return await application.finish()
 
 
+def _in_turn(name: str, codes: list[Code]) -> list[Tally]:
+    return [run_clients(_run(name, code)) for code in codes]
+
+
+async def _overloaded(codes: list[Code]) -> list[Tally]:
+    """Offer both builds ten times the earlier one's capacity, in pipelines.
+
+    Here the failures follow the machine's speed, which varies. So both clusters run at once, on the same core.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        clusters = [
+            await stack.enter_async_context(with_etcd(replace(NODES, code=code, is_pinned=True))) for code in codes
+        ]
+        sides = [(Application([node.redis_port for node in nodes]), _increments(PIPELINE)) for nodes in clusters]
+        with on_load_core():
+            began_s = time.monotonic()
+            await asyncio.gather(
+                *(side.saturate(batches, 2 * NODES.count, after(CAPACITY_S)) for side, batches in sides)
+            )
+            earlier = sides[codes.index("against")][0].tally
+            rate = 10 * max(PIPELINE, earlier.sent - earlier.failed) / (time.monotonic() - began_s)
+            for side, _ in sides:
+                side.tally = Tally()
+            await asyncio.gather(*(side.offer(batches, rate, _end()) for side, batches in sides))
+        return [await side.finish() for side, _ in sides]
+
+
 def _failures(tallies: list[Tally]) -> tuple[float, str]:
     failed, sent = sum(tally.failed for tally in tallies), sum(tally.sent for tally in tallies)
     return 100 * failed / sent, f"{failed:,} of {sent:,}"
 
 
-def _measure(name: str) -> Measured:
+def _measure(name: str, play: Callable[[list[Code]], list[Tally]]) -> Measured:
     tallies: dict[Code, list[Tally]] = {"against": [], "installed": []}
     for number in range(OPTIONS.rounds):
-        for code in sorted(tallies, reverse=number % 2 == 1):
-            tallies[code].append(tally := run_clients(_run(name, code)))
+        codes = sorted(tallies, reverse=number % 2 == 1)
+        for code, tally in zip(codes, play(codes), strict=True):
+            tallies[code].append(tally)
             tally.show(f"strain-{name}, round {number + 1}, {code}")
     if wrong := sum(tally.lost + tally.doubled for tally in tallies["installed"]):
         raise NotMeasurableError(f"{wrong} increments were lost or doubled")
@@ -164,6 +178,11 @@ def _measure(name: str) -> Measured:
     return Measured(our_share - their_share, ours, theirs, details=details)
 
 
+def _register(name: str, when: str, play: Callable[[list[Code]], list[Tally]]) -> None:
+    title, measure = f"further updates that fail {when}", functools.partial(_measure, name, play)
+    ROWS.append(Row(f"strain-{name}", "strain", title, RELEASE, " %", Goal(high=0), measure))
+
+
 for _name, (_when, *_) in STRAINS.items():
-    _title, _function = f"further updates that fail {_when}", functools.partial(_measure, _name)
-    ROWS.append(Row(f"strain-{_name}", "strain", _title, RELEASE, " %", Goal(high=0), _function))
+    _register(_name, _when, functools.partial(_in_turn, _name))
+_register("overload", "at ten times the capacity", lambda codes: run_clients(_overloaded(codes)))
