@@ -12,6 +12,7 @@ from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId
 from zephyr.redis.draft import Draft
+from zephyr.replication.writes import QuorumWrite
 from zephyr.ring.slots import key_slot
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import is_head
@@ -72,6 +73,10 @@ class KeyFacts:
         nodes = {node_id: item.node for node_id, item in simulation.nodes.items() if not item.stopped}
         stored = {node_id: node.store.stored(slot, key) or b"" for node_id, node in nodes.items()}
         newest = max(stored.values())
+        jobs = [job for node in nodes.values() for job in node.requests.running.values()]
+        writes = [job for job in jobs if isinstance(job, QuorumWrite) and job.request.key == key]
+        if any(job.state == "tail" and job.version > newest[:VERSION_BYTES] for job in writes):
+            return ()  # All copies of this write are gone, but it will leave a hint for an owner that is silent.
         if not newest:
             return ("drop",)
         owners = next(iter(nodes.values())).ring.owners(slot)
