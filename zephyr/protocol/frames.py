@@ -14,7 +14,6 @@ Invariants:
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
@@ -77,6 +76,12 @@ def encode_goodbye(reason: str) -> bytes:
     return _framed((4, cut))
 
 
+def _length_at(source: bytes | memoryview, at: int) -> int:
+    if isinstance(source, bytes):  # This form is compiled without any call.
+        return source[at] << 24 | source[at + 1] << 16 | source[at + 2] << 8 | source[at + 3]
+    return int.from_bytes(source[at : at + LENGTH_BYTES], "big")
+
+
 def _framed(fields: tuple[Any, ...]) -> bytes:
     body = _pack(fields)
     return len(body).to_bytes(4, "big") + body
@@ -136,7 +141,7 @@ class FrameDecoder:
         size = len(source)
         offset = 0
         while size - offset >= LENGTH_BYTES:
-            (length,) = _read_length(source, offset)
+            length = _length_at(source, offset)
             if length > self._limit:
                 raise WireError("length", f"a frame of {length} bytes, at most {self._limit}")
             start = offset + LENGTH_BYTES
@@ -157,9 +162,6 @@ class FrameDecoder:
             raise WireError("order", f"a {type(frame).__name__.lower()} where none belongs")
         if type(frame) is Hello:
             self._is_greeted, self._limit = True, self._limit_greeted
-
-
-_read_length: Final = struct.Struct(">I").unpack_from
 
 
 def _refuse_extension(code: int, _data: bytes) -> NoReturn:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import ctypes
 import gc
 import mmap
+import os
 import sys
-from pathlib import Path
 
-_STATM = Path("/proc/self/statm")
+_STATM = "/proc/self/statm"
 _malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
 YOUNG_COLLECTIONS_USUAL = 10
 YOUNG_COLLECTIONS_MAX = 300
@@ -28,10 +28,19 @@ def note_building(builder: object, *, is_building: bool) -> None:
     gc.set_threshold(gc.get_threshold()[0], YOUNG_COLLECTIONS_MAX if _builders else YOUNG_COLLECTIONS_USUAL)
 
 
+def _page_counts() -> list[bytes]:
+    """Read the file without a file object, because a busy node does so ten times a second."""
+    descriptor = os.open(_STATM, os.O_RDONLY)
+    try:
+        return os.read(descriptor, 256).split()
+    finally:
+        os.close(descriptor)
+
+
 def resident_bytes() -> int | None:
     """Return the resident set size. None without `/proc`, or while no file can be opened."""
     try:
-        return int(_STATM.read_bytes().split()[1]) * mmap.PAGESIZE
+        return int(_page_counts()[1]) * mmap.PAGESIZE
     except OSError:
         return None
 
@@ -39,7 +48,7 @@ def resident_bytes() -> int | None:
 def private_bytes() -> int | None:
     """Like `resident_bytes`, without the pages of files, which the system drops before it kills a process."""
     try:
-        _, resident, shared, *_ = _STATM.read_bytes().split()
+        _, resident, shared, *_ = _page_counts()
     except OSError:
         return None
     return (int(resident) - int(shared)) * mmap.PAGESIZE
