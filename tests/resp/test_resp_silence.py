@@ -359,3 +359,38 @@ async def test_the_pages_of_a_listing_are_service(served, clock, monkeypatch):
     monkeypatch.setattr(served.api.commands, "ask", slowly)
     assert (await redis("KEYS *", "SET shared old"))[1] == "+OK"
     assert len(pages) > 1
+
+
+@pytest.mark.parametrize("is_shedding", [False, True])
+@pytest.mark.parametrize("way", ["open", "refused", "half-close", "reset"])
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_only_a_node_that_sheds_drops_an_old_pipeline_that_is_closed_or_refused(
+    served, clock, is_shedding, way, is_old
+):
+    redis, gate, served.holding = await served.connect(), served.admission.light, set(STEPS[:2])
+    redis.send("SET step0 v", "PING", "SET step1 v", "PING", *(f"SET k{number} v" for number in range(200)))
+    for step in STEPS[:2]:
+        await until(lambda step=step: step in served.held())
+        clock.skip(SHORT_S * is_old)
+        if step == STEPS[1]:
+            gate._is_held = lambda _stage: True
+        served.release_one(step)
+    await until(lambda: gate.waiting)
+    [connection] = served.api.listener.open
+    if way == "reset":
+        redis.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    if way == "refused":
+        gate._lines[-1][0].timeout_s = 0.0
+    elif way != "open":
+        (redis.writer.write_eof if way == "half-close" else redis.writer.close)()
+        await until(lambda: connection.is_half_closed)
+    gate._is_held, gate.sheds_until_s = None, monotonic_s() + TIMEOUT_S * is_shedding
+    is_dropped = is_shedding and is_old and way != "open"
+    if way == "reset":
+        await until(lambda: not served.api.sessions)
+        assert not served.api.statistics.errors
+    else:
+        replies = [reply[:15] for reply in await redis.read(204)]
+        assert set(replies[44:]) == {"-ERR overloaded" if is_dropped else "+OK"}
+        assert served.api.statistics.of("set").rejected == replies.count("-ERR overloaded")
+    assert await (await served.connect())("EXISTS k40 k199") == (0 if is_dropped else 2)

@@ -130,6 +130,8 @@ class SheddingQueue:
         self._problem = problem
         self._calm_s = 0.0
         """When the queue was last empty, or a new request got through within `TARGET_S`."""
+        self.sheds_until_s = -inf
+        """Until then, the queue counts as one that refuses work for overload."""
         self._sweep_timer: asyncio.TimerHandle | None = None
         self._is_woken = False
 
@@ -231,6 +233,7 @@ class SheddingQueue:
         """Decide to refuse work that was taken from its line."""
         if self._leave(RequestStage.RECEIVED, waiter, now_s):  # Not `NEW`: a quick refusal does not end overload.
             self._overdue.append((waiter, "overload", now_s))
+            self.sheds_until_s = now_s + INTERVAL_S
 
 
 class InFlightLimit:
