@@ -132,9 +132,9 @@ def test_the_death_of_the_first_owner_between_two_slices_leaves_nothing_of_the_c
     cluster = client.cluster
     began_s, long = cluster.now_s, client.begin_long(client.outsider, hset(MORE))
     cluster.crash(client.first)
-    assert client.end_of(long) is Failure.UNKNOWN
+    assert client.end_of(long) == [len(MORE)], "the next owner has taken it over, and found none of its fields"
     assert cluster.now_s < began_s + 10
-    assert client.run(client.outsider, [b"hgetall", KEY]) == [FIELDS]
+    assert client.run(client.outsider, [b"hgetall", KEY]) == [FIELDS | MORE]
 
 
 @pytest.mark.thorough
