@@ -42,11 +42,11 @@ def test_waiting_use_reports_are_dropped(is_answered):
     for second, key in enumerate([b"sent", b"waiting"]):
         side.put(key, b"value")
         side.value(key)
-        sent += reports.poll({"n2"}, at(second))
+        sent += reports.poll({"n2"}, at(1.6 * second))
     [call] = sent
     side.transfers.cluster_version.change_to(1)
     if is_answered:
-        assert not calls.on_answered(PeerAnswered(call.call_id, OK, MissingKeys((b"sent",)).encode()), at(1))
+        assert not calls.on_answered(PeerAnswered(call.call_id, OK, MissingKeys((b"sent",)).encode()), at(1.6))
     assert not reports.poll({"n2"}, at(60))
 
 
