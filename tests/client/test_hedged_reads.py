@@ -86,7 +86,8 @@ async def test_a_cancelled_read_stays_cancelled_and_ends_both_attempts(has_won, 
 async def test_reads_that_would_fill_a_given_session_leave_room_for_their_hedges(monkeypatch):
     monkeypatch.setattr("zephyr.client._hedging.SAVED_HEDGES_MAX", 100)
     with HangingNode(b"hung", None, "head") as hung, HangingNode(b"well") as well:
-        session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=20))
+        resolver = aiohttp.ThreadedResolver()  # The default one leaves a thread of pycares behind.
+        session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=20, resolver=resolver))
         async with session, connect(AsyncClient, hung, well, session=session) as cache:
             assert set(await asyncio.wait_for(asyncio.gather(*map(cache.get, "k" * 25)), WAIT_MAX_S)) == {b"well"}
 
