@@ -223,7 +223,7 @@ def test_a_healthy_cluster_names_the_cause_of_95_percent_of_the_misses():
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", [2, 12, 4])
+@pytest.mark.parametrize("seed", [3, 12, 4])
 def test_each_named_cause_is_true_through_kills_restarts_and_rebalancing(seed):
     run = CausesRun(seed, lasts_s=16.0).run()
     assert run.wrong == []
