@@ -12,10 +12,11 @@ import os
 import re
 import select
 import socket
-import time
 from collections.abc import Callable, Iterator, Mapping
 from ssl import SSLContext, SSLEOFError
 from typing import Any, Protocol, TypeVar
+
+from zephyr.system.clock import monotonic_s
 
 HEAD_BYTES_MAX = 64 << 10
 LINE_BYTES_MAX = 1 << 20
@@ -97,8 +98,8 @@ class Connection:
             try:
                 return wait(argument)
             except TimeoutError as error:
-                deadline_s = deadline_s or time.monotonic() + self._timeout_s - (self._sock.gettimeout() or 0)
-                if self._watch is None or error.errno or time.monotonic() >= deadline_s:
+                deadline_s = deadline_s or monotonic_s() + self._timeout_s - (self._sock.gettimeout() or 0)
+                if self._watch is None or error.errno or monotonic_s() >= deadline_s:
                     raise
             self._watch.check()
             self.set_timeout(self._timeout_s, self._watch)
