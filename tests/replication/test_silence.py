@@ -2,7 +2,17 @@
 
 import pytest
 
-from tests.support.replication.replicas import at, build, found, key_owned_by, record_at, route, sends, version_found
+from tests.support.replication.replicas import (
+    at,
+    build,
+    completed,
+    found,
+    key_owned_by,
+    record_at,
+    route,
+    sends,
+    version_found,
+)
 from zephyr.protocol import features
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
@@ -104,3 +114,26 @@ def test_a_read_starts_again_if_the_owner_of_the_newest_record_hangs_before_it_h
             assert call.node_id == "n3"
             node.replied(call.call_id, Status.OK, found(None), at(watcher.now_s))
     assert watcher.now_s < 1.3
+
+
+def test_a_read_waits_for_a_slow_record_if_it_cannot_go_around_its_owner():
+    """n3 is catching up. The record of n2 takes 0.4 s, and holds up the replies to pings."""
+    node, record, now_s = build("n1", "n2", "n3", cluster_version=features.TAKEOVER), record_at(1), 5.0
+    effects, replies, fetches = node.begin(ReadRequest(b"key"), at(now_s)).effects, [], 0
+    while node.requests.unanswered_count:
+        for call in reads_in(sends(effects)):
+            if call.node_id == "n3":
+                replies.append((now_s, call.call_id, found(None, is_in_sync=False)))
+            elif call.operation == Operation.DIGEST:
+                replies.append((now_s, call.call_id, version_found(record)))
+            else:
+                replies.append((now_s + 0.4, call.call_id, found(record)))
+                fetches += 1
+        replies.sort()
+        if replies and replies[0][0] <= node.deadline():
+            now_s, call_id, reply = replies.pop(0)
+            effects = node.replied(call_id, Status.OK, reply, at(now_s))
+        else:
+            now_s = node.deadline()
+            effects = node.poll(at(now_s))
+    assert (completed(effects).record, fetches) == (record, 2)
