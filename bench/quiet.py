@@ -25,7 +25,8 @@ SETTLE_ROUNDS = 2
 TITLES = {
     "idle": ("an idle node among ten", 0.85),
     "paced": ("100 reads a second of many keys at all nodes in turn, with the idle work", 0.8),
-    "read": ("the cluster's work for a read by the Python client", 0.75),
+    "read": ("the cluster's work for a read by a lone Python client", 0.75),
+    "workers": ("the cluster's work for a read by one of twenty Python clients", 0.75),
     "hit": ("the application's work for a hit of Client", 1.1),
     "async-hit": ("the application's work for a hit of AsyncClient", 1.1),
 }
@@ -72,6 +73,7 @@ def _take_turns(clusters: dict[Code, list[Server]]) -> dict[tuple[str, Code], li
             cluster_s, client_s = loads[code]("hits", round_s / 5)
             found["read", code].append(cluster_s)
             found["hit", code].append(client_s)
+            found["workers", code].append(loads[code]("workers", round_s / 5)[0])
             found["async-hit", code].append(loads[code]("async_hits", round_s / 5)[1])
     return {key: rounds[-OPTIONS.rounds :] for key, rounds in found.items()}
 

@@ -17,6 +17,7 @@ KEYS = [f"key:{number:08}" for number in range(6000)]
 """At `RATE`, each read is its key's first in a minute, and so is reported to the other owners."""
 HOT_KEYS = 200
 RATE = 100
+WORKERS = 20
 VALUE = random.Random(1).randbytes(512)
 
 
@@ -25,6 +26,8 @@ class Loads:
 
     def __init__(self, urls: list[str], runner: asyncio.Runner) -> None:
         self._client, self._async_client, self._runner = Client(urls), AsyncClient(urls), runner
+        self._workers = [Client(urls) for _ in range(WORKERS)]
+        self._rng = random.Random(2)
         self._in_turn = zip(itertools.cycle(map(Client, urls)), itertools.cycle(KEYS), strict=False)
 
     def fill(self, _seconds: float) -> int:
@@ -38,6 +41,13 @@ class Loads:
         for number, (client, key) in enumerate(itertools.islice(self._in_turn, count), 1):
             assert client.get(key) == VALUE
             time.sleep(max(0, began_s + number / RATE - time.monotonic()))
+        return count
+
+    def workers(self, seconds: float) -> int:
+        """Read through many clients, as the processes of an application do. Each has chosen its own first node."""
+        end_s, count = time.monotonic() + seconds, 0
+        while time.monotonic() < end_s:
+            count += self._rng.choice(self._workers).get(KEYS[count % HOT_KEYS]) == VALUE
         return count
 
     def hits(self, seconds: float) -> int:
