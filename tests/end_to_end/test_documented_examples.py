@@ -102,6 +102,15 @@ def test_the_readme_shows_the_real_output_of_its_examples(nodes, capsys):
     assert capsys.readouterr().out == "b'hello'\n"
 
 
+def test_the_function_of_the_tutorial_computes_only_in_its_first_run(nodes, capsys):
+    [code] = re.findall(r"```python\n(.*?)```", section("docs/tutorial.md", "3. Cache a function"), re.DOTALL)
+    for printed in ("computing\n700\n", "700\n"):
+        program = {"__name__": "__main__"}
+        exec(on_these(nodes, code), program)  # noqa: S102  # the tutorial's own
+        program["cache"].close()
+        assert capsys.readouterr().out == printed
+
+
 async def test_the_web_application_makes_a_report_once_and_survives_a_missing_node(nodes):
     example = runpy.run_path(str(ROOT / "examples/web_application.py"))
     made = []
