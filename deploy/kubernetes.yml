@@ -1,5 +1,5 @@
 # A ZephyrCache cluster of three nodes, and one etcd, for evaluation: clients need no token. The chart in deploy/helm is
-# locked. docs/kubernetes.md explains both, and docs/upgrading.md how to upgrade from the manifest of 0.1.0.
+# locked. docs/kubernetes.md explains both, and CHANGELOG.md how to upgrade from the manifest of 0.1.0.
 #
 #     kubectl apply -f deploy/kubernetes.yml
 #
