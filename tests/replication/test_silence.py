@@ -14,8 +14,9 @@ from tests.support.replication.replicas import (
     version_found,
 )
 from zephyr.protocol import features
-from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.paxos import phases
 from zephyr.replication.silence import PATIENCE_MIN_S, PING_PERIOD_S
 
 
@@ -116,10 +117,11 @@ def test_a_read_starts_again_if_the_owner_of_the_newest_record_hangs_before_it_h
     assert watcher.now_s < 1.3
 
 
-def test_a_read_waits_for_a_slow_record_if_it_cannot_go_around_its_owner():
+def ask_with_a_slow_holder(request_for):
     """n3 is catching up. The record of n2 takes 0.4 s, and holds up the replies to pings."""
     node, record, now_s = build("n1", "n2", "n3", cluster_version=features.TAKEOVER), record_at(1), 5.0
-    effects, replies, fetches = node.begin(ReadRequest(b"key"), at(now_s)).effects, [], 0
+    request = request_for(key_owned_by(node, lambda owners: owners[0] == "n1"))
+    effects, replies, fetches = node.begin(request, at(now_s)).effects, [], 0
     while node.requests.unanswered_count:
         for call in reads_in(sends(effects)):
             if call.node_id == "n3":
@@ -136,4 +138,15 @@ def test_a_read_waits_for_a_slow_record_if_it_cannot_go_around_its_owner():
         else:
             now_s = node.deadline()
             effects = node.poll(at(now_s))
-    assert (completed(effects).record, fetches) == (record, 2)
+    return completed(effects), fetches
+
+
+def test_a_read_waits_for_a_slow_record_if_it_cannot_go_around_its_owner():
+    outcome, fetches = ask_with_a_slow_holder(ReadRequest)
+    assert (outcome.record, fetches) == (record_at(1), 2)
+
+
+def test_so_does_a_round_while_the_other_owner_lacks_the_body(monkeypatch):
+    monkeypatch.setattr(phases, "is_head", lambda _record: True)
+    outcome, fetches = ask_with_a_slow_holder(lambda key: UpdateRequest(key, "increment", step=1))
+    assert (outcome.failure, fetches) == (Failure.NOT_A_NUMBER, 2)

@@ -6,7 +6,8 @@
     silent        it has then left a ping unanswered for as long   reads hedge, and its updates are taken over
 
 The patience grows with the latency of the other peers, which shows the load of the cluster, and with the distance of
-this one. A node whose own timer is late waits longer, because the reply may be in its socket.
+this one. It also grows after a long update was sent, behind which a ping has to wait. A node whose own timer is late
+waits longer, because the reply may be in its socket.
 
 Silence is a local guess, and is often wrong. It changes no lease, suspicion or ring, and no safety rule depends on it.
 Only a peer for which a request waits is pinged, so a healthy cluster sends nothing. Pings need cluster version 7.
@@ -32,6 +33,9 @@ PATIENCE_ROUND_TRIPS: Final = 3
 """The patience grows by so many usual latencies."""
 PATIENCE_SHARE_MAX: Final = 0.2
 """Its limit, as a share of `--request-timeout`. A takeover must fit into the rest."""
+LONG_UPDATE_BYTES: Final = 64 << 10
+SLOW_LINK_BYTES_PER_S: Final = 4e6
+"""The patience grows by the time that a long update takes on such a link."""
 LAG_IGNORED_S: Final = 0.01
 LAG_MAX_S: Final = 0.5
 PING_PERIOD_S: Final = 0.5
@@ -46,6 +50,9 @@ class _Peer:
         self.patience_s = PATIENCE_MIN_S
         self.patience_until_s = -inf
         """The patience is computed again from then on."""
+        self.transfer_s = 0.0
+        self.transfer_until_s = -inf
+        """The time for the longest recent update on a slow link, and that update's timeout."""
 
 
 class _Watch:
@@ -83,6 +90,15 @@ class SilenceDetector:
         peer = self._peer(node_id)
         peer.asked_s = min(peer.asked_s, now.monotonic_s)
 
+    def note_long_update(self, node_id: NodeId, size_bytes: int, now: Instant) -> None:
+        """Note an update that is sent to the peer. A takeover would send it again, over links that may be full."""
+        peer, transfer_s = self._peer(node_id), size_bytes / SLOW_LINK_BYTES_PER_S
+        earlier_s = peer.transfer_s if now.monotonic_s < peer.transfer_until_s else 0.0
+        if 2 * transfer_s >= earlier_s:  # Far shorter updates must not keep the patience high.
+            peer.transfer_s = max(transfer_s, earlier_s)
+            peer.transfer_until_s = now.monotonic_s + self._timeout_s
+            peer.patience_until_s = -inf
+
     def note_reply(self, node_id: NodeId, now: Instant) -> None:
         """Note any reply."""
         peer = self._peer(node_id)
@@ -111,7 +127,8 @@ class SilenceDetector:
             latencies = self._routes.latencies
             usual_s = max(latencies.usual_s(without=node_id), latencies.distance_s(node_id))
             limit_s = max(PATIENCE_MIN_S, PATIENCE_SHARE_MAX * self._timeout_s)
-            peer.patience_s = min(PATIENCE_MIN_S + PATIENCE_ROUND_TRIPS * usual_s, limit_s)
+            transfer_s = peer.transfer_s if now.monotonic_s < peer.transfer_until_s else 0.0
+            peer.patience_s = min(PATIENCE_MIN_S + PATIENCE_ROUND_TRIPS * usual_s + transfer_s, limit_s)
             peer.patience_until_s = now.monotonic_s + PATIENCE_MIN_S / 2
         return peer.patience_s
 

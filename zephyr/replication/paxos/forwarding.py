@@ -26,6 +26,7 @@ from zephyr.protocol.operations import (
 from zephyr.replication.batches import SHARED_DEADLINE_S
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.paxos.queue import QueuedUpdate
+from zephyr.replication.silence import LONG_UPDATE_BYTES
 from zephyr.updates.codec import UPDATE_BYTES, encode_update, frame_bytes
 
 assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
@@ -54,6 +55,8 @@ class Forwarder:
         placement, deadline_s = update.placement, update.deadline_s
         message = encode_update(request, deadline_s - now.monotonic_s)
         size_bytes = frame_bytes(request, message)
+        if len(message.value) > LONG_UPDATE_BYTES:
+            self._context.silence.note_long_update(owner, len(message.value), now)
         if self._context.cluster_version.has(features.LATE_WRITES):
             message.signature = request.signature
             if request.late_s < inf:

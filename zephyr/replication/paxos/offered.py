@@ -88,7 +88,7 @@ class OfferedUpdate(QueuedUpdate):
 
     def on_silent(self, node_id: NodeId, now: Instant) -> None:
         """Take the update from a silent owner, if new updates bypass that owner too."""
-        if self._may_take_over(now) and bypass.is_worth_a_takeover(self, node_id, now):
+        if self._may_take_over(now) and bypass.is_worth_a_takeover(self, node_id, now) and self.try_leaving(node_id):
             self._take_over(node_id, now)
 
     def _may_take_over(self, now: Instant) -> bool:

@@ -157,7 +157,8 @@ class Prepare(QuorumRead):
     def await_slow_owners(self, overdue_s: float, now: Instant) -> None:
         """Do not wait long for a silent owner, if another one abstains or lacks only the body."""
         if self._has_met_abstention or self._awaits_body():
-            if now.monotonic_s >= overdue_s or self.context.silence.silent.issuperset(self.waiting):
+            is_silent = self.context.silence.silent.issuperset(self.waiting)
+            if now.monotonic_s >= overdue_s or (is_silent and not self.fetching()):  # `on_silent` ends a fetch.
                 self.give_up(now)
             else:
                 self.wake_at(min(overdue_s, now.monotonic_s + PATIENCE_MIN_S))
