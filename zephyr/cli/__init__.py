@@ -52,7 +52,7 @@ from zephyr.cli.output import (
     print_warnings,
 )
 from zephyr.cli.setting_groups import SettingsCommand
-from zephyr.cli.settings import setting_options, settings_from, source_of
+from zephyr.cli.settings import node_settings, setting_options, settings_from, source_of
 from zephyr.cli.tokens import token
 from zephyr.cli.top import top
 from zephyr.config import SPECS, Settings, format_setting
@@ -132,30 +132,13 @@ def zephyr(context: click.Context) -> None:
 @click.pass_context
 def node(context: click.Context, /, **_texts: str) -> int:
     """Run one node until it gets SIGTERM or Ctrl-C."""
-    warnings = context.meta.setdefault(DEFERRED_WARNINGS, [])
-    warnings[:0] = unknown_variable_warnings()
-    try:
-        settings = settings_from(context)
-    except ConfigError:
-        print_warnings(warnings)  # A misspelt variable may be the cause.
-        raise
-    _log_warnings(settings, warnings)
+    settings = node_settings(context)
     if settings.processes > 1:
         from zephyr.runtime.supervisor import Supervisor  # noqa: PLC0415  # rarely needed
 
         member = partial(_run, shared_http=settings.http, shared_redis=settings.redis, processes=settings.processes)
         return Supervisor(settings, member).run()
     return _run(settings)
-
-
-def _log_warnings(settings: Settings, warnings: Sequence[str]) -> None:
-    """Write warnings in the log's format. The log itself starts later, once in each process."""
-    if settings.log_format != "json":
-        print_warnings(warnings)
-        return
-    line = {"event": "settings", "level": "warning", "node": settings.id, "timestamp": moment(time.time_ns() // 10**6)}
-    for warning in warnings:
-        click.echo(json.dumps(line | {"detail": warning}), err=True)
 
 
 def _run(settings: Settings, shared_http: str = "", shared_redis: str = "", processes: int = 1) -> int:

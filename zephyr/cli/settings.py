@@ -5,15 +5,18 @@ click applies this order and reports the source. `zephyr.config` parses the text
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import click
 from click.core import ParameterSource
 
-from zephyr.cli.environment import VariableOption
-from zephyr.cli.lists import ListOption, warn
+from zephyr.cli.environment import VariableOption, unknown_variable_warnings
+from zephyr.cli.lists import DEFERRED_WARNINGS, ListOption, warn
+from zephyr.cli.output import moment, print_warnings
 from zephyr.cli.redis_config_hints import redis_password_warnings
 from zephyr.cli.setting_warnings import listener_warnings, setting_warnings
 from zephyr.cli.settings_file import LIST_KINDS, read_settings_file
@@ -156,3 +159,26 @@ def settings_from(context: click.Context) -> Settings:
     settings = validated(Settings(**values))
     warn(context, listener_warnings(values, settings))
     return settings
+
+
+def node_settings(context: click.Context) -> Settings:
+    """Like `settings_from`, for a command that runs a node. Its warnings have the format of the log."""
+    warnings = context.meta.setdefault(DEFERRED_WARNINGS, [])
+    warnings[:0] = unknown_variable_warnings()
+    try:
+        settings = settings_from(context)
+    except ConfigError:
+        print_warnings(warnings)  # A misspelt variable may be the cause.
+        raise
+    _log_warnings(settings, warnings)
+    return settings
+
+
+def _log_warnings(settings: Settings, warnings: Sequence[str]) -> None:
+    """Write warnings in the log's format. The log itself starts later, once in each process."""
+    if settings.log_format != "json":
+        print_warnings(warnings)
+        return
+    line = {"event": "settings", "level": "warning", "node": settings.id, "timestamp": moment(time.time_ns() // 10**6)}
+    for warning in warnings:
+        click.echo(json.dumps(line | {"detail": warning}), err=True)
