@@ -40,9 +40,10 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
+.PHONY: always help wheel etcd dev demo test thorough mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
 
 help:
+	@echo "make dev          run one node for development until Ctrl-C, with HTTP at 8080 and Redis at 6379; ARGS takes its flags"
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
 	@echo "make test         run the quick tests"
 	@echo "make wheel        build the compiled wheel in dist/ (needs a C compiler and Python's headers, and some minutes)"
@@ -135,6 +136,9 @@ test thorough browser redis-clients redis-failover redis-java-php redis-suites c
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
+
+dev: $(INSTALLED)-runtime
+	$(RUN)/zephyr dev $(ARGS)
 
 demo: $(INSTALLED)-runtime $(if $(filter --no-etcd,$(ARGS)),,etcd)
 	$(RUN)/zephyr demo $(ARGS)

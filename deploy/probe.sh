@@ -21,7 +21,7 @@ for word in "${words[@]}"; do
         [[ "$previous" != --* ]] || setting[$previous]="$word"
         [[ "$word" != --*=* ]] || setting[${word%%=*}]="${word#*=}"
     fi
-    [[ "${previous##*/} $word" != "zephyr node" ]] || is_node=yes
+    [[ "${previous##*/} $word" != "zephyr "@(node|dev) ]] || is_node=yes
     previous="$word"
 done
 

@@ -6,7 +6,7 @@ import sys
 
 def main() -> int:
     """Run the command of `sys.argv`, and return its exit code."""
-    if sys.argv[1:2] == ["node"]:
+    if sys.argv[1:2] in (["node"], ["dev"]):
         from zephyr.system import signals  # noqa: PLC0415  # the other commands also run without POSIX signals
 
         signals.begin_start()

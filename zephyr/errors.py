@@ -21,6 +21,10 @@ class ConfigError(ZephyrError):
     """A setting is unusable. The text is one line for the author of the setting."""
 
 
+class PortTakenError(ConfigError):
+    """Another program has the port of a listener."""
+
+
 class WireError(ZephyrError):
     """Bytes from a peer break the protocol. Nothing in them was applied."""
 

@@ -19,10 +19,8 @@ from __future__ import annotations
 import errno
 import gc
 import io
-import json
 import os
 import sys
-import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -34,6 +32,7 @@ from zephyr.cli import faults, health, members, operators, ring, stop, upgrade, 
 from zephyr.cli.chaos import chaos
 from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
+from zephyr.cli.dev import dev
 from zephyr.cli.doctor import doctor
 from zephyr.cli.environment import unknown_variable_warnings
 from zephyr.cli.group import RootCommand
@@ -44,7 +43,6 @@ from zephyr.cli.output import (
     EXIT_INTERRUPTED,
     EXIT_USAGE,
     CliError,
-    moment,
     output_option,
     print_json,
     print_message,
@@ -120,7 +118,7 @@ def _complain(line: str, exit_code: int) -> int:
 @click.pass_context
 def zephyr(context: click.Context) -> None:
     """ZephyrCache: a self-healing distributed cache for HTTP and Redis clients."""
-    if context.invoked_subcommand == "node":  # A node warns in the format of its log.
+    if context.invoked_subcommand in ("node", "dev"):  # A node warns in the format of its log.
         context.meta[DEFERRED_WARNINGS] = []
     else:
         reads_settings = context.invoked_subcommand in ("config", "doctor")
@@ -170,7 +168,7 @@ def config_show(context: click.Context, /, output: str, **_texts: str) -> None:
 for command in (
     values.get, values.put, values.delete, values.increment, values.ttl, values.scan, values.flush, copy,
     values.explain, members.members, ring.ring, health.health, operators.views, operators.evict, operators.drain,
-    stop.stop, operators.events, operators.certificate, top, doctor, demo,
+    stop.stop, operators.events, operators.certificate, top, doctor, demo, dev,
 ):  # fmt: skip
     zephyr.add_command(command)
 zephyr.add_command(upgrade.upgrade)

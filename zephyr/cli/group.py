@@ -11,7 +11,7 @@ NAMES_ELSEWHERE = {
 }  # fmt: skip
 """Maps the command names of redis-cli and other tools to ours."""
 _GROUPS = {
-    "Everyday commands": ("demo", "node", "get", "put", "del", "health", "top"),
+    "Everyday commands": ("dev", "demo", "node", "get", "put", "del", "health", "top"),
     "Work with keys": ("incr", "ttl", "scan", "explain", "flush", "copy"),
     "Inspect the cluster": ("members", "ring", "views", "events", "certificate"),
     "Change the cluster": ("drain", "evict", "upgrade", "stop"),

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from zephyr.cli.client import ask, credential_options, document_of
+from zephyr.cli.dev import dev
 from zephyr.cli.findings import print_finding, warnings_of
 from zephyr.cli.lists import ListOption
 from zephyr.cli.local_node import ask_local_node
@@ -100,17 +101,18 @@ def settings_here(flags: Sequence[str]) -> Settings:
 
     Raises ConfigError or click.UsageError.
     """
-    command = setting_options(click.Command("node", params=[]))
-    return settings_from(command.make_context("zephyr node", [*_flags_of_first_process(), *flags]))
+    name, *first_flags = _command_of_first_process() or ["node"]
+    command = dev if name == "dev" else setting_options(click.Command("node", params=[]))
+    return settings_from(command.make_context(f"zephyr {name}", [*first_flags, *flags]))
 
 
-def _flags_of_first_process() -> list[str]:
-    """Return the flags of the node that is the first process of this container. Empty for any other process."""
+def _command_of_first_process() -> list[str]:
+    """Return the command and flags of the node that is this container's first process. Empty for other programs."""
     try:
         argv = FIRST_PROCESS.read_bytes().decode(errors="surrogateescape").split("\0")[:-1]
     except OSError:
         return []
     for index, argument in enumerate(argv[1:], 1):
-        if argument == "node" and PurePath(argv[index - 1]).name == "zephyr":
-            return argv[index + 1 :]
+        if argument in ("node", "dev") and PurePath(argv[index - 1]).name == "zephyr":
+            return argv[index:]
     return []

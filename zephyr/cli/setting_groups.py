@@ -44,5 +44,6 @@ class SettingsCommand(click.Command):
         rows = {str(option.name): row for option in self.get_params(ctx) if (row := option.get_help_record(ctx))}
         own = [name for name in rows if name not in SPECS]
         for title, names in {"Everyday options": [*EVERYDAY, *own], **settings_by_topic()}.items():
-            with formatter.section(title):
-                formatter.write_dl([rows.pop(name) for name in names if name in rows])
+            if shown := [rows.pop(name) for name in names if name in rows]:
+                with formatter.section(title):
+                    formatter.write_dl(shown)

@@ -20,7 +20,7 @@ import socket
 from collections.abc import Container, Iterable, Mapping, Sequence
 
 from zephyr.config import ALL_ADDRESSES, Settings, flag, format_address, is_loopback, is_unspecified, parse_address
-from zephyr.errors import ConfigError
+from zephyr.errors import ConfigError, PortTakenError
 from zephyr.protocol.model import Address
 from zephyr.system.dns import Resolver, is_literal, resolve_seeds
 from zephyr.system.errors import error_name
@@ -95,7 +95,7 @@ def refusal(settings: Settings, name: str, error: OSError) -> ConfigError:
     """Return the error that explains why a listener cannot bind its address."""
     address = getattr(settings, name)
     if error.errno == errno.EADDRINUSE:
-        return ConfigError(f"{flag(name)}: {address} is taken by another program")
+        return PortTakenError(f"{flag(name)}: {address} is taken by another program")
     return ConfigError(f"{flag(_setting_of_host(settings, name))}: cannot listen at {address}: {error_name(error)}")
 
 

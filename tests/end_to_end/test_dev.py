@@ -1,0 +1,88 @@
+"""`zephyr dev` as a process. The nightly workflow also runs this file on macOS."""
+
+import os
+import pty
+import re
+import select
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes.dev_node import assert_all_clients_get_hits, dev_node, read_greeting
+from tests.support.waiting import WAIT_MAX_S, block_until
+from zephyr.client import Client
+from zephyr.errors import EXIT_CONFIG
+from zephyr.local.cluster import LocalCluster
+
+pytestmark = pytest.mark.slow
+
+
+def page(url, path):
+    with Client(url, timeout=WAIT_MAX_S) as cache:
+        return cache.request("GET", path)
+
+
+def members(url):
+    return page(url, "/debug/views").json()["members"]
+
+
+def gossip_address(pid):
+    """Return the address of a process's UDP socket on loopback. No page shows it."""
+    own = {os.path.realpath(link).rpartition("/")[2] for link in Path(f"/proc/{pid}/fd").iterdir()}
+    rows = map(str.split, Path("/proc/net/udp").read_text().splitlines())
+    (address,) = (row[1] for row in rows if f"socket:[{row[9]}]" in own and row[2] == "00000000:0000")
+    assert address.startswith("0100007F:")
+    return f"127.0.0.1:{int(address[-4:], 16)}"
+
+
+def test_two_nodes_serve_apart_as_soon_as_they_greet_and_stop_at_either_signal():
+    with dev_node() as first, dev_node() as second:
+        for node, number in ((first, signal.SIGINT), (second, signal.SIGTERM)):
+            greeting = read_greeting(node.stdout)
+            node.send_signal(signal.SIGHUP)  # As under nohup.
+            assert_all_clients_get_hits(greeting)
+            if shutil.which("curl"):
+                assert subprocess.check_output(["sh", "-c", greeting["Try"]]) == b"hello"
+            assert page(greeting["HTTP"], "/cluster/health").json()["healthy"]
+            node.send_signal(number)
+            assert node.wait(WAIT_MAX_S) == 0
+
+
+def test_it_stops_when_its_terminal_is_closed():
+    screen, terminal = pty.openpty()
+    with os.fdopen(terminal, "w") as stdout, dev_node(stdout=stdout) as node:
+        with os.fdopen(screen) as shown:
+            read_greeting(shown)
+        node.send_signal(signal.SIGHUP)
+        assert node.wait(WAIT_MAX_S) == 0
+
+
+@pytest.mark.parametrize("flag", ["--http", "--redis"])
+def test_a_taken_port_is_named_with_the_way_out(flag):
+    with socket.create_server(("127.0.0.1", 0)) as taken, dev_node(f"{flag}={taken.getsockname()[1]}") as node:
+        out, err = node.communicate(timeout=WAIT_MAX_S)
+        assert (node.returncode, out) == (EXIT_CONFIG, "")
+        assert f"zephyr: {flag}: 127.0.0.1:{taken.getsockname()[1]} is taken by another program; stop that" in err
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_it_touches_nothing_that_it_inherits_and_a_node_that_seeks_it_stays_alone(tmp_path, new_node):
+    other, state = new_node(0), tmp_path / "state"
+    with socket.create_server(("127.0.0.1", 0)) as etcd:
+        inherited = {"etcd": f"127.0.0.1:{etcd.getsockname()[1]}", "join": other.gossip, "state_dir": str(state)}
+        (tmp_path / "real.toml").write_text("".join(f'{name} = "{text}"\n' for name, text in inherited.items()))
+        variables = {f"ZEPHYR_{name.upper()}": text for name, text in inherited.items()}
+        with dev_node(ZEPHYR_CONFIG=str(tmp_path / "real.toml"), **variables) as node:
+            url = read_greeting(node.stdout)["HTTP"]
+            with LocalCluster([other], "--join", gossip_address(node.pid), seeds=()):
+                block_until(lambda: re.search(rb'"foreign-cluster"} [1-9]', page(url, "/metrics").body))
+                assert [len(members(url)), len(members(other.http))] == [1, 1]
+            node.terminate()
+            assert node.wait(WAIT_MAX_S) == 0
+        assert select.select([etcd], [], [], 0)[0] == []
+    assert not state.exists()
