@@ -52,6 +52,13 @@ def test_each_accessor_gives_what_it_does_without_compression(expiry, content_ty
     assert pack_entry(unpack_entry(record).expanded(), VERSION, origin) == plain
 
 
+@pytest.mark.parametrize("prefix", [b"", b"1", b"1:", b"v1:"])
+def test_base64_of_text_is_seldom_taken_for_random(prefix):
+    text = json_like(8000)
+    values = [prefix + b64encode(text[start : 4000 + 7 * start]) for start in range(500)]
+    assert sum(not records.record_is_compressed(packed(value)) for value in values) <= 10
+
+
 def test_the_bytes_of_format_6_stay_readable():
     record = VERSION + bytes.fromhex("400300025828b52ffd6458016d0000307a657068797201004f5295229ab5f77d")
     assert records.record_value(record) == b"zephyr" * 100

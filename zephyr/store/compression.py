@@ -34,6 +34,9 @@ _ENCODED_REPEATS_MAX: Final = 13
 _ENCODED_FIRST: Final = 43
 _ENCODED_LAST: Final = 122
 """From + to z. Text has bytes outside of that, such as spaces and quotes."""
+_ENCODED_GROUP: Final = 4
+"""The base64 of text uses nearly all 64 characters, but only a few at each place of a group. So what looks like base64
+is sampled again, at one place. Other values are not: at one place, an array of small numbers looks random."""
 
 
 class DamagedValueError(ValueError):
@@ -65,7 +68,7 @@ def _borrow() -> _Contexts:
 def compress(value: bytes) -> bytes | None:
     """Return the frame of a value, or None if it should stay as it is."""
     size_bytes = len(value)
-    if not VALUE_BYTES_MIN <= size_bytes <= VALUE_BYTES_MAX or _looks_random(value):
+    if not VALUE_BYTES_MIN <= size_bytes <= VALUE_BYTES_MAX or _looks_random(value, size_bytes // _SAMPLES):
         return None
     contexts = _borrow()
     frame: bytes = contexts.compress(value)
@@ -73,9 +76,8 @@ def compress(value: bytes) -> bytes | None:
     return frame if len(frame) <= size_bytes - size_bytes // SAVED_PARTS_MIN else None
 
 
-def _looks_random(value: bytes) -> bool:
+def _looks_random(value: bytes, step: i64) -> bool:
     """Detect images, ciphertext and compressed data, also in base64. Sampling is cheaper than trying to compress."""
-    step: i64 = len(value) // _SAMPLES
     repeats: i64 = 0
     repeats_max: i64 = _ENCODED_REPEATS_MAX
     first: i64 = 0  # These four form a bitmap of the bytes seen. Compiled, a `set` would take four times as long.
@@ -100,7 +102,11 @@ def _looks_random(value: bytes) -> bool:
             seen, fourth = fourth, fourth | bit
         if seen & bit != 0:
             repeats += 1
-    return repeats <= repeats_max
+    if repeats > repeats_max:
+        return False
+    if repeats_max == _RANDOM_REPEATS_MAX or step % _ENCODED_GROUP == 0:
+        return True
+    return _looks_random(value, step - step % _ENCODED_GROUP)
 
 
 def states_size(frame: bytes, size_bytes: int) -> bool:
