@@ -7,8 +7,9 @@ time-out starts at Max, because a lone accuser may be slow itself. Each member t
     T(C) = max(Min, Max - (Max - Min) * ln(C + 1) / ln(K + 1))
 
 C is the number of independent confirmations, and K = min(multiplier - 2, n - 2) is the number of expected ones. The
-formulas are Lifeguard's (Dadgar et al., arXiv 1707.00788, section IV-B). K is 0 when the cluster has no other member
-that could confirm. The time-out is Min then, because waiting for impossible confirmations would only delay detection.
+two formulas above are Lifeguard's (Dadgar et al., arXiv 1707.00788, section IV-B), where K is a parameter.
+`multiplier - 2` is memberlist's, which expects no confirmation at all if fewer members could give one. Here K is 0 only
+when no other member could confirm. The time-out is Min then, because waiting would only delay detection.
 """
 
 from __future__ import annotations

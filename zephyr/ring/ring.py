@@ -1,4 +1,4 @@
-"""Consistent hashing with virtual nodes: maps each slot to its owners, which Dynamo calls the preference list.
+"""Consistent hashing with virtual nodes: maps each slot to its owners, the top N of Dynamo's preference list.
 
 The ring places 16,384 fixed slots instead of single keys, and spreads the owners of each slot over zones.
 
