@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from urllib.parse import unquote
 
 import pytest
 
@@ -72,6 +73,17 @@ def test_del_spares_the_other_reading_if_the_key_is_stored_as_typed(case, node, 
     code, out, err = run(capfdbinary, "del", "a%20b", "-o", "json", *options)
     assert (code, deleted(node), json.loads(out)["key"]) == (0, keys, keys[0])
     assert warning in err if warning else not err
+
+
+@pytest.mark.parametrize("options", [(), ("--literal",)])
+@pytest.mark.parametrize("key", ["b%20", "b%09", "b%C2%A0", "%20b", "%20"])
+def test_del_warns_once_of_white_space_around_lines_and_keeps_it(key, options, node, capfdbinary, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(f"a a\r\n\r\n{unquote(key)}\r\nc ".encode())))
+    for _ in range(3):
+        node.will_answer(204)
+    code, _, err = run(capfdbinary, "del", "--stdin", *options)
+    assert (code, deleted(node), err.count("\n")) == (0, ["a%20a", key, "c%20"], 1)
+    assert "white space at the start or end of line 3 (and 1 more) is taken as part of the key" in err
 
 
 def test_del_says_how_far_it_got(node, capfdbinary):

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from urllib.parse import quote, unquote_to_bytes
 
-from zephyr.cli.output import EXIT_USAGE, CliError
+from zephyr.cli.output import EXIT_USAGE, CliError, print_warnings
 from zephyr.text.readers import decode_text
 
 KEY_LIST_BYTES_MAX = 64 << 20
@@ -100,6 +100,14 @@ def deletion_warnings(texts: Sequence[str], *, is_encoded: bool) -> list[str]:
     return warnings
 
 
+def _white_space_warnings(text: str) -> list[str]:
+    """Name the first line with white space around it, which `scan` never prints and an editor does not show."""
+    numbers = (number for number, line in enumerate(text.split("\n"), 1) if line != line.strip())
+    first, more = next(numbers, 0), sum(1 for _ in numbers)
+    where = f"line {first} (and {more} more)" if more else f"line {first}"
+    return [f"--stdin: white space at the start or end of {where} is taken as part of the key"] if first else []
+
+
 def keys_from_stdin(*, is_encoded: bool) -> list[bytes]:
     """Read one key per line. Raises CliError."""
     data = sys.stdin.buffer.read(KEY_LIST_BYTES_MAX + 1)
@@ -111,5 +119,6 @@ def keys_from_stdin(*, is_encoded: bool) -> list[bytes]:
     if is_encoded and _JSON_LINE.search(text):  # `scan` escapes every quote in a key.
         advice = "run `zephyr scan` without -o json, or add --literal if these lines are the keys"
         raise CliError(f"--stdin takes one key per line, but this looks like JSON: {advice}", EXIT_USAGE)
+    print_warnings(_white_space_warnings(text))
     lines = filter(None, text.encode(errors="surrogateescape").split(b"\n"))
     return [unquote_to_bytes(line) if is_encoded else line for line in lines]
