@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import ssl
 from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
@@ -24,6 +25,11 @@ _TUNING = re.compile(
 they are ignored. Any other might, like `prefix`."""
 _SCHEME = re.compile(r"(redis|valkey)s?://", re.IGNORECASE)
 _OTHER_SCHEME = re.compile(r"(unix|tcp|tls|sentinel|(redis|valkey)s?[+-]\w+)://", re.IGNORECASE)
+_PATH = re.compile(r"[/.~\\]|-$|file:(?!\d)|[A-Za-z]:[/\\]")
+_FILE_NAME = re.compile(
+    r"[^:@,]+\.(rdb|aof|dump|bak|backup|state|db|sql|dat|bin|out|(nd)?jsonl?|[ct]sv|txt|ya?ml|tar|t?gz|zst|zip)",
+    re.IGNORECASE,
+)
 _FORM = "each Redis URL is like redis://HOST:PORT/DATABASE; percent-encode / ? # [ and ] in a password"
 
 
@@ -74,8 +80,11 @@ def split_sides(text: str) -> tuple[str, list[RedisUrl]]:
     """
     if _OTHER_SCHEME.match(unquoted(text)):
         raise ValueError("write redis://HOST:PORT, or rediss:// for TLS; Unix sockets and Sentinels are not supported")
-    if _is_dump_file(unquoted(text)):
-        raise ValueError("files are not supported; load it into a redis-server, and name that as redis://HOST:PORT")
+    if _is_file(unquoted(text)):
+        raise ValueError(
+            "files are not supported; name a cluster as http://HOST:PORT, "
+            "or a redis-server, which can load and save a dump, as redis://HOST:PORT"
+        )
     if not _SCHEME.search(text):
         return text, []
     items = [unquoted(item) for item in re.split(r"[,;\s]+(?=['\"]?\w+://)", unquoted(text))]
@@ -88,10 +97,16 @@ def split_sides(text: str) -> tuple[str, list[RedisUrl]]:
     return ",".join(others), urls
 
 
-def _is_dump_file(text: str) -> bool:
-    """Tell whether a text names an RDB or AOF file. A bare name must exist, because it may also be a host's."""
-    is_path = text.startswith(("/", ".", "~", "file:"))
-    return text.lower().endswith((".rdb", ".aof")) and (is_path or os.path.isfile(text))  # noqa: PTH113  # Never raises.
+def _is_file(text: str) -> bool:
+    """Tell whether a text names a file, which need not exist. A name like `cache.rdb` may also be a host's."""
+    if _PATH.match(text):
+        return True
+    if not _FILE_NAME.fullmatch(text):
+        return False
+    try:
+        return os.path.isfile(text) or not socket.getaddrinfo(text.partition("/")[0], None)  # noqa: PTH113
+    except (OSError, UnicodeError):
+        return True
 
 
 def _checks_hostname(parameters: dict[str, str]) -> bool:
