@@ -21,7 +21,7 @@ packages=""
 has etcd || packages="$packages etcd-server"
 has etcdctl || packages="$packages etcd-client"
 [ -n "$packages" ] || exit 0
-command -v apt-get >/dev/null || give_up "this system has no apt; put etcd and etcdctl (3.4.10 or later) on PATH"
+command -v apt-get >/dev/null || give_up "this system has no apt; put etcd and etcdctl (3.4.10 or later) on PATH (macOS: brew install etcd)"
 
 bin="$(CDPATH='' cd "$bin" && pwd)"
 # On the same file system, the final rename is atomic: an interrupted run leaves no truncated program.

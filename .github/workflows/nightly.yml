@@ -54,3 +54,21 @@ jobs:
           go-version: stable
           cache-dependency-path: tests/redis_clients/go/go.sum
       - run: .ci/nightly redis-java-php
+
+  # What docs/development.md offers there, with the system's own make. The scripts of .ci need Linux.
+  on-macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    defaults:
+      run:
+        shell: bash  # Naming it sets pipefail.
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.12"
+      - run: brew install etcd
+      - run: make demo ARGS=--once | tee "$RUNNER_TEMP/tour" && grep -qx etcd.embedded "$RUNNER_TEMP/tour"
+      - run: make test ARGS="-m '' tests/end_to_end/test_dev.py tests/end_to_end/test_without_linux.py"

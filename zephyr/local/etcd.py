@@ -15,6 +15,7 @@ import platform
 import shutil
 import signal
 import socket
+import subprocess
 import sys
 import sysconfig
 import tempfile
@@ -87,7 +88,13 @@ def free_port() -> int:
 
 def _has_stopped(child: int) -> bool:
     """Return whether all threads of a child have stopped. The kernel reports it, and repeated calls return the same."""
-    return os.waitid(os.P_PID, child, os.WSTOPPED | os.WNOWAIT | os.WNOHANG) is not None
+    if hasattr(os, "waitid"):
+        return os.waitid(os.P_PID, child, os.WSTOPPED | os.WNOWAIT | os.WNOHANG) is not None
+    # macOS has it only from Python 3.13 on. `waitpid` could take the exit code away from asyncio.
+    state = subprocess.run(["ps", "-o", "stat=", "-p", str(child)], capture_output=True, check=False).stdout.strip()  # noqa: S603, S607
+    if not state:
+        raise ProcessLookupError
+    return state.startswith(b"T")
 
 
 def find_program(name: str) -> str | None:
@@ -99,7 +106,9 @@ def find_etcd() -> str:
     """Return the path of the etcd binary. Raises ZephyrError when there is none."""
     binary = find_program("etcd")
     if binary is None:
-        raise ZephyrError("etcd is not on PATH; install it (Debian and Ubuntu: apt-get install etcd-server)")
+        raise ZephyrError(
+            "etcd is not on PATH; install it (Debian and Ubuntu: apt-get install etcd-server; macOS: brew install etcd)"
+        )
     return binary
 
 

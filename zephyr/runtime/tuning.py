@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import resource
 from dataclasses import replace
@@ -13,6 +14,7 @@ from zephyr.config import Settings
 FILES_BESIDE_CLIENTS = 2048
 """File descriptors for all other uses than clients' connections: peers in both directions, etcd, and the process
 itself."""
+MACOS_OPEN_MAX = 10_240
 TLS_CONNECTION_BYTES = 40 << 10
 TLS_MEMORY_SHARE = 1 / 4
 """Share of the container for clients' TLS connections. The memory guard can take that much from the store."""
@@ -33,12 +35,21 @@ def with_files(settings: Settings) -> Settings:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
     if soft != resource.RLIM_INFINITY and soft < allowed:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+        allowed = _raise_file_limit(soft, allowed, hard)
     if allowed == wanted:
         return settings
     connections_max = max(allowed - FILES_BESIDE_CLIENTS, allowed // 2)
     log.warning("file-limit", allowed=allowed, wanted=wanted, connections_max=connections_max, detail="raise ulimit -n")
     return replace(settings, connections_max=connections_max)
+
+
+def _raise_file_limit(soft: int, wanted: int, hard: int) -> int:
+    """Return the new soft limit. macOS reports no hard limit, but may refuse more than its `OPEN_MAX`."""
+    for limit in (wanted, max(soft, min(wanted, MACOS_OPEN_MAX))):
+        with contextlib.suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return limit
+    return soft
 
 
 def with_tls_memory(settings: Settings, system_bytes: int) -> Settings:
