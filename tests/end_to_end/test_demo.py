@@ -20,10 +20,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.not_linux import NOT_LINUX
 from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S, block_until, promised
 from zephyr.config import parse_address
-from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, DemoOptions
+from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, DemoOptions, DemoReport
 from zephyr.local.etcd import claim_ports
 
 NODES = 3
@@ -97,15 +98,19 @@ def assert_nothing_is_left(tmp_path, base_port):
 
 
 @pytest.mark.thorough
-def test_the_tour_loses_nothing_and_leaves_nothing_behind(start_demo, tmp_path, base_port):
+@pytest.mark.parametrize("system", [{}, pytest.param(NOT_LINUX, marks=pytest.mark.repetition)], ids=["linux", "other"])
+def test_the_tour_loses_nothing_and_leaves_nothing_behind(start_demo, tmp_path, base_port, system):
     require_etcd()
     # The demo's nodes must ignore settings of this shell for another cluster.
-    process = start_demo("--base-port", str(base_port), "-o", "json", ZEPHYR_CLUSTER="another", ZEPHYR_REPLICAS="7")
+    process = start_demo(
+        "--base-port", str(base_port), "-o", "json", ZEPHYR_CLUSTER="another", ZEPHYR_REPLICAS="7", **system
+    )
     out, err = process.communicate(timeout=DEMO_MAX_S)
     assert process.returncode == 0, err
     report = json.loads(out)
     measures = report["measures"]
     assert report["failures"] == []
+    assert err.splitlines()[-1].startswith(f"PASS: {measures['killed']} was killed")
     assert measures["etcd"] == "embedded"
     assert f"http://127.0.0.1:{base_port}/debug" in err
     assert [node["id"] for node in report["nodes"]] == ["n1", "n2", "n3"]
@@ -140,6 +145,7 @@ def test_a_missing_etcd_is_named_in_one_line_and_the_demo_runs_on_gossip(start_d
     [line] = [line for line in err.splitlines() if "etcd" in line]
     assert "gossip alone" in line
     assert "etcd-server" in line
+    assert err.endswith("PASS: all 1000 keys were read back. No node was killed.\n")
 
 
 @pytest.fixture
@@ -208,6 +214,10 @@ def test_a_node_that_exits_is_named_with_a_command_that_brings_it_back_with_its_
                 node.kill()
         process.send_signal(signal.SIGINT)
         assert process.wait(DEMO_MAX_S) == 0
+
+
+def test_the_verdict_of_a_failed_tour_names_each_failure():
+    assert DemoReport(failures=["a key was lost", "n1 hung"]).verdict() == "FAIL: a key was lost; n1 hung."
 
 
 async def test_every_failure_of_concurrent_requests_is_counted():

@@ -73,4 +73,6 @@ def demo(
     report = demonstration.run(plan, show, partial(click.echo, err=True))
     if output == "json":
         print_json(report.document())
+    if plan.tour:
+        click.echo(report.verdict(), err=True)
     return EXIT_ERROR if report.failures else 0

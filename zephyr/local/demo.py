@@ -96,6 +96,21 @@ class DemoReport:
         """Return the report as values for JSON."""
         return {"nodes": self.nodes, "measures": self.measures, "failures": self.failures}
 
+    def verdict(self) -> str:
+        """Return the result of a tour in words."""
+        if self.failures:
+            return f"FAIL: {'; '.join(self.failures)}."
+        found = self.measures
+        if "killed" not in found:
+            return f"PASS: all {found['keys']} keys were read back. No node was killed."
+        failed = found["increments_refused"] + found["increments_unknown"]
+        return (
+            f"PASS: {found['killed']} was killed, left every ring after {found['out_of_every_ring_s']:.1f} s, and "
+            f"joined again. None of {found['keys']} keys was lost, and none of {found['requests_meanwhile']} reads and "
+            f"writes failed meanwhile. Of {found['increments']} increments, {failed or 'none'} failed, and none was "
+            "lost or doubled."
+        )
+
 
 def run(plan: DemoOptions, show: Show, say: Say) -> DemoReport:
     """Start the cluster, play the tour or wait for Ctrl-C, and stop everything.
