@@ -295,6 +295,7 @@ class Demo:
         self.say(f"Redis clients can use {', '.join(node['redis'] for node in self.report.nodes)}")
         sentinels = ", ".join(node.redis_sentinel for node in self.nodes)
         self.say(f"Cluster clients can start there too. The sentinels of mymaster are {sentinels}")
+        self.say(f"The nodes' logs are in {self.directory}, until the demo stops")
         self.say(f"Watch the cluster at http://{self.nodes[0].http}/debug")
 
     async def _stop(self) -> None:
