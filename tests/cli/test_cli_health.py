@@ -109,6 +109,17 @@ def test_a_finding_is_printed_as_text_and_leaves_the_format_of_stdout_and_the_ex
     )
 
 
+@pytest.mark.parametrize("code", ["node-silent", "node-exited"])
+def test_a_healed_cluster_still_names_its_dead_member(node, capfdbinary, code):
+    found = {"code": code, "severity": "info", "summary": "n\x1b5 is gone", "past": True, "since_unix_ms": 1000}
+    node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 4}, "findings": [found]})
+    assert run(capfdbinary, "health", "--cluster", "--url", node.url) == (
+        0,
+        b"healthy: ring 7 has 4 owners, and all data is fully replicated\n",
+        f"earlier: n\\x1b5 is gone [{code}] 1970-01-01T00:00:01.000Z\n",
+    )
+
+
 def test_a_cluster_that_left_copies_out_does_not_claim_that_all_are_made(node, first_process, capfdbinary):
     node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "copies_left_out": 9})
     result = run(capfdbinary, "health", "--cluster", "--http", str(node.server.server_port))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zephyr.cli.output import printable
+from zephyr.cli.output import moment, printable
 
 if TYPE_CHECKING:
     from zephyr.documents.cluster import Finding
@@ -24,3 +24,11 @@ def print_finding(found: Finding, *, told: Container[str] = ()) -> None:
     evidence = (sentence for sentence in found["evidence"] if sentence.removesuffix(".") not in told)
     for line in (*evidence, found["impact"], f"Next: {found['next_step']}", f"See docs/runbook.md#{found['runbook']}"):
         click.echo(f"  {printable(line)}", err=True)
+
+
+def print_earlier_deaths(document: Mapping[str, Any]) -> None:
+    """Name the members that are still dead after the cluster has healed. A client may still use their addresses."""
+    for found in document.get("findings", ()):
+        if found["past"] and found["code"] in ("node-exited", "node-silent"):
+            line = f"earlier: {found['summary']} [{found['code']}] {moment(found['since_unix_ms'])}"
+            click.echo(printable(line.rstrip()), err=True)

@@ -11,7 +11,7 @@ import click
 
 from zephyr.cli.client import ask, credential_options, document_of
 from zephyr.cli.dev import dev
-from zephyr.cli.findings import print_finding, warnings_of
+from zephyr.cli.findings import print_earlier_deaths, print_finding, warnings_of
 from zephyr.cli.lists import ListOption
 from zephyr.cli.local_node import ask_local_node
 from zephyr.cli.output import EXIT_ERROR, CliError, printable
@@ -64,6 +64,7 @@ def _print_cluster_health(document: dict[str, Any]) -> None:
     warnings, notices = warnings_of(document), document.get("notices", ())
     for found in warnings:
         print_finding(found, told={*document["problems"], *notices})
+    print_earlier_deaths(document)
     for problem in document["problems"]:
         click.echo(printable(problem))
     for notice in notices:

@@ -204,6 +204,8 @@ def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) 
     current = {member for member in dead if _is_listed(survey.rows[member]) or _is_healing(survey, member)}
     is_short = len(survey.own["ring"]["owners"]) < survey.replicas
     impact = "The others serve, but each key lacks a copy until another node joins." if is_short else ""
+    if not any(survey.rows[member]["in_ring"] or _is_healing(survey, member) for member in dead):
+        impact = "The other nodes have taken over [its/their] keys."
     if code == "node-silent" and survey.own["etcd"]["state"] == "off":
         current = set(dead)
         impact = "This side serves. Without etcd, a side that is only cut off serves too, with diverging data."

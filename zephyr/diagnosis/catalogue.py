@@ -70,7 +70,7 @@ KINDS = {
         "ZephyrMemberFlaps"),
     "etcd-unavailable": Kind(
         "warning", "etcd is down or unreachable",
-        "Requests work, but no node can join, and dead nodes are not replaced.",
+        "Reads and writes work, but flushes fail, no new node can join, and dead nodes are not replaced.",
         "Check etcd, and the network to it. Nodes reconnect by themselves.", "ZephyrEtcdAway"),
     "node-without-etcd": Kind(
         "warning", "{nodes} cannot reach etcd, although other nodes can",
