@@ -137,12 +137,14 @@ def python_without_etcd(tmp_path_factory):
 
 
 @pytest.mark.slow
-def test_a_missing_etcd_is_named_in_one_line_and_the_demo_runs_on_gossip(start_demo, base_port, python_without_etcd):
+def test_a_missing_etcd_is_named_in_one_line_and_the_demo_runs_on_gossip(
+    start_demo, base_port, python_without_etcd, tmp_path
+):
     process = start_demo("--base-port", str(base_port), "-n", "1", "-o", "json", python=python_without_etcd, PATH="")
     out, err = process.communicate(timeout=DEMO_MAX_S)
     assert process.returncode == 0, err
     assert json.loads(out)["measures"]["etcd"] == "none"
-    [line] = [line for line in err.splitlines() if "etcd" in line]
+    [line] = [line for line in err.replace(str(tmp_path), "").splitlines() if "etcd" in line]
     assert "gossip alone" in line
     assert "etcd-server" in line
     assert err.endswith("PASS: all 1000 keys were read back. No node was killed.\n")
