@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from typing import Any
@@ -128,3 +129,18 @@ async def test_the_timeline_opens_on_the_last_incident(new_page):
     await expect(page.locator(".story")).to_contain_text("deploy-node-3 died")
     backend.is_away = True
     await expect(page.locator(".story")).to_have_count(0)
+
+
+async def test_a_stall_of_the_browser_is_not_blamed_on_the_node(new_page):
+    page, _ = await open_page(new_page, Backend(composed(3)))
+    held = asyncio.Queue()
+    await page.route("**/debug/ring?key=*", held.put)
+    await page.evaluate("""async () => {
+        const link = new (await import("/debug/page/link.js")).Link(() => {});
+        window.ask = () => link.get("/debug/ring?key=k").catch((error) => error.name);
+        window.asked = ask();
+        for (const end = performance.now() + 4500; performance.now() < end; );
+    }""")
+    await (await held.get()).fulfill(json="answered")
+    assert await page.evaluate("asked") == "answered"
+    assert await page.evaluate("ask()") == "TimeoutError"

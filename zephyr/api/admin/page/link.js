@@ -19,6 +19,8 @@ const PAUSE_MS_MIN = 50;
 const ANSWER_MS_MAX = 4000;
 /** For the status of all nodes, which has megabytes in a large cluster. */
 const GATHER_MS_MAX = 10000;
+/** A stall of the browser uses up at most this much of either wait. */
+const STALL_MS_MAX = 250;
 /** Between two attempts when the node does not answer, and between two to follow its events. */
 const RETRY_MS = 1000;
 /** The stream has a heartbeat each 15 s; without one for this long it is dead. */
@@ -97,7 +99,7 @@ export class Link {
 
   /** Ask the node for one page. Throws where there is no answer, or one without success: then with its `status`. */
   get(path, ...signals) {
-    return this.#fetch(path, AbortSignal.any([AbortSignal.timeout(ANSWER_MS_MAX), ...signals]));
+    return this.#fetch(path, AbortSignal.any([timeout(ANSWER_MS_MAX), ...signals]));
   }
 
   async #fetch(path, signal) {
@@ -128,7 +130,7 @@ export class Link {
   async #gather() {
     if (this.#lostSinceMs !== null) return;
     try {
-      this.gathered = await this.#fetch("/debug/cluster", AbortSignal.timeout(GATHER_MS_MAX));
+      this.gathered = await this.#fetch("/debug/cluster", timeout(GATHER_MS_MAX));
       this.#ungatheredSinceMs = null;
     } catch {
       this.#ungatheredSinceMs ??= performance.now();
@@ -244,6 +246,17 @@ export class Link {
     if (fields.get("event") === "view") this.#hurry();
     this.#changed();
   }
+}
+
+/** Like `AbortSignal.timeout`, without the browser's own stalls. A busy machine needs seconds to lay out 64 members. */
+function timeout(limitMs) {
+  const controller = new AbortController();
+  const wait = (leftMs) => {
+    if (leftMs > 0) setTimeout(wait, STALL_MS_MAX, leftMs - STALL_MS_MAX);
+    else controller.abort(new DOMException("the request timed out", "TimeoutError"));
+  };
+  wait(limitMs);
+  return controller.signal;
 }
 
 /** `fetch` refuses a relative path if the page was opened with credentials in its URL. */
