@@ -24,19 +24,19 @@ MIB = 1 << 20
 
 def guard_of(settings, store, ledger, processes):
     driver = NodeDriver()
-    node = driver._node = SimpleNamespace(store=store)  # `attach` would need an event loop.
+    node = driver._node = SimpleNamespace(store=store, has_output=bool)  # `attach` would need an event loop.
     return memory_guard.MemoryGuard(settings, NodeView(node), driver, ledger, processes)
 
 
 class Process:
     """A guard whose measurements and clock the test sets."""
 
-    def __init__(self, monkeypatch, settings, processes=1):
+    def __init__(self, monkeypatch, settings, processes=1, **store):
         self.private_bytes = self.now_s = 0
         monkeypatch.setattr(memory_guard, "process_limit_bytes", lambda: 1 << 30)
         monkeypatch.setattr(memory_guard, "monotonic_s", lambda: self.now_s)
         monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: self.private_bytes)
-        self.store, self.ledger = Cache().store, MemoryLedger(settings)
+        self.store, self.ledger = Cache(**store).store, MemoryLedger(settings)
         self.guard = guard_of(settings, self.store, self.ledger, processes)
 
     def is_lowered_at(self, private_mib):
@@ -98,6 +98,25 @@ def test_writes_cannot_grow_the_process_beyond_its_limit_behind_a_peak_which_its
     process.ledger.responses.add(55 * MIB)
     assert [process.is_lowered_at(private_mib) for private_mib in (335, 340, 348)] == [False, True, True]
     assert memory.limit_bytes + memory.grace_bytes == process.store.bytes_max
+
+
+@pytest.mark.parametrize("resting_mib", range(270, 321, 10))
+@pytest.mark.parametrize("frees_pages", [True, False])
+def test_the_store_of_a_fragmented_process_makes_room_for_a_transaction_at_once(monkeypatch, resting_mib, frees_pages):
+    process = Process(monkeypatch, Settings(memory=192 * MIB), memory=180 * MIB)
+    store, bodies = process.store, process.ledger.bodies
+    record = pack_record(HybridLogicalClock("n1").stamp(1000), bytes(MIB))
+    for key in [b"%d" % number for number in range(200)]:
+        store.apply(key_slot(key), key, record, 1000)
+    full_items = store.items
+    for _ in range(100):
+        take(bodies, "client", MIB * (bodies.used_bytes < 35 * MIB))
+        freed_mib = 180 * (1 - store.items / full_items) * frees_pages
+        private_mib = resting_mib + bodies.used_bytes / MIB - freed_mib
+        process.is_lowered_at(private_mib)
+    assert bodies.used_bytes == 35 * MIB
+    assert not frees_pages or private_mib + 20 < 353, "the kernel takes 3 of the 356 MiB, and the copies up to 20"
+    assert store.items >= full_items * (1 if resting_mib <= 280 else 0.8 if resting_mib <= 300 else 0.45)
 
 
 def test_buffers_borrow_what_the_store_does_not_use_and_the_store_does_not_grow_into_it(monkeypatch):

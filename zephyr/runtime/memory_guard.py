@@ -17,6 +17,8 @@ size:
 - The total of the ledger stays within what the process has left. Buffers may borrow what the store does not use, and
   the store then cannot grow into that.
 - When no more than the ledger's reserve is left, the store's limit falls too. That also lets only writes evict.
+- The ledger's smallest total is granted even if the process has less left. So when large requests leave no room for
+  their copies, the store evicts while they arrive.
 
 The guard also frees the pages of a state file as they are checked, because small entries do not reuse that memory.
 """
@@ -55,6 +57,11 @@ SOFT_SHARE = 0.88
 SOFT_MARGIN_BYTES = 80 << 20
 """The soft limit is `SOFT_SHARE` of the hard limit. It rises to that share of the usable memory, as far as it still
 leaves this margin for the smallest total of the buffers at `PEAK_FACTOR`, and for the kernel."""
+COPIES_BYTES_MAX = 24 << 20
+"""The copies of requests' values can take this much between two measurements: half in the queues to peers, and half in
+freed pages that have yet to be trimmed."""
+EVICTED_PER_BYTE = 3
+"""The store gives up more than requests lack, because only whole pages return to the system."""
 STORE_SHARE_MIN = 1 / 4
 GAPS_SHARE_MIN = 1 / 4
 """Defragmentation is worth its time if this share of `--memory` is resident, and not accounted for."""
@@ -97,6 +104,11 @@ class ResidentLimits(NamedTuple):
     def store_share_in_peak(self, private_bytes: int, reserve_bytes: int) -> float:
         """Return the store's share for the size with all buffers. Large requests alone stop before this share falls."""
         return _falling_share(private_bytes, max(self.soft_bytes, self.usable_bytes - reserve_bytes), self.usable_bytes)
+
+    def shortfall_bytes(self, unbuffered_bytes: int, bodies_bytes: int) -> int:
+        """Return what the process lacks for the received requests and their copies. Replies do not count."""
+        left_bytes = max(0, self.usable_bytes - unbuffered_bytes)
+        return max(0, bodies_bytes + min(bodies_bytes, COPIES_BYTES_MAX) - left_bytes)
 
 
 def _falling_share(size_bytes: int, from_bytes: int, to_bytes: int) -> float:
@@ -143,6 +155,8 @@ class MemoryGuard:
         self._private_bytes = self._lasting_bytes = self._passing_bytes = self._trimmed_bytes = 0
         self._occupied_bytes = 0
         """The highest lasting size that no measurement has refuted since. A mere reservation does not lower it."""
+        self._before_shortfall_bytes = 0
+        """The store's size when requests last lacked nothing. Counting from it bounds evictions that free no page."""
         self._moving_bytes = 0
         """The temporary growth of the store's tables while defragmentation moves their keys."""
         self._due = asyncio.Event()
@@ -196,15 +210,28 @@ class MemoryGuard:
             self._lasting_bytes = max(PRIVATE_BYTES + store.bytes_used, private_bytes - self._passing_bytes)
             self._occupied_bytes = max(self._lasting_bytes, min(self._occupied_bytes, private_bytes))
         peak_share = limits.store_share_in_peak(self._private_bytes, total.reserve_bytes)
+        unbuffered_bytes = self._private_bytes - total.used_bytes
         limit_bytes = int(store.bytes_max * min(limits.store_share(self._lasting_bytes), peak_share))
+        limit_bytes = min(limit_bytes, self._make_room_for_bodies(store, unbuffered_bytes))
         unused_bytes = max(0, limit_bytes - store.bytes_used)
         borrowed_bytes = min(unused_bytes, taken_from_store_bytes(total))
         limit_bytes -= borrowed_bytes
         idle_share = limits.store_share(self._lasting_bytes - (limits.hard_bytes - limits.soft_bytes))
         self._driver.limit_store(limit_bytes, int(store.bytes_max * idle_share) + self._moving_bytes - limit_bytes)
-        left_bytes = limits.usable_bytes - max(self._occupied_bytes, self._private_bytes - total.used_bytes)
+        left_bytes = limits.usable_bytes - max(self._occupied_bytes, unbuffered_bytes)
         resize(self._ledger, unused_bytes, left_bytes)
         return self._lasting_bytes > limits.soft_bytes
+
+    def _make_room_for_bodies(self, store: StoreUsage, unbuffered_bytes: int) -> int:
+        """Evict a slice if requests lack memory. Return what the store may keep beside them."""
+        shortfall_bytes = self._limits.shortfall_bytes(unbuffered_bytes, self._ledger.bodies.used_bytes)
+        if not shortfall_bytes:
+            self._before_shortfall_bytes = store.bytes_used
+            return store.bytes_max
+        kept_bytes = self._before_shortfall_bytes - EVICTED_PER_BYTE * shortfall_bytes
+        kept_bytes = max(kept_bytes, int(store.bytes_max * STORE_SHARE_MIN))
+        self._driver.evict_towards(kept_bytes)
+        return kept_bytes
 
     def _measure(self) -> int | None:
         """Return the private size. Trim the heap first if another peak of the buffers would exceed the soft limit."""
