@@ -63,7 +63,8 @@ def test_a_read_without_an_answer_goes_to_the_next_and_a_write_does_not(node, no
 def test_a_node_that_says_nothing_is_a_time_out(capfdbinary):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
-        assert "timed out" in refused(run(capfdbinary, "get", "key", "--url", url, "--timeout", "50ms"), 4)
+        said = refused(run(capfdbinary, "get", "key", "--url", url, "--timeout", "50ms"), 4)
+        assert "timed out; if the node hangs, ask another with --url" in said
 
 
 @pytest.mark.parametrize(

@@ -111,9 +111,11 @@ def exit_codes() -> Iterator[None]:
         hint = next((advice for fragment, advice in TLS_HINTS.items() if fragment in str(error)), "")
         raise CliError(f"{error}{hint}", EXIT_UNREACHABLE) from None
     except ClientError as error:
-        if error.status is None and isinstance(error, UnavailableError | OutcomeUnknownError):
-            raise CliError(str(error), EXIT_TIME_OUT) from None
         options = [item.opts[0] for item in click.get_current_context().command.params]
+        if error.status is None and isinstance(error, UnavailableError | OutcomeUnknownError):
+            may_repeat = "--url" in options and not isinstance(error, OutcomeUnknownError)
+            hint = "; if the node hangs, ask another with --url" if may_repeat else ""
+            raise CliError(f"{error}{hint}", EXIT_TIME_OUT) from None
         hint = f"; see {' and '.join(name for name in options if name.endswith('-token'))}"
         if error.status == 401 and os.path.isfile(credentials()[0]):  # noqa: PTH113  # It raises for no name.
             hint = '; --token takes the secret itself, not the name of its file: use --token "$(cat FILE)"'
