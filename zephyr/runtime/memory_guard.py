@@ -156,7 +156,7 @@ class MemoryGuard:
         self._occupied_bytes = 0
         """The highest lasting size that no measurement has refuted since. A mere reservation does not lower it."""
         self._before_shortfall_bytes = 0
-        """The store's size when requests last lacked nothing. Counting from it bounds evictions that free no page."""
+        """The store's size when requests last lacked nothing. One shortfall counts from it, and not from each slice."""
         self._moving_bytes = 0
         """The temporary growth of the store's tables while defragmentation moves their keys."""
         self._due = asyncio.Event()
@@ -230,7 +230,9 @@ class MemoryGuard:
             return store.bytes_max
         kept_bytes = self._before_shortfall_bytes - EVICTED_PER_BYTE * shortfall_bytes
         kept_bytes = max(kept_bytes, int(store.bytes_max * STORE_SHARE_MIN))
-        self._driver.evict_towards(kept_bytes)
+        if store.bytes_used > kept_bytes:
+            self._driver.evict_towards(kept_bytes)
+            self._trim_at_s = 0.0  # The next measurement must see what that has freed.
         return kept_bytes
 
     def _measure(self) -> int | None:
