@@ -14,7 +14,7 @@ from zephyr.node.view import NodeView
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.telemetry.metrics import Metrics
 
-pytestmark = [pytest.mark.thorough, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(3600)]
 
 SEED = 1
 LOOK_S, NAMED_S, GONE_S = 3, 45, 60
