@@ -364,7 +364,7 @@ async def test_the_pages_of_a_listing_are_service(served, clock, monkeypatch):
 @pytest.mark.parametrize("is_shedding", [False, True])
 @pytest.mark.parametrize("way", ["open", "refused", "half-close", "reset"])
 @pytest.mark.parametrize("is_old", [False, True])
-async def test_only_a_node_that_sheds_drops_an_old_pipeline_that_is_closed_or_refused(
+async def test_only_a_node_that_sheds_drops_an_old_pipeline_that_is_broken_or_refused(
     served, clock, is_shedding, way, is_old
 ):
     redis, gate, served.holding = await served.connect(), served.admission.light, set(STEPS[:2])
@@ -385,7 +385,7 @@ async def test_only_a_node_that_sheds_drops_an_old_pipeline_that_is_closed_or_re
         (redis.writer.write_eof if way == "half-close" else redis.writer.close)()
         await until(lambda: connection.is_half_closed)
     gate._is_held, gate.sheds_until_s = None, monotonic_s() + TIMEOUT_S * is_shedding
-    is_dropped = is_shedding and is_old and way != "open"
+    is_dropped = is_shedding and is_old and way in ("refused", "reset")
     if way == "reset":
         await until(lambda: not served.api.sessions)
         assert not served.api.statistics.errors
