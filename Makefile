@@ -64,7 +64,7 @@ help:
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
-	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed, restarts, messages, tracking, losses, late, transfers, growth"
+	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed, restarts, messages, tracking, losses, late, transfers, takeovers, growth"
 	@echo "make explore      take the write protocol through every order of its messages; ARGS=--help lists the bounds"
 	@echo "make operate      play every sequence of an operator's actions in virtual time: ARGS='--depth 2'"
 	@echo "make chaos        run the tests that take minutes, and the container tests (needs Docker and Compose)"
