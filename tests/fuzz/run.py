@@ -40,6 +40,15 @@ def check(target: FuzzTarget, data: bytes) -> None:
     assert took_s < INPUT_CPU_S_MAX, f"one input took {took_s:.1f} s of CPU time"
 
 
+def check_and_keep(target: FuzzTarget, folder: Path, data: bytes) -> None:
+    """Save an input that fails. libFuzzer would do so in an exit handler, which a forked child does not run."""
+    try:
+        check(target, data)
+    except Exception:
+        (folder / f"crash-{zlib.crc32(data):08x}").write_bytes(data)
+        raise
+
+
 def fuzz(target: FuzzTarget, folder: Path, seconds: int) -> None:
     """Run libFuzzer, which ends the process."""
     corpus = folder / "corpus"
@@ -54,7 +63,7 @@ def fuzz(target: FuzzTarget, folder: Path, seconds: int) -> None:
         f"-max_total_time={seconds}", f"-max_len={INPUT_BYTES_MAX}", f"-timeout={HANG_S}",
         f"-rss_limit_mb={MEMORY_MIB_MAX}", f"-artifact_prefix={folder}/", "-print_final_stats=1",
     ]  # fmt: skip
-    atheris.Setup([sys.argv[0], *options, str(corpus)], lambda data: check(target, data))
+    atheris.Setup([sys.argv[0], *options, str(corpus)], lambda data: check_and_keep(target, folder, data))
     atheris.Fuzz()
 
 
