@@ -335,7 +335,7 @@ def registration(data: bytes) -> bool:
     return True
 
 
-COSTLY_PIECES = (b'\\"', b"%41", b"[", b'{"a":', b"\x91", b"0", b" ", b"\n", b"/", b"a.", b"a,")
+COSTLY_PIECES = (b'\\"', b"%41", b"[", b'{"a":', b"\x91", b"0", b" ", b"\n", b"/", b"a.", b"a,", "é.".encode())
 """Escapes, nesting and separators. They add no coverage inside C code, so a minimised corpus loses them."""
 
 

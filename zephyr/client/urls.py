@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-from zephyr.text.address_settings import DEFAULT_PORTS, LOOPBACK, split_addresses
-from zephyr.text.readers import advice_of, format_address, parse_typed_address, unquoted
+from zephyr.text.address_settings import ADDRESSES_MAX, DEFAULT_PORTS, LOOPBACK, bounded_addresses, split_addresses
+from zephyr.text.readers import VALUE_CHARACTERS_MAX, advice_of, format_address, parse_typed_address, unquoted
 from zephyr.text.redact import redact_url
 
 DEFAULT_URL = "http://127.0.0.1:8080"
@@ -45,6 +45,14 @@ def _authority(scheme: str, host: str, port: int) -> str:
     return format_address(host, port).removesuffix(f":{SCHEME_PORTS[scheme]}")
 
 
+@functools.lru_cache(maxsize=ADDRESSES_MAX)
+def _punycode(host: str) -> str:
+    """Encode an international name. The codec is slow, and each URL is parsed more than once."""
+    if len(host) > VALUE_CHARACTERS_MAX:
+        raise ValueError(host)
+    return host.encode("idna").decode()
+
+
 REDIRECTS: list[list[Url]] = []
 """The URLs of the open blocks of `testing.redirect`. The last one counts."""
 
@@ -64,7 +72,7 @@ def parse_url(text: str) -> Url:
         default_port = SCHEME_PORTS[parts.scheme]
         port = default_port if parts.port is None else parts.port
         host = parts.hostname or ""
-        host = host if host.isascii() else host.encode("idna").decode()
+        host = host if host.isascii() else _punycode(host)
     except (ValueError, KeyError):
         raise _bad_url(text) from None
     if not re.fullmatch(r"[\w.:%-]+", host) or "@" in parts.path + parts.query + parts.fragment:
@@ -108,10 +116,13 @@ def split_urls(text: str, *, try_port_80: bool = False) -> list[str]:
 
 def _split_with_credentials(text: str) -> list[str]:
     items = filter(None, map(unquoted, re.split(r",|[\s;](?=https?://)", unquoted(text))))
-    return [item if "://" in item else f"http://{item}" for item in items]
+    return bounded_addresses([item if "://" in item else f"http://{item}" for item in items])
 
 
 def _bad_url(text: str, advice: str = "") -> ValueError:
-    if "@" in text:
+    if "@" in text and not advice:
         advice = "; percent-encode , / ? # [ and ] in a password"
-    return ValueError(f"{redact_url(text)!r} is not like http://HOST:PORT{advice}")
+    shown = redact_url(text)  # Before it is cut, which could take the @ from a password.
+    if len(shown) > VALUE_CHARACTERS_MAX:
+        shown = f"{shown[:VALUE_CHARACTERS_MAX]}..."
+    return ValueError(f"{shown!r} is not like http://HOST:PORT{advice}")

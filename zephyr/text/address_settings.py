@@ -32,6 +32,8 @@ ALL_ADDRESSES = "::"
 """Host at which a listener receives both IPv6 and IPv4."""
 SEEDS_MAX = 64
 """Limit of the seeds in `--join`. One seed that answers is enough."""
+ADDRESSES_MAX = 2000
+"""Limit of the addresses in a list: ten for each node of the largest cluster."""
 
 _OFF_WORDS = ("none", "off", "false", "no", "disabled")
 _NOT_HOSTS = {word for word in TRUE_WORDS | FALSE_WORDS if len(word) > 1} | {"none", "null", "nil", "auto", "default"}
@@ -58,9 +60,16 @@ def _completed(address: Address, default_port: int) -> str:
     return format_address(address.host or LOOPBACK, default_port if address.port is None else address.port)
 
 
+def bounded_addresses(items: list[str]) -> list[str]:
+    """Refuse a list that is too long, before any time is spent on its items."""
+    if len(items) > ADDRESSES_MAX:
+        raise UnclearError(f"name at most {ADDRESSES_MAX} addresses")
+    return items
+
+
 def split_addresses(text: str) -> list[str]:
     """Split a list of addresses to connect to."""
-    items = split_list(text)
+    items = bounded_addresses(split_list(text))
     if len({item.removeprefix(":").isdigit() for item in items}) > 1:  # `10.0.0.1 2379` is not two addresses.
         raise UnclearError("write each port after its host and a colon")
     return items
@@ -81,7 +90,7 @@ def parse_host(text: str) -> str:
 def parse_host_patterns(text: str) -> tuple[str, ...]:
     """Return lower-case names, `*.NAME` for all names below one, or `*` for all. Django's `.NAME` gives both forms."""
     patterns: list[str] = []
-    for item in [] if is_word(text, *_OFF_WORDS) else split_list(text.lower()):
+    for item in [] if is_word(text, *_OFF_WORDS) else dict.fromkeys(split_list(text.lower())):
         name = item if item == "*" else parse_typed_address(item.removeprefix("*.").removeprefix(".")).host
         if not (name := name.removesuffix(".").encode("idna").decode()):
             raise ValueError(text)
