@@ -31,17 +31,21 @@ def guard_of(settings, store, ledger, processes):
 class Process:
     """A guard whose measurements and clock the test sets."""
 
-    def __init__(self, monkeypatch, settings, processes=1, **store):
+    def __init__(self, monkeypatch, settings, processes=1, system_bytes=1 << 30, **store):
         self.private_bytes = self.now_s = 0
-        monkeypatch.setattr(memory_guard, "process_limit_bytes", lambda: 1 << 30)
+        monkeypatch.setattr(memory_guard, "process_limit_bytes", lambda: system_bytes)
         monkeypatch.setattr(memory_guard, "monotonic_s", lambda: self.now_s)
         monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: self.private_bytes)
         self.store, self.ledger = Cache(**store).store, MemoryLedger(settings)
         self.guard = guard_of(settings, self.store, self.ledger, processes)
 
-    def is_lowered_at(self, private_mib):
-        self.private_bytes, self.now_s = private_mib * MIB, self.now_s + 0.4
+    def adjust(self):
+        self.now_s += 0.4
         self.guard._adjust(self.guard._node.store_usage())
+
+    def is_lowered_at(self, private_mib):
+        self.private_bytes = private_mib * MIB
+        self.adjust()
         return self.store.memory.limit_bytes < self.store.bytes_max
 
 
@@ -117,6 +121,32 @@ def test_the_store_of_a_fragmented_process_makes_room_for_a_transaction_at_once(
     assert bodies.used_bytes == 35 * MIB
     assert not frees_pages or private_mib + 20 < 353, "the kernel takes 3 of the 356 MiB, and the copies up to 20"
     assert store.items >= full_items * (1 if resting_mib <= 280 else 0.8 if resting_mib <= 300 else 0.45)
+
+
+@pytest.mark.parametrize("gaps_mib", [0, 40, 110, 180])
+@pytest.mark.parametrize("frees_pages", [True, False])
+def test_bulk_work_gets_the_memory_that_gaps_hold_for_at_most_its_own_size(monkeypatch, gaps_mib, frees_pages):
+    process = Process(monkeypatch, Settings(memory=1024 * MIB), system_bytes=2 << 30, memory=1024 * MIB)
+    store, ledger = process.store, process.ledger
+    store.memory.hint_bytes = 860 * MIB  # In place of entries, which the test would have to allocate.
+    record = pack_record(HybridLogicalClock("n1").stamp(1000), bytes(MIB))
+    for key in [b"%d" % number for number in range(170)]:
+        store.apply(key_slot(key), key, record, 1000)
+    full_bytes = store.bytes_used
+
+    def private_bytes():
+        return (56 + gaps_mib) * MIB + (store.bytes_used if frees_pages else full_bytes) + ledger.bodies.used_bytes
+
+    monkeypatch.setattr(memory_guard.heap, "private_bytes", private_bytes)
+    for _attempt in range(2):
+        for _ in range(160):
+            process.adjust()
+            take(ledger.bodies, "client", MIB * (ledger.bodies.used_bytes < 128 * MIB))
+        assert ledger.bodies.used_bytes == 128 * MIB
+        assert take(ledger.responses, "client", 120 * MIB) == (frees_pages or gaps_mib <= 40)
+        ledger.bodies.release("client")
+        ledger.responses.release("client")
+    assert full_bytes - store.bytes_used <= (0 if gaps_mib <= 40 else gaps_mib - 60 if frees_pages else 130) * MIB
 
 
 def test_buffers_borrow_what_the_store_does_not_use_and_the_store_does_not_grow_into_it(monkeypatch):

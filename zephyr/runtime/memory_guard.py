@@ -19,6 +19,8 @@ size:
 - When no more than the ledger's reserve is left, the store's limit falls too. That also lets only writes evict.
 - The ledger's smallest total is granted even if the process has less left. So when large requests leave no room for
   their copies, the store evicts while they arrive.
+- Bulk work needs more than that total, which it gets only if the process has it left. The store makes up for the gaps,
+  by at most the size of the request.
 
 The guard also frees the pages of a state file as they are checked, because small entries do not reuse that memory.
 """
@@ -34,6 +36,7 @@ import structlog
 
 from zephyr.config import Settings
 from zephyr.node.view import NodeView, StoreUsage
+from zephyr.resources.bulk import BULK_SHARE
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import excess_bytes
 from zephyr.resources.policy import resize, taken_from_store_bytes
@@ -62,6 +65,8 @@ COPIES_BYTES_MAX = 24 << 20
 freed pages that have yet to be trimmed."""
 EVICTED_PER_BYTE = 3
 """The store gives up more than requests lack, because only whole pages return to the system."""
+SLICES_PER_TRIM = 8
+"""With fewer, the eviction of entries of 1 KB would fall behind a bulk request that arrives."""
 STORE_SHARE_MIN = 1 / 4
 GAPS_SHARE_MIN = 1 / 4
 """Defragmentation is worth its time if this share of `--memory` is resident, and not accounted for."""
@@ -152,6 +157,7 @@ class MemoryGuard:
         """The highest use of the ledger between two measurements, with their monotonic seconds."""
         self._limits = resident_limits(settings, process_limit_bytes() // processes)
         self._gaps_bytes_min = settings.memory * GAPS_SHARE_MIN
+        self._bulk_bytes_max = int(settings.memory * BULK_SHARE)
         self._private_bytes = self._lasting_bytes = self._passing_bytes = self._trimmed_bytes = 0
         self._occupied_bytes = 0
         """The highest lasting size that no measurement has refuted since. A mere reservation does not lower it."""
@@ -211,29 +217,51 @@ class MemoryGuard:
             self._occupied_bytes = max(self._lasting_bytes, min(self._occupied_bytes, private_bytes))
         peak_share = limits.store_share_in_peak(self._private_bytes, total.reserve_bytes)
         unbuffered_bytes = self._private_bytes - total.used_bytes
+        left_bytes = limits.usable_bytes - max(self._occupied_bytes, unbuffered_bytes)
         limit_bytes = int(store.bytes_max * min(limits.store_share(self._lasting_bytes), peak_share))
-        limit_bytes = min(limit_bytes, self._make_room_for_bodies(store, unbuffered_bytes))
+        limit_bytes = min(limit_bytes, self._make_room_for_bodies(store, unbuffered_bytes, left_bytes))
         unused_bytes = max(0, limit_bytes - store.bytes_used)
         borrowed_bytes = min(unused_bytes, taken_from_store_bytes(total))
         limit_bytes -= borrowed_bytes
         idle_share = limits.store_share(self._lasting_bytes - (limits.hard_bytes - limits.soft_bytes))
         self._driver.limit_store(limit_bytes, int(store.bytes_max * idle_share) + self._moving_bytes - limit_bytes)
-        left_bytes = limits.usable_bytes - max(self._occupied_bytes, unbuffered_bytes)
         resize(self._ledger, unused_bytes, left_bytes)
         return self._lasting_bytes > limits.soft_bytes
 
-    def _make_room_for_bodies(self, store: StoreUsage, unbuffered_bytes: int) -> int:
+    def _make_room_for_bulk(self, store: StoreUsage, left_bytes: int) -> int:
+        """Evict some slices unless the largest request can get as much again to run. Return what the store may keep.
+
+        The floor counts from the full store, so a client that retries in vain evicts no more.
+        """
+        total = self._ledger.total
+        body_bytes = min(max(self._ledger.bodies.held.values(), default=0), self._bulk_bytes_max)
+        wanted_bytes = 2 * body_bytes + total.reserve_bytes
+        if wanted_bytes <= total.bytes_min:
+            return store.bytes_max
+        kept_bytes = max(store.bytes_used + left_bytes - wanted_bytes, store.bytes_max - body_bytes)
+        if store.bytes_used > kept_bytes:
+            for _ in range(SLICES_PER_TRIM):
+                self._driver.evict_towards(kept_bytes)
+            heap.trim()
+            # Later measurements include the request, so only this one can show that the process has shrunk.
+            freed_bytes = self._private_bytes - (heap.private_bytes() or self._private_bytes)
+            self._occupied_bytes -= max(0, min(freed_bytes, store.bytes_used - self._used_bytes()))
+        return kept_bytes
+
+    def _make_room_for_bodies(self, store: StoreUsage, unbuffered_bytes: int, left_bytes: int) -> int:
         """Evict a slice if requests lack memory. Return what the store may keep beside them."""
         shortfall_bytes = self._limits.shortfall_bytes(unbuffered_bytes, self._ledger.bodies.used_bytes)
+        beside_bulk_bytes = self._make_room_for_bulk(store, left_bytes)
         if not shortfall_bytes:
-            self._before_shortfall_bytes = store.bytes_used
-            return store.bytes_max
+            if store.bytes_used > self._before_shortfall_bytes or beside_bulk_bytes >= store.bytes_max:
+                self._before_shortfall_bytes = store.bytes_used
+            return beside_bulk_bytes
         kept_bytes = self._before_shortfall_bytes - EVICTED_PER_BYTE * shortfall_bytes
         kept_bytes = max(kept_bytes, int(store.bytes_max * STORE_SHARE_MIN))
         if store.bytes_used > kept_bytes:
             self._driver.evict_towards(kept_bytes)
             self._trim_at_s = 0.0  # The next measurement must see what that has freed.
-        return kept_bytes
+        return min(kept_bytes, beside_bulk_bytes)
 
     def _measure(self) -> int | None:
         """Return the private size. Trim the heap first if another peak of the buffers would exceed the soft limit."""
