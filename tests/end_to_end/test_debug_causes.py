@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 import redis.asyncio
 
-from tests.support.processes.debug_browser import PICTURES_FOLDER, expect, show
+from tests.support.processes.debug_browser import DEADLINE_S, PICTURES_FOLDER, expect, show
 from tests.support.waiting import promised
-from zephyr.api.admin.history import RECENT_STEPS
+from zephyr.api.admin.history import MINUTE_STEPS, RECENT_STEPS, STEP_S
 from zephyr.chaos.values import incompressible
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(300)]
@@ -119,6 +119,8 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
     if PICTURES_FOLDER:
         await take_picture_of_keys(page, n1)
 
+    warned_s = MINUTE_STEPS * STEP_S  # The warning of thrashing outlasts the load by this time.
+    await expect(page.locator(".banner.calm")).to_be_visible(timeout=(warned_s + DEADLINE_S) * 1000)
     late, seen_late = await show(new_page, n2)
     await expect(late.locator(".story")).to_contain_text("n4 died")
     await expect(late.locator(".troubles tr", has_text="XREAD")).to_contain_text("not supported")
