@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from zephyr.config import MEMBERS_MAX, Settings
+from zephyr.membership.stop_rivals import uphold_own_stop, uphold_stop
 from zephyr.membership.warm_restart import WarmRestart
 from zephyr.protocol.events import Departure
 from zephyr.protocol.member import EPOCH_MAX
-from zephyr.protocol.model import Instant
+from zephyr.protocol.model import Instant, Member
 from zephyr.ring.absence import Absence, MemberGeneration
 from zephyr.ring.record import Place, ReplicationConfig, decode_record, first_record
 
@@ -141,3 +142,31 @@ def test_the_saved_record_replaces_only_an_earlier_one_of_the_same_ring():
 def test_a_file_that_may_have_compressed_values_is_refused_in_an_older_cluster(saved, current, kind):
     file = replace(FILE, stop="", record=ring(version=saved).text)
     assert found(file, ring(version=current)).validity.kind == kind
+
+
+def test_a_stop_is_added_to_its_rivals_and_keeps_their_admin_commands():
+    drain = ring().amend("n2", "drain", ring().admin_commands._replace(drained=("n3",)))
+    for rival in drain, drain.next("n2", "n3 removed", remove=["n3"]):
+        upheld = decode_record(uphold_stop(STOPPED, rival).text)
+        assert (upheld.places, upheld.full_stop) == (STOPPED.places, STOPPED.absence)
+        assert upheld.admin_commands == rival.admin_commands
+        assert upheld.version > max(STOPPED.version, rival.version)
+
+
+def test_a_stop_does_not_return_once_it_has_ended_or_the_data_has_moved():
+    for later in (
+        STOPPED.with_absence("n2", "back", None),
+        STOPPED.next("n2", "removed while restarting", lost=["n3"]),
+        ring().next("n2", "n3 removed", remove=["n3"]).advance("n2"),
+        ring(cluster_id="f" * 16).next("n2", "n3 removed", remove=["n3"]),
+        stopped(ring(), epoch=8),
+    ):
+        assert uphold_stop(STOPPED, later) is later
+
+
+def test_only_a_process_that_the_stop_names_upholds_it_in_either_order():
+    rival = ring().next("n2", "n3 removed", remove=["n3"], above=5)
+    named, restarted = (Member("n1", "", "", "", epoch) for epoch in (7, 8))
+    for known, offered in (STOPPED, rival), (rival, STOPPED):
+        assert uphold_own_stop(known, offered, named).text == uphold_stop(STOPPED, rival).text
+        assert uphold_own_stop(known, offered, restarted) is offered

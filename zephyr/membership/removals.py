@@ -74,7 +74,21 @@ class MemberRemovals:
         """Return the members to remove that can hand over their data, those that are lost, and the pings to send."""
         removed, lost, pings = self._removed(record, proposals, now, hears_half=hears_half)
         lost += [item for item in (*removed, *leaving_ids(record)) if item not in lost and self._has_ended(item)]
-        return [item for item in removed if item not in lost], lost, pings
+        removed = [item for item in removed if item not in lost]
+        return removed, [item for item in lost if item in self.evictions or not self._may_share_stop(item)], pings
+
+    def _may_share_stop(self, node_id: NodeId) -> bool:
+        """Return whether a member may have saved in a full stop that this node has missed, and is about to join.
+
+        Only a member that goes on serving knows that there is no such stop, so the removal is left to those.
+        """
+        own, status = self._swim.member, self._swim.status(node_id)
+        if own.state == "serving" or not self._settings.state_dir:
+            return False
+        if status is None:
+            return node_id == own.id
+        has_stopped = status.state == "left" or (status.has_ended and status.member.state != "serving")
+        return has_stopped and bool(status.member.extension("saves"))
 
     def _removed(
         self, record: RingRecord, proposals: Mapping[NodeId, Proposal], now: Instant, *, hears_half: bool

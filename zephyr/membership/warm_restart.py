@@ -19,6 +19,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from zephyr.config import Settings
+from zephyr.membership.stop_rivals import uphold_stop
 from zephyr.protocol import features
 from zephyr.protocol.events import Departure
 from zephyr.protocol.model import Instant, NodeId
@@ -84,14 +85,16 @@ class WarmRestart:
                 self._refuse(f"its ring record cannot be read: {error}")
 
     def newest(self, record: RingRecord) -> RingRecord:
-        """Return the file's record of a full stop if `record` lacks nothing but that stop. Otherwise return `record`.
+        """Return a record with the file's full stop if `record` lacks nothing but that stop. Otherwise return `record`.
 
         etcd has such a record if it was down at the stop, or if it comes from a backup. An earlier full stop may also
         come from the file of a member that did not return from it in time.
         """
         saved = self.full_stop
-        if saved is None or saved.version < record.version:
+        if saved is None:
             return record
+        if saved.version < record.version:
+            return uphold_stop(saved, record)
         is_earlier = record.full_stop is not None or saved.holders[:2] == record.holders[:2]
         return saved if is_earlier and saved.cluster_id == record.cluster_id else record
 

@@ -14,6 +14,7 @@ from zephyr.membership.exchange import RingRecordExchange
 from zephyr.membership.ownership import OwnershipLease
 from zephyr.membership.reconciler import Reconciler
 from zephyr.membership.replication_config import with_config
+from zephyr.membership.stop_rivals import uphold_own_stop
 from zephyr.membership.stopping import with_machine
 from zephyr.membership.trust import ClusterTrust
 from zephyr.membership.turns import ASK_AGAIN_S
@@ -309,6 +310,8 @@ class ControlPlane:
     def _learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Use a newer ring record, and find out soon whether etcd has it."""
         previous = self.reconciler.record
+        if record is not None and previous is not None and record.version != previous.version:
+            record = uphold_own_stop(previous, record, self.swim.member)
         record = None if record is None else self.warm_restart.newest(record)
         effects = self.reconciler.learn(record, now)
         if record is None or self.reconciler.record is previous:
