@@ -72,9 +72,9 @@ async def test_both_protocols_count_each_cause_and_http_names_it(start_cluster):
 @pytest.mark.timeout(180)
 async def test_the_page_names_the_cause_of_each_key_and_draws_the_conclusion(start_cluster, new_page):
     cluster = await cluster_with_misses(start_cluster)
-    page, seen = await show(new_page, cluster.nodes[0])  # Before the misses, which can raise a warning of thrashing.
     for key in (*CAUSES, "evicted") * 4:
         assert (await cluster.request(cluster.nodes[1], "GET", f"/kv/{key}?r=all"))[0] == 404
+    page, seen = await show(new_page, cluster.nodes[0])
     at = r"at \d\d:\d\d:\d\d\.\d{3}.*"
     words = f"expired {at}", f"evicted {at}, last by n[123]", f"deleted {at}, through n1", f"flushed {at}", "not known"
     for key, wanted in zip(CAUSES, words, strict=True):
