@@ -147,10 +147,25 @@ def test_a_file_that_may_have_compressed_values_is_refused_in_an_older_cluster(s
 def test_a_stop_is_added_to_its_rivals_and_keeps_their_admin_commands():
     drain = ring().amend("n2", "drain", ring().admin_commands._replace(drained=("n3",)))
     for rival in drain, drain.next("n2", "n3 removed", remove=["n3"]):
-        upheld = decode_record(uphold_stop(STOPPED, rival).text)
+        upheld = decode_record(uphold_stop(STOPPED, rival, "n1").text)
         assert (upheld.places, upheld.full_stop) == (STOPPED.places, STOPPED.absence)
         assert upheld.admin_commands == rival.admin_commands
         assert upheld.version > max(STOPPED.version, rival.version)
+
+
+def test_a_member_that_a_rival_has_lost_stays_out_of_the_stop():
+    upheld = decode_record(found().newest(ring().next("n2", "n3 removed", lost=["n3"])).text)
+    assert upheld.ids == upheld.full_stop.ids == ("n1", "n2")
+    assert found(FILE, upheld).validity.kind == "full"
+
+
+def test_a_stop_takes_a_switch_back_but_no_settled_change():
+    copying = ring().next("n1", "n4 joined", put=[Place("n4", 1.0, "", 0)])
+    stop, switch = copying.with_absence("n1", "stop", STOPPED.absence), copying.advance("n2")
+    upheld, settled = decode_record(uphold_stop(stop, switch, "n1").text), switch.advance("n2")
+    assert (upheld.places, upheld.full_stop) == (stop.places, stop.absence)
+    assert found(replace(FILE, record=upheld.text)).newest(switch) == upheld
+    assert uphold_stop(upheld, settled, "n1") is settled
 
 
 def test_a_stop_does_not_return_once_it_has_ended_or_the_data_has_moved():
@@ -160,13 +175,14 @@ def test_a_stop_does_not_return_once_it_has_ended_or_the_data_has_moved():
         ring().next("n2", "n3 removed", remove=["n3"]).advance("n2"),
         ring(cluster_id="f" * 16).next("n2", "n3 removed", remove=["n3"]),
         stopped(ring(), epoch=8),
+        ring().next("n2", "n1 removed", lost=["n1"]),
     ):
-        assert uphold_stop(STOPPED, later) is later
+        assert uphold_stop(STOPPED, later, "n1") is later
 
 
 def test_only_a_process_that_the_stop_names_upholds_it_in_either_order():
     rival = ring().next("n2", "n3 removed", remove=["n3"], above=5)
     named, restarted = (Member("n1", "", "", "", epoch) for epoch in (7, 8))
     for known, offered in (STOPPED, rival), (rival, STOPPED):
-        assert uphold_own_stop(known, offered, named).text == uphold_stop(STOPPED, rival).text
+        assert uphold_own_stop(known, offered, named).text == uphold_stop(STOPPED, rival, "n1").text
         assert uphold_own_stop(known, offered, restarted) is offered

@@ -1,18 +1,20 @@
 """A full stop that etcd has not accepted loses nothing, although another member writes to etcd at that moment."""
 
+import itertools
 import random
 
 import pytest
 
-from tests.support.simulation.restarts import read, saving_cluster, write
+from tests.support.simulation.restarts import KEY, read, saving_cluster, write
 from zephyr.protocol.events import LeaveRequested, TransactKey
+from zephyr.protocol.operations import RingText
 
 KEYS = [b"key-%d" % number for number in range(30)]
 DELAY_S = 1.0
 
 
-def filled_cluster(count, seed=1):
-    cluster = saving_cluster(count, seed=seed, shutdown_delay=DELAY_S, drain_timeout=10.0)
+def filled_cluster(count, seed=1, **options):
+    cluster = saving_cluster(count, seed=seed, shutdown_delay=DELAY_S, drain_timeout=10.0, **options)
     for key in KEYS:
         write(cluster, key, key, quorum="all")
     return cluster
@@ -23,8 +25,8 @@ def wait_for_exit(cluster, hosts):
 
 
 def assert_restart_keeps_all(cluster, order):
-    wait_for_exit(cluster, order)
-    for host in order:
+    wait_for_exit(cluster, cluster.nodes)
+    for host in list(cluster.nodes):
         cluster.crash(host)
     cluster.heal()
     cluster.copy_s, cluster.tcp_stalled = 0, {}
@@ -51,8 +53,11 @@ def signal_all(cluster):
 
 def hand_off_in_etcd(cluster, record):
     """Let a proposal arrive that n4 has sent when it knew this record. It outranks the stop, whatever its digest."""
+    replace_in_etcd(cluster, record, record.next("n4", "n4 removed", remove=["n4"], above=record.number + 1))
+
+
+def replace_in_etcd(cluster, record, rival):
     [pair] = [pair for pair in cluster.etcd.pairs.values() if pair.value == record.text]
-    rival = record.next("n4", "n4 removed", remove=["n4"], above=record.number + 1)
     write_rival = TransactKey("ring", pair.key, rival.text, lease_id=0, expected_mod_revision=pair.mod_revision)
     assert cluster.etcd.execute("n4", write_rival, cluster.now_s, cluster.now_s, None).succeeded
 
@@ -86,6 +91,83 @@ def test_a_stopping_node_that_has_missed_the_stop_removes_nobody_who_saved():
     cluster.tcp_stalled = {"n4": True}
     signal_all(cluster)
     assert_restart_keeps_all(cluster, cluster.hosts)
+
+
+def before_removal():
+    """Return a cluster in which n4 has died, and what a member makes of its record next."""
+    cluster = filled_cluster(4)
+    cluster.crash("n4")
+    return cluster, lambda record, by: record.next(by, "n4 removed", lost=["n4"])
+
+
+def before_switch(cluster):
+    cluster.until(lambda: all(item.node.record and item.node.record.step == "copy" for item in cluster.nodes.values()))
+    return cluster, lambda record, by: record.advance(by)
+
+
+def before_end_of_join(**options):
+    cluster = filled_cluster(3, **options)
+    cluster.copy_s = 0.2
+    cluster.start_nodes("n4")
+    return before_switch(cluster)
+
+
+def before_end_of_join_with_one_copy():
+    return before_end_of_join(replicas=1)
+
+
+def before_end_of_healing():
+    cluster, _ = before_removal()
+    cluster.copy_s = 0.2
+    return before_switch(cluster)
+
+
+def tell_n1(cluster, record):
+    cluster.node("n1")._control.serve_ring(RingText(record.text), record.version, cluster.instant())
+    cluster.order("n1", LeaveRequested(0))  # A second signal only wakes the node.
+    cluster.wait(0.1)
+
+
+def races():
+    """Yield each change, when n1 learns of it, and whether it outranks the stop."""
+    quick = before_removal, before_end_of_join_with_one_copy
+    moments = "instead of the stop", "before the stop", "before saving", "while saving", "never"
+    for case in itertools.product([*quick, before_end_of_join, before_end_of_healing], moments, [True, False]):
+        marks = [] if case[0] in quick and case[1] == "never" else [pytest.mark.thorough]
+        if case == (before_end_of_join_with_one_copy, "instead of the stop", True):
+            reason = "n1 stops the new ring, whose new member has saved nothing (docs/restarts.md)"
+            marks.append(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+        yield pytest.param(*case, marks=marks)
+
+
+@pytest.mark.parametrize(("prepare", "learned", "rival_wins"), list(races()))
+def test_a_stop_outlasts_a_rival_that_changes_whose_data_is_read(prepare, learned, rival_wins):
+    cluster, propose = prepare()
+    cluster.cut_etcd(*cluster.hosts)
+    cluster.copy_s = 0
+    cluster.until(lambda: all(cluster.node(host).reconciler.objection() for host in cluster.nodes))
+    write(cluster, KEY, None)
+    record = cluster.node("n1").record
+    cluster.tcp_stalled = {"n1": True} if learned.endswith("the stop") else {}
+    for host in cluster.nodes:
+        cluster.order(host, LeaveRequested(DELAY_S if host == "n2" else 6 * DELAY_S))
+    cluster.until(lambda: cluster.node("n2").reconciler.record.full_stop)
+    cluster.wait(0.01)
+    if learned == "while saving":
+        cluster.poll_s = 0.002
+        cluster.until(lambda: cluster.node("n1")._shutdown._is_saving)
+        cluster.poll_s = 0.05
+    stop = cluster.node("n2").reconciler.record
+    rivals = (propose(record, f"n{number}") for number in itertools.count(1))  # The name decides the digest.
+    rival = next(item for item in rivals if (item.version > stop.version) == rival_wins)
+    replace_in_etcd(cluster, record, rival)
+    if learned != "never":
+        tell_n1(cluster, rival)
+    if learned == "before the stop":
+        tell_n1(cluster, stop)
+    cluster.tcp_stalled = {}
+    assert_restart_keeps_all(cluster, cluster.hosts)
+    assert read(cluster, KEY) is None
 
 
 @pytest.mark.thorough

@@ -7,24 +7,42 @@ the rival. All nodes derive the same record.
 
 from __future__ import annotations
 
-from zephyr.protocol.model import Member
+import dataclasses
+
+from msgspec.structs import replace
+
+from zephyr.protocol.model import Member, NodeId
 from zephyr.ring.record import RingRecord
 
 
-def uphold_stop(stop: RingRecord, newer: RingRecord) -> RingRecord:
-    """Return the newer record, with the full stop if it is a rival that has left the data where it was.
+def uphold_stop(stop: RingRecord, other: RingRecord, own_id: NodeId) -> RingRecord:
+    """Return the other record, with the full stop if it is a rival that still writes to this member in the stop's ring.
 
     A record of the same number cannot follow the stop. Neither can a change that still reads from the stop's ring,
     because the stop ends only when all have returned or some have lost their places. The caller has not returned.
+
+    Members that the rival has lost stay out, because they may have missed writes.
     """
-    is_concurrent = newer.number == stop.number or newer.step == "copy"
-    is_same_ring = newer.cluster_id == stop.cluster_id and newer.holders[:2] == stop.holders[:2]
-    if newer.full_stop is None and is_concurrent and is_same_ring:
-        return newer.with_absence(stop.by, stop.why, stop.full_stop)
-    return newer
+    is_concurrent = other.number == stop.number or (other.step == "copy" and other.holders[:2] == stop.holders[:2])
+    is_rival = is_concurrent and other.full_stop is None and other.cluster_id == stop.cluster_id
+    if stop.full_stop is None or not is_rival:
+        return other
+    for rival in other, before_switch(other):
+        places, config, lost = rival.holders
+        remaining = tuple(place for place in stop.places if place.id not in lost)
+        if (places, config) == (remaining, stop.config) and own_id in rival.holder_ids:
+            lives = tuple(item for item in stop.full_stop.lives if item.id not in lost)
+            return rival.with_absence(stop.by, stop.why, replace(stop.full_stop, lives=lives))
+    return other
+
+
+def before_switch(record: RingRecord) -> RingRecord:
+    """Return a draft that reads from the previous ring again. In the step *switch*, that ring still gets all writes."""
+    return dataclasses.replace(record, step="copy") if record.step == "switch" else record
 
 
 def uphold_own_stop(known: RingRecord, offered: RingRecord, own: Member) -> RingRecord:
     """Return the record to learn in place of `offered`. The stop of this process may arrive first or second."""
     older, newer = (known, offered) if known.version < offered.version else (offered, known)
-    return uphold_stop(older, newer) if older.full_stop is not None and older.full_stop.stops(own) else offered
+    is_own = older.full_stop is not None and older.full_stop.stops(own)
+    return uphold_stop(older, newer, own.id) if is_own else offered

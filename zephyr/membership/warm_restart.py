@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from zephyr.config import Settings
-from zephyr.membership.stop_rivals import uphold_stop
+from zephyr.membership.stop_rivals import before_switch, uphold_stop
 from zephyr.protocol import features
 from zephyr.protocol.events import Departure
 from zephyr.protocol.model import Instant, NodeId
@@ -93,10 +93,11 @@ class WarmRestart:
         saved = self.full_stop
         if saved is None:
             return record
-        if saved.version < record.version:
-            return uphold_stop(saved, record)
-        is_earlier = record.full_stop is not None or saved.holders[:2] == record.holders[:2]
-        return saved if is_earlier and saved.cluster_id == record.cluster_id else record
+        has_ring = saved.holders[:2] in (record.holders[:2], before_switch(record).holders[:2])
+        is_earlier = saved.version >= record.version and (record.full_stop is not None or has_ring)
+        if is_earlier and saved.cluster_id == record.cluster_id:
+            return saved
+        return uphold_stop(saved, record, self._settings.id)
 
     def observe(self, record: RingRecord) -> None:
         """Follow a record that this node has adopted."""
