@@ -3,6 +3,8 @@
 The nodes have a Sentinel port and the compact slot map, so the other four libraries come along to try those.
 """
 
+import signal
+
 import pytest
 import redis
 from redis.exceptions import MovedError
@@ -88,4 +90,26 @@ async def test_java_and_php_clients_follow_the_cluster(tmp_path, figure):
         changes = [*CHANGES]
         changes.insert(changes.index((rolling_restart, "planned")) + 1, (start_during_a_restart, "planned"))
         problems = await follow(site, changes, figure, OUTAGE_STEPS_MAX)
+    assert not problems, problems
+
+
+async def hang(site):
+    site.nodes[1].signal(signal.SIGSTOP)
+
+
+async def kill_during_a_refresh(site):
+    """Lettuce connects to all nodes before it asks any for the slot map. A paused node holds it between the two."""
+    site.nodes[2].signal(signal.SIGSTOP)
+    with redis.Redis(site.network.host(1), CLUSTER_PORT) as client:
+        await until(lambda: any(peer["name"] == "lettuce#ClusterTopologyRefresh" for peer in client.client_list()))
+    site.nodes[1].kill()
+    site.nodes[2].signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize("fault", [hang, kill_during_a_refresh])
+async def test_lettuce_gets_a_new_slot_map_although_a_node_does_not_reply(tmp_path, figure, fault):
+    async with open_site(tmp_path, pause_ms=PAUSE_MS) as site:
+        site.applications["lettuce"] = await site.run(*JAVA, "Application")
+        site.add("lettuce/cluster", site.addresses(CLUSTER_PORT))
+        problems = await follow(site, [(fault, "unplanned")], figure)
     assert not problems, problems

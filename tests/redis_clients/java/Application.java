@@ -47,10 +47,11 @@ public class Application {
     /** With its defaults, Lettuce 6 never asks for the map again, and waits a minute for a node that is gone. */
     static Client lettuceCluster(List<HostAndPort> nodes, boolean hasDefaults) {
         var uris = nodes.stream().map(node -> RedisURI.create(node.getHost(), node.getPort())).toList();
-        var client = RedisClusterClient.create(RESOURCES, uris);
         if (hasDefaults) {
-            return lettuce(client.connect().sync());
+            return lettuce(RedisClusterClient.create(RESOURCES, uris).connect().sync());
         }
+        uris.forEach(uri -> uri.setTimeout(Duration.ofSeconds(2)));
+        var client = RedisClusterClient.create(RESOURCES, uris);
         var refresh = ClusterTopologyRefreshOptions.builder()
             .enableAllAdaptiveRefreshTriggers()
             .enablePeriodicRefresh(Duration.ofSeconds(5));
@@ -59,9 +60,7 @@ public class Application {
             .nodeFilter(node -> !node.is(NodeFlag.FAIL))
             .validateClusterNodeMembership(false);
         client.setOptions(options.build());
-        var connection = client.connect();
-        connection.setTimeout(Duration.ofSeconds(2));
-        return lettuce(connection.sync());
+        return lettuce(client.connect().sync());
     }
 
     static Client jedisSentinel(List<HostAndPort> nodes) {
