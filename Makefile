@@ -88,7 +88,7 @@ help:
 # This file changes only with the content of the sources. Their times change far more often, and a build takes minutes.
 build/wheel-sources: always
 	@mkdir -p build
-	@sum="$$MYPYC_OPT_LEVEL $$(find zephyr chaos setup.py setup.cfg pyproject.toml $(CONSTRAINTS) -name __pycache__ -prune -o -type f \
+	@sum="$$MYPYC_OPT_LEVEL $$(find zephyr setup.py setup.cfg pyproject.toml $(CONSTRAINTS) -name __pycache__ -prune -o -type f \
 		-exec cksum {} + | LC_ALL=C sort | cksum)"; \
 		[ "$$sum" = "$$(cat $@ 2>/dev/null)" ] && [ -e "$$(cat $(WHEEL_MADE) 2>/dev/null)" ] || echo "$$sum" > $@
 

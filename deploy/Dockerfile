@@ -19,7 +19,6 @@ RUN /opt/zephyr/bin/python -c "import configparser; c = configparser.ConfigParse
 ARG WHEEL=""
 COPY deploy/install-node.sh pyproject.toml setup.py README.md LICENSE ${WHEEL:-LICENSE} ./
 COPY zephyr zephyr
-COPY chaos chaos
 # 1 compiles or fails, and 0 skips compiling. Without a value, the image runs interpreted if compiling fails.
 ARG ZEPHYRCACHE_COMPILED=""
 # The virtual environment's own installer is of no use to a node.

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
-COPIED = ("bench", "chaos", "tests", "tools", "zephyr")
+COPIED = ("bench", "tests", "tools", "zephyr")
 TESTS_FAILED = 1
 """pytest has other exit codes for a test that cannot be imported, does not exist, or is not in `make test`."""
 
@@ -74,7 +74,7 @@ def main(words: list[str]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         copy = Path(folder)
         for name in COPIED:
-            shutil.copytree(ROOT / name, copy / name, symlinks=True, ignore=shutil.ignore_patterns("node_modules"))
+            shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("node_modules"))
         shutil.copy(ROOT / "setup.cfg", copy)
         unchanged = _run_tests(copy, sorted({item.test for item in mutations}), writes_bytecode=True)
         if unchanged.returncode:

@@ -33,7 +33,7 @@ def test_each_declared_command_that_writes_is_sent(calls):
     sent = {call.steps[0][0].encode() for call in calls if call.steps[0][0] in MOVES}
     sent |= {words[0] for call in calls if call.steps[0][0] not in MOVES for words in commands_of(call, 0)}
     writing = {name for name, spec in TABLE.items() if "write" in spec.flags}
-    assert not writing - sent, "give each a step in chaos/mixed/steps.py and chaos/checks/key_model.py"
+    assert not writing - sent, "give each a step in mixed/steps.py and checks/key_model.py of zephyr/chaos"
 
 
 def test_one_call_after_the_other_the_model_replies_as_the_commands_do(calls):

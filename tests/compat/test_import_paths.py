@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from tools.public_names import DEFINITIONS, IMPORT_PATHS, released_definitions, released_import_paths
+from tools.releases import ROOT
 from zephyr.compat.moved import SUCCESSORS
 from zephyr.compat.renamed import RENAMED
 from zephyr.compat.renamed_attributes import RENAMED_ATTRIBUTES
@@ -133,6 +134,11 @@ def test_an_old_path_gives_the_same_object(old, new, name):
 @pytest.mark.slow
 def test_a_moved_program_still_runs():
     assert "--rate" in python("-m", "zephyr.chaos.load", "--help")
+
+
+def test_the_simulator_still_runs_by_its_first_name_in_a_checkout():
+    command = [sys.executable, "-m", "chaos.simulate", "--scenario", "crash", "--nodes", "10", "--seeds", "1"]
+    assert "1 of 1 runs of crash passed" in subprocess.check_output(command, cwd=ROOT, text=True)
 
 
 def test_a_submodule_is_imported_without_the_successors_of_its_package():

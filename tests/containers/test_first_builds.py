@@ -28,8 +28,7 @@ async def clone(tmp_path, version, monkeypatch):
     """Yield a checkout with all that builds the image. An image named like its project is removed afterwards."""
     monkeypatch.setattr("zephyr.chaos.drivers.containers.COMMAND_MAX_S", BUILD_MAX_S)
     made = Checkout(tmp_path, version)
-    for name in ("zephyr", "chaos"):
-        shutil.copytree(ROOT / name, made.folder / name, symlinks=True, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(ROOT / "zephyr", made.folder / "zephyr", ignore=shutil.ignore_patterns("__pycache__"))
     for file in filter(os.path.isfile, ROOT.iterdir()):
         shutil.copy(file, made.folder)
     # Without a registry, the base image is the stand-in. Only the cluster's Compose file reads its name by itself.

@@ -20,7 +20,7 @@ def test_every_imported_package_is_a_declared_dependency():
     requirements = setup["options"]["install_requires"] + setup["options.extras_require"]["otel"]
     bounded = set(re.findall(r"^([\w-]+)>=", requirements, re.MULTILINE))
     imported = set()
-    for path in (*ROOT.glob("zephyr/**/*.py"), *ROOT.glob("chaos/**/*.py")):
+    for path in ROOT.glob("zephyr/**/*.py"):
         # The compiler's own types, such as i64, are imported only for it, and never at run time.
         source = path.read_bytes().replace(
             b"if TYPE_CHECKING:\n    from mypy_extensions ", b"if TYPE_CHECKING:\n    from typing "

@@ -16,8 +16,8 @@ SLEPT_S = 100_000
 IN_NAMESPACE = ("unshare", "--time", "--boottime", str(SLEPT_S))
 PROGRAM = "import time; from zephyr.runtime.runtime import now; print(now().monotonic_s - time.monotonic())"
 READS_A_CLOCK = {"monotonic", "monotonic_ns", "clock_gettime", "perf_counter"}
-OTHER_PROGRAMS = {"clock.py", "demo.py"}
-"""The clock itself; and the demonstration, which only watches nodes."""
+OTHER_PROGRAMS = {"chaos", "clock.py", "demo.py"}
+"""The clock itself; and the chaos tools and the demonstration, which only watch nodes."""
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def test_no_part_of_a_node_reads_another_clock():
     found = [
         f"{path.relative_to(package)}:{node.lineno}"
         for path in sorted(package.rglob("*.py"))
-        if path.name not in OTHER_PROGRAMS
+        if OTHER_PROGRAMS.isdisjoint(path.relative_to(package).parts)
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute) and node.attr in READS_A_CLOCK
     ]

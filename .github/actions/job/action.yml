@@ -42,7 +42,7 @@ runs:
           dist/*.whl
           build/wheel-made
           build/wheel-sources
-        key: wheel-${{ hashFiles('zephyr/**', 'chaos/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
+        key: wheel-${{ hashFiles('zephyr/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
     - name: Create the environment for the source
       shell: bash
       run: deploy/create-venv.sh .venv python3.11

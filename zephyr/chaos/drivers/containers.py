@@ -28,7 +28,7 @@ from zephyr.chaos.drivers.http import OPEN, Access, add_one, ask, document_of, h
 from zephyr.local.increments import Reply
 from zephyr.protocol.model import NodeId
 
-COMPOSE_FILE = Path(__file__).resolve().parents[2] / "deploy" / "docker-compose.yml"
+COMPOSE_FILE = Path(__file__).resolve().parents[3] / "deploy" / "docker-compose.yml"
 PROJECT_DEFAULT = "deploy"
 """Compose's default name for the project of a file in deploy/."""
 OWN_PREFIX = "zephyrchaos"
