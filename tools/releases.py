@@ -16,8 +16,16 @@ from pathlib import Path
 
 FIRST = "b9bd823"
 """Its wire format is gone: `zephyr copy` migrates its data."""
-BY_CLUSTER_VERSION = {1: "7668eaa", 2: "8cf1669", 3: "db55e03d", 4: "9fef630c", 5: "28e12a76", 6: "284a5ee9"}
-"""Releases 0.1.0 to 0.6.0, by the highest cluster version that each knows."""
+BY_CLUSTER_VERSION = {
+    1: "7668eaa",
+    2: "8cf1669",
+    3: "db55e03d",
+    4: "9fef630c",
+    5: "28e12a76",
+    6: "284a5ee9",
+    7: "76cc7dd4",
+}
+"""Releases 0.1.0 to 0.7.0, by the highest cluster version that each knows."""
 PREVIOUS = BY_CLUSTER_VERSION[max(BY_CLUSTER_VERSION)]
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("zephyr", "chaos")

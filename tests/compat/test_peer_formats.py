@@ -1,6 +1,6 @@
 """Golden bytes of the peer operations: a request and its reply each.
 
-Those of versions 1 to 6 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76 and 284a5ee9.
+Those of versions 1 to 7 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76, 284a5ee9 and 76cc7dd4.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""The upgrades from releases 0.1 to 0.6, on real processes under load."""
+"""The upgrades from releases 0.1 to 0.7, on real processes under load."""
 
 import asyncio
 import base64
@@ -139,7 +139,7 @@ def check_logs(cluster, loads_min):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)], ids=["etcd", "no-etcd"])
 @pytest.mark.parametrize(
-    "version", [6, *(pytest.param(old, marks=pytest.mark.chaos) for old in (5, 4))], ids="0.{}".format
+    "version", [7, *(pytest.param(old, marks=pytest.mark.chaos) for old in (6, 5, 4))], ids="0.{}".format
 )
 async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, version, etcd):
     old, old_release = old_program(version), f"0.{version}.0"
@@ -191,7 +191,16 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
 @pytest.mark.chaos
 @pytest.mark.timeout(600)
 async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_changes_its_ring(start_cluster):
-    old = releases.program(releases.PREVIOUS)
+    await serve_without_etcd_and_change_the_ring(start_cluster, releases.program(releases.PREVIOUS))
+
+
+@pytest.mark.chaos
+@pytest.mark.timeout(600)
+async def test_a_cluster_mixed_with_release_0_6_serves_without_etcd_and_changes_its_ring(start_cluster):
+    await serve_without_etcd_and_change_the_ring(start_cluster, old_program(6))
+
+
+async def serve_without_etcd_and_change_the_ring(start_cluster, old):
     cluster = await start_cluster(5, program=old)
     first, second, third, *_ = cluster.nodes
     async with Upgrade(cluster, keys=500) as upgrade:
@@ -223,11 +232,21 @@ async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_cha
 @pytest.mark.chaos
 @pytest.mark.networks
 async def test_one_upgraded_node_on_each_side_names_a_partition(tmp_path):
+    await name_a_partition(tmp_path, releases.program(releases.PREVIOUS))
+
+
+@pytest.mark.chaos
+@pytest.mark.networks
+async def test_one_upgraded_node_on_each_side_names_a_partition_among_nodes_of_release_0_6(tmp_path):
+    await name_a_partition(tmp_path, old_program(6))
+
+
+async def name_a_partition(tmp_path, old):
     require_etcd()
     with Network(5) as network:
         nodes = [namespaced(network, number, tmp_path) for number in range(5)]
         for number in (1, 2, 3):
-            nodes[number].program = (*network.launcher(number), *releases.program(releases.PREVIOUS))
+            nodes[number].program = (*network.launcher(number), *old)
         async with LocalCluster(nodes[1:4], etcd=ReachableEtcd(network)) as cluster:  # The founders choose the version.
             for node in (nodes[0], nodes[4]):
                 cluster.nodes.append(node)
