@@ -14,6 +14,7 @@ from zephyr.protocol.model import FlushMark
 from zephyr.protocol.operations import PullRanges, RangePage, call_of
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.repair.range_pages import serve_ranges
 from zephyr.replication.repair.transfer import Transfer
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import hash_key
@@ -254,3 +255,27 @@ def test_a_malformed_page_changes_nothing(page):
 def test_a_malformed_request_is_refused(ranges):
     with pytest.raises(ValidationError):
         side("n1").rebalancing.serve_ranges(PullRanges(ranges, b"", has_room=True, lists_all=False))
+
+
+def first_page(receiver: StoreNode, source: StoreNode, ranges) -> tuple[PullRanges, RangePage]:
+    transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
+    transfer.slots = dict.fromkeys(ranges)
+    request = transfer.request(wants_grades=True)
+    return request, serve_ranges(source.store, request, b"", lambda _slot: True)
+
+
+@pytest.mark.parametrize(
+    "ranges",
+    [[7], range(PAGE_RANGES_MAX + 1), [5, *range_children(7), *range_children(8), *range_children(9)]],
+    ids=len,
+)
+def test_unused_stores_exchange_the_same_page_as_those_with_entries_in_other_slots(ranges):
+    key = next(key for key in KEYS if key_slot(key) > PAGE_RANGES_MAX)
+    assert first_page(side("n1"), side("n2"), ranges) == first_page(holding([key]), holding([key]), ranges)
+
+
+def test_a_store_that_has_only_ever_had_a_ghost_sends_it():
+    source = side("n2")
+    source.store.remember_version(SLOT, TAGGED[0], source.clock.stamp(UNIX_MS))
+    _, page = first_page(side("n1"), source, [SLOT])
+    assert [len(part.ghosts) for part in unpack_page(page.parts)] == [GHOST.size]

@@ -59,6 +59,11 @@ def range_slot(key_range: int) -> int:
     return key_range
 
 
+def range_slots(ranges: list[int]) -> list[int]:
+    """Return the slot of each range."""
+    return [key_range if key_range < SLOTS else range_slot(key_range) for key_range in ranges]
+
+
 def range_positions(key_range: int) -> tuple[int, int]:
     """Return the first position of a range, and the one after its last."""
     first, width = 0, POSITIONS

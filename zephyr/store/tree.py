@@ -151,6 +151,8 @@ class Tree:
 
     def __init__(self) -> None:
         self.slots = [_UNUSED] * SLOTS
+        self.is_unused = True
+        """Whether no slot has ever had an entry."""
         self._sparse: dict[int, None] = {}
         """Split ranges that may have few enough entries to merge."""
         self._key: Key = b""
@@ -180,6 +182,7 @@ class Tree:
         node, shift = self.slots[slot], POSITION_BITS
         if node is _UNUSED:
             node = self.slots[slot] = TreeNode(slot)
+            self.is_unused = False
         node.account(added, removed, size, counts)
         while node.children is not None:
             if size < 0 and node.size <= MERGED_ENTRIES_MAX:

@@ -286,7 +286,8 @@ class Simulation(Network):
         nodes = [self.node(node_id) for node_id in node_ids]
         versions = {node.coordinator.replica.version for node in nodes}
         is_one = len(versions) == 1 and list(nodes[0].view.owners) == sorted(node_ids)
-        return is_one and not any(node.readiness() or not node.rebalancing.is_done for node in nodes)
+        is_in_sync = all(node.rebalancing.is_done for node in nodes)
+        return is_one and is_in_sync and not any(node.readiness() for node in nodes)
 
     def order(self, node_id: NodeId, event: Event) -> None:
         """Give an admin command, or another event, to a node."""

@@ -88,7 +88,9 @@ class OwnCopies:
         before, grades = self._grades, bytearray(SLOTS)
         held = {slot for slot in self._store.occupied_slots() if before[slot] != EMPTY or slot in self._unowned}
         for slot in slots:
-            grades[slot] = max(before[slot], PARTIAL if slot in held else EMPTY)
+            grades[slot] = before[slot]
+        for slot in held & slots:
+            grades[slot] = max(before[slot], PARTIAL)
         self._grades, self._unowned = grades, held - slots
 
     def forget(self, slots: Iterable[int]) -> None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from itertools import chain, islice
+from itertools import islice, repeat
 from typing import Final
 
 from msgspec import ValidationError
@@ -27,7 +27,7 @@ from zephyr.protocol.operations import Fields, PullRanges, RangePage
 from zephyr.protocol.pages import pack_page, unpack_page
 from zephyr.replication.repair.pager import Pager, TransferPage
 from zephyr.store.pages import PageWriter
-from zephyr.store.ranges import is_range, range_children, range_slot
+from zephyr.store.ranges import is_range, range_children, range_slot, range_slots
 from zephyr.store.store import Store
 
 RANGES_MIN: Final = 64
@@ -53,6 +53,8 @@ def serve_ranges(
     """
     if not 0 < len(request.ranges) <= PAGE_RANGES_MAX * _RANGE.size or len(request.ranges) % _RANGE.size:
         raise ValidationError("ranges")
+    if store.is_unused and max(_RANGE.iter_unpack(request.ranges))[0] < SLOTS:
+        return RangePage(pack_page([]), len(request.ranges) // _RANGE.size, version)
     is_roomy = request.has_room and not request.lists_all
     page, cursor = PageWriter(store, PAGE_KEYS_MAX if is_roomy else FULL_PAGE_KEYS_MAX), request.cursor
     done = inner_count = 0
@@ -80,7 +82,21 @@ def serve_ranges(
 
 def slots_done(request: PullRanges, page: RangePage) -> list[int]:
     """Return the slot of each range that a page completes."""
-    return [range_slot(item[0]) for item in _RANGE.iter_unpack(request.ranges[: page.done * _RANGE.size])]
+    return range_slots([item[0] for item in _RANGE.iter_unpack(request.ranges[: page.done * _RANGE.size])])
+
+
+def _for_one_page(ranges: list[int]) -> list[int]:
+    """Return as many of the first ranges as a request may name."""
+    ranges = ranges[:PAGE_RANGES_MAX]
+    inner = [at for at, key_range in enumerate(ranges) if key_range >= SLOTS]
+    return ranges[: inner[INNER_RANGES_MAX]] if len(inner) > INNER_RANGES_MAX else ranges
+
+
+def _pack_ranges(store: Store, ranges: list[int]) -> bytes:
+    """Pack ranges, each with the digest and the number of its entries in the store."""
+    if store.is_unused:
+        return b"".join(map(_RANGE.pack, ranges, repeat(0), repeat(0)))
+    return b"".join([_RANGE.pack(key_range, store.digest(key_range), store.size(key_range)) for key_range in ranges])
 
 
 class RangePager(Pager):
@@ -103,17 +119,8 @@ class RangePager(Pager):
         asked = list(islice(ranges, self._count))
         if not self._inner or self.asked[:1] != asked[:1]:  # The range may have been removed since its last page.
             self._inner, self._begun, self._cursor = asked[:1], b"", b""
-        self.asked, self._sent = asked, []
-        inner_count = 0
-        for key_range in islice(chain(self._inner, asked[1:]), PAGE_RANGES_MAX):
-            inner_count += key_range >= SLOTS
-            if inner_count > INNER_RANGES_MAX:
-                break
-            self._sent.append(key_range)
-        store, fresh = self._store, self._sent[1:] if self._begun else self._sent
-        self._packed = self._begun + b"".join(
-            [_RANGE.pack(key_range, store.digest(key_range), store.size(key_range)) for key_range in fresh]
-        )
+        self.asked, self._sent = asked, _for_one_page(self._inner + asked[1:])
+        self._packed = self._begun + _pack_ranges(self._store, self._sent[1:] if self._begun else self._sent)
         return PullRanges(self._packed, self._cursor, has_room, lists_all, wants_grades)
 
     def decode(self, payload: Fields) -> TransferPage:

@@ -57,7 +57,8 @@ class TransferSource(Transfer):
 
     def take_turn(self, slots: set[int], *, is_begun: bool) -> set[int]:
         """Take the turn in those of the slots that the member still has to send, and return them."""
-        taken = slots & self.later
+        # `&` would walk through `later` once that is the smaller set, although its table stays as large as it was.
+        taken = self.later.intersection(iter(slots))
         self.later -= taken
         ordered = sorted(taken)
         self.slots.update(dict.fromkeys(ordered))
@@ -181,7 +182,7 @@ class TransferSources:
         sources = sorted(sources[first:] + sources[:first], key=lambda source: source.state)
         replying = [source for source in sources if source.state == _REPLYING]
         for source in replying:
-            slots -= source.slots.keys() & slots
+            slots = slots.difference(source.slots)
         offered = slots if self._cluster_version.has(features.USE_TIMES) else slots.copy()
         for source in replying:
             slots -= source.take_turn(offered & source.staying, is_begun=is_begun)
