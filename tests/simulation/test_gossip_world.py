@@ -2,10 +2,11 @@
 
 import pytest
 
+from zephyr.chaos import scenarios
 from zephyr.chaos.report import percentile, tables, wilson
 from zephyr.chaos.sim.gossip_scenarios import SCENARIOS, Case, parse_case, run_case
 from zephyr.chaos.sim.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, GossipWorld
-from zephyr.chaos.simulate import PLANS, cases, replay_command
+from zephyr.chaos.simulate import cases, replay_command
 
 
 def settled(count: int, **options: object) -> GossipWorld:
@@ -197,7 +198,7 @@ def test_a_case_that_makes_no_sense_is_refused(text):
 
 
 def test_every_scenario_is_planned_for():
-    assert set(PLANS) == {
+    assert set(scenarios.SCENARIOS) == {
         "cluster",
         "claims",
         "growth",

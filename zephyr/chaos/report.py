@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from zephyr.chaos.checks.checkers import judged_share
+from zephyr.chaos.scenarios import SCENARIOS, Recorded
 from zephyr.chaos.sim.gossip_scenarios import LIFEGUARD_ARMS, Case, Result
 
 WILSON_Z = 1.959964
@@ -57,7 +58,7 @@ def tables(results: Iterable[Result]) -> list[Table]:
     for result in results:
         cells.setdefault(replace(result.case, seed=0), []).append(result)
     scenario = next(iter(cells)).scenario
-    if scenario in ("claims", "mixed", "restarts", "messages", "tracking"):
+    if isinstance(SCENARIOS[scenario].play, Recorded):
         return [_claims(scenario, cells)]
     found = [_table(scenario, cells)]
     if scenario == "lifeguard":

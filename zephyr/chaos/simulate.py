@@ -2,19 +2,12 @@
 
     python -m zephyr.chaos.simulate --seeds 500                        many seeds of the scenario `cluster`
     python -m zephyr.chaos.simulate --seed 17 --log                    one seed, with its event log
-    python -m zephyr.chaos.simulate --scenario plan --seeds 1000       another scenario (`gossip_scenarios`)
+    python -m zephyr.chaos.simulate --scenario plan --seeds 1000       another scenario
     python -m zephyr.chaos.simulate --replay plan,seed=17,nodes=10     one run of it
     python -m zephyr.chaos.simulate --scenario claims --seed 17 --history h.jsonl    one run of it, and its history
+    python -m zephyr.chaos.simulate --tier nightly                     all scenarios, with tonight's seeds
 
-The scenario `cluster` has whole nodes and etcd under random faults (`cluster_scenarios`). The scenario `claims` also
-checks the promises of the data plane (`claims_scenarios`). The scenario `mixed` sends every kind of request to the same
-few keys, and judges the values that come back (`mixed_scenarios`). The scenario `restarts` does so while nodes
-save their state and start again (`restart_scenarios`). The scenario `messages` publishes and subscribes
-(`message_scenarios`). The scenario `tracking` keeps near caches (`tracking_scenarios`). The scenario `losses`
-compares the reports of lost data with the keys that are gone (`loss_scenarios`). In the scenario `late`, clients give
-up on writes that their nodes hold up (`late_scenarios`). The scenario `growth` counts what membership costs slow nodes
-(`growth_scenarios`). In the scenario `transfers`, records vanish between a listing and its fetch
-(`transfer_scenarios`). In the scenario `takeovers`, an owner of hot keys fails (`takeover_scenarios`).
+`zephyr.chaos.scenarios` has the table of the scenarios, which `--help` prints.
 """
 
 from __future__ import annotations
@@ -24,10 +17,10 @@ import concurrent.futures
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import NamedTuple
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
@@ -36,115 +29,61 @@ from rich.table import Table as RichTable
 from zephyr.chaos.checks.checkers import judged_share
 from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.report import Table, tables
+from zephyr.chaos.scenarios import SCENARIOS, Plan, Recorded, first_seed_of
 from zephyr.chaos.sim import claims_scenarios as claims
-from zephyr.chaos.sim import gossip_scenarios as scenarios
-from zephyr.chaos.sim import growth_scenarios as growth
-from zephyr.chaos.sim import late_scenarios as late
-from zephyr.chaos.sim import loss_scenarios as losses
-from zephyr.chaos.sim import message_scenarios as messages
-from zephyr.chaos.sim import mixed_scenarios as mixed
-from zephyr.chaos.sim import restart_scenarios as restarts
-from zephyr.chaos.sim import takeover_scenarios as takeovers
-from zephyr.chaos.sim import tracking_scenarios as tracking
-from zephyr.chaos.sim import transfer_scenarios as transfers
-from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
-from zephyr.chaos.sim.gossip_scenarios import Case, Result
+from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest
+from zephyr.chaos.sim.gossip_scenarios import (
+    LIFEGUARD_ARMS,
+    LIFEGUARD_LOSSES,
+    LIFEGUARD_STARVED,
+    Case,
+    Result,
+    parse_case,
+)
+from zephyr.chaos.sim.gossip_scenarios import SCENARIOS as GOSSIP_SCENARIOS
 from zephyr.config import GOSSIP_PACES
 
 WIDTH = 200
 """Width in characters of a table that is printed to a file."""
 
 
-class Plan(NamedTuple):
-    """Defaults of a scenario for `make simulate SCENARIO=...`."""
-
-    seeds: int
-    nodes: tuple[int, ...]
-    """Sizes of the cluster. Each is run with all seeds. Empty: the seed selects the size."""
-
-
-PLANS = {
-    "cluster": Plan(2000, (5,)),
-    "claims": Plan(200, ()),
-    "mixed": Plan(500, ()),
-    "restarts": Plan(300, ()),
-    "messages": Plan(300, ()),
-    "tracking": Plan(300, ()),
-    "losses": Plan(100, (3, 4, 6)),
-    "late": Plan(100, (3, 5)),
-    "transfers": Plan(100, (3, 5)),
-    "takeovers": Plan(5 * takeovers.CASES, (3, 5)),
-    "growth": Plan(1, (10, 50)),
-    "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
-    "crash": Plan(20, (10, 100, 1000)),
-    "container": Plan(20, (10, 100)),
-    "silent": Plan(20, (10, 100, 1000)),
-    "pause": Plan(200, (10,)),
-    "partition": Plan(200, (10,)),
-    "join": Plan(1, (1000,)),
-    "idle": Plan(1, (10, 100, 1000)),
-    "plan": Plan(1000, (10,)),
-}
-SELF_CHECKING = {
-    "losses": losses.run_case,
-    "late": late.run_case,
-    "transfers": transfers.run_case,
-    "takeovers": takeovers.run_case,
-    "growth": growth.run_case,
-}
-RECORDED: dict[str, Callable[[int, int], claims.RecordedRun]] = {
-    "claims": claims.ClaimsRun,
-    "mixed": mixed.MixedRun,
-    "restarts": restarts.RestartsRun,
-    "messages": messages.MessagesRun,
-    "tracking": tracking.TrackingRun,
-}
-"""The scenarios that have a history."""
-
-
 def node_count(scenario: str, seed: int) -> int:
-    """Return the number of nodes that a seed selects."""
-    counts = {
-        "mixed": mixed.node_count,
-        "restarts": restarts.node_count,
-        "messages": messages.node_count,
-        "tracking": tracking.node_count,
-    }
-    return counts.get(scenario, claims.node_count)(seed)
+    """Return the number of nodes of a seed's run, unless the user chooses one."""
+    row = SCENARIOS[scenario]
+    return row.play.node_count(seed) if isinstance(row.play, Recorded) else row.default.nodes[0]
 
 
 def cases(
-    scenario: str, seeds: int, nodes: Sequence[int], profile: str, arms: Iterable[str] = scenarios.LIFEGUARD_ARMS
+    scenario: str,
+    seeds: int,
+    nodes: Sequence[int],
+    profile: str,
+    arms: Iterable[str] = LIFEGUARD_ARMS,
+    *,
+    first_seed: int = 1,
 ) -> list[Case]:
     """Return all runs of a scenario, cell by cell. `arms` are the variants that the scenario `lifeguard` compares.
 
     `nodes` may be empty for a scenario with a history. Then each seed selects its number of nodes.
     """
-    if scenario in RECORDED and not nodes:
-        return [Case(scenario, seed=seed, nodes=node_count(scenario, seed)) for seed in range(1, seeds + 1)]
+    numbers = range(first_seed, first_seed + seeds)
+    if not nodes:
+        return [Case(scenario, seed=seed, nodes=node_count(scenario, seed)) for seed in numbers]
     cells = [Case(scenario, nodes=count, profile=profile) for count in nodes]
     if scenario == "lifeguard":
         cells = [
             replace(cell, loss=loss, starved=starved, lifeguard=lifeguard, connections=connections)
             for cell in cells
-            for loss in scenarios.LIFEGUARD_LOSSES
-            for starved in scenarios.LIFEGUARD_STARVED
-            for lifeguard, connections in map(scenarios.LIFEGUARD_ARMS.__getitem__, arms)
+            for loss in LIFEGUARD_LOSSES
+            for starved in LIFEGUARD_STARVED
+            for lifeguard, connections in map(LIFEGUARD_ARMS.__getitem__, arms)
         ]
-    return [replace(cell, seed=seed) for cell in cells for seed in range(1, seeds + 1)]
+    return [replace(cell, seed=seed) for cell in cells for seed in numbers]
 
 
 def play(case: Case) -> Result:
     """Play one run of any scenario."""
-    if case.scenario == "cluster":
-        _, digest, failure = run_seed(case.seed, case.nodes)
-        return Result(case, failure=failure, digest=digest)
-    if case.scenario in RECORDED:
-        played = claims.play_run(RECORDED[case.scenario](case.seed, case.nodes))
-        is_idle = played.report is not None and not played.report.is_served
-        failure = played.failure or ("the run served too little to show anything" if is_idle else "")
-        return Result(case, played.figures(), failure, played.log_digest)
-    return SELF_CHECKING[case.scenario](case) if case.scenario in SELF_CHECKING else scenarios.run_case(case)
+    return SCENARIOS[case.scenario].play(case)
 
 
 def play_all(runs: Sequence[Case]) -> list[Result]:
@@ -164,7 +103,7 @@ def play_all(runs: Sequence[Case]) -> list[Result]:
             result = future.result()
             results[result.case] = result
             if result.failure:
-                progress.console.print(f"seed {result.case.seed}: {result.failure}", markup=False)
+                progress.console.print(_failure_text(result), markup=False, soft_wrap=True)
             progress.advance(task)
     return [results[case] for case in runs]
 
@@ -175,9 +114,13 @@ def replay_command(case: Case) -> str:
         return f"python -m zephyr.chaos.simulate --seed {case.seed} --nodes {case.nodes} --log"
     if case.scenario == "claims":
         return claims.replay_command(case.seed, case.nodes)
-    if case.scenario in (*RECORDED, *SELF_CHECKING):
-        return f"python -m zephyr.chaos.simulate --scenario {case.scenario} --seed {case.seed} --nodes {case.nodes}"
-    return f"python -m zephyr.chaos.simulate --replay {case.text()} --log"
+    if case.scenario in GOSSIP_SCENARIOS:
+        return f"python -m zephyr.chaos.simulate --replay {case.text()} --log"
+    return f"python -m zephyr.chaos.simulate --scenario {case.scenario} --seed {case.seed} --nodes {case.nodes}"
+
+
+def _failure_text(result: Result) -> str:
+    return f"seed {result.case.seed}: {result.failure}\n  replay: {replay_command(result.case)}"
 
 
 def show(table: Table, *, markdown: bool) -> None:
@@ -197,7 +140,9 @@ def show(table: Table, *, markdown: bool) -> None:
 
 def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
     """Repeat a run that has a history. Print its verdicts and violations, and on request its log and history."""
-    run = RECORDED[case.scenario](case.seed, case.nodes)
+    player = SCENARIOS[case.scenario].play
+    assert isinstance(player, Recorded)
+    run = player.new_run(case.seed, case.nodes)
     try:
         report = run.run()
     finally:
@@ -218,7 +163,8 @@ def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
 
 def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
     """Repeat one run. Print its results and its cost, and on request its event log."""
-    if case.scenario in RECORDED:
+    player = SCENARIOS[case.scenario].play
+    if isinstance(player, Recorded):
         return replay_claims(case, log=log, history=history)
     if case.scenario == "cluster":
         run = RandomRun(case.seed, case.nodes)
@@ -230,10 +176,7 @@ def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
         print(f"seed {case.seed}: passed; log {log_digest(run.simulation.log)}", file=sys.stderr)
         return 0
     begun_s = time.process_time()
-    if case.scenario in SELF_CHECKING:
-        result = SELF_CHECKING[case.scenario](case, keeps_log=log)
-    else:
-        result = scenarios.run_case(case, "lines" if log else "hash")
+    result = player(case, keeps_log=True)
     took_s = time.process_time() - begun_s
     if log:
         print("\n".join(result.log or []))
@@ -244,14 +187,39 @@ def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
     return 1 if result.failure else 0
 
 
-def main() -> int:
-    """Run the command line."""
-    parser = argparse.ArgumentParser(description="Run random simulations of the cluster in virtual time.")
-    parser.add_argument("--scenario", choices=tuple(PLANS), default="cluster")
-    parser.add_argument("--seeds", type=int, help="number of seeds for each cell, from 1 on")
+def _play_and_report(runs: Sequence[Case], *, markdown: bool) -> list[Result]:
+    """Play runs of one scenario, and print their tables. Return those that have failed."""
+    results = play_all(runs)
+    for table in tables(results):
+        show(table, markdown=markdown)
+    failed = [result for result in results if result.failure]
+    for result in failed:
+        print(_failure_text(result))
+    print(f"{len(results) - len(failed)} of {len(results)} runs of {runs[0].scenario} passed", flush=True)
+    return failed
+
+
+def _count(text: str) -> int:
+    if not text.strip().isdecimal() or int(text) == 0:
+        raise argparse.ArgumentTypeError(f"{text!r} is no whole number above 0")
+    return int(text)
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        description="Run random simulations of the cluster in virtual time.",
+        epilog="scenarios:\n" + "\n".join(f"  {name:12}{row.subject}" for name, row in SCENARIOS.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument(
+        "--scenario", choices=tuple(SCENARIOS), metavar="NAME", help="default: cluster, or all with --tier"
+    )
+    parser.add_argument("--tier", choices=("ci", "nightly"), help="play the runs of .ci/run or of .ci/nightly")
+    parser.add_argument("--seeds", type=_count, help="number of seeds for each cell")
+    parser.add_argument("--first-seed", type=_count, help="default: 1, or with --tier nightly one made of today's date")
     parser.add_argument("--nodes", help="number of nodes, or several numbers, each with all seeds")
     parser.add_argument("--profile", choices=tuple(GOSSIP_PACES), default="lan", help="pace of gossip")
-    arms = ",".join(scenarios.LIFEGUARD_ARMS)
+    arms = ",".join(LIFEGUARD_ARMS)
     parser.add_argument("--arms", default=arms, help=f"variants that the scenario lifeguard compares (default {arms})")
     parser.add_argument("--seed", type=int, help="run only this seed")
     parser.add_argument("--replay", help="repeat one run, as a failure names it: SCENARIO,seed=...,nodes=...")
@@ -260,28 +228,44 @@ def main() -> int:
         "--history", type=Path, help="write the run's history to a file (with --seed, for claims, mixed and restarts)"
     )
     parser.add_argument("--markdown", action="store_true", help="print tables as Markdown")
+    return parser
+
+
+def _planned(arguments: argparse.Namespace, nodes: Sequence[int]) -> list[list[Case]]:
+    """Return the runs of each scenario that the arguments ask for."""
+    names = [arguments.scenario] if arguments.scenario else list(SCENARIOS) if arguments.tier else ["cluster"]
+    first = arguments.first_seed or (first_seed_of(datetime.now(UTC).date()) if arguments.tier == "nightly" else 1)
+    plans: dict[str, Plan] = {name: getattr(SCENARIOS[name], arguments.tier or "default") for name in names}
+    arms = arguments.arms.split(",")
+    return [
+        cases(name, arguments.seeds or plan.seeds, nodes or plan.nodes, arguments.profile, arms, first_seed=first)
+        for name, plan in plans.items()
+    ]
+
+
+def main() -> int:
+    """Run the command line."""
+    parser = _parser()
     arguments = parser.parse_args()
-    plan = PLANS[arguments.scenario]
     try:
-        nodes = [int(part) for part in arguments.nodes.split(",")] if arguments.nodes else list(plan.nodes)
-        one = scenarios.parse_case(arguments.replay) if arguments.replay else None
+        nodes = [int(part) for part in arguments.nodes.split(",")] if arguments.nodes else []
+        one = parse_case(arguments.replay) if arguments.replay else None
     except ValueError as error:
         parser.error(f"cannot read {error}")
-    if unknown := [arm for arm in arguments.arms.split(",") if arm not in scenarios.LIFEGUARD_ARMS]:
-        parser.error(f"there is no variant {unknown[0]!r}; choose from {arms}")
+    if unknown := [arm for arm in arguments.arms.split(",") if arm not in LIFEGUARD_ARMS]:
+        parser.error(f"there is no variant {unknown[0]!r}; choose from {','.join(LIFEGUARD_ARMS)}")
     if one is None and arguments.seed is not None:
-        count = nodes[0] if nodes else node_count(arguments.scenario, arguments.seed)
-        one = Case(arguments.scenario, seed=arguments.seed, nodes=count, profile=arguments.profile)
+        scenario = arguments.scenario or "cluster"
+        count = nodes[0] if nodes else node_count(scenario, arguments.seed)
+        one = Case(scenario, seed=arguments.seed, nodes=count, profile=arguments.profile)
     if one is not None:
         return replay(one, log=arguments.log, history=arguments.history)
-    seeds = plan.seeds if arguments.seeds is None else arguments.seeds
-    results = play_all(cases(arguments.scenario, seeds, nodes, arguments.profile, arguments.arms.split(",")))
-    for table in tables(results):
-        show(table, markdown=arguments.markdown)
-    failed = [result for result in results if result.failure]
-    for result in failed:
-        print(f"seed {result.case.seed}: {result.failure}\n  replay: {replay_command(result.case)}")
-    print(f"{len(results) - len(failed)} of {len(results)} runs of {arguments.scenario} passed")
+    planned = _planned(arguments, nodes)
+    if arguments.tier:
+        print(f"The seeds start at {planned[0][0].seed}.", flush=True)
+    failed = [result for runs in planned for result in _play_and_report(runs, markdown=arguments.markdown)]
+    if failed and len(planned) > 1:
+        print("\nFailed in all scenarios:", *map(_failure_text, failed), sep="\n")
     return 1 if failed else 0
 
 
