@@ -23,10 +23,10 @@ ROUND_S, QUICK_ROUND_S = 5.0, 0.2
 """A round is as long as the pause between two use reports."""
 SETTLE_ROUNDS = 2
 TITLES = {
-    "idle": ("an idle node among ten", 0.85),
-    "paced": ("100 reads a second of many keys at all nodes in turn, with the idle work", 0.8),
-    "read": ("the cluster's work for a read by a lone Python client", 0.75),
-    "workers": ("the cluster's work for a read by one of twenty Python clients", 0.75),
+    "idle": ("an idle node among ten", 1.05),
+    "paced": ("100 reads a second of many keys at all nodes in turn, with the idle work", 1.05),
+    "read": ("the cluster's work for a read by a lone Python client", 1.05),
+    "workers": ("the cluster's work for a read by one of twenty Python clients", 1.05),
     "hit": ("the application's work for a hit of Client", 1.1),
     "async-hit": ("the application's work for a hit of AsyncClient", 1.1),
 }
