@@ -60,6 +60,15 @@ def test_a_receipt_outlives_its_record_and_its_ring(given):
     assert fence(peers) == VOTE
 
 
+@pytest.mark.parametrize("pause_s", [0, SETTINGS.request_timeout / 2], ids=["one bucket", "two buckets"])
+def test_an_offer_that_is_accepted_again_has_its_latest_receipt(pause_s):
+    peers, higher = ScriptedPeers("n2"), ballot_at(5)
+    assert peers.call(ACCEPT).applied
+    peers.wait(pause_s)
+    assert peers.call(AcceptOffers(KEY, pack_record(higher, b"12"), b"", b"", FIRST_ID + b"\0\5later")).applied
+    assert fence(peers) == (b"later", higher, RING_VERSION)
+
+
 def test_a_newer_plain_write_leaves_a_vote_and_a_newer_promise_nothing():
     for newer, said in (
         (WriteRecord(KEY, pack_record(write_at(5), b"7")), VOTE),

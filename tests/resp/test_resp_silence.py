@@ -122,6 +122,15 @@ async def test_after_a_close_it_is_late(served, clock, work, way):
     assert not await overwrites(served, until(lambda: len(served.api.sessions) == 1 and not served.api.listener.tasks))
 
 
+@pytest.mark.parametrize(("unreachable_s", "is_served"), [(SHORT_S, True), (GAP_S, False)])
+async def test_it_is_late_once_its_client_has_been_unreachable_for_a_timeout(
+    served, clock, monkeypatch, unreachable_s, is_served
+):
+    redis = await reach_last_step(served, clock, WORK["pipelined SET"])
+    monkeypatch.setattr("zephyr.api.client_socket.unreachable_s", lambda _transport: unreachable_s)
+    assert await overwrites(served, redis.read(len(WORK["pipelined SET"]))) is is_served
+
+
 @pytest.mark.parametrize("work", WORK)
 async def test_a_deadline_by_age_does_not_move(clock, work):
     async with serving(request_timeout=TIMEOUT_S, redis_deadline="age") as served:
@@ -343,6 +352,21 @@ async def test_a_client_that_does_not_read_yet_is_served_while_the_kernel_takes_
     await until(served.held)
     clock.skip(SHORT_S)
     assert await overwrites(served, redis.ended())
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_replies_are_no_service_while_the_kernel_takes_none(served, clock, is_full):
+    redis, served.holding = await served.connect(), set(STEPS)
+    redis.send(*READS[::2], "PING", "SET shared old")
+    await until(lambda: len(served.held()) == len(STEPS))
+    [connection] = served.api.listener.open
+    connection.unread_bytes = int(is_full)  # A real socket fills and drains at moments that the kernel chooses.
+    for step in STEPS[:-1]:
+        clock.skip(SHORT_S)
+        served.release_one(step)
+        await redis.read()
+    connection.resume_writing()
+    assert await overwrites(served, redis.read(3)) is not is_full
 
 
 async def test_the_pages_of_a_listing_are_service(served, clock, monkeypatch):
