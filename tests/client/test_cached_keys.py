@@ -103,6 +103,11 @@ def test_an_overlong_key_keeps_its_beginning_and_ends_in_a_hash():
     assert len(bytes.fromhex(digest)) == 32
 
 
+def test_overlong_keys_that_differ_only_at_their_ends_stay_different():
+    key = cached(pair).key
+    assert key("a" * 2000, 1) != key("a" * 2000, 2)
+
+
 def test_a_key_is_equal_in_all_processes_whether_they_run_the_module_or_import_it(tmp_path):
     (tmp_path / "shop.py").write_text("""
 import enum

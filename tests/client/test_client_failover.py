@@ -7,6 +7,7 @@ import ssl
 import subprocess
 import sys
 import threading
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -26,6 +27,7 @@ from zephyr.client import (
     UnreachableError,
 )
 from zephyr.client._lookups import Lookups
+from zephyr.client._pool import Pool
 from zephyr.client.failover import (
     JITTER,
     PROBE,
@@ -136,6 +138,15 @@ async def test_a_refusal_or_a_strangers_response_is_neither_retried_nor_a_miss(s
     assert len(node.requests) == 1
 
 
+@pytest.mark.parametrize("method", ["get_many", "set_many", "delete_many"])
+async def test_a_key_that_fails_in_its_batch_and_then_alone_is_an_error(method, serve, connect):
+    node = serve()
+    node.will_answer(200, [{"status": 503}])
+    node.will_answer(503)
+    with pytest.raises(UnavailableError):
+        await getattr(connect(node.url, retries=0), method)({"k": "v"})
+
+
 def steps_until_unavailable(respond, **options):
     """Run a read without I/O. Return its pauses and the number of its attempts."""
     steps, seen, result = Operations("1,2", **options).get("k"), [], None
@@ -210,6 +221,16 @@ def test_a_connection_that_the_node_has_closed_is_not_reused(serve):
             node.will_answer(200, number)
             assert cache.incr("k") == number
             node.connections[-1].shutdown(socket.SHUT_RDWR)
+
+
+def test_a_pool_hands_out_no_connection_of_another_process(monkeypatch):
+    pool, connection = Pool(), Mock(has_ended=lambda: False)
+    monkeypatch.setattr("zephyr.client._pool.monotonic_s", lambda: 0.0)
+    pool.give("node", connection)
+    assert pool.take("node") is connection
+    pool.give("node", connection)
+    monkeypatch.setattr("zephyr.client._pool.os", Mock(getpid=lambda: -1))
+    assert pool.take("node") is None
 
 
 def test_a_forked_process_opens_its_own_connection_and_no_server_code_is_imported(serve):

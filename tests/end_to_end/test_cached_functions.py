@@ -24,6 +24,7 @@ from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, Client, ClientError, ConditionFailedError, RejectedError, Stats
 from zephyr.client.asynchronous import IN_FLIGHT_MAX
 from zephyr.client.failover import Failed
+from zephyr.client.messages import MARKER_TYPE
 
 AGING = {"ttl": 1000, "stale": 1000, "lease": NEVER_S}
 AGED_TTL_S = 900
@@ -143,6 +144,44 @@ def test_a_caller_after_an_invalidation_gets_neither_the_aged_value_nor_that_of_
     if is_refresh:
         cache.set("k", "aged", ttl=AGED_TTL_S)
     assert (cache.get_or_set("k", make, **AGING), cache.get("k")) == (b"old", b"new")
+
+
+def test_an_overtaken_result_does_not_replace_the_fill_lease_of_a_later_caller(cache):
+    def make():
+        cache.set("k", "zephyr-fill-later", content_type=MARKER_TYPE)
+        return "old"
+
+    assert (cache.get_or_set("k", make), cache.get("k")) == (b"old", None)
+
+
+@pytest.mark.parametrize("remover", ["its filler", "add"])
+def test_the_removal_of_a_fill_lease_spares_a_value_that_has_just_replaced_it(remover, cache, monkeypatch):
+    send = cache._send
+
+    def overtaken(step, watch):
+        if step.request.method == "DELETE":
+            cache.set("k", "new")
+        return send(step, watch)
+
+    def make():
+        if remover == "add":
+            cache.add("k", "added")
+        raise LookupError
+
+    monkeypatch.setattr(cache, "_send", overtaken)
+    with pytest.raises(LookupError):
+        cache.get_or_set("k", make)
+    assert cache.get("k") == b"new"
+
+
+def test_a_result_expires_after_its_ttl_and_stale(cache):
+    cache.get_or_set("k", lambda: "v", ttl=1000, stale=500)
+    assert 1000 < cache.get_entry("k").ttl <= 1500
+
+
+def test_the_probe_of_an_outage_of_writes_deletes_nothing(cache):
+    cache.set("k", "v")
+    assert (cache._run(cache._outages.of_writes._is_served("k")), cache.get("k")) == (True, b"v")
 
 
 def test_a_refresh_that_raises_leaves_the_aged_value_to_the_next_caller_to_refresh(cache):
