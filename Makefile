@@ -1,7 +1,6 @@
 # Each target installs what it needs into $(VENV). A fresh machine needs only make and Python >= 3.11 with its venv module.
 PYTHONS := $(if $(PYTHON),"$(PYTHON)",python3 python3.14 python3.13 python3.12 python3.11)
 VENV ?= .venv
-SCENARIO ?= cluster
 
 # With COMPILED=1, a target runs in this folder. Its environment has the compiled wheel, and it has links to all of the
 # checkout that a run reads, except for zephyr/: in its working directory, any Python process would import the source.
@@ -22,7 +21,7 @@ endif
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
 RUN := $(if $(ON_WHEEL),cd $(COMPILED_DIR) && .venv/bin,$(BIN))
-PYTEST := $(RUN)/python -m pytest $(if $(ON_WHEEL),--compiled)
+PYTEST := $(RUN)/python -m pytest
 
 # The versions of all Python packages. With CONSTRAINTS= a new environment gets the newest that setup.cfg allows.
 CONSTRAINTS := constraints.txt
@@ -40,7 +39,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd dev demo test thorough mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
+.PHONY: always help wheel etcd dev demo test thorough tiers mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
 
 help:
 	@echo "make dev          run one node for development until Ctrl-C, with HTTP at 8080 and Redis at 6379; ARGS takes its flags"
@@ -48,7 +47,8 @@ help:
 	@echo "make test         run the quick tests"
 	@echo "make wheel        build the compiled wheel in dist/ (needs a C compiler and Python's headers, and some minutes)"
 	@echo "                  COMPILED=1 makes demo, test, thorough, simulate, images and the other runs use it"
-	@echo "make thorough     run the long tests that make test leaves out"
+	@echo "make thorough     run the tests that are too slow for make test, and need no other tools"
+	@echo "make tiers        measure the tests of both, and choose those of make test again: ARGS='--tier quick' for new ones"
 	@echo "make mutations    break each safety rule in a copy, and check that its quick test fails: ONLY=<words> for some"
 	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60, ONLY=<targets> for some of them"
 	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
@@ -63,11 +63,11 @@ help:
 	@echo "make constraints  renew the pinned versions in constraints.txt: all, or ONLY='aiohttp yarl'"
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
-	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
-	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed, restarts, messages, tracking, losses, late, transfers, takeovers, growth"
+	@echo "make simulate     run random simulations in virtual time: SCENARIO=cluster SEEDS=2000 NODES=10,100"
+	@echo "                  ARGS=--help lists the scenarios"
 	@echo "make explore      take the write protocol through every order of its messages; ARGS=--help lists the bounds"
 	@echo "make operate      play every sequence of an operator's actions in virtual time: ARGS='--depth 2'"
-	@echo "make chaos        run the tests that take minutes, and the container tests (needs Docker and Compose)"
+	@echo "make chaos        run the nightly tests of real processes, and the container tests (needs Docker and Compose)"
 	@echo "make etcd-faults  measure the effect of each fault of etcd"
 	@echo "make convergence  measure how soon all views agree after each fault:"
 	@echo "                  REPETITIONS=10 (needs Docker and Compose, and root for network namespaces)"
@@ -132,7 +132,7 @@ $(INSTALLED)-redis: tests/redis_clients/requirements.txt $(INSTALLED)
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough browser redis-clients redis-failover redis-java-php redis-suites chaos etcd-faults convergence bench soak: etcd
+test thorough tiers browser redis-clients redis-failover redis-java-php redis-suites chaos etcd-faults convergence bench soak: etcd
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
@@ -143,30 +143,35 @@ dev: $(INSTALLED)-runtime
 demo: $(INSTALLED)-runtime $(if $(filter --no-etcd,$(ARGS)),,etcd)
 	$(RUN)/zephyr demo $(ARGS)
 
+# Each worker collects all tests, so more workers than cores would only take longer.
+WORKERS := --numprocesses logical --maxprocesses 4 --dist worksteal
+
 test: $(INSTALLED)
-	$(PYTEST) --numprocesses 4 --dist worksteal $(ARGS)
+	$(PYTEST) $(WORKERS) $(ARGS)
 
 thorough: $(INSTALLED)
-	$(PYTEST) -m "(slow or thorough) and not chaos and not networks" --numprocesses 4 --dist worksteal $(ARGS)
+	$(PYTEST) --tier ci --numprocesses 4 --dist worksteal $(ARGS)
+
+tiers: $(INSTALLED)
+	$(PYTEST) --tier quick,ci --renew-costs $(WORKERS) $(ARGS)
 
 mutations: $(INSTALLED)
 	$(BIN)/python -m tools.mutations $(ONLY)
 
 browser: $(INSTALLED)-browser
-	$(PYTEST) -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
+	$(PYTEST) --tier all:browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
 
 NODE_MODULES := tests/redis_clients/node/node_modules/.package-lock.json
 $(NODE_MODULES): tests/redis_clients/node/package-lock.json
 	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
 
-CLIENT_TESTS := $(patsubst %,tests/redis_clients/test_%.py,redis_libraries fastapi_cache cached_frameworks socket_io near_caches)
 FAILOVER_TESTS := tests/redis_clients/test_following.py
 
 redis-clients: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) -m clients $(ARGS) $(CLIENT_TESTS)
+	$(PYTEST) --tier ci:clients $(ARGS) tests/redis_clients
 
 redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) -m clients $(ARGS) $(FAILOVER_TESTS)
+	$(PYTEST) --tier nightly:clients $(ARGS) $(FAILOVER_TESTS)
 
 # The programs run too briefly to gain from the optimising compiler.
 JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
@@ -186,7 +191,7 @@ build/php/php: tests/redis_clients/php/fetch.sh
 	$< $(@D)
 
 redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) build/java/Application.class build/redisson/Locks.class build/php/php
-	$(PYTEST) -m clients $(ARGS) $(filter-out $(CLIENT_TESTS) $(FAILOVER_TESTS),$(wildcard tests/redis_clients/test_*.py))
+	$(PYTEST) --tier nightly:clients --ignore $(FAILOVER_TESTS) $(ARGS) tests/redis_clients
 
 redis-suites: $(INSTALLED)-redis
 	$(RUN)/python -m tools.redis_suites
@@ -227,7 +232,7 @@ check: $(INSTALLED)
 	$(BIN)/shellcheck --severity=warning deploy/*.sh .ci/*
 
 simulate: $(INSTALLED)
-	$(RUN)/python -m zephyr.chaos.simulate --scenario $(SCENARIO) $(if $(SEEDS),--seeds $(SEEDS)) \
+	$(RUN)/python -m zephyr.chaos.simulate $(if $(SCENARIO),--scenario $(SCENARIO)) $(if $(SEEDS),--seeds $(SEEDS)) \
 		$(if $(NODES),--nodes $(NODES)) $(ARGS)
 
 explore: $(INSTALLED)-runtime
@@ -237,19 +242,19 @@ operate: $(INSTALLED)
 	$(RUN)/python -m zephyr.chaos.operate $(ARGS)
 
 chaos: $(INSTALLED) containers
-	$(PYTEST) -m chaos $(ARGS)
+	$(PYTEST) --tier nightly:source,wheel,networks --ignore tests/simulation $(ARGS)
 
 etcd-faults: $(INSTALLED)
-	$(PYTEST) -m "chaos or not chaos" $(ARGS) tests/end_to_end/test_etcd_matrix.py
+	$(PYTEST) --tier all:wheel,networks $(ARGS) tests/end_to_end/test_etcd_matrix.py
 
 convergence: export ZEPHYRCACHE_REPETITIONS = $(or $(REPETITIONS),10)
 convergence: $(INSTALLED) images
-	$(PYTEST) -m "chaos or not chaos" -k "not short" $(ARGS) tests/end_to_end/test_convergence.py
-	$(BIN)/python -m pytest -m containers -k "not short" $(ARGS) tests/containers/test_container_convergence.py
+	$(PYTEST) --tier all:wheel,networks -k "not short" $(ARGS) tests/end_to_end/test_convergence.py
+	$(BIN)/python -m pytest --tier all:containers -k "not short" $(ARGS) tests/containers/test_container_convergence.py
 
 # These tests need the checkout. The containers are compiled in any case.
 containers: $(INSTALLED)-browser images
-	$(BIN)/python -m pytest -m containers $(ARGS) tests/containers
+	$(BIN)/python -m pytest --tier all:containers $(ARGS) tests/containers
 
 images: $(if $(ON_WHEEL),$(INSTALLED)-runtime)
 	$(if $(ON_WHEEL),ZEPHYRCACHE_COMPILED=1 WHEEL="$(WHEEL)" WHEEL_PYTHON="$$(realpath $(BIN)/python)",WHEEL=) deploy/images.sh

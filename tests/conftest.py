@@ -13,7 +13,7 @@ from typing import Any
 import hypothesis
 import pytest
 
-from tests.support.builds import pytest_addoption, pytest_ignore_collect, pytest_report_header, pytest_sessionstart  # noqa: F401
+from tests.support.builds import pytest_report_header, pytest_sessionstart  # noqa: F401
 from tests.support.processes.forks import launch_fork
 from tests.support.real_etcd import guard_embedded_etcd
 from zephyr.installation import HAS_LUA

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [lint, source, simulations]
+        job: [lint, quick, source, simulations]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
@@ -37,7 +37,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/job
         with:
-          command: make wheel COMPILED=1
+          command: make wheel COMPILED=1 MYPYC_OPT_LEVEL=0
 
   on-wheel:
     needs: wheel
@@ -45,7 +45,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [compiled, seeds, browser, clients, deployment, networks, installation, containers]
+        job: [compiled, seeds, browser, clients, deployment, networks, containers]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:

@@ -15,7 +15,7 @@ jobs:
       fail-fast: false
       matrix:
         job: [simulations, seeds, explore, operate, chaos, containers, kubernetes, memory, soak, fuzz, bench, redis-failover,
-              redis-suites, newest, mutations]
+              redis-suites, newest, mutations, installation, clients, monitoring]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -71,4 +71,4 @@ jobs:
           python-version: "3.12"
       - run: brew install etcd
       - run: make demo ARGS=--once | tee "$RUNNER_TEMP/tour" && grep -qx etcd.embedded "$RUNNER_TEMP/tour"
-      - run: make test ARGS="-m '' tests/end_to_end/test_dev.py tests/end_to_end/test_without_linux.py"
+      - run: make test ARGS="--tier all tests/end_to_end/test_dev.py tests/end_to_end/test_without_linux.py"

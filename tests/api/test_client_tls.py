@@ -81,7 +81,6 @@ class ByHand:
         return b"".join(pieces)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @on_uvloop
 async def test_values_of_any_size_and_pipelines_pass(files, version):

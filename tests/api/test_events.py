@@ -181,7 +181,6 @@ async def test_a_silent_stream_sends_heartbeats():
                 assert (await client.reader.readuntil(b"\n\n")).startswith(b":")
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_stream_outlives_every_limit_of_an_ordinary_answer():
     limits = replace(QUICK, idle_s=0.1, answer_s=0.1, header_s=0.1, stall_s=0.1, stream_idle_s=0.05)
@@ -230,7 +229,6 @@ async def test_a_client_that_has_ended_its_direction_receives_the_events_so_far_
         assert [event.kind for event in parsed(body)][-2:] == ["refuted", "view"]
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_client_that_does_not_read_its_events_is_cut():
     node = a_lonely_node()

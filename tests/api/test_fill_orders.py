@@ -177,9 +177,9 @@ def is_stale(play, left):
     return b"old" in (*play.late_results, left)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_aged", [False, True], ids=["missing", "aged"])
-@pytest.mark.parametrize("change", ["delete", "set", pytest.param("flush", marks=pytest.mark.chaos)])
+@pytest.mark.parametrize("change", ["delete", "set", pytest.param("flush", marks=pytest.mark.nightly)])
 async def test_no_order_leaves_a_stale_value_or_computes_twice(change, is_aged, figure):
     faults = []
     async for play, left in plays(change, is_aged=is_aged):
@@ -191,16 +191,16 @@ async def test_no_order_leaves_a_stale_value_or_computes_twice(change, is_aged, 
     figure(f"orders of two fills of a key that is {'aged' if is_aged else 'missing'}, and a {change}", len(faults), "")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("first", "second", "is_aged"),
     [
         ("plain", "0.5.0", True),
         ("plain", "plain", False),
         ("raises", "plain", True),
-        pytest.param("plain", "0.5.0", False, marks=pytest.mark.chaos),
-        pytest.param("raises", "plain", False, marks=pytest.mark.chaos),
-        pytest.param("raises", "0.5.0", True, marks=pytest.mark.chaos),
+        pytest.param("plain", "0.5.0", False, marks=pytest.mark.nightly),
+        pytest.param("raises", "plain", False, marks=pytest.mark.nightly),
+        pytest.param("raises", "0.5.0", True, marks=pytest.mark.nightly),
     ],
 )
 async def test_no_order_is_stale_with_permits_a_failing_source_or_an_old_worker(
@@ -230,7 +230,6 @@ def permits(monkeypatch):
     return outcomes
 
 
-@pytest.mark.slow
 async def test_a_fallback_that_does_not_read_again_is_stale(monkeypatch):
     def remembered(self, _error):
         yield from self.release()
@@ -243,7 +242,6 @@ async def test_a_fallback_that_does_not_read_again_is_stale(monkeypatch):
 
 @pytest.mark.parametrize("is_aged", [False, True], ids=["missing", "aged"])
 @pytest.mark.parametrize("mutant", ["no condition", "any marker"])
-@pytest.mark.slow
 async def test_a_mutant_leaves_a_stale_value(mutant, is_aged, monkeypatch):
     put = Requests.put
 

@@ -212,7 +212,6 @@ async def test_peers_tell_their_history_and_the_slots_that_they_lack_unless_they
     await gatherer.close()
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_node_that_stops_waits_for_no_peer():
     peer = Peer(silent_s=NEVER_S)
@@ -267,7 +266,6 @@ async def test_a_member_that_is_gone_is_not_explained_by_its_connection(state, r
         assert (await gathered(served))["nodes"][1]["reason"].endswith(reason)
 
 
-@pytest.mark.slow
 async def test_all_peers_are_asked_before_any_has_answered():
     peers = [Peer(b"", silent_s=NEVER_S) for _ in range(20)]
     async with listening(*peers):
@@ -375,7 +373,6 @@ ANYTHING = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(ANYTHING)
 def test_the_result_has_its_schema_and_is_json_for_any_answer_of_a_peer(value):
     for schema in (Views, Info, NodeHistory, Certificate):

@@ -120,7 +120,6 @@ async def test_a_long_pipeline_does_not_hold_up_another_connection():
         await reset(pipeline)
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_full_budget_of_bodies_slows_a_sender_before_it_refuses():
     async with patient_server() as served:
@@ -155,7 +154,6 @@ async def test_chunked_bodies_that_exceed_the_budget_together_all_arrive():
         assert [(await client.answer()).status for client in clients] == [201] * 6
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_unread_responses_hold_up_large_reads_only():
     async with patient_server() as served:
@@ -176,7 +174,6 @@ async def test_unread_responses_hold_up_large_reads_only():
         assert served.metrics.requests.hits == 5
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_stalled_client_loses_the_memory_that_another_one_waits_for():
     async with patient_server(replace(PATIENT, hoard_s=0.2)) as served:
@@ -192,7 +189,6 @@ async def test_a_stalled_client_loses_the_memory_that_another_one_waits_for():
         assert (await writer.answer()).status == 408
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_writes_wait_beyond_their_deadline_behind_an_upload_and_then_need_an_open_connection():
     async with serving(PATIENT, request_timeout=0.5, memory=64 << 20) as served:
@@ -210,7 +206,6 @@ async def test_writes_wait_beyond_their_deadline_behind_an_upload_and_then_need_
         assert served.node.stored_keys() == {b"slow", b"patient"}
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_client_that_trickles_loses_the_memory_that_another_one_waits_for():
     async with patient_server(replace(PATIENT, hoard_s=0.3)) as served:
@@ -223,7 +218,6 @@ async def test_a_client_that_trickles_loses_the_memory_that_another_one_waits_fo
         assert [(await client.answer()).status for client in (trickling, other)] == [408, 201]
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_short_pauses_do_not_add_up_to_fail_a_long_upload_or_the_one_behind_it():
     async with patient_server() as served:

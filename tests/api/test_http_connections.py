@@ -315,7 +315,6 @@ async def test_a_body_without_progress_is_answered_408_and_closed():
         assert served.node.asked == []
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_body_that_drips_is_cut_by_the_limit_of_the_whole():
     async with serving(QUICK) as served:
@@ -347,7 +346,6 @@ async def test_a_refused_body_whose_small_rest_never_comes_is_let_go():
         assert served.closed("unfinished-body") == 1
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_refused_body_whose_small_rest_comes_slowly_is_read_to_its_end():
     async with serving(replace(QUICK, body_s=NEVER_S)) as served:
@@ -360,7 +358,6 @@ async def test_a_refused_body_whose_small_rest_comes_slowly_is_read_to_its_end()
         assert await client.is_usable()
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_an_idle_connection_is_closed_and_a_busy_one_is_not():
     async with serving(QUICK) as served:
@@ -375,7 +372,6 @@ async def test_an_idle_connection_is_closed_and_a_busy_one_is_not():
         assert (await busy.answer()).status == 404
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_client_that_does_not_read_its_answer_is_cut():
     async with serving(replace(QUICK, idle_s=NEVER_S, answer_s=NEVER_S)) as served:
@@ -386,7 +382,6 @@ async def test_a_client_that_does_not_read_its_answer_is_cut():
         await until(lambda: served.open() == 0, "it is gone")
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_clients_that_vanish_within_their_answers_leave_no_memory_behind():
     async with serving() as served:
@@ -410,7 +405,6 @@ async def test_clients_that_vanish_within_their_answers_leave_no_memory_behind()
             gc.enable()
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_client_that_asks_on_and_on_without_reading_is_cut():
     async with serving(replace(QUICK, idle_s=NEVER_S, answer_s=NEVER_S)) as served:
@@ -421,7 +415,6 @@ async def test_a_client_that_asks_on_and_on_without_reading_is_cut():
         assert len(served.node.asked) < 500, "an answer that is not taken holds up the next request"
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_client_that_reads_slowly_but_steadily_gets_all_of_its_answer():
     async with serving(replace(QUICK, answer_s=NEVER_S)) as served:
@@ -440,7 +433,6 @@ async def test_a_client_that_reads_slowly_but_steadily_gets_all_of_its_answer():
         assert served.closed("slow-reader") == 0
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_client_that_takes_its_answer_crumb_by_crumb_is_cut_by_the_limit_of_the_whole():
     async with serving(replace(QUICK, answer_s=0.6)) as served:
@@ -575,7 +567,6 @@ async def misbehave(address: tuple[str, int], rng: random.Random) -> None:
     writer.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1])
 @pytest.mark.parametrize("loop_factory", [SteadyAsyncio, SteadyUvloop], ids=["asyncio", "uvloop"])
 def test_random_misbehaviour_leaves_nothing_behind(seed, loop_factory, caplog):
@@ -692,7 +683,6 @@ async def test_closing_waits_for_nobody_for_long():
 # --- unread answers -------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_client_that_ends_its_direction_while_it_reads_is_not_kept():
     async with serving() as served:
@@ -704,7 +694,6 @@ async def test_a_client_that_ends_its_direction_while_it_reads_is_not_kept():
         assert len(await client.ended()) > 16 << 20
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_a_drain_ends_when_a_slow_client_has_read_its_answer():
     async with serving() as served:
@@ -744,7 +733,6 @@ async def test_the_idle_timeout_also_holds_after_a_first_request_that_was_answer
         assert await client.ended() == b""
 
 
-@pytest.mark.slow
 @on_both_loops
 async def test_an_unread_100_continue_holds_up_the_next_request_like_any_unread_answer():
     with pytest.MonkeyPatch.context() as patch:

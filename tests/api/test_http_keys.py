@@ -106,7 +106,6 @@ async def test_raw_bytes_beyond_ascii_are_the_key_or_refused():
             served.node.forget()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 def test_random_keys_and_values_are_read_back(loop_factory):
     with asyncio.Runner(loop_factory=loop_factory) as runner:

@@ -85,7 +85,6 @@ def _clock(monkeypatch):
     monkeypatch.setattr(queues._SheddingBudget, "allowance", lambda _self: 100)
 
 
-@pytest.mark.slow
 def test_no_three_requests_that_grow_wait_for_each_other_and_one_of_them_succeeds():
     steps = [*itertools.product(["bodies", "responses"], [5, 28])]
     plans = [*itertools.product(steps, repeat=2), (("responses", 11), ("responses", 46)), (("responses", 57),)]
@@ -207,7 +206,6 @@ def test_requests_that_wait_half_served_leave_memory_for_a_small_one():
     assert Request(world, ("responses", 1)).step().state == "running"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_a_crowd_of_growing_requests_is_served_whole_and_small_ones_never_wait(seed):
     world, rng, crowd = ClockedQueues(), random.Random(seed), []

@@ -52,7 +52,6 @@ def resolved(value: dict[str, Any]) -> dict[str, Any]:
     return value
 
 
-@pytest.mark.thorough
 def test_it_is_a_document_of_openapi_3_1():
     assert DOCUMENT["openapi"].startswith("3.1")
     schemathesis.openapi.from_dict(json.loads(json.dumps(DOCUMENT))).validate()

@@ -87,7 +87,6 @@ async def test_keys_and_entity_tags_survive_a_proxy(program, tmp_path):
         assert (await client.ask("PUT", "/kv/a", b"other", If_Match=tag)).status == 204, head
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
 async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(program, tmp_path):
     unanswered = []
@@ -116,7 +115,6 @@ async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(progr
     assert any(b" /kv/a " in request for request in unanswered), "the proxy has asked the paused node"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
 @pytest.mark.parametrize("size", [5, 100_000])
 async def test_a_body_that_follows_its_headers_is_repeated_too(program, size, tmp_path):
@@ -134,7 +132,6 @@ async def test_a_body_that_follows_its_headers_is_repeated_too(program, size, tm
                     assert (await client.ended()).startswith(b"HTTP/1.1 201")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
 async def test_a_silent_machine_fails_no_request(program, tmp_path):
     # Linux drops connection attempts while the backlog is full.

@@ -561,7 +561,6 @@ def atomic_runs(draw):
     return story
 
 
-@pytest.mark.thorough
 @settings(max_examples=500, deadline=None)
 @given(atomic_runs())
 def test_a_history_of_an_atomic_register_is_never_red(story):
@@ -569,7 +568,6 @@ def test_a_history_of_an_atomic_register_is_never_red(story):
     assert [item.name for item in check(story.history).red] == []
 
 
-@pytest.mark.thorough
 @settings(max_examples=200, deadline=None)
 @given(atomic_runs(), st.randoms(use_true_random=False))
 def test_more_unknown_outcomes_never_make_a_run_red(story, random):

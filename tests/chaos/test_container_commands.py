@@ -34,7 +34,6 @@ asyncio.run(main())
 """Runs commands after SIGINT, as the code that undoes a fault does; each of them must succeed."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("turns", range(TURNS))
 async def test_a_command_that_is_cancelled_has_ended_or_was_never_begun(tmp_path, turns):
     done = tmp_path / "done"

@@ -31,7 +31,6 @@ def ad_hoc(play, *needs: Fault, is_etcds: bool = False) -> Scenario:
     return Scenario("ad-hoc", "", frozenset(needs), play, is_etcds=is_etcds)
 
 
-@pytest.mark.thorough
 def test_a_killed_node_is_known_at_once_and_out_after_the_grace():
     report = play(SCENARIOS["kill-one"], replace(PLAN, repetitions=2))
     assert report.has_converged
@@ -48,7 +47,7 @@ def test_a_killed_node_is_known_at_once_and_out_after_the_grace():
         assert item.requests == pytest.approx(10 * (1 + times.equal_s + times.back_s), abs=4)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["pause-one", "disconnect-one"])
 def test_a_silent_node_is_out_when_its_lease_is_over_at_the_latest(name):
     report = play(SCENARIOS[name])
@@ -60,7 +59,6 @@ def test_a_silent_node_is_out_when_its_lease_is_over_at_the_latest(name):
         assert item.failed == 0
 
 
-@pytest.mark.thorough
 def test_an_etcd_that_is_unavailable_changes_no_ring():
     report = play(SCENARIOS["kill-etcd"])
     assert report.has_converged
@@ -72,7 +70,6 @@ def test_an_etcd_that_is_unavailable_changes_no_ring():
         assert item.failed == 0
 
 
-@pytest.mark.slow
 def test_a_wiped_etcd_is_whole_again_only_when_every_node_has_seen_it():
     driver = SimulatedDriver(NODES, 4)
     report = play(SCENARIOS["wipe-etcd"], driver=driver)
@@ -82,7 +79,7 @@ def test_a_wiped_etcd_is_whole_again_only_when_every_node_has_seen_it():
     assert sum(b"/members/" in key for key in driver.simulation.etcd.pairs) == NODES
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_same_seed_is_the_same_run_to_the_byte():
     logs = []
     for seed in (1, 1, 2):
@@ -92,7 +89,6 @@ def test_the_same_seed_is_the_same_run_to_the_byte():
     assert logs[0] == logs[1] != logs[2]
 
 
-@pytest.mark.thorough
 def test_a_fault_lasts_as_long_as_requested():
     seen = []
 
@@ -104,7 +100,6 @@ def test_a_fault_lasts_as_long_as_requested():
     assert seen == [pytest.approx(20.0, abs=0.1)]
 
 
-@pytest.mark.thorough
 def test_a_condition_that_misses_the_limit_is_named_and_ends_the_run():
     said = []
     plan = Plan(repetitions=3, limit_s=2.0, hold_s=None, seed=4)
@@ -119,7 +114,6 @@ def test_a_condition_that_misses_the_limit_is_named_and_ends_the_run():
     assert report.document()["repetitions"][0]["out_s"] is None
 
 
-@pytest.mark.thorough
 def test_a_cluster_that_is_not_repaired_is_not_whole():
     async def forget(episode: Episode) -> None:
         await episode.inject(episode.driver.kill(episode.victim))
@@ -131,7 +125,6 @@ def test_a_cluster_that_is_not_repaired_is_not_whole():
     assert report.repetitions[0].times.back_s == math.inf
 
 
-@pytest.mark.slow
 def test_equal_rings_are_not_enough_where_a_node_is_not_ready():
     class Unready(SimulatedDriver):
         async def is_ready(self, node_id: str) -> bool:
@@ -148,7 +141,6 @@ def test_equal_rings_are_not_enough_where_a_node_is_not_ready():
     assert [item.missed for item in report.repetitions] == [["back and in sync"]]
 
 
-@pytest.mark.thorough
 def test_failed_requests_are_counted_and_listed():
     async def kill_most(episode: Episode) -> None:
         victims = [episode.victim, *episode.survivors[:1]]
@@ -196,7 +188,6 @@ def test_a_cluster_that_does_not_start_is_closed_all_the_same():
     assert closed == [True]
 
 
-@pytest.mark.slow
 def test_nothing_is_done_to_a_cluster_that_is_not_whole_to_begin_with():
     class Half(SimulatedDriver):
         async def open(self) -> str:
@@ -211,7 +202,6 @@ def test_nothing_is_done_to_a_cluster_that_is_not_whole_to_begin_with():
         play(SCENARIOS["kill-one"], Plan(1, 3.0, None, 4), Half(NODES))
 
 
-@pytest.mark.slow
 def test_a_fault_that_cannot_be_made_ends_the_run_and_closes_the_cluster():
     closed = []
 
@@ -228,7 +218,6 @@ def test_a_fault_that_cannot_be_made_ends_the_run_and_closes_the_cluster():
     assert closed == [True]
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("at_s", [0.2, 3.0, 5.9])
 def test_a_signal_closes_the_cluster_before_the_run_ends(at_s):
     """Seconds from the fault on: it is out of the rings after five and a half."""
@@ -258,7 +247,6 @@ def test_a_signal_closes_the_cluster_before_the_run_ends(at_s):
     assert closed == [False]
 
 
-@pytest.mark.slow
 def test_a_signal_while_the_cluster_is_closed_changes_nothing():
     closed = []
 
@@ -279,7 +267,7 @@ def views(driver: SimulatedDriver) -> dict[str, tuple[str, tuple[str, ...]]]:
     return {node_id: (node.view.authority, node.view.owners) for node_id, node in nodes.items()}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_simulator_has_every_fault_of_the_network_and_heals_it():
     seen: dict[str, dict] = {}
 
@@ -312,7 +300,6 @@ def test_the_simulator_has_every_fault_of_the_network_and_heals_it():
     assert seen["cut"] == {"n1": ("etcd", ("n2", "n3")), "n2": ("both", ("n2", "n3")), "n3": ("both", ("n2", "n3"))}
 
 
-@pytest.mark.thorough
 def test_one_more_node_is_one_of_all():
     async def add(episode: Episode) -> None:
         assert await episode.driver.add() == "n4"

@@ -31,7 +31,6 @@ def run_command(capfd):
 SIMULATED = ("--driver", "simulator", "-n", "3", "--seed", "1")
 
 
-@pytest.mark.thorough
 def test_a_table_has_a_row_a_repetition_and_the_percentiles(run_command):
     code, out, err = run_command("run", "kill-one", *SIMULATED, "--repeat", "2")
     assert code == 0
@@ -48,7 +47,6 @@ def test_a_table_has_a_row_a_repetition_and_the_percentiles(run_command):
     assert err.splitlines()[0] == "kill-one: 3 simulated nodes, seed 1"
 
 
-@pytest.mark.thorough
 def test_progress_has_a_line_for_each_node_whenever_it_shows_something_else(run_command):
     _, out, err = run_command("run", "kill-one", *SIMULATED)
     victim = out.splitlines()[1].split("\t")[1]
@@ -63,7 +61,6 @@ def test_progress_has_a_line_for_each_node_whenever_it_shows_something_else(run_
     assert f" {victim}: no answer" in err
 
 
-@pytest.mark.slow
 def test_json_is_the_document_and_etcd_has_nothing_to_be_unroutable(run_command):
     code, out, _ = run_command("run", "kill-etcd", *SIMULATED, "-o", "json")
     document = json.loads(out)
@@ -77,7 +74,6 @@ def test_json_is_the_document_and_etcd_has_nothing_to_be_unroutable(run_command)
     assert document["p50"]["back_s"] == document["p99"]["back_s"] == repetition["back_s"] > 0
 
 
-@pytest.mark.thorough
 def test_views_that_do_not_agree_in_time_are_exit_code_1(run_command):
     code, out, err = run_command("run", "kill-one", *SIMULATED, "--limit", "2s")
     assert code == 1
@@ -86,7 +82,6 @@ def test_views_that_do_not_agree_in_time_are_exit_code_1(run_command):
     assert "to repeat this run: --seed 1" in err
 
 
-@pytest.mark.slow
 def test_failed_requests_are_shown(run_command, monkeypatch):
     from zephyr.chaos.drivers.simulated import SimulatedDriver  # noqa: PLC0415
 
@@ -101,7 +96,6 @@ def test_failed_requests_are_shown(run_command, monkeypatch):
     assert re.search(r"took \d+ ms\nrun 1: \d+ increments, 0 refused, 0 of unknown outcome, 0 lost, 0 doubled", err)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("reply", "word"), [(1, "lost"), (1000, "doubled")])
 def test_a_wrong_count_is_exit_code_1(run_command, monkeypatch, reply, word):
     async def miscount(*_arguments) -> int:
@@ -144,7 +138,7 @@ def test_a_history_that_cannot_be_written_is_refused_before_any_node_starts(run_
     assert err.startswith("zephyr: cannot write ")
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(180)
 def test_real_nodes_answer_http_and_redis_as_the_model_does_while_one_is_killed(run_command, tmp_path):
     path = str(tmp_path / "history.jsonl")
@@ -169,7 +163,6 @@ def test_docker_refuses_a_network_fault_and_names_the_drivers_that_have_it(run_c
     assert err.endswith(" here; use --driver simulator, or --driver process as root\n")
 
 
-@pytest.mark.thorough
 def test_the_diagnosis_of_a_partition_is_printed_from_both_sides(run_command):
     code, out, err = run_command("run", "partition", *SIMULATED)
     victim = out.splitlines()[1].split("\t")[1]
@@ -179,14 +172,13 @@ def test_the_diagnosis_of_a_partition_is_printed_from_both_sides(run_command):
     assert "\n    Next: " in err
 
 
-@pytest.mark.slow
 def test_a_fault_that_is_not_named_in_time_is_exit_code_1(run_command):
     code, _, err = run_command("run", "block-etcd", *SIMULATED, "--limit", "3s")
     assert code == 1
     assert "missing: the finding node-without-etcd" in err
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.parametrize("scenario", NETWORK_SCENARIOS)
 def test_the_simulator_makes_each_network_fault(run_command, scenario):
     code, out, _ = run_command("run", scenario, "--driver", "simulator", "--seed", "1", "-o", "json")
@@ -229,7 +221,6 @@ def test_the_list_shows_which_drivers_support_each_scenario(run_command):
     assert document["scenarios"][2]["drivers_as_root"] == ["process"]
 
 
-@pytest.mark.thorough
 def test_a_terminal_has_a_line_a_node_that_changes_in_its_place():
     ours, theirs = pty.openpty()
     with os.fdopen(ours, "rb", buffering=0) as screen:

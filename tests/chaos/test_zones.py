@@ -49,7 +49,7 @@ def histories(draw):
     return writes, reads
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @settings(max_examples=3000, deadline=None)
 @given(histories())
 @example(([INITIAL, ("a", 0.0, 1.0)], [("initial", 2.0, 3.0)]))
@@ -59,7 +59,6 @@ def test_zones_say_what_trying_every_order_says(history):
     assert (not conflicts(writes, reads)) == is_atomic_by_trying(writes, reads), history
 
 
-@pytest.mark.slow
 def test_about_as_many_small_histories_are_atomic_as_not():
     verdicts = []
 

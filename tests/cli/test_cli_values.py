@@ -269,7 +269,6 @@ def test_an_etag_may_end_with_the_line_break_of_its_header(node, capfdbinary):
     assert "line break" in refused(run(capfdbinary, "put", "k", "v", "--content-type", "a\nb"), 64)
 
 
-@pytest.mark.slow
 def test_a_closed_stream_is_an_error_only_for_a_command_that_needs_it(node):
     def run_in_shell(line):
         shell = ["sh", "-c", f'"$0" -m zephyr {line}', sys.executable]

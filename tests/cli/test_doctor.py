@@ -59,7 +59,6 @@ async def test_an_address_that_only_the_default_route_speaks_for_gets_a_warning(
     assert (item.result, "also has 10.0.0.1" in item.found, "--advertise" in item.advice) == ("warning", True, True)
 
 
-@pytest.mark.slow
 async def test_addresses_of_different_etcd_clusters_are_a_fault():
     both = EmbeddedEtcd(), EmbeddedEtcd()
     try:
@@ -134,7 +133,6 @@ async def test_the_keyring_is_read(content, result, tmp_path):
     assert [item.result for item in await found("keyring", gossip_keyring=str(tmp_path / "keys"))] == [result]
 
 
-@pytest.mark.slow
 async def test_the_advice_mentions_tls_when_it_meets_a_plain_etcd():
     etcd = EmbeddedEtcd()
     await etcd.start()

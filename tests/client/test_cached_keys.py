@@ -251,7 +251,6 @@ def test_the_decorator_needs_no_parentheses_and_explains_an_option_without_a_nam
                 client.cached(ttl)
 
 
-@pytest.mark.slow
 def test_a_type_checker_sees_the_arguments_and_the_result_in_the_lone_client(tmp_path):
     assemble(tmp_path)
     (tmp_path / "application.py").write_text(TYPED_APPLICATION)

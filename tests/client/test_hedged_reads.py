@@ -132,7 +132,6 @@ async def test_a_frozen_node_that_never_ends_tls_keeps_no_socket_of_the_async_cl
             thaw.set()
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("stage", ["connect", "head"])
 def test_threads_of_a_forked_process_leave_a_hung_node(stage, tmp_path):
     tls, ca = server_tls(tmp_path)

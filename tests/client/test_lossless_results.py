@@ -115,7 +115,7 @@ def as_dataclass(members, validator, alias):
     return (dataclasses.dataclass(type("Record", (), members), slots=bool(alias)),) * 2
 
 
-@pytest.mark.parametrize("step", [23, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("step", [23, 1])
 def test_a_generated_record_arrives_unchanged_and_is_stored_as_before_if_that_was_right(library, step):
     families = [as_struct, as_dataclass] + [as_model] * (library == "pydantic")
     cases = itertools.product(families, FIELDS, EQUALITIES, (keep, count, reset), (None, "Value"), SHAPES)

@@ -35,7 +35,6 @@ def test_every_module_of_every_release_and_every_successor_can_be_imported():
         assert import_module(name).__spec__.origin, f"{name} is only a folder"
 
 
-@pytest.mark.thorough
 def test_the_list_has_the_modules_of_every_release():
     assert IMPORT_PATHS.read_text() == released_import_paths(), "run make names"
     assert DEFINITIONS.read_text() == released_definitions(), "run make names"
@@ -99,7 +98,6 @@ def test_the_tables_point_to_modules_of_today():
         assert (module.__name__, bool(module.__file__)) == (f"zephyr.{path}", True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "program",
     [
@@ -131,7 +129,6 @@ def test_an_old_path_gives_the_same_object(old, new, name):
     assert not hasattr(import_module(f"zephyr.{old}"), "no_such_name")
 
 
-@pytest.mark.slow
 def test_a_moved_program_still_runs():
     assert "--rate" in python("-m", "zephyr.chaos.load", "--help")
 

@@ -1,7 +1,5 @@
 """No public name of any release disappears."""
 
-import pytest
-
 from tools import releases
 from tools.public_names import collect, probe, read_list
 from zephyr.api.resp.table import TABLE
@@ -23,7 +21,6 @@ def test_every_listed_redis_command_and_subcommand_exists():
     assert not sorted(listed.keys() - {f"redis {name.upper().replace('|', ' ')}" for name in offered}), ADVICE
 
 
-@pytest.mark.thorough
 async def test_a_running_cluster_offers_every_listed_name():
     listed = read_list()
     assert {releases.FIRST, *releases.BY_CLUSTER_VERSION.values()} <= set(listed.values())

@@ -8,8 +8,6 @@ import pytest
 from tests.compat import etcd_values
 from tools import releases
 
-pytestmark = pytest.mark.thorough
-
 
 @pytest.mark.parametrize("version", releases.BY_CLUSTER_VERSION)
 @pytest.mark.parametrize("kind", ["peer", "gossip"])

@@ -46,7 +46,6 @@ def test_the_text_of_a_bounded_setting_reads_back_as_the_same_value(data):
     assert parse_setting(name, format_value(spec, value)) == pytest.approx(value, rel=1e-9)
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(st.from_regex(r"[a-z][a-z0-9.-]{0,20}", fullmatch=True), st.integers(0, 65535)), max_size=5))
 def test_addresses_read_back_as_they_were_written(pairs):
     value = tuple(format_address(*pair) for pair in pairs)

@@ -41,7 +41,7 @@ async def test_docker_kill_of_one_of_five_fails_no_request_and_closes_the_ring(s
     assert traffic.failures == []
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 async def test_docker_kill_in_a_full_cache_leaves_three_copies_of_each_key_in_use(start_cluster, docker, monkeypatch):
     monkeypatch.setenv("MEMORY", "16MiB")
     cluster = await start_cluster(5)
@@ -53,6 +53,7 @@ async def test_docker_kill_in_a_full_cache_leaves_three_copies_of_each_key_in_us
     await cache.check_healed()
 
 
+@pytest.mark.nightly
 async def test_docker_stop_of_one_of_five_fails_no_request(start_cluster, docker):
     cluster = await start_cluster(5)
     victim, *others = await cluster.nodes()
@@ -67,7 +68,7 @@ async def test_docker_stop_of_one_of_five_fails_no_request(start_cluster, docker
     assert found["State"]["ExitCode"] == 0  # It left by itself: 137 would mean that Docker killed it.
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 async def test_scaling_to_seven_and_back_fails_no_request(start_cluster):
     cluster = await start_cluster(5)
     nodes = await cluster.nodes()
@@ -92,7 +93,7 @@ async def write_again(cluster, nodes) -> dict[str, str]:
     return known
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 async def test_a_killed_node_that_is_started_again_joins_under_its_id(start_cluster, docker):
     cluster = await start_cluster(3)
     victim, other, _ = await cluster.nodes()
@@ -116,6 +117,7 @@ async def life_of(cluster, asked, node_id: str) -> int | None:
     return next((row["etcd"]["revision"] for row in members if row["id"] == node_id), None)
 
 
+@pytest.mark.nightly
 async def test_a_node_is_not_root_and_can_write_nowhere_but_to_tmp(start_cluster, docker):
     cluster = await start_cluster(1)
     (node,) = await cluster.nodes()

@@ -21,7 +21,7 @@ from zephyr.chaos.values import incompressible
 from zephyr.client import Client
 from zephyr.config import environment_variable
 
-pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(300)]
 
 CHAOS = Path(__file__).parents[2] / "chaos"
 NODES = 3

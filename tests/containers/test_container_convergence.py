@@ -15,7 +15,7 @@ from zephyr.chaos.drivers.http import page_of
 from zephyr.chaos.live.watch import Watch
 from zephyr.chaos.live.watch import watching as watched
 
-pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 REPETITIONS = int(os.environ.get("ZEPHYRCACHE_REPETITIONS", "1"))
 """How often one is killed. `make convergence` measures it with more; one shows that it works."""

@@ -21,7 +21,7 @@ from zephyr.chaos.drivers.containers import Container, run
 
 pytestmark = [
     pytest.mark.containers,
-    pytest.mark.repetition,
+    pytest.mark.nightly,
     pytest.mark.timeout(900),
     pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("iptables"), reason="a partition needs root and iptables"),
 ]

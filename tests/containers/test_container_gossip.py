@@ -10,7 +10,7 @@ import statistics
 
 import pytest
 
-pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(1200)]
 
 KILLS = int(os.environ.get("ZEPHYRCACHE_KILLS", "3"))
 """How often. `ZEPHYRCACHE_KILLS=20 make containers` measures it; a few show that it works."""

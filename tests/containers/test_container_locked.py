@@ -13,7 +13,7 @@ from zephyr.chaos.drivers import DriverError
 from zephyr.chaos.drivers.containers import COMPOSE_FILE, ComposeProject, run
 from zephyr.client import Client
 
-pytestmark = pytest.mark.containers
+pytestmark = [pytest.mark.containers, pytest.mark.nightly]
 
 DEPLOY = COMPOSE_FILE.parent
 
@@ -62,7 +62,6 @@ async def test_a_locked_cluster_needs_a_token_and_survives_a_kill(locked, docker
         assert client.eval("return redis.call('get', KEYS[1])", 1, "greeting") == b"hello"
 
 
-@pytest.mark.repetition
 async def test_a_script_whose_token_cannot_write_says_what_it_left_out(locked, tmp_path):
     token = (tmp_path / "monitor/token").read_text().strip()
     said = await run(str(DEPLOY.parent / "chaos/kill_node.sh"), "--token", token)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.waiting import promised
 
-pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(300)]
 
 NODES = 5
 NAMED_MAX_S = 1.5

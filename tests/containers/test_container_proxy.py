@@ -19,7 +19,12 @@ from tests.support.deploy.compose_checkout import COMPOSE, Checkout
 from tests.support.waiting import promised, until
 from zephyr.chaos.drivers.containers import run
 
-pytestmark = [pytest.mark.containers, pytest.mark.timeout(600), pytest.mark.parametrize("version", [2])]
+pytestmark = [
+    pytest.mark.containers,
+    pytest.mark.nightly,
+    pytest.mark.timeout(600),
+    pytest.mark.parametrize("version", [2]),
+]
 
 HOST, HTTP_PORT, REDIS_PORT = "127.0.0.2", 18410, 18409
 NODES = 3
@@ -27,9 +32,7 @@ READ_MAX_S = 2
 ENDS_WITHIN_S = 11
 BEYOND_THE_WATCHDOG_S = 14
 BEYOND_ALL_TIMEOUTS_S = 135
-open_and_locked = pytest.mark.parametrize(
-    "proxy", ["open", pytest.param("locked", marks=pytest.mark.repetition)], indirect=True
-)
+open_and_locked = pytest.mark.parametrize("proxy", ["open", "locked"], indirect=True)
 
 
 @dataclass
@@ -152,7 +155,7 @@ async def proxy(request, new_checkout):
 
 
 @open_and_locked
-@pytest.mark.parametrize("fault", ["pause", pytest.param("disconnect", marks=pytest.mark.repetition)])
+@pytest.mark.parametrize("fault", ["pause", "disconnect"])
 async def test_a_write_to_a_silent_node_ends_and_is_not_repeated(proxy, fault):
     writers, pooled, subscriber = await proxy.one_for_each_node(), await proxy.redis(), await proxy.subscriber()
     victim, network = await proxy.node_of_redis_clients(), f"{proxy.checkout.project}_default"
@@ -179,7 +182,6 @@ async def test_a_write_to_a_silent_node_ends_and_is_not_repeated(proxy, fault):
     assert await (await proxy.redis()).command(f"EXISTS counter {lost}") == b":0\r\n"
 
 
-@pytest.mark.repetition
 @pytest.mark.parametrize("proxy", ["open"], indirect=True)
 async def test_no_read_waits_for_a_paused_node(proxy):
     async def read_steadily(key: str) -> list[float]:
@@ -205,7 +207,6 @@ async def test_no_read_waits_for_a_paused_node(proxy):
     await proxy.one_for_each_node()
 
 
-@pytest.mark.repetition
 @pytest.mark.networks
 @pytest.mark.parametrize("proxy", ["open"], indirect=True)
 async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_nothing(proxy):
@@ -215,7 +216,6 @@ async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_
         assert await revived_after_timeout(command, f"{HOST}:{REDIS_PORT}", int(process)) == []
 
 
-@pytest.mark.repetition
 @pytest.mark.parametrize("proxy", ["open"], indirect=True)
 async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
     patient_put = "PUT /kv/patient-{}?timeout=60s"
@@ -245,7 +245,6 @@ async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
     assert victim in {item.node for item in connections[patient_put]}  # Out of the ring, it may answer 503.
 
 
-@pytest.mark.repetition
 @open_and_locked
 async def test_slow_transfers_streams_and_idle_connections_go_on(proxy):
     pooled, subscriber = await proxy.redis(), await proxy.subscriber()
@@ -264,7 +263,6 @@ async def test_slow_transfers_streams_and_idle_connections_go_on(proxy):
     assert stream.cancel(), "the stream of events has ended"
 
 
-@pytest.mark.repetition
 @open_and_locked
 @pytest.mark.networks
 async def test_nodes_that_are_unready_or_accept_no_connections_finish_their_requests(proxy):

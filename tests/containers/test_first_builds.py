@@ -14,7 +14,7 @@ from tests.support.processes.dev_node import assert_all_clients_get_hits, read_g
 from tests.support.waiting import until
 
 BUILD_MAX_S = 1800
-pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(2 * BUILD_MAX_S)]
+pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(2 * BUILD_MAX_S)]
 each_compose = pytest.mark.parametrize("version", [1, 2], ids="compose{}".format)
 
 

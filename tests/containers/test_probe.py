@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,10 +10,9 @@ import pytest
 from tests.support.waiting import until
 from zephyr.chaos.drivers.containers import run
 
-pytestmark = pytest.mark.containers
+pytestmark = [pytest.mark.containers, pytest.mark.nightly]
 
 TLS = "--tls-cert /node/tls.crt --tls-key=/node/tls.key"
-repetition = partial(pytest.param, marks=pytest.mark.repetition)
 
 
 @pytest.fixture
@@ -54,10 +52,10 @@ async def probe(container: str, *arguments: str, without_zephyr: bool = False) -
 @pytest.mark.parametrize(
     ("variables", "flags", "is_plain"),
     [
-        repetition("", "", True),
-        repetition("ZEPHYR_HTTP=127.0.0.2:9001", "", True),
-        repetition("", "--http=9002 --http 9001 --host 0.0.0.0", True),
-        repetition('ZEPHYR_HTTP="9001"', "", False),
+        ("", "", True),
+        ("ZEPHYR_HTTP=127.0.0.2:9001", "", True),
+        ("", "--http=9002 --http 9001 --host 0.0.0.0", True),
+        ('ZEPHYR_HTTP="9001"', "", False),
         ("ZEPHYR_HTTP=9001", f"--http 9002 --host=127.0.0.3 {TLS}", True),
         ("ZEPHYR_CONFIG=/node/zephyr.toml", "", False),
     ],
@@ -86,7 +84,7 @@ async def test_a_node_that_waits_for_etcd_is_alive_but_not_ready(start_node):
     assert answer.endswith(" 1")
 
 
-@pytest.mark.parametrize("flags", [repetition(""), TLS, repetition("--config /node/zephyr.toml")])
+@pytest.mark.parametrize("flags", ["", TLS, "--config /node/zephyr.toml"])
 async def test_the_probe_of_a_node_that_hangs_fails_and_leaves_no_process(start_node, flags):
     node = await start_node("", flags)
 

@@ -132,7 +132,7 @@ async def test_the_five_commands_work_on_every_up(new_checkout, version):
         await assert_only_reads_are_repeated(checkout)
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 @each_compose
 async def test_projects_with_ports_for_their_nodes_alone_run_side_by_side(new_checkout):
     first, second = new_checkout(PORTS="18400-18401"), new_checkout(PORTS="18402", BIND="127.0.0.2")
@@ -146,7 +146,7 @@ async def test_projects_with_ports_for_their_nodes_alone_run_side_by_side(new_ch
     assert [await first.shell(read), await second.shell(read)] == ["200", "404"]
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 @each_compose
 @pytest.mark.usefixtures("replaceable_containers")
 async def test_with_the_overlays_tls_passes_through_and_keys_outlast_the_containers(new_checkout):
@@ -187,7 +187,7 @@ async def image_of_0_4_0(tmp_path):
     await run("docker", "image", "rm", image)
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 @each_compose
 @pytest.mark.parametrize("keeps_state", [False, True])
 @pytest.mark.usefixtures("replaceable_containers")

@@ -14,7 +14,7 @@ import pytest
 from tests.support.deploy.compose_proxy import SILENT, proxied_nodes, reply, response
 from tests.support.waiting import promised, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")]
+pytestmark = pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")
 
 OK = (200, b"value")
 SLOW = reply(1.5, response())
@@ -69,7 +69,7 @@ async def test_a_read_that_cannot_be_repeated_may_stall(tmp_path):
     assert [(status, len(body)) for status, body in results] == [(200, len(value))] * len(results)
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 async def test_a_client_that_has_finished_sending_gets_its_slow_read(tmp_path):
     async def half_close(pauses_s: list[float], writer: asyncio.StreamWriter) -> None:
         await reply(b"\r\n", *pauses_s)(writer)
@@ -82,14 +82,14 @@ async def test_a_client_that_has_finished_sending_gets_its_slow_read(tmp_path):
         assert await asyncio.gather(*reads) == [OK] * len(reads)
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 async def test_a_read_stays_with_the_only_node(tmp_path):
     async with proxied_nodes(tmp_path, 1) as nodes:
         assert await nodes.ask("GET /kv/a", SLOW) == OK
     assert nodes.attempts["GET /kv/a"] == nodes.hosts
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(2, marks=pytest.mark.repetition)])
+@pytest.mark.parametrize("count", [1, pytest.param(2, marks=pytest.mark.nightly)])
 async def test_silent_nodes_get_no_new_requests_until_they_answer(tmp_path, count):
     resumed = asyncio.Event()
 
@@ -108,7 +108,7 @@ async def test_silent_nodes_get_no_new_requests_until_they_answer(tmp_path, coun
         await until(lambda: nodes.has_up(3))
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 @pytest.mark.parametrize("delay_s", [1.5, 3])
 async def test_a_slow_cluster_fails_no_request(tmp_path, delay_s):
     slow = reply(delay_s, response())
@@ -123,7 +123,7 @@ async def test_a_slow_cluster_fails_no_request(tmp_path, delay_s):
         await until(lambda: nodes.has_up(3))
 
 
-@pytest.mark.repetition
+@pytest.mark.nightly
 @pytest.mark.parametrize("count", [1, 3])
 async def test_writes_to_silent_nodes_end_late_and_are_not_repeated(tmp_path, count):
     async with proxied_nodes(tmp_path, count) as nodes:

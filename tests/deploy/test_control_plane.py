@@ -17,7 +17,7 @@ from tools import releases
 from zephyr import __version__
 from zephyr.config import Settings, parse_setting
 
-pytestmark = pytest.mark.kubernetes
+pytestmark = [pytest.mark.kubernetes, pytest.mark.nightly]
 
 HELM = ("helm", "upgrade", "--install", "zephyr", DEPLOY / "helm")
 APPLY = ("kubectl", "apply", "--filename", DEPLOY / "kubernetes.yml")

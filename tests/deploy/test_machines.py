@@ -73,13 +73,12 @@ def test_the_state_folder_that_the_settings_offer_is_the_one_that_the_unit_may_w
     assert offered == f"/var/lib/{assignments(UNIT)['StateDirectory']}"
 
 
-@pytest.mark.thorough
 def test_systemd_accepts_the_unit(tmp_path):
     (tmp_path / "zephyr.service").write_text(UNIT.replace("/opt/zephyr/bin/zephyr", f'"{sys.executable}"'))
     run("systemd-analyze", "verify", "--recursive-errors=no", tmp_path / "zephyr.service")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_three_machines_form_a_locked_cluster(tmp_path):
     secrets = tmp_path / "secrets"
     run(CREATE, secrets, "10.0.0.1")

@@ -150,7 +150,7 @@ def test_an_unsuitable_python_is_explained(machine, change, advice):
     assert machine.files() == set()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_newer_python_replaces_an_old_one_in_an_unfinished_environment(machine):
     write_python(machine.path / "python3", "sys.version_info = (3, 10)")
     (machine.bin / "python").symlink_to(machine.path / "python3")

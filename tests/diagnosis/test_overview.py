@@ -11,8 +11,6 @@ from zephyr.chaos.sim.admin import debug_cluster
 from zephyr.chaos.sim.machines import MachineSimulation
 from zephyr.protocol.requests import ReadRequest, WriteRequest
 
-pytestmark = pytest.mark.slow
-
 
 def overview(cluster, node_id="n1"):
     return debug_cluster(cluster, node_id)["overview"]
@@ -27,12 +25,12 @@ def table(shown):
     [
         (2, {}, 0),
         (3, {}, 1),
-        pytest.param(5, {}, 1, marks=pytest.mark.repetition),
+        pytest.param(5, {}, 1, marks=pytest.mark.nightly),
         (3, {"replicas": 1}, 0),
         (3, {"write_quorum": "all"}, 0),
         (3, {"read_quorum": "3"}, 0),
         (3, {"replicas": 5}, 1),
-        pytest.param(5, {"replicas": 5}, 2, marks=pytest.mark.repetition),
+        pytest.param(5, {"replicas": 5}, 2, marks=pytest.mark.nightly),
     ],
 )
 def test_so_many_failures_fail_no_request_and_one_more_does(count, settings, tolerated):

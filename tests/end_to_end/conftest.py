@@ -54,14 +54,6 @@ def cache(lone_node: NodeProcess) -> Iterator[Client]:
         yield client
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare `make test` a module that is thorough as a whole: each worker would spend seconds on making its cases."""
-    is_left_out = collection_path.name == "test_described_api.py" and config.option.markexpr.endswith(
-        "and not thorough"
-    )
-    return is_left_out or None
-
-
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip a test that needs network namespaces where they cannot be made, before any of its fixtures is set up."""
     if item.get_closest_marker("networks") and not can_make_networks():

@@ -23,7 +23,7 @@ from zephyr.local.etcd import EmbeddedEtcd
 from zephyr.local.polling import until
 from zephyr.system.children import die_with_parent
 
-pytestmark = [pytest.mark.networks, pytest.mark.thorough]
+pytestmark = pytest.mark.networks
 
 ROOT = Path(__file__).parents[2]
 MANUAL = ROOT / "docs/deployment.md"

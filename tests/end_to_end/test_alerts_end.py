@@ -160,7 +160,6 @@ def test_each_alert_is_raised_and_ended_here_or_has_a_reason_why_not():
     assert raised == ended == set(re.findall(r"alert: Zephyr(\w+)", RULES)) - RAISED_ELSEWHERE.keys()
 
 
-@pytest.mark.thorough
 async def test_after_the_repair_of_a_full_etcd_no_node_calls_it_read_only(start_cluster):
     async with small_etcd() as etcd:
         cluster = await start_cluster(3, "--lease-ttl", "2s", "--evict-after", "0s", etcd=etcd)
@@ -189,7 +188,7 @@ async def test_after_the_repair_of_a_full_etcd_no_node_calls_it_read_only(start_
         await until(is_well)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 async def test_the_alerts_about_etcd_and_members_end(watched):
     async with small_etcd() as etcd:
         cluster, alerts = await watched(3, "--lease-ttl", "3s", "--evict-after", "1s", etcd=etcd)
@@ -215,7 +214,7 @@ async def test_the_alerts_about_etcd_and_members_end(watched):
         await alerts.ends("NobodyAnswers")
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 async def test_the_alerts_about_a_node_that_is_behind_end(watched, new_node):
     cluster, alerts = await watched(2, "--lease-ttl", NEVER, "--evict-after", NEVER)
     first, second = cluster.nodes
@@ -237,7 +236,7 @@ async def test_the_alerts_about_a_node_that_is_behind_end(watched, new_node):
     await alerts.ends("RingsDiffer")
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 async def test_the_alerts_about_requests_end(watched):
     flags = "--lease-ttl", NEVER, "--evict-after", NEVER, "--request-timeout", "150ms"
     cluster, alerts = await watched(2, *flags, "--memory", "4MiB", "--value-max", "64KiB")
@@ -267,7 +266,7 @@ async def test_the_alerts_about_requests_end(watched):
     await alerts.ends("Slow", "took over 100 ms")
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
     flags = "--lease-ttl", NEVER, "--evict-after", NEVER, "--gossip-profile", "local"
     cluster, alerts = await watched(3, *flags, "--state-dir", str(tmp_path / "state"))
@@ -304,7 +303,7 @@ async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
     await alerts.ends("NodeRestarts")
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 async def test_the_alerts_about_files_and_limits_end(watched, tmp_path):
     folder, keyring, pem = tmp_path / "state", tmp_path / "keyring", tmp_path / "etcd.pem"
 

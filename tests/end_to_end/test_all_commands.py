@@ -45,22 +45,21 @@ def sweep(nodes):
     return run
 
 
-@pytest.mark.slow
 def test_a_sample_of_the_commands_replies_alike_in_all_forms(sweep):
     sweep([*small_cases(SEED, ROUNDS)][::QUICK_STEP])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_each_command_replies_alike_in_all_forms_on_each_size_and_on_a_wrong_type(sweep):
     sweep([case for number, case in enumerate(small_cases(SEED, ROUNDS)) if number % QUICK_STEP])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.skipif(not IS_COMPILED, reason="the limits of time are for the compiled build: use COMPILED=1")
 @pytest.mark.parametrize(
     "sizes",
     [
-        pytest.param(part, id=part[0], marks=pytest.mark.chaos) if part else pytest.param(None, id="others")
+        pytest.param(part, id=part[0], marks=pytest.mark.nightly) if part else pytest.param(None, id="others")
         for part in PARTS
     ],
 )
@@ -71,12 +70,11 @@ def test_commands_succeed_at_their_limits_and_change_nothing_above_them(sweep, s
     sweep([case for case in large_cases() if part_of(case) == sizes and not case.is_slow])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_only_the_commands_of_guarantee_8_let_others_between_two_increments_of_a_transaction(nodes):
     assert {"dbsize", "flushall"} <= interleaved(nodes) <= SPLITTING
 
 
-@pytest.mark.thorough
 def test_the_sweep_notices_an_exit_and_a_member_that_is_declared_dead(nodes):
     assert nodes.take_faults() == []
     nodes.all[0].process.process.kill()
@@ -84,7 +82,7 @@ def test_the_sweep_notices_an_exit_and_a_member_that_is_declared_dead(nodes):
     assert f"{nodes.all[0].process.id} has exited" in nodes.take_faults()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.skipif(not IS_COMPILED, reason="the formula is checked for the compiled build: use COMPILED=1")
 def test_full_nodes_stay_within_the_formula_under_a_crowd_and_reads_evict_nothing():
     assert crowd_problems(192, "^hmget|^mget: 16", "", print, PATIENT) == []

@@ -11,7 +11,7 @@ from tests.support.processes.upgrading import Upgrade
 from tools import releases
 from zephyr.installation import IS_COMPILED
 
-pytestmark = [pytest.mark.thorough, pytest.mark.skipif(not IS_COMPILED, reason="needs make's COMPILED=1")]
+pytestmark = [pytest.mark.nightly, pytest.mark.skipif(not IS_COMPILED, reason="needs make's COMPILED=1")]
 
 SOURCE = releases.source_program()
 SIMULATE = """
@@ -38,7 +38,7 @@ def simulate(python, scenario, seed):
         ("cluster", 1),
         ("mixed", 5),
         ("restarts", 1),
-        *(pytest.param("claims", seed, marks=pytest.mark.repetition) for seed in (1, 2)),
+        *(pytest.param("claims", seed, marks=pytest.mark.nightly) for seed in (1, 2)),
     ],
 )
 def test_a_simulation_has_the_same_event_log_in_both_builds(scenario, seed):

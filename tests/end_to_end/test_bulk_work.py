@@ -22,7 +22,7 @@ from zephyr.config import Settings
 from zephyr.local.etcd import free_port
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
-pytestmark = [pytest.mark.thorough, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
 
 TIMEOUT_S = Settings().request_timeout
 NODES = 4
@@ -122,7 +122,7 @@ async def test_some_patient_jobs_end_as_at_redis(start_nodes, compare):
         await compare(job, nodes, is_full=False)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_full", [False, True], ids=["empty", "overflowing"])
 @pytest.mark.parametrize("version", range(5, CLUSTER_VERSION_MAX + 1))
 async def test_all_patient_jobs_end_as_at_redis(start_nodes, compare, version, is_full):
@@ -131,7 +131,7 @@ async def test_all_patient_jobs_end_as_at_redis(start_nodes, compare, version, i
         await compare(job, nodes, is_full=is_full)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 async def test_they_do_with_a_tenth_of_a_core_for_each_node(start_nodes, compare):
     nodes = await start_nodes(CLUSTER_VERSION_MAX, is_full=False)
     with throttled([node.process.pid for node in nodes], 0.1):
@@ -139,7 +139,7 @@ async def test_they_do_with_a_tenth_of_a_core_for_each_node(start_nodes, compare
             await compare(job, nodes, is_full=False)
 
 
-@pytest.mark.parametrize("way", [pytest.param("direct", marks=pytest.mark.repetition), "HAProxy"])
+@pytest.mark.parametrize("way", [pytest.param("direct", marks=pytest.mark.nightly), "HAProxy"])
 async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_nothing(start_cluster, tmp_path, way):
     nodes = (await start_cluster(3, redis=True)).nodes
     with contextlib.ExitStack() as stack:

@@ -81,7 +81,7 @@ def wait_for(text: str, process: subprocess.Popen[str], tmp_path: Path) -> None:
         time.sleep(0.02)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_killed_process_is_measured_and_nothing_is_left(start_run, tmp_path, figure):
     process = start_run("kill-one", "--repeat", "1", "-o", "json")
     out, _ = process.communicate()
@@ -105,11 +105,10 @@ def test_a_killed_process_is_measured_and_nothing_is_left(start_run, tmp_path, f
     assert left_of(process, tmp_path) == []
 
 
-@pytest.mark.thorough
 @pytest.mark.networks
 @pytest.mark.parametrize(
     "scenario",
-    [pytest.param(name, marks=() if name == "partition" else pytest.mark.chaos) for name in NETWORK_SCENARIOS],
+    [pytest.param(name, marks=() if name == "partition" else pytest.mark.nightly) for name in NETWORK_SCENARIOS],
 )
 def test_both_sides_name_a_fault_of_a_real_network_until_it_is_repaired(start_run, tmp_path, figure, scenario):
     process = start_run(scenario, "--limit", "2m", "-o", "json", nodes=5)
@@ -122,7 +121,7 @@ def test_both_sides_name_a_fault_of_a_real_network_until_it_is_repaired(start_ru
     assert left_of(process, tmp_path) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("scenario", "stage"),
     [
@@ -155,7 +154,7 @@ def test_ctrl_c_while_the_cluster_starts_leaves_nothing_behind(start_run, tmp_pa
     assert left_of(process, tmp_path) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_logs_are_kept_of_what_did_not_converge(start_run, tmp_path):
     process = start_run("kill-one", "--limit", "2s")
     out, _ = process.communicate()
@@ -169,7 +168,7 @@ def test_logs_are_kept_of_what_did_not_converge(start_run, tmp_path):
     assert left_of(process, tmp_path) == [str(kept)]
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.networks
 async def test_processes_have_every_fault_of_the_network_and_heal():
     driver = ProcessDriver(NODES, frozenset(Fault))

@@ -67,6 +67,7 @@ async def output_of(command: tuple[str, ...], folder: Path) -> str:
     return output.decode().strip()
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(400)  # Go compiles its library first.
 async def test_clients_get_what_they_ask_for_straight_and_through_nginx(start_cluster, tmp_path, subtests):
     cluster = await start_cluster(3)

@@ -16,7 +16,7 @@ def path_of(key: bytes) -> str:
     return "/kv/" + quote_from_bytes(key, safe="")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_thousand_keys_of_random_bytes_are_read_back_through_every_node(start_cluster):
     cluster = await start_cluster(5)
     rng = random.Random(1)
@@ -29,7 +29,6 @@ async def test_a_thousand_keys_of_random_bytes_are_read_back_through_every_node(
             assert await cluster.request(node, "GET", path_of(key)) == (200, value)
 
 
-@pytest.mark.thorough
 async def test_a_killed_node_is_evicted_from_every_ring_and_fails_no_request(start_cluster, figure, under_load):
     cluster = await start_cluster(5, "--lease-ttl", NEVER, "--evict-after", "2s")
     victim, survivors = cluster.nodes[1], [node for node in cluster.nodes if node.id != "n2"]
@@ -50,7 +49,7 @@ async def test_a_killed_node_is_evicted_from_every_ring_and_fails_no_request(sta
     await cluster.wait_rings(["n1", "n2", "n3", "n4", "n5"], WAIT_MAX_S)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_minority_removes_killed_nodes_once_their_leases_have_ended(start_cluster):
     cluster = await start_cluster(3, "--evict-after", "500ms")
     for node in cluster.nodes[1:]:
@@ -63,8 +62,37 @@ async def test_a_minority_removes_killed_nodes_once_their_leases_have_ended(star
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/key", b"value"))[0] == 201
 
 
-async def test_of_two_nodes_the_other_serves_again_long_before_a_lease_ends(start_cluster, figure):
+@pytest.mark.smoke
+async def test_one_of_three_nodes_is_killed_under_http_and_redis_traffic_and_nothing_is_lost(start_cluster, under_load):
     """In `make test`, this is the one with all of it: processes, etcd, a kill and both protocols."""
+    cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", "500ms", redis=True)
+    first, victim, third = cluster.nodes
+    keys = [f"kept-{number}" for number in range(30)]
+    for key in keys:
+        assert (await cluster.request(victim, "PUT", f"/kv/{key}", key.encode()))[0] == 201
+
+    async def use_redis_through_the_kill():
+        async with (
+            Redis.from_url(f"redis://{first.redis}") as writer,
+            Redis.from_url(f"redis://{third.redis}") as reader,
+        ):
+            healing = asyncio.create_task(cluster.wait_rings(["n1", "n3"], WAIT_MAX_S))
+            turn = 0
+            while not healing.done():
+                if turn == len(keys):
+                    victim.kill()
+                assert await writer.set(f"turn-{turn % 10}", turn)
+                assert await reader.get(f"turn-{turn % 10}") == b"%d" % turn
+                turn += 1
+            await healing
+            return await reader.mget(keys)
+
+    kept, load = await under_load(cluster, [first, third], use_redis_through_the_kill)
+    assert load.failed == []
+    assert kept == [key.encode() for key in keys]
+
+
+async def test_of_two_nodes_the_other_serves_again_long_before_a_lease_ends(start_cluster, figure):
     cluster = await start_cluster(2, "--lease-ttl", NEVER, "--evict-after", NEVER, redis=True)
     assert (await cluster.request(cluster.nodes[1], "PUT", "/kv/key", b"value"))[0] == 201
     async with Redis.from_url(f"redis://{cluster.nodes[1].redis}") as client:
@@ -102,7 +130,7 @@ async def registered_again(cluster) -> None:
     await until(all_registered, timeout_s=promised(5))
 
 
-@pytest.mark.chaos  # `make thorough` has six seconds without etcd, in test_convergence.py.
+@pytest.mark.nightly  # Each change gets six seconds without etcd, in test_convergence.py.
 @pytest.mark.timeout(180)
 async def test_thirty_seconds_without_etcd_fail_no_request_and_change_no_ring(start_cluster, under_load):
     cluster = await start_cluster(5)
@@ -122,7 +150,6 @@ async def test_thirty_seconds_without_etcd_fail_no_request_and_change_no_ring(st
     assert await ring_changes(cluster) == before
 
 
-@pytest.mark.thorough
 async def test_a_wiped_etcd_has_everyone_back_and_no_ring_changes(start_cluster, under_load):
     cluster = await start_cluster(5)
     before = await ring_changes(cluster)
@@ -137,7 +164,6 @@ async def test_a_wiped_etcd_has_everyone_back_and_no_ring_changes(start_cluster,
     assert await ring_changes(cluster) == before
 
 
-@pytest.mark.slow
 async def test_without_etcd_at_the_start_a_node_says_so_and_joins_when_it_comes(start_cluster):
     cluster = await start_cluster(1)
     node = cluster.nodes[0]
@@ -160,7 +186,6 @@ async def test_without_etcd_at_the_start_a_node_says_so_and_joins_when_it_comes(
     await until(lambda: "etcd-unreachable" in node.log.read_text())
 
 
-@pytest.mark.thorough
 async def test_a_cluster_may_live_by_gossip_alone(start_cluster):
     cluster = await start_cluster(3, "--evict-after", "2s", etcd=False)
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/key", b"value"))[0] == 201
@@ -172,7 +197,6 @@ async def test_a_cluster_may_live_by_gossip_alone(start_cluster):
     assert await cluster.request(cluster.nodes[1], "GET", "/kv/key") == (200, b"value")
 
 
-@pytest.mark.slow
 async def test_a_terminated_node_leaves_the_ring_at_once_and_exits_with_zero(start_cluster, under_load):
     cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", NEVER)
     leaver, others = cluster.nodes[2], cluster.nodes[:2]
@@ -187,7 +211,6 @@ async def test_a_terminated_node_leaves_the_ring_at_once_and_exits_with_zero(sta
     assert load.failed == []
 
 
-@pytest.mark.slow
 async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
     cluster = await start_cluster(1)
     command = ["node", "--id", "n1", "--http", "127.0.0.1:0", "--peer", "127.0.0.1:0"]
@@ -197,7 +220,6 @@ async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
     assert await cluster.is_ready(cluster.nodes[0])
 
 
-@pytest.mark.slow
 async def test_a_taken_port_is_one_line_and_nothing_is_registered(start_cluster):
     cluster = await start_cluster(1)
     taken = cluster.nodes[0].http

@@ -22,8 +22,6 @@ from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
 from zephyr.protocol.peer import Hello
 
-pytestmark = pytest.mark.thorough
-
 OLD_KEY, NEW_KEY = (base64.b64encode(os.urandom(32)).decode() for _ in range(2))
 CAPTURE = """
 import select, socket, sys
@@ -140,6 +138,7 @@ async def lock_and_rotate_for_clients(cluster, operator, files):
         assert await client_ways_in(cluster, node, files, new) == {"http+tls", "page+tls", "redis+tls"}
 
 
+@pytest.mark.nightly
 async def test_a_serving_cluster_is_locked_and_rotates_each_secret_without_a_failed_request(
     start_cluster, keyring, tmp_path, figure
 ):
@@ -174,6 +173,7 @@ async def test_a_serving_cluster_is_locked_and_rotates_each_secret_without_a_fai
         assert not [key for key in (OLD_KEY, NEW_KEY) if key[:12] in shown or base64.b64decode(key)[:8].hex() in shown]
 
 
+@pytest.mark.nightly
 async def test_finishing_the_upgrade_of_a_cluster_with_a_keyring_locks_its_peer_ports(start_cluster, keyring, new_node):
     cluster = await start_cluster(3, "--gossip-keyring", str(keyring), etcd=False, program=old_program(1))
     first = cluster.nodes[0]

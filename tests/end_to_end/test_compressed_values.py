@@ -11,7 +11,7 @@ from tests.support.processes.upgrading import NEW, RedisData, Upgrade, old_progr
 from tools.sweep.nodes import formula_bytes
 from zephyr.chaos.values import json_like
 
-pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 
 class Pages:

@@ -1,7 +1,7 @@
 """How soon all views agree again after each fault: real nodes and etcd, a test per row of docs/testing.md.
 
-The promises are about defaults and long faults, and those tests are marked `chaos`; where less can show that it works,
-a short version is marked `thorough`; a wiped etcd is in test_cluster.py, too, and one that lost its leader in
+The promises are about defaults and long faults, and those tests run at night; where less can show that it works,
+there is a short version; a wiped etcd is in test_cluster.py, too, and one that lost its leader in
 test_etcd_matrix.py. `make convergence` runs the long ones and prints their figures.
 """
 
@@ -43,12 +43,12 @@ BACK_MAX_S = promised(5.0)
 
 def chaos(*values: object, timeout_s: float = 240) -> object:
     """Return the parameters of a long version."""
-    return pytest.param(*values, id="full", marks=[pytest.mark.chaos, pytest.mark.timeout(timeout_s)])
+    return pytest.param(*values, id="full", marks=[pytest.mark.nightly, pytest.mark.timeout(timeout_s)])
 
 
 def short(*values: object) -> object:
     """Return the parameters of a short version, left out by `make convergence`."""
-    return pytest.param(*values, id="short", marks=pytest.mark.thorough)
+    return pytest.param(*values, id="short")
 
 
 @contextlib.asynccontextmanager
@@ -99,7 +99,7 @@ def assert_ring_held(watch: Watch, since_s: float, owners: Iterable[str], of: It
 # --- kill -9 ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.timeout(240 + 60 * REPETITIONS)
 async def test_a_killed_node_is_unroutable_at_once_and_out_of_every_ring_soon(start_cluster, figure):
     cluster = await start_cluster(NODES)
@@ -131,6 +131,7 @@ async def test_a_killed_node_is_unroutable_at_once_and_out_of_every_ring_soon(st
 # --- etcd is unavailable ------------------------------------------------------------------------------
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("nodes", "outage_s"), [short(3, 6), chaos(NODES, 60)])
 async def test_without_etcd_the_ring_stands_and_no_request_fails(start_cluster, under_load, figure, nodes, outage_s):
     cluster = await start_cluster(nodes)
@@ -159,6 +160,7 @@ async def test_without_etcd_the_ring_stands_and_no_request_fails(start_cluster, 
     assert await ring_changes(cluster) == before
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("nodes", "dead_s"), [short(3, 8), chaos(NODES, 30)])
 async def test_a_node_killed_while_etcd_is_down_keeps_its_place_until_etcd_is_back(
     start_cluster, figure, nodes, dead_s
@@ -186,7 +188,6 @@ async def test_a_node_killed_while_etcd_is_down_keeps_its_place_until_etcd_is_ba
     assert {item: after[item] - before[item] for item in after} == dict.fromkeys(ids(others), 1)
 
 
-@pytest.mark.thorough
 async def test_a_node_that_joins_while_etcd_is_down_coordinates_and_owns_when_it_is_back(
     start_cluster, new_node, figure
 ):
@@ -225,7 +226,7 @@ async def test_a_node_that_joins_while_etcd_is_down_coordinates_and_owns_when_it
         figure("joined while etcd is down: owner in every ring after etcd serves again", took_s)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(90 + 30 * REPETITIONS)
 async def test_a_wiped_etcd_shrinks_no_ring_and_has_all_registered_again(start_cluster, figure):
     cluster = await start_cluster(NODES)
@@ -252,7 +253,7 @@ async def test_a_wiped_etcd_shrinks_no_ring_and_has_all_registered_again(start_c
     note_all(figure, "etcd wiped: all registered again, after it serves", took_s)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(120 + 30 * REPETITIONS)
 async def test_an_etcd_that_loses_its_leader_changes_no_ring(start_cluster, figure):
     members = [EmbeddedEtcd(name=f"e{number}") for number in range(3)]
@@ -375,7 +376,7 @@ QUICK = ("--gossip-profile", "local", "--evict-after", "1s")
     ("arguments", "out_max_s"),
     [
         chaos((), 40),
-        pytest.param(QUICK, 25, id="short", marks=pytest.mark.chaos),
+        pytest.param(QUICK, 25, id="short", marks=pytest.mark.nightly),
     ],
 )
 async def test_a_split_with_etcd_on_both_sides_is_no_duel(start_cluster, make_network, figure, arguments, out_max_s):
@@ -456,6 +457,7 @@ async def read_one(cluster, node, path: str, answers: Answers, since_s: float) -
             answers.stale.append(f"{path} at {at_s:.3f} s: {response.status} {body!r}")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("arguments", "pause_s"),
     [

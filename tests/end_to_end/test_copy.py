@@ -29,7 +29,6 @@ def copy(lone_node, capfdbinary, monkeypatch):
     return lambda source, *flags: run(capfdbinary, "copy", "--from", source, "--to", lone_node.http, *flags)
 
 
-@pytest.mark.slow
 async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused_ones(start_cluster, target, copy):
     [node] = (await start_cluster(1, "--value-max", "2MiB", etcd=False)).nodes
     headers = {"content-type": "text/x; a=é\udcff", "content-encoding": "br", "cache-control": "private, max-age=60"}
@@ -80,7 +79,6 @@ def assert_filled(port):
         assert 500 < one.ttl("r:+") <= 1000
 
 
-@pytest.mark.slow
 async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(start_cluster, target, copy):
     [old], [new] = [(await start_cluster(1, etcd=False, redis=True)).nodes for _ in range(2)]
     fill(old.redis.partition(":")[2])
@@ -95,7 +93,6 @@ async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(s
     assert "the same cluster" in copy(f"redis://{old.redis}", "--to", old.http)[2]
 
 
-@pytest.mark.thorough
 async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, target, copy):
     [old] = (await start_cluster(1, etcd=False, program=releases.program(releases.BY_CLUSTER_VERSION[1]))).nodes
     target.set("0.1 a", "{}", ttl=1000, content_type="application/json")
@@ -108,7 +105,6 @@ async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, ta
     assert (entry.value, entry.content_type, 500 < entry.ttl <= 1000) == (b"{}", "application/json", True)
 
 
-@pytest.mark.thorough
 async def test_release_0_2_gives_and_takes_everything_once_its_redis_port_is_named(start_cluster, copy):
     program = releases.program(releases.BY_CLUSTER_VERSION[2])
     [old] = (await start_cluster(1, etcd=False, redis=True, program=program)).nodes
@@ -130,12 +126,10 @@ async def test_release_0_2_gives_and_takes_everything_once_its_redis_port_is_nam
     assert b"keys: 4 supported" in out
 
 
-@pytest.mark.slow
 def test_a_cluster_is_not_copied_to_itself_under_another_address(lone_node, copy):
     assert "the same cluster" in refused(copy(lone_node.http.replace("127.0.0.1", "localhost")), 1)
 
 
-@pytest.mark.slow
 def test_vanishing_keys_are_skipped_and_a_failed_copy_says_how_far_it_got(copy, target):
     with contextlib.closing(StandIn()) as source:
         source.will_answer(404)
@@ -151,7 +145,6 @@ def test_vanishing_keys_are_skipped_and_a_failed_copy_says_how_far_it_got(copy, 
     assert "--from-token" in err
 
 
-@pytest.mark.thorough
 async def test_every_key_of_the_first_release_arrives(start_cluster, new_node, target, copy):
     old = await start_cluster(0, wait=False)
     old.nodes += map(new_node, range(3))

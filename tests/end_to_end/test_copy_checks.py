@@ -66,7 +66,6 @@ def send(connection, key, commands):
         connection.execute_command(*(key if word == "K" else word for word in command.split()))
 
 
-@pytest.mark.slow
 def test_verify_finds_each_kind_of_difference_and_no_other(sides, copy):
     arguments, source_port, target_port = sides
     with client(source_port) as first, client(source_port, 15) as source, client(target_port, 15) as target:
@@ -84,7 +83,6 @@ def test_verify_finds_each_kind_of_difference_and_no_other(sides, copy):
     assert "the target has a different value for 11 keys" in refused((code, out, err), 0)
 
 
-@pytest.mark.slow
 def test_only_the_keys_of_the_prefix_and_the_named_databases_are_compared(old, ours, copy):
     with client(old, 3) as source, client(ours, 5) as target, client(ours, 3) as elsewhere:
         source.mset({"a:same": 1, "a:missing": 1, "b:missing": 1})
@@ -95,7 +93,6 @@ def test_only_the_keys_of_the_prefix_and_the_named_databases_are_compared(old, o
     assert set(verify(copy, f"redis://127.0.0.1:{old}/3", ours, "--prefix", "a:e")[1]) == {(3, b"a:elsewhere")}
 
 
-@pytest.mark.slow
 def test_what_one_side_cannot_hold_is_a_difference(ports, old, back, ours, copy):
     with client(old) as source, client(old, 17) as beyond, client(back) as other:
         source.mset({"": 1, "k" * 2000: 1})
@@ -110,7 +107,6 @@ def test_what_one_side_cannot_hold_is_a_difference(ports, old, back, ours, copy)
     assert verify(copy, old, back, "--prefix", "s") == (1, {(0, b"stream"): "unchecked"})
 
 
-@pytest.mark.slow
 def test_a_key_that_is_about_to_expire_may_be_on_one_side_only(old, ours, copy, monkeypatch):
     with client(old) as source, client(ours) as target:
         source.set("missing", 1, ex=TTL_S)
@@ -120,7 +116,6 @@ def test_a_key_that_is_about_to_expire_may_be_on_one_side_only(old, ours, copy, 
     assert verify(copy, old, ours) == (0, {})
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("kind", ADDERS)
 def test_one_member_of_a_paged_collection_is_a_difference(old, ours, copy, between_pages, kind):
     with client(old) as source, client(ours) as target:
@@ -132,7 +127,6 @@ def test_one_member_of_a_paged_collection_is_a_difference(old, ours, copy, betwe
     assert verify(copy, old, ours) == (1, {(0, b"key"): "value"})
 
 
-@pytest.mark.slow
 def test_a_collection_that_cannot_be_read_in_one_state_is_not_called_equal(old, back, copy, between_pages, monkeypatch):
     for port in (old, back):
         with client(port) as server:
@@ -141,7 +135,6 @@ def test_a_collection_that_cannot_be_read_in_one_state_is_not_called_equal(old, 
     assert verify(copy, user_url(old, "+@read", "+info"), back) == (1, {(0, b"key"): "unchecked"})
 
 
-@pytest.mark.slow
 def test_a_copy_needs_no_right_to_read_the_target(old, back, copy):
     for port in (old, back):
         with client(port) as server:
@@ -149,7 +142,6 @@ def test_a_copy_needs_no_right_to_read_the_target(old, back, copy):
     assert "1 key that could not be compared" in refused(copy(old, user_url(back, "+set", "+info")), 0)
 
 
-@pytest.mark.slow
 def test_neither_option_sends_a_write(old, back, ours, copy, between_pages):
     with client(old) as source, client(back) as target:
         fill(source)
@@ -168,7 +160,6 @@ def test_neither_option_sends_a_write(old, back, ours, copy, between_pages):
         assert "only compares" in refused(copy(old, ours, "--verify", flag), 64)
 
 
-@pytest.mark.slow
 def test_output_is_bounded_and_cannot_control_a_terminal(ports, old, ours, copy, monkeypatch):
     monkeypatch.setattr(copy_reports, "KEYS_SHOWN", len(HOSTILE_KEYS))
     with client(old) as source, client(ours) as target:
@@ -186,7 +177,6 @@ def test_output_is_bounded_and_cannot_control_a_terminal(ports, old, ours, copy,
         assert (text.count("\n"), len(text) < 4000, "secret" in text) == (lines, True, False)
 
 
-@pytest.mark.slow
 def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, copy):
     with client(old) as source:
         source.config_resetstat()
@@ -207,7 +197,6 @@ def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, co
     assert calls == {"lpop": 2, "client|reply": 1, "pfadd": 1, "xadd": 1}
 
 
-@pytest.mark.slow
 def test_a_dry_run_tells_subscribers_that_there_are_no_keyspace_events(old, ours, copy):
     with client(old) as source, source.pubsub() as subscriber:
         source.config_resetstat()
@@ -217,7 +206,6 @@ def test_a_dry_run_tells_subscribers_that_there_are_no_keyspace_events(old, ours
     assert (code, b"limited: PSUBSCRIBE (1 call)\n  keyspace events" in out) == (0, True)
 
 
-@pytest.mark.thorough
 def test_a_dry_run_fails_if_the_source_runs_scripts_and_the_target_does_not(old, copy, tmp_path):
     with redis_node(tmp_path, "--redis-scripts", "off") as node:
         with client(old) as source:
@@ -229,7 +217,6 @@ def test_a_dry_run_fails_if_the_source_runs_scripts_and_the_target_does_not(old,
             assert (code, b"EVALSHA (1 call), SCRIPT LOAD (1 call)\n  the target runs no" in out) == (1, True)
 
 
-@pytest.mark.slow
 def test_redis_as_a_target_has_limits_too(old, back, ours, copy):
     with client(ours) as source, client(old) as other:
         fill(source)
@@ -244,7 +231,6 @@ def test_redis_as_a_target_has_limits_too(old, back, ours, copy):
             target.config_set("proto-max-bulk-len", 512 << 20)
 
 
-@pytest.mark.thorough
 def test_a_dry_run_predicts_the_copy_at_each_limit(old, copy, tmp_path):
     value_max, collection_max = 20_000, 100_000
     with redis_node(tmp_path, "--value-max", str(value_max), "--collection-max", str(collection_max)) as node:

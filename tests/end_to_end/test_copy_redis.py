@@ -23,7 +23,6 @@ ports, old, back, ours = copy_servers.ports, copy_servers.old, copy_servers.back
 either, copy, between_pages = copy_servers.either, copy_servers.copy, copy_servers.between_pages
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "redis"])
 def test_all_types_and_databases_go_there_and_back(ports, old, copy, scheme):
     _, back, ours, http = ports
@@ -38,7 +37,6 @@ def test_all_types_and_databases_go_there_and_back(ports, old, copy, scheme):
         assert dump(old, database) == dump(ours, database) == dump(back, database)
 
 
-@pytest.mark.slow
 def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, monkeypatch):
     monkeypatch.setattr(redis_target, "PAGE_BYTES", 1000)
     with client(old) as source, client(either) as target:
@@ -54,7 +52,6 @@ def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, 
     assert dump(either) == dump(old)
 
 
-@pytest.mark.slow
 def test_what_stays_behind_is_counted(ports, old, ours, copy):
     with client(old) as source, client(old, 17) as beyond:
         source.mset({"": 1, "k" * 1025: 1, "huge": bytes(2 << 20)})
@@ -72,7 +69,6 @@ def test_what_stays_behind_is_counted(ports, old, ours, copy):
         assert "could not copy huge" in err
 
 
-@pytest.mark.slow
 def test_a_url_chooses_a_database_and_a_prefix_is_literal(old, ours, copy):
     for database in (0, 3):
         with client(old, database) as source:
@@ -83,7 +79,6 @@ def test_a_url_chooses_a_database_and_a_prefix_is_literal(old, ours, copy):
     assert "the same cluster" in refused(copy(old, f"redis://localhost:{old}"), 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ADDERS)
 def test_a_paged_collection_appears_whole_or_not_at_all(old, either, copy, between_pages, kind):
     with client(old) as source, client(either) as target:
@@ -103,7 +98,6 @@ def test_a_paged_collection_appears_whole_or_not_at_all(old, either, copy, betwe
         assert dump(either) == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("members", [1, 600])
 @pytest.mark.parametrize("kind", ADDERS)
 def test_a_collection_that_is_refused_leaves_the_old_value(ports, old, ours, copy, *, kind, members):
@@ -117,7 +111,6 @@ def test_a_collection_that_is_refused_leaves_the_old_value(ports, old, ours, cop
         assert dump(ours) == {b"key": ({b"old": b"1"}, True)}
 
 
-@pytest.mark.slow
 def test_a_collection_that_only_its_last_command_refuses_leaves_the_old_value_in_redis(ours, back, copy, monkeypatch):
     with client(ours) as source, client(back) as target:
         source.zadd("key", {"a": 1})
@@ -127,7 +120,6 @@ def test_a_collection_that_only_its_last_command_refuses_leaves_the_old_value_in
     assert dump(back) == {b"key": (b"old", False)}
 
 
-@pytest.mark.slow
 def test_a_ttl_that_the_target_refuses_publishes_nothing(old, either, copy, between_pages, monkeypatch):
     with client(old) as source:
         add(source, "set", "key", range(600), size=70)
@@ -162,7 +154,7 @@ def change_the_middle(connection, kind, number):
     return contents(connection)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("change", [generation, change_the_middle])
 @pytest.mark.parametrize("kind", ADDERS)
 def test_a_collection_that_keeps_changing_is_copied_in_one_of_its_states(direction, copy, between_pages, kind, change):
@@ -175,7 +167,6 @@ def test_a_collection_that_keeps_changing_is_copied_in_one_of_its_states(directi
     assert dump(direction[1]) in states
 
 
-@pytest.mark.slow
 def test_a_collection_that_changes_and_is_too_long_for_one_command_fails(direction, copy, between_pages, monkeypatch):
     monkeypatch.setattr(redis_source, "AT_ONCE_MEMBERS_MAX", 100)
     with client(direction[0]) as source, client(direction[1]) as target:
@@ -187,7 +178,6 @@ def test_a_collection_that_changes_and_is_too_long_for_one_command_fails(directi
     assert dump(direction[1]) == {b"key": (b"old", False)}
 
 
-@pytest.mark.slow
 def test_a_change_while_the_connection_was_broken_is_noticed(old, back, copy, between_pages):
     with client(old) as source:
         states = [generation(source, "set", 0)]
@@ -202,7 +192,6 @@ def test_a_change_while_the_connection_was_broken_is_noticed(old, back, copy, be
     assert dump(back) in states
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rights", [(), ("+watch",), ("+watch", "+multi"), ("+multi", "+exec")])
 def test_a_user_who_may_not_watch_gets_one_state_or_advice(old, ours, copy, between_pages, monkeypatch, *, rights):
     url = f"redis://reader:{ANY_SECRET}@127.0.0.1:{old}"
@@ -219,7 +208,6 @@ def test_a_user_who_may_not_watch_gets_one_state_or_advice(old, ours, copy, betw
         assert (copy(url, ours, "--overwrite")[0], dump(ours)) == (0, states[1])
 
 
-@pytest.mark.slow
 def test_a_write_during_the_copy_wins(old, either, copy, between_pages):
     with client(old) as source, client(either) as target:
         add(source, "hash", "large", range(600), size=70)
@@ -228,7 +216,6 @@ def test_a_write_during_the_copy_wins(old, either, copy, between_pages):
     assert dump(either) == {b"large": (b"newer", False)}
 
 
-@pytest.mark.slow
 def test_a_copy_outlasts_broken_connections(old, back, copy, between_pages):
     with client(old) as source, client(back) as target:
         add(source, "set", "large", range(300), size=70)
@@ -237,7 +224,6 @@ def test_a_copy_outlasts_broken_connections(old, back, copy, between_pages):
     assert dump(back) == dump(old)
 
 
-@pytest.mark.slow
 def test_passwords_and_certificates(ports, ours, copy, tmp_path):
     files, port, ca = ClientSecrets(tmp_path), free_port(), tmp_path / "ca.crt"
     files.ca.cert_pem.write_to_path(ca)
@@ -265,7 +251,6 @@ def test_passwords_and_certificates(ports, ours, copy, tmp_path):
         assert cluster.get("a") == b"1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "url",
     [f"redis://:{ANY_SECRET}{sign}{ANY_SECRET}@127.0.0.1:1" for sign in "/?#["]
@@ -275,14 +260,13 @@ def test_a_malformed_url_is_not_repeated(url, copy):
     assert "--from: " in refused(copy(url, "http://127.0.0.1:1"), 64)
 
 
-@pytest.mark.slow
 def test_a_wrong_port_fails_at_once(ports, old, copy):
     assert "refused" in refused(copy(free_port(), old), 2)
     assert "the only URL" in refused(copy(f"redis://127.0.0.1:{old},redis://127.0.0.1:{ports[1]}", ports[3]), 1)
     assert "not a Redis port" in refused(copy(old, f"redis://{ports[3]}"), 1)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_redis_cluster_is_a_source_and_a_target(ours, copy, tmp_path, between_pages):
     with contextlib.ExitStack() as stack:
         nodes, buses = [], [free_port() for _ in range(3)]
@@ -312,7 +296,7 @@ def test_a_redis_cluster_is_a_source_and_a_target(ours, copy, tmp_path, between_
         assert copy(f"redis://127.0.0.1:{ours}/0", first, "--verify")[0] == 0
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(
     start_cluster, old, back, copy, between_pages, *, tmp_path
 ):
@@ -339,7 +323,6 @@ async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(
             assert cache.request("GET", "/info").json()["troubles"] == []
 
 
-@pytest.mark.thorough
 def test_a_hash_above_the_value_limit_goes_there_and_back(ports, old, back, copy):
     with client(old) as source:
         add(source, "hash", "large", range(20_000), size=80)

@@ -25,7 +25,6 @@ copy, between_pages = copy_servers.copy, copy_servers.between_pages
 YEAR_S = 365 * 86400
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "is_tls", "database"),
     [
@@ -42,7 +41,6 @@ def test_the_urls_of_other_clients_are_read(text, is_tls, database):
     assert (others, url.host, url.port, url.is_tls, url.database) == ("", "host", 6379, is_tls, database)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
@@ -61,14 +59,12 @@ def test_a_url_that_would_be_misread_gets_advice(text, advice):
         split_sides(text)
 
 
-@pytest.mark.slow
 def test_a_redis_port_without_its_scheme_gets_advice(ports, old, copy, monkeypatch):
     monkeypatch.setattr(sys.modules["zephyr.cli.copy"], "RETRIES", 0)
     for sides in ((f"127.0.0.1:{old}", ports[3]), (ports[3], f"127.0.0.1:{old}")):
         assert "write redis://" in refused(copy(*sides), 4)
 
 
-@pytest.mark.slow
 def test_a_refused_password_with_a_percent_sign_gets_advice(old, ours, copy):
     with client(old) as source:
         source.execute_command("ACL", "SETUSER", "percent", "on", f">{ANY_SECRET}%cd12", "~*", "+@all")
@@ -76,7 +72,6 @@ def test_a_refused_password_with_a_percent_sign_gets_advice(old, ours, copy):
     assert copy(f"valkey://percent:{ANY_SECRET}%25cd12@127.0.0.1:{old}?protocol=3", ours)[0] == 0
 
 
-@pytest.mark.slow
 def test_a_hosted_redis_is_trusted_beside_the_authority_of_the_target(ours, copy, tmp_path, monkeypatch):
     files, port = ClientSecrets(tmp_path), free_port()
     public, private = tmp_path / "public.crt", tmp_path / "private.crt"
@@ -94,7 +89,6 @@ def test_a_hosted_redis_is_trusted_beside_the_authority_of_the_target(ours, copy
         assert copy(f"rediss://localhost:{port}?ssl_check_hostname=false", ours)[0] == 0
 
 
-@pytest.mark.slow
 def test_a_user_without_info_copies_all_databases(old, back, copy):
     for database in (0, 19):
         with client(old, database) as source:
@@ -109,7 +103,6 @@ def test_a_user_without_info_copies_all_databases(old, back, copy):
         assert "the same cluster" in refused(copy(*sides, "--verify"), 1)
 
 
-@pytest.mark.slow
 def test_a_user_who_cannot_find_the_databases_must_name_one(old, ours, copy):
     with client(old) as source:
         fill(source)
@@ -134,7 +127,6 @@ def break_link(port):
         server.replicaof("127.0.0.1", free_port())
 
 
-@pytest.mark.slow
 def test_a_replica_is_a_source_only_while_its_link_is_up(replica, ours, copy):
     assert copy(replica, ours)[1].startswith(b"100 copied")
     assert copy(replica, ours, "--verify")[0] == 0
@@ -147,7 +139,6 @@ def test_a_replica_is_a_source_only_while_its_link_is_up(replica, ours, copy):
     assert "+info" in refused(copy(user_url(replica, "+@all", "-@dangerous"), ours), 1)
 
 
-@pytest.mark.slow
 def test_a_link_that_breaks_while_the_last_keys_are_compared_is_noticed(replica, ours, copy, replies):
     assert copy(replica, ours)[0] == 0
     replies[b"GET"] = lambda words, value: (words[1] == b"7" and break_link(replica)) or value
@@ -155,7 +146,6 @@ def test_a_link_that_breaks_while_the_last_keys_are_compared_is_noticed(replica,
     assert (code, out, "link to its master is down" in err) == (1, b"", True)
 
 
-@pytest.mark.slow
 def test_a_dry_run_at_a_replica_does_not_approve_commands_that_only_its_master_has_seen(replica, old, ours, copy):
     with client(old) as master:
         master.lpop("jobs")
@@ -164,7 +154,6 @@ def test_a_dry_run_at_a_replica_does_not_approve_commands_that_only_its_master_h
     assert "commands were not checked: the source is a replica" in err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("version", "is_asked"), [(b"7.0.15", False), (b"7.2.0", True), (b"10.0.0", True)])
 def test_a_source_that_can_leave_the_order_of_eviction_alone_is_asked_to(
     version, is_asked, old, ours, copy, *, replies
@@ -189,19 +178,16 @@ def replies(monkeypatch):
     return changes
 
 
-@pytest.mark.slow
 def test_a_sentinel_of_valkey_is_recognised(old, ours, copy, replies):
     replies[b"INFO"] = lambda _words, text: text.replace(b"redis_mode:standalone", b"server_mode:sentinel")
     assert "is a Sentinel" in refused(copy(old, ours), 1)
 
 
-@pytest.mark.slow
 def test_two_users_of_a_proxy_may_have_different_keys(old, copy, replies):
     replies[b"INFO"] = lambda _words, text: text.replace(b"run_id:", b"hidden:")
     assert copy(old, user_url(old, "+@all"))[0] == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", [b"HPTTL", b"HTTL", None])
 def test_the_expiry_of_fields_is_found_with_whichever_command_the_source_has(old, ours, copy, replies, command):
     with client(old) as source:
@@ -218,7 +204,6 @@ def test_the_expiry_of_fields_is_found_with_whichever_command_the_source_has(old
         assert (code, dump(ours), err.count("TTLs of single fields")) == (0, dump(old), 1)
 
 
-@pytest.mark.thorough
 def test_a_ttl_beyond_that_of_http_is_kept_or_named(ports, old, ours, copy, lone_node):
     with client(old) as source, client(ours) as target:
         source.set("key", "value", ex=20 * YEAR_S)
@@ -264,7 +249,6 @@ def fill_slot(connection, size=0):
     return [f"{{a}} moved {kind}" for kind in ("string", *ADDERS)]
 
 
-@pytest.mark.thorough
 def test_a_half_moved_slot_of_the_source_is_copied_whole(half_moved, ours, copy, between_pages, monkeypatch):
     (port, *peers), cluster, move = half_moved
     fill(cluster)
@@ -287,7 +271,6 @@ def test_a_half_moved_slot_of_the_source_is_copied_whole(half_moved, ours, copy,
     assert "CLUSTER NODES" in refused(copy(url, ours, "--prefix", "lasting"), 0)
 
 
-@pytest.mark.thorough
 def test_a_half_moved_slot_of_the_target_takes_keys(half_moved, old, back, copy, between_pages, *, monkeypatch):
     (port, _), cluster, move = half_moved
     move(*fill_slot(cluster))

@@ -2,8 +2,6 @@
 
 import gc
 
-import pytest
-
 from tests.support.simulation.cluster import start_cluster
 from zephyr.redis.requests import request_for
 
@@ -11,7 +9,6 @@ IDS = ["n1", "n2", "n3", "n4"]
 MEMBERS = [b"%d" % number for number in range(4000)]
 
 
-@pytest.mark.slow
 def test_long_commands_are_freed_without_the_garbage_collector():
     world = start_cluster(len(IDS), wait_s=15, redis="6379")
     gc.collect()

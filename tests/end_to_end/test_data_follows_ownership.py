@@ -1,6 +1,6 @@
 """The cost of joins, leaves, deaths and restarts with much data: no lost key, no failed request, and a measured time.
 
-`.venv/bin/python -m pytest -m chaos -k much_data tests/end_to_end` prints the figures of docs/testing.md.
+`.venv/bin/python -m pytest --tier nightly -k much_data tests/end_to_end` prints the figures of docs/testing.md.
 ZEPHYRCACHE_KEYS=20000 is a quick run.
 """
 
@@ -145,7 +145,7 @@ async def stop(*nodes: NodeProcess) -> None:
         node.process = None
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(1800)
 async def test_much_data_survives_deaths_joins_leaves_and_restarts(start_cluster, new_node, figure):
     cluster = await start_cluster(5, "--memory", "2GiB", "--drain-timeout", f"{CATCH_UP_MAX_S:g}s")
@@ -194,7 +194,7 @@ async def test_much_data_survives_deaths_joins_leaves_and_restarts(start_cluster
     await cache.measure("all restarted in turn", restart_all)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 async def test_repair_ends_within_a_minute_where_three_times_the_memory_was_written(start_cluster, figure):
     memory_mib, value = 64, base64.b64encode(incompressible(1000)).decode()

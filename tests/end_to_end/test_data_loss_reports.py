@@ -33,7 +33,7 @@ async def agreed_reports(cluster, nodes):
     return pages[0]["data_loss"]["reports"]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 async def test_health_metrics_the_log_and_explain_report_exactly_the_lost_keys_at_every_node(start_cluster):
     cluster = await start_cluster(5, "--lease-ttl", "4s", "--request-timeout", "30s")
@@ -67,7 +67,7 @@ async def test_health_metrics_the_log_and_explain_report_exactly_the_lost_keys_a
     assert "never written" not in explained
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_stop_of_all_nodes_and_etcd_is_an_empty_start_and_a_kill_of_all_is_not(start_cluster):
     cluster = await start_cluster(3, "--shutdown-delay", "0.5s", "--drain-timeout", "55s")
     await asyncio.gather(*(asyncio.to_thread(node.terminate) for node in cluster.nodes))

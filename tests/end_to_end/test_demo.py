@@ -97,8 +97,7 @@ def assert_nothing_is_left(tmp_path, base_port):
     assert all(is_free(base_port + number) for number in range(NODES))
 
 
-@pytest.mark.thorough
-@pytest.mark.parametrize("system", [{}, pytest.param(NOT_LINUX, marks=pytest.mark.repetition)], ids=["linux", "other"])
+@pytest.mark.parametrize("system", [{}, pytest.param(NOT_LINUX, marks=pytest.mark.nightly)], ids=["linux", "other"])
 def test_the_tour_loses_nothing_and_leaves_nothing_behind(start_demo, tmp_path, base_port, system):
     require_etcd()
     # The demo's nodes must ignore settings of this shell for another cluster.
@@ -136,7 +135,6 @@ def python_without_etcd(tmp_path_factory):
     return folder / "bin" / "python"
 
 
-@pytest.mark.slow
 def test_a_missing_etcd_is_named_in_one_line_and_the_demo_runs_on_gossip(
     start_demo, base_port, python_without_etcd, tmp_path
 ):
@@ -177,7 +175,6 @@ def test_ctrl_c_while_etcd_starts_begins_no_tour(start_demo, base_port, fake_etc
     assert (process.returncode, out, err.strip()) == (130, "", "Starting etcd ...\nStopping ...")
 
 
-@pytest.mark.thorough
 def test_once_plays_the_tour_and_exits_on_a_terminal(start_demo, base_port):
     screen, terminal = pty.openpty()
     with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb") as stdout:
@@ -187,7 +184,7 @@ def test_once_plays_the_tour_and_exits_on_a_terminal(start_demo, base_port):
         assert any(b"keys_lost_before_the_kill" in line for line in shown)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_exits_is_named_with_a_command_that_brings_it_back_with_its_data(start_demo, tmp_path, base_port):
     def ask(path, body=None):
         request = urllib.request.Request(f"http://127.0.0.1:{base_port}{path}", body, method="PUT" if body else "GET")
@@ -231,7 +228,7 @@ async def test_every_failure_of_concurrent_requests_is_counted():
     assert await Demo(plan, print, print)._each(fail_every_fifth, range(100)) == 20
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_cluster_without_etcd_plays_the_tour_too(start_demo, tmp_path, base_port):
     out, err = start_demo("--base-port", str(base_port), "--no-etcd").communicate(timeout=DEMO_MAX_S)
     measures = dict(line.split("\t") for line in out.splitlines() if line.count("\t") == 1)
@@ -242,7 +239,6 @@ def test_a_cluster_without_etcd_plays_the_tour_too(start_demo, tmp_path, base_po
     assert_nothing_is_left(tmp_path, base_port)
 
 
-@pytest.mark.thorough
 def test_a_terminated_demo_stops_everything(start_demo, tmp_path, base_port):
     process = start_demo("--base-port", str(base_port), "--no-etcd")
     assert process.stdout.readline() == "id\turl\tpid\n"  # It is up.
@@ -254,7 +250,6 @@ def test_a_terminated_demo_stops_everything(start_demo, tmp_path, base_port):
     assert_nothing_is_left(tmp_path, base_port)
 
 
-@pytest.mark.thorough
 def test_a_demo_that_is_killed_takes_its_nodes_along(start_demo, tmp_path, base_port):
     require_etcd()
     process = start_demo("--base-port", str(base_port))
@@ -276,7 +271,6 @@ def test_a_taken_port_is_one_line_and_nothing_is_started(start_demo, tmp_path, b
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.thorough
 def test_a_node_that_cannot_start_is_named_with_its_reason_and_its_log_is_kept(start_demo, tmp_path, base_port):
     # A package of the same name, found first, that ends at once.
     fake = tmp_path / "fake"

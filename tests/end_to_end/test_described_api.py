@@ -30,7 +30,7 @@ from zephyr.api.http.openapi import document
 from zephyr.config import Settings
 from zephyr.text import readers
 
-pytestmark = pytest.mark.thorough
+pytest_plugins = ["schemathesis.pytest.plugin"]  # Not in setup.cfg, because it is slow to import.
 
 EXAMPLES = 10
 """Random requests to each operation; those at the bounds, up to 150, come on top of them."""

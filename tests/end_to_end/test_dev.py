@@ -19,8 +19,6 @@ from zephyr.client import Client
 from zephyr.errors import EXIT_CONFIG
 from zephyr.local.cluster import LocalCluster
 
-pytestmark = pytest.mark.slow
-
 
 def page(url, path):
     with Client(url, timeout=WAIT_MAX_S) as cache:

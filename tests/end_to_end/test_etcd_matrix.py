@@ -80,7 +80,7 @@ async def has_event(cluster, number: int, kind: str) -> bool:
     return any(event["kind"] == kind for event in timeline["events"])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_stopped_etcd_changes_no_ring_and_is_used_again_when_it_goes_on(start_cluster, figure):
     cluster = await start_cluster(3, "--lease-ttl", "20s")  # Longer than it is stopped.
 
@@ -98,7 +98,7 @@ async def test_a_stopped_etcd_changes_no_ring_and_is_used_again_when_it_goes_on(
     assert await ring_changes(cluster) == changes
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_an_etcd_stopped_for_longer_than_a_lease_changes_no_ring(start_cluster):
     cluster = await start_cluster(3, *TTL)
     changes = await ring_changes(cluster)
@@ -109,7 +109,7 @@ async def test_an_etcd_stopped_for_longer_than_a_lease_changes_no_ring(start_clu
     assert await ring_changes(cluster) == changes
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_compaction_during_the_watch_loses_no_change(start_cluster, figure):
     cluster = await start_cluster(3, *TTL)
     await etcdctl(cluster.etcd, "compaction", str(await revision_of(cluster.etcd)), "--physical")
@@ -121,7 +121,6 @@ async def test_a_compaction_during_the_watch_loses_no_change(start_cluster, figu
     await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
 
-@pytest.mark.thorough
 async def test_a_change_that_was_compacted_away_before_a_slow_watch_had_it_is_not_lost(start_cluster, figure):
     cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", NEVER)
     slow, other, victim = cluster.nodes
@@ -157,7 +156,6 @@ async def revoke_lease_of(etcd: EmbeddedEtcd, node_id: str) -> None:
     await etcdctl(etcd, "lease", "revoke", f"{await lease_of(etcd, node_id):x}")
 
 
-@pytest.mark.thorough
 async def test_a_lease_revoked_by_hand_is_replaced_and_the_node_is_back(start_cluster, figure):
     cluster = await start_cluster(3, *TTL)
     lease = await lease_of(cluster.etcd, "n2")
@@ -174,7 +172,6 @@ async def test_a_lease_revoked_by_hand_is_replaced_and_the_node_is_back(start_cl
     assert await serves(cluster)
 
 
-@pytest.mark.thorough
 async def test_a_registration_deleted_by_hand_is_there_again_at_once(start_cluster, figure):
     cluster = await start_cluster(3)
     await etcdctl(cluster.etcd, "del", PREFIX + "n2")
@@ -183,7 +180,6 @@ async def test_a_registration_deleted_by_hand_is_there_again_at_once(start_clust
     await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
 
-@pytest.mark.thorough
 async def test_garbage_under_the_prefix_is_shown_and_stops_nobody(start_cluster, figure):
     cluster = await start_cluster(2)
     for key, value in (
@@ -205,7 +201,6 @@ async def test_garbage_under_the_prefix_is_shown_and_stops_nobody(start_cluster,
     await cluster.wait_rings(["n1", "n2"], WAIT_MAX_S)
 
 
-@pytest.mark.thorough
 async def test_the_number_of_replicas_changes_once_every_member_wants_it(start_cluster):
     cluster = await start_cluster(2)
     for node, replicas in zip(cluster.nodes, (3, 2), strict=True):
@@ -231,7 +226,7 @@ async def out_of_space(etcd: EmbeddedEtcd):
         await maintenance.Alarm(rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member, alarm="NOSPACE"))
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_rolling_restart_while_etcd_is_out_of_space_changes_no_ring_and_loses_no_key(start_cluster):
     cluster = await start_cluster(3, *TTL)
     for number in range(100):
@@ -272,7 +267,6 @@ def leader_in(status: list[dict]) -> int:
     return next(number for number, item in enumerate(status) if item["header"]["member_id"] == item["leader"])
 
 
-@pytest.mark.thorough
 async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(start_cluster, figure):
     async with three_members() as members, contextlib.AsyncExitStack() as stack:
         cluster = await start_cluster(3, etcd=members[0], endpoints=",".join(member.endpoint for member in members))
@@ -306,7 +300,7 @@ async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(star
         await until_warnings(cluster, cluster.nodes[0])
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 async def test_a_lease_that_only_elections_extend_does_not_make_a_silent_node_a_partition(start_cluster):
     async with three_members() as members:
         cluster = await start_cluster(3, etcd=members[0], endpoints=",".join(member.endpoint for member in members))
@@ -325,7 +319,7 @@ async def test_a_lease_that_only_elections_extend_does_not_make_a_silent_node_a_
         await until_warnings(cluster, first)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_nodes_follow_etcd_to_a_new_machine_and_health_names_the_dead_address(start_cluster):
     cluster = await start_cluster(2)
     old, new = cluster.etcd, EmbeddedEtcd(name="new", arguments=("--initial-cluster-state", "existing"))
@@ -370,7 +364,6 @@ def certificates(tmp_path):
     return tmp_path
 
 
-@pytest.mark.slow
 async def test_tls_and_a_password_right_and_wrong(start_cluster, certificates, figure):
     tls = ("--cert-file", str(certificates / "server.pem"), "--key-file", str(certificates / "server.key"))
     etcd = EmbeddedEtcd(scheme="https", arguments=(*tls, "--bcrypt-cost", "4"))
@@ -413,7 +406,7 @@ async def test_tls_and_a_password_right_and_wrong(start_cluster, certificates, f
         await etcd.close()
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(240)
 async def test_after_sixty_seconds_without_etcd_it_is_usable_within_five(start_cluster, figure):
     cluster = await start_cluster(3)
@@ -428,7 +421,6 @@ async def test_after_sixty_seconds_without_etcd_it_is_usable_within_five(start_c
     assert await ring_changes(cluster) == changes
 
 
-@pytest.mark.thorough
 async def test_an_etcd_that_is_killed_and_restarted_is_used_again_at_once(start_cluster, figure):
     cluster = await start_cluster(3)
     changes = await ring_changes(cluster)
@@ -442,7 +434,6 @@ async def test_an_etcd_that_is_killed_and_restarted_is_used_again_at_once(start_
     assert await serves(cluster)
 
 
-@pytest.mark.thorough
 async def test_a_wiped_data_directory_has_all_registered_again(start_cluster, figure):
     cluster = await start_cluster(3)
     changes = await ring_changes(cluster)

@@ -129,7 +129,6 @@ async def test_a_given_session_keeps_its_loop(lone_node):
         assert await cache.get("k") == b"v"
 
 
-@pytest.mark.slow
 def test_a_script_that_forks_and_leaves_its_loop_open_ends_without_a_warning(lone_node):
     program = f"""
 import asyncio, os, sys, warnings

@@ -8,7 +8,7 @@ from tests.support.processes.upgrading import NEW, old_program
 from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.nightly
 
 
 async def wait_rejoined(cluster, node, version):

@@ -48,7 +48,6 @@ def ping(node) -> None:
         sender.sendto(packet, (host, int(port)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "etcd", "provoke"),
     [

@@ -17,9 +17,9 @@ from tools import releases
 from zephyr.chaos.values import incompressible
 from zephyr.client import AsyncClient, ClientError
 
-OLDER = [pytest.param(releases.BY_CLUSTER_VERSION[version], marks=pytest.mark.chaos) for version in (6, 5, 4)]
+OLDER = [pytest.param(releases.BY_CLUSTER_VERSION[version], marks=pytest.mark.nightly) for version in (6, 5, 4)]
 RELEASES = [None, releases.PREVIOUS, *OLDER]
-pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("release", RELEASES)]
+pytestmark = [pytest.mark.nightly, pytest.mark.parametrize("release", RELEASES)]
 CHANGES_EACH_PHASE = 300
 BALLAST = incompressible(20_000)
 

@@ -58,7 +58,6 @@ def deaths(cluster) -> list[tuple[str, str]]:
     return found
 
 
-@pytest.mark.slow
 async def test_all_know_of_a_killed_process_at_once_and_of_its_next_generation(start_cluster, figure):
     cluster = await start_cluster(5, "--log-format", "json", etcd=False)
     victim = cluster.nodes[2]
@@ -75,7 +74,6 @@ async def test_all_know_of_a_killed_process_at_once_and_of_its_next_generation(s
     await until_all_say(cluster, "n3", "alive")
 
 
-@pytest.mark.thorough
 async def test_a_terminated_node_has_left_and_is_not_called_dead(start_cluster):
     cluster = await start_cluster(3, "--log-format", "json", etcd=False)
     assert await asyncio.to_thread(cluster.nodes[2].terminate) == 0
@@ -84,7 +82,6 @@ async def test_a_terminated_node_has_left_and_is_not_called_dead(start_cluster):
     assert deaths(cluster) == []
 
 
-@pytest.mark.thorough
 async def test_a_stopped_process_kills_nobody_and_is_back_when_it_goes_on(start_cluster, figure):
     cluster = await start_cluster(5, "--log-format", "json", etcd=False)
     victim = cluster.nodes[1]
@@ -97,7 +94,7 @@ async def test_a_stopped_process_kills_nobody_and_is_back_when_it_goes_on(start_
     assert [pair for pair in deaths(cluster) if pair[1] != "n2"] == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_node_whose_event_loop_is_blocked_accuses_nobody(start_cluster):
     cluster = await start_cluster(4, "--log-format", "json", etcd=False)
     staller = cluster.nodes[0]
@@ -119,7 +116,7 @@ async def test_a_node_whose_event_loop_is_blocked_accuses_nobody(start_cluster):
     assert accusations == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_keys_are_rotated_under_a_live_cluster_without_a_member_lost(start_cluster, tmp_path):
     keyring = tmp_path / "keyring"
     old, new = (base64.b64encode(os.urandom(32)).decode() for _ in range(2))
@@ -145,7 +142,7 @@ async def test_keys_are_rotated_under_a_live_cluster_without_a_member_lost(start
     assert deaths(cluster) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("count", "etcd"), [(3, True), (3, False), (1, False)], ids=["etcd", "gossip", "alone"])
 async def test_of_two_processes_with_one_id_the_first_stays_however_often_the_other_one_starts(
     start_cluster, tmp_path, count, etcd
@@ -212,7 +209,7 @@ def test_a_node_with_an_unusable_setting_says_so_in_one_line_and_exits_with_64(t
     assert ended.stderr.count("\n") == 1
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 def test_a_peer_port_that_refuses_while_udp_answers_kills_nobody(tmp_path: Path):
     with Network(1) as network, contextlib.ExitStack() as stack:
         inside = network.launcher(0)

@@ -15,7 +15,6 @@ from zephyr.store import store
 WITHOUT_LUA = "import sys; sys.modules['lupa'] = None; from zephyr.__main__ import main; sys.exit(main())"
 
 
-@pytest.mark.slow
 def test_info_and_the_log_name_the_build_that_runs():
     assert ("interpreted" if store.__file__.endswith(".py") else "compiled") == BUILD
     with node("--log-format", "json") as process:
@@ -25,7 +24,6 @@ def test_info_and_the_log_name_the_build_that_runs():
     assert (info["version"], info["build"]) == (started["version"], started["build"]) == (__version__, BUILD)
 
 
-@pytest.mark.thorough
 def test_without_lua_a_node_serves_and_its_scripts_say_why_they_are_off():
     port = free_port()
     with (

@@ -33,7 +33,7 @@ async def level(load: Load, *node_ids: str) -> float:
     return time.monotonic() - began_s
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 async def test_nodes_are_killed_under_load_and_no_claim_is_broken(start_cluster, figure, tmp_path):
     cluster = await start_cluster(5)
@@ -88,7 +88,7 @@ async def test_nodes_are_killed_under_load_and_no_claim_is_broken(start_cluster,
         assert judged[name] > 200, f"{name} shows little: {judged[name]}"
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 async def test_fifty_thousand_keys_have_three_replicas_in_sync_again_after_a_kill(start_cluster, figure):
     cluster = await start_cluster(5)

@@ -9,8 +9,6 @@ import pytest
 
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.thorough
-
 FLAGS = ("--log-format", "json", "--shutdown-delay", "0s", "--drain-timeout", "60s")
 
 
@@ -37,6 +35,7 @@ async def test_a_death_a_lost_lease_and_an_outage_of_etcd_are_warnings(start_clu
     await assert_warns("lease-lost")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("saves", [False, True])
 async def test_starts_and_graceful_stops_are_no_warnings(start_cluster, tmp_path, saves):
     cluster = await start_cluster(3, *FLAGS, *(("--state-dir", str(tmp_path / "state")) if saves else ()))

@@ -84,7 +84,6 @@ def find_python(version):
     return found.stdout.strip() or pytest.skip(f"PYTHON {version} IS MISSING: the client was not tried on it")
 
 
-@pytest.mark.thorough
 def test_the_wheel_is_pure_has_no_dependency_and_shares_no_file_with_the_server(wheel):
     assert wheel.name == f"zephyrcache_client-{zephyr.__version__}-py3-none-any.whl"
     information = f"zephyrcache_client-{zephyr.__version__}.dist-info"
@@ -102,7 +101,7 @@ def test_the_wheel_is_pure_has_no_dependency_and_shares_no_file_with_the_server(
         assert all(member.isfile() or member.isdir() for member in archive)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("version", ["3.10", sysconfig.get_python_version()])
 def test_the_wheel_installs_as_one_package_and_works_without_what_windows_lacks(version, wheel, lone_node, tmp_path):
     python = install(find_python(version), tmp_path, "--no-index", wheel)
@@ -111,7 +110,7 @@ def test_the_wheel_installs_as_one_package_and_works_without_what_windows_lacks(
     assert output.startswith(f"{zephyr.__version__} AsyncClient needs aiohttp")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_extra_gives_the_asynchronous_client_on_the_oldest_python_and_aiohttp(wheel, lone_node, tmp_path):
     python = install(find_python("3.10"), tmp_path, f"{wheel}[aiohttp]", "aiohttp==3.12.*")
     assert run(python, "-I", "-c", ASYNCHRONOUS, lone_node.http).endswith(": timed out\n")
@@ -119,7 +118,7 @@ def test_the_extra_gives_the_asynchronous_client_on_the_oldest_python_and_aiohtt
     assert run(python, "-I", "-c", EXAMPLE, lone_node.http, example) == "{'name': '42', 'title': 'Untitled'}\n"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_client_installs_from_a_git_url_without_symbolic_links(tmp_path):
     repository = tmp_path / "repository"
     repository.mkdir()
@@ -132,7 +131,7 @@ def test_the_client_installs_from_a_git_url_without_symbolic_links(tmp_path):
     assert run(python, "-I", "-c", f"from zephyr_client import Client; {PACKAGES}") == "zephyrcache-client\n"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("extra", "oldest"), [("pydantic", "2.11.*"), ("msgspec", "0.19.*")])
 def test_either_extra_gives_typed_results_in_its_oldest_version(extra, oldest, wheel, lone_node, tmp_path):
     python = install(find_python("3.10"), tmp_path, f"{wheel}[{extra}]", f"{extra}=={oldest}")

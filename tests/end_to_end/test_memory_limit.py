@@ -13,7 +13,7 @@ from tests.support.waiting import until
 from zephyr.chaos.values import incompressible
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES
 
-pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 async def test_a_full_cluster_heals_its_keys_in_use_and_counts_the_copies_left_out(start_cluster):
@@ -27,6 +27,7 @@ async def test_a_full_cluster_heals_its_keys_in_use_and_counts_the_copies_left_o
     assert re.search(rb"\nzephyr_repair_left_out_total [1-9]", metrics)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(sys.platform != "linux", reason="the resident size comes from /proc")
 async def test_a_node_stays_in_its_container_and_regains_its_capacity_when_values_grow(start_cluster):
     memory = 256 << 20

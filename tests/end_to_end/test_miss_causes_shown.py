@@ -44,7 +44,6 @@ async def cluster_with_misses(start_cluster):
     return cluster
 
 
-@pytest.mark.thorough
 async def test_both_protocols_count_each_cause_and_http_names_it(start_cluster):
     cluster = await cluster_with_misses(start_cluster)
     node = cluster.nodes[1]

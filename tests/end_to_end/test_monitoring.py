@@ -25,7 +25,7 @@ from zephyr.local.polling import until
 from zephyr.local.process import NodeProcess
 from zephyr.telemetry.metrics import CATALOGUE
 
-pytestmark = [pytest.mark.prometheus, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.prometheus, pytest.mark.nightly, pytest.mark.timeout(400)]
 
 DASHBOARDS = {path.stem: path.read_text() for path in sorted(FOLDER.glob("dashboards/*.json"))}
 OUTAGE_MAX_S = 60

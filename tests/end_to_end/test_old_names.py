@@ -2,20 +2,16 @@
 
 import json
 
-import pytest
-
 from tests.support.cli.scripted_node import run
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import Client
 
 
-@pytest.mark.slow
 def test_releasing_a_ring_is_accepted_with_one_warning(lone_node, capfdbinary):
     code, out, err = run(capfdbinary, "views", "release", "--url", lone_node.http, "-o", "json")
     assert (code, json.loads(out), err.count("warning")) == (0, {"released": False}, 1)
 
 
-@pytest.mark.slow
 def test_the_old_route_field_and_metrics_are_served(lone_node):
     with Client(lone_node.http, timeout=WAIT_MAX_S) as client:
         assert client.request("POST", "/cluster/release").json()["type"] == "urn:zephyr:problem:nothing-held"

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 
-import pytest
-
 from tests.support.waiting import WAIT_MAX_S, until
 
 
@@ -23,7 +21,6 @@ async def events_of(cluster, node):
                 yield kind, json.loads(value)
 
 
-@pytest.mark.thorough
 async def test_a_death_is_reported_as_it_happens_and_certified_by_its_accuser(start_cluster):
     cluster = await start_cluster(4, "--evict-after", "1s")
     events = events_of(cluster, cluster.nodes[0])
@@ -53,7 +50,6 @@ async def test_a_death_is_reported_as_it_happens_and_certified_by_its_accuser(st
     assert accusers <= {"n1", "n2", "n3"}
 
 
-@pytest.mark.slow
 async def test_an_operator_evicts_a_living_member_which_joins_again(start_cluster):
     cluster = await start_cluster(3)
     first, second = cluster.nodes[:2]
@@ -75,7 +71,6 @@ async def test_an_operator_evicts_a_living_member_which_joins_again(start_cluste
     assert (await cluster.request(first, "POST", "/cluster/evict/n9"))[0] == 404
 
 
-@pytest.mark.thorough
 async def test_flushed_keys_are_gone_at_every_node_and_a_write_after_that_stays(start_cluster):
     cluster = await start_cluster(3)
     first, second, third = cluster.nodes
@@ -97,7 +92,6 @@ async def test_flushed_keys_are_gone_at_every_node_and_a_write_after_that_stays(
     assert (await cluster.request(first, "GET", "/kv/b%2F7"))[0] == 200
 
 
-@pytest.mark.thorough
 async def test_a_plan_shows_the_moves_and_changes_nothing(start_cluster):
     cluster = await start_cluster(3)
     first = cluster.nodes[0]
@@ -123,7 +117,6 @@ async def test_a_plan_shows_the_moves_and_changes_nothing(start_cluster):
     assert (await cluster.request(first, "GET", f"/cluster/plan{everybody}"))[0] == 400
 
 
-@pytest.mark.thorough
 async def test_a_drained_node_is_emptied_and_serves_on_until_an_operator_ends_that(start_cluster):
     cluster = await start_cluster(4)
     first, drained = cluster.nodes[0], cluster.nodes[3]
@@ -151,7 +144,6 @@ async def test_a_drained_node_is_emptied_and_serves_on_until_an_operator_ends_th
     await cluster.wait_rings(["n1", "n2", "n3", "n4"], WAIT_MAX_S)
 
 
-@pytest.mark.slow
 async def test_followed_events_end_at_once_with_the_node(start_cluster):
     cluster = await start_cluster(1)
     events = events_of(cluster, cluster.nodes[0])

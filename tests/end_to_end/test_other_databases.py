@@ -31,7 +31,6 @@ def zephyr(served, capfdbinary):
     return run
 
 
-@pytest.mark.slow
 def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
     _, zero, one = served
     zero.set("a b", "zero")
@@ -53,13 +52,11 @@ def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
     assert (one.keys(), zero.keys(), zero.get("a b")) == ([], [b"a b"], b"zero")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["get", "explain", "del"])
 def test_a_database_that_does_not_exist_is_refused(zephyr, command):
     assert "between 0 and 15" in zephyr(command, "-n", "16", "key", code=1)
 
 
-@pytest.mark.slow
 def test_a_hash_has_a_ttl_like_any_value(served, zephyr):
     served[2].hset("hash", "field", "value")
     assert zephyr("ttl", "-n", "1", "hash") == "none\n"

@@ -15,8 +15,6 @@ from tests.support.processes.settled_ring import settled_ring
 from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.chaos.values import incompressible
 
-pytestmark = pytest.mark.thorough
-
 
 def puts(prefix: str, count: int, value_bytes: int) -> bytes:
     value = base64.b64encode(incompressible(value_bytes)).decode()
@@ -51,6 +49,7 @@ async def test_the_largest_batch_does_not_overload_an_idle_cluster_with_little_m
     assert b'zephyr_peer_requests_total{result="overloaded"} 0' in metrics
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs Linux's account of peak memory")
 async def test_forty_clients_that_read_large_batches_are_slowed_within_the_memory(start_cluster, post):
     node = (await start_cluster(3, "--memory", "64MiB", etcd=False)).nodes[0]
@@ -64,6 +63,7 @@ async def test_forty_clients_that_read_large_batches_are_slowed_within_the_memor
     assert all(result in ([200] * 10, ["refused"]) for result in results)
 
 
+@pytest.mark.nightly
 async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_on(start_cluster, post):
     cluster = await start_cluster(3)
     node, seen = cluster.nodes[0], Counter()
@@ -90,7 +90,7 @@ async def test_a_storm_of_batches_is_shed_while_the_ring_and_small_requests_go_o
     assert await settled_ring(cluster) == before
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.parametrize("entries", [1, 3], ids=["one-node", "all-nodes"])
 async def test_a_minute_at_saturation_is_no_fault_of_the_network(start_cluster, entries):
     cluster = await start_cluster(3)

@@ -44,7 +44,6 @@ def connect():
         yield lambda node: Wire(stack, node)
 
 
-@pytest.mark.slow
 def test_only_the_requests_that_waited_beyond_their_deadline_are_refused(lone_node, connect):
     repeated, pipeline, halved, patient, idle = kept = [connect(lone_node) for _ in range(5)]
     unused, endless = connect(lone_node), connect(lone_node)
@@ -83,7 +82,6 @@ def test_only_the_requests_that_waited_beyond_their_deadline_are_refused(lone_no
         assert wire.ask("GET", "/kv/key") == (200, b"new")
 
 
-@pytest.mark.thorough
 async def test_neither_direct_nor_forwarded_writes_in_a_paused_node_undo_later_ones(start_cluster, connect):
     cluster = await start_cluster(3)
     paused, other, _ = cluster.nodes

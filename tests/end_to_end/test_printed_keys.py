@@ -52,7 +52,6 @@ def fill(cache, zephyr, keys=KEYS):
     return words
 
 
-@pytest.mark.slow
 def test_each_printed_key_fits_behind_kv_for_urllib(cache, zephyr, lone_node):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     for word in fill(cache, zephyr):
@@ -60,7 +59,6 @@ def test_each_printed_key_fits_behind_kv_for_urllib(cache, zephyr, lone_node):
             assert response.read() == unquote_to_bytes(word)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_each_printed_key_fits_behind_kv_for_curl(cache, zephyr, lone_node):
     words = fill(cache, zephyr, KEYS - {b".", b".."})  # Newer versions of curl remove these even if they are escaped.
@@ -69,7 +67,6 @@ def test_each_printed_key_fits_behind_kv_for_curl(cache, zephyr, lone_node):
     assert output == b"".join(map(unquote_to_bytes, words))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["arguments", "reversed", "--encoded", "--stdin"])
 def test_del_removes_all_keys_that_scan_printed(way, cache, zephyr, monkeypatch):
     words = fill(cache, zephyr)
@@ -79,7 +76,6 @@ def test_del_removes_all_keys_that_scan_printed(way, cache, zephyr, monkeypatch)
     assert zephyr("scan").out == b""
 
 
-@pytest.mark.slow
 def test_each_command_finds_a_printed_key_unless_another_is_stored_under_that_text(cache, zephyr):
     words = fill(cache, zephyr)
     for word in words:
@@ -94,14 +90,12 @@ def test_each_command_finds_a_printed_key_unless_another_is_stored_under_that_te
         zephyr("get", "--literal", word, code=3)
 
 
-@pytest.mark.slow
 def test_del_removes_only_the_key_that_is_stored_as_typed(cache, zephyr):
     fill(cache, zephyr, {b"a b", b"a%20b"})
     assert b"--encoded" in zephyr("del", "a%20b").err
     assert (cache.get(b"a b"), cache.get(b"a%20b")) == (b"a b", None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["put", "incr"])
 def test_a_command_that_creates_keys_never_changes_the_other_reading(command, cache, zephyr):
     fill(cache, zephyr, {b"a b"})

@@ -9,7 +9,6 @@ from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import Client
 from zephyr.client.testing import redirect
 
-pytestmark = pytest.mark.thorough
 EMPTY = """
 import importlib, pytest
 
@@ -68,10 +67,12 @@ def run_pytest(folder, tests, *arguments, **environment):
     return run(sys.executable, "-m", "pytest", *arguments, cwd=folder, env=environment)
 
 
+@pytest.mark.nightly
 def test_each_test_gets_an_empty_cache_for_either_import(lone_package, tmp_path):
     assert " 20 passed" in run_pytest(tmp_path, EMPTY, PYTHONPATH=lone_package, ZEPHYR_URL="http://127.0.0.1:1")
 
 
+@pytest.mark.nightly
 def test_clients_that_were_made_at_import_use_the_tests_node_only_during_the_test(lone_package, lone_node, tmp_path):
     with Client(lone_node.http, timeout=WAIT_MAX_S) as real:
         real.set("k", "real")

@@ -19,8 +19,6 @@ from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.client import Client
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 async def stranger():

@@ -13,8 +13,8 @@ from zephyr.membership.additions import JOIN_WAIT_MAX_S
 KEYS = 2000
 
 
-@pytest.mark.thorough
-@pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.nightly)])
 async def test_one_node_after_the_other_is_killed_and_started_again_and_no_key_is_lost(start_cluster, figure, etcd):
     cluster = await start_cluster(5, "--evict-after", "500ms", etcd=etcd)
     values = {f"key-{number}": b"%d" % number * 50 for number in range(KEYS)}
@@ -45,7 +45,7 @@ async def test_one_node_after_the_other_is_killed_and_started_again_and_no_key_i
     await until(are_three_copies, "three copies of each: departed slots are dropped")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_new_nodes_whose_port_nobody_can_reach_get_no_place_and_harm_no_request(start_cluster, tmp_path):
     cluster = await start_cluster(1)
     [old] = cluster.nodes

@@ -7,7 +7,7 @@ import pytest
 from tests.support.waiting import until
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_clusters_stay_apart_when_a_node_gets_the_former_address_of_the_others_node(start_cluster, new_node):
     clusters = {b"a": await start_cluster(2), b"b": await start_cluster(2)}
     a, b = clusters.values()

@@ -75,7 +75,6 @@ async def rogue_at():
         await rogue.writer.wait_closed()
 
 
-@pytest.mark.thorough
 async def test_a_stamp_from_the_future_is_refused_and_counted(nodes, rogue_at):
     node = nodes.nodes[0]
     rogue = await rogue_at(nodes, node)
@@ -92,7 +91,6 @@ async def test_a_stamp_from_the_future_is_refused_and_counted(nodes, rogue_at):
     assert (await nodes.json(node, "/info"))["items"] == 0
 
 
-@pytest.mark.thorough
 async def test_a_forged_ring_gets_no_answer_for_slots_of_others_and_does_no_harm(start_cluster, rogue_at):
     cluster = await start_cluster(3, "--replicas", "1")
     node = cluster.nodes[0]
@@ -111,7 +109,6 @@ async def test_a_forged_ring_gets_no_answer_for_slots_of_others_and_does_no_harm
     assert len(set((await cluster.rings()).values())) == 1
 
 
-@pytest.mark.thorough
 async def test_bytes_that_are_no_frame_close_the_connection_and_are_counted(nodes, rogue_at):
     node = nodes.nodes[0]
     no_frames = (b"\xff\xff\xff\xff", (5).to_bytes(4, "big") + b"\xc1junk", b"GET / HTTP/1.1\r\n\r\n")
@@ -124,7 +121,6 @@ async def test_bytes_that_are_no_frame_close_the_connection_and_are_counted(node
         assert (await nodes.request(node, "PUT", f"/kv/after-{number}", b"fine"))[0] == 201
 
 
-@pytest.mark.slow
 async def test_calls_of_a_wrong_form_cost_that_call_only(nodes, rogue_at):
     node = nodes.nodes[0]
     rogue = await rogue_at(nodes, node)

@@ -23,8 +23,6 @@ from zephyr.config import Settings
 from zephyr.local.cluster import LocalCluster
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
-pytestmark = pytest.mark.thorough
-
 FENCED = {1: "run the same release"} | dict.fromkeys(range(2, CLUSTER_VERSION_MAX), "upgrade this node")
 
 
@@ -51,10 +49,10 @@ async def start_fenced(cluster, node, version):
 @pytest.mark.parametrize(
     ("version", "etcd", "is_locked"),
     [
-        pytest.param(2, True, True, id="0.2-etcd-keyring", marks=pytest.mark.chaos),
-        pytest.param(1, False, False, id="0.1-no-etcd", marks=pytest.mark.chaos),
-        pytest.param(2, False, False, id="0.2-no-etcd", marks=pytest.mark.chaos),
-        pytest.param(1, True, False, id="0.1-etcd", marks=pytest.mark.chaos),
+        pytest.param(2, True, True, id="0.2-etcd-keyring", marks=pytest.mark.nightly),
+        pytest.param(1, False, False, id="0.1-no-etcd", marks=pytest.mark.nightly),
+        pytest.param(2, False, False, id="0.2-no-etcd", marks=pytest.mark.nightly),
+        pytest.param(1, True, False, id="0.1-etcd", marks=pytest.mark.nightly),
     ],
 )
 async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
@@ -137,9 +135,9 @@ def check_logs(cluster, loads_min):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)], ids=["etcd", "no-etcd"])
+@pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["etcd", "no-etcd"])
 @pytest.mark.parametrize(
-    "version", [7, *(pytest.param(old, marks=pytest.mark.chaos) for old in (6, 5, 4))], ids="0.{}".format
+    "version", [7, *(pytest.param(old, marks=pytest.mark.nightly) for old in (6, 5, 4))], ids="0.{}".format
 )
 async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, version, etcd):
     old, old_release = old_program(version), f"0.{version}.0"
@@ -188,13 +186,13 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
     check_logs(cluster, 3)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_changes_its_ring(start_cluster):
     await serve_without_etcd_and_change_the_ring(start_cluster, releases.program(releases.PREVIOUS))
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 async def test_a_cluster_mixed_with_release_0_6_serves_without_etcd_and_changes_its_ring(start_cluster):
     await serve_without_etcd_and_change_the_ring(start_cluster, old_program(6))
@@ -229,13 +227,13 @@ async def serve_without_etcd_and_change_the_ring(start_cluster, old):
                 await upgrade.start(node, program)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.networks
 async def test_one_upgraded_node_on_each_side_names_a_partition(tmp_path):
     await name_a_partition(tmp_path, releases.program(releases.PREVIOUS))
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.networks
 async def test_one_upgraded_node_on_each_side_names_a_partition_among_nodes_of_release_0_6(tmp_path):
     await name_a_partition(tmp_path, old_program(6))
@@ -261,7 +259,7 @@ async def name_a_partition(tmp_path, old):
                 await until_warnings(cluster, node)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("is_long", [False, True], ids=["etcd", "no-etcd-long"])
 async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_and_subscribers(
@@ -313,7 +311,7 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
     check_logs(cluster, 5 if is_long else 3)
 
 
-@pytest.mark.chaos
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("version", [1, 2])
 async def test_a_full_cluster_keeps_the_keys_in_use_through_the_upgrade(start_cluster, version):

@@ -20,7 +20,7 @@ from zephyr.config import parse_address
 from zephyr.local.etcd import free_port
 from zephyr.local.process import NodeProcess
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.nightly
 
 KEYS = 4000
 BUSY_KEYS = 200

@@ -20,8 +20,6 @@ from zephyr.chaos.redis_codec import encode_command
 from zephyr.chaos.values import incompressible
 from zephyr.local.cluster import LocalCluster
 
-pytestmark = pytest.mark.slow
-
 PAGE, VALUE = incompressible(30_000), incompressible(1_000_000)
 PAGES = [b"page:%d" % number for number in range(400)]
 TINY = [b"tiny:%d" % number for number in range(50)]

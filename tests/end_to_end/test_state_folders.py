@@ -10,13 +10,9 @@ import socket
 import struct
 from zlib import crc32
 
-import pytest
-
 from tests.support.waiting import until
 from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
-
-pytestmark = pytest.mark.thorough
 
 START_BYTES, HEAD_BYTES = 10, 17
 UNKNOWN_KIND = 200

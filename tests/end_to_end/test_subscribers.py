@@ -15,7 +15,6 @@ from redis.retry import Retry
 from tests.support.processes.three_nodes import redis_cluster, wait_newest_version
 from tests.support.waiting import WAIT_MAX_S, block_until
 
-pytestmark = pytest.mark.thorough
 PAUSE_S = 1 / 50
 SCRIPT = "redis.call('incr', KEYS[1]); redis.call('publish', 'news', ARGV[1])"
 
@@ -53,6 +52,7 @@ def publish(node, confirmed, is_over):
     return errors
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("saves", [False, True], ids=["handing off", "saving"])
 def test_a_subscriber_gets_every_confirmed_message_through_a_rolling_restart_of_the_other_nodes(cluster, saves):
     nodes = cluster.nodes

@@ -47,7 +47,6 @@ async def cluster(start_cluster):
     return await start_cluster(NODES, etcd=False)
 
 
-@pytest.mark.thorough
 async def test_of_fifty_that_create_one_does(cluster):
     for number in range(10):
         path = f"/kv/created-{number}"
@@ -63,7 +62,6 @@ async def test_of_fifty_that_create_one_does(cluster):
             assert read.headers["ETag"] == answers[winner].headers["ETag"], "a version is the same on every replica"
 
 
-@pytest.mark.slow
 async def test_fifty_that_count_are_all_counted(cluster):
     answers = await of_clients(cluster, "POST", "/kv/counter?incr=1", [None] * RACERS)
     assert Counter(answer.status for answer in answers) == {200: RACERS}
@@ -73,7 +71,6 @@ async def test_fifty_that_count_are_all_counted(cluster):
         assert (await send(cluster, node, "GET", "/kv/counter")).body == b"%d" % RACERS
 
 
-@pytest.mark.thorough
 async def test_changes_by_version_lose_none(cluster):
     await send(cluster, cluster.nodes[0], "PUT", "/kv/log", b"")
 
@@ -97,7 +94,6 @@ async def test_changes_by_version_lose_none(cluster):
     assert sorted(lines) == sorted(names)
 
 
-@pytest.mark.thorough
 async def test_a_deadline_is_changed_at_any_node(cluster):
     first, second, third = cluster.nodes
     created = await send(cluster, first, "PUT", "/kv/session?ttl=600", b"value", Content_Type="a/b")
@@ -122,7 +118,6 @@ async def test_a_deadline_is_changed_at_any_node(cluster):
     assert (await send(cluster, second, "PATCH", "/kv/session?ttl=60")).status == 404
 
 
-@pytest.mark.thorough
 async def test_a_batch_of_a_thousand_is_written_and_read_through_every_node(cluster):
     rng = random.Random(3)
     keys = [quote(rng.randbytes(12), safe="") for _ in range(1000)]
@@ -138,7 +133,6 @@ async def test_a_batch_of_a_thousand_is_written_and_read_through_every_node(clus
         assert [row["key"] for row in rows] == keys
 
 
-@pytest.mark.thorough
 async def test_a_listing_through_changing_nodes_has_every_key_that_stays(cluster):
     """Keys that stay are listed while others come and go, page after page at another node."""
     staying = {f"stay-{number}" for number in range(1500)}
@@ -173,7 +167,6 @@ async def test_a_listing_through_changing_nodes_has_every_key_that_stays(cluster
     assert all(key.startswith("stay-") for key in listed)
 
 
-@pytest.mark.thorough
 async def test_a_key_is_explained_by_every_node(cluster):
     created = await send(cluster, cluster.nodes[0], "PUT", "/kv/why?w=all", b"value")
     owners = (await cluster.json(cluster.nodes[0], "/debug/ring?key=why"))["owners"]
@@ -194,7 +187,6 @@ async def test_a_key_is_explained_by_every_node(cluster):
     assert states == {"n1": "value", "n2": "value"}
 
 
-@pytest.mark.thorough
 async def test_a_sloppy_write_names_the_owner_for_which_another_node_keeps_it(start_cluster):
     cluster = await start_cluster(NODES + 1, "--evict-after", NEVER, etcd=False)
     owners = (await cluster.json(cluster.nodes[0], "/debug/ring?key=kept"))["owners"]
@@ -215,7 +207,6 @@ async def test_a_sloppy_write_names_the_owner_for_which_another_node_keeps_it(st
     assert (row["status"], row["type"]) == (503, "urn:zephyr:problem:unavailable")
 
 
-@pytest.mark.thorough
 async def test_the_commands_ask_a_real_cluster(cluster):
     urls = ",".join(f"http://{node.http}" for node in cluster.nodes)
 

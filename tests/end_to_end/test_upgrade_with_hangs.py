@@ -12,7 +12,7 @@ from tests.support.processes.upgrading import NEW, PATIENT, Upgrade, old_program
 from tests.support.waiting import until
 from zephyr.protocol import features
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 STEPS = 10
 

@@ -11,8 +11,7 @@ import pytest
 from zephyr.chaos.values import incompressible
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("value_max", ["1KiB", pytest.param("64KiB", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("value_max", ["1KiB", pytest.param("64KiB", marks=pytest.mark.nightly)])
 async def test_batches_and_pages_of_keys_work_where_values_are_small(start_cluster, value_max):
     cluster = await start_cluster(3, "--value-max", value_max)
     value = base64.b64encode(incompressible(700 if value_max == "1KiB" else 1500)).decode()
@@ -31,7 +30,6 @@ async def test_batches_and_pages_of_keys_work_where_values_are_small(start_clust
         assert sorted(found) == keys
 
 
-@pytest.mark.thorough
 async def test_the_largest_value_is_written_and_read_within_the_default_deadline(start_cluster):
     cluster = await start_cluster(3, "--value-max", "64MiB", "--memory", "512MiB")
     value = random.Random(1).randbytes(64 << 20)
@@ -40,7 +38,6 @@ async def test_the_largest_value_is_written_and_read_within_the_default_deadline
         assert await cluster.request(node, "GET", "/kv/large") == (200, value)
 
 
-@pytest.mark.thorough
 async def test_a_rolling_restart_lowers_the_limit_and_keeps_the_larger_values(start_cluster):
     cluster = await start_cluster(2, "--value-max", "4MiB")
     value = random.Random(1).randbytes(2_000_000)

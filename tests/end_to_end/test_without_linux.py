@@ -13,7 +13,6 @@ from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import Client
 
-pytestmark = pytest.mark.slow
 APPLICATION = """
 from zephyr.client import Client
 from zephyr.system.heap import resident_bytes

@@ -20,8 +20,6 @@ from zephyr.local.etcd import EmbeddedEtcd, find_program, free_port
 from zephyr.protocol.events import EtcdSnapshotRead, ReadSnapshot
 from zephyr.ring.record import Place, ReplicationConfig, first_record
 
-pytestmark = pytest.mark.slow
-
 QUICK = ("--heartbeat-interval", "20", "--election-timeout", "200", "--strict-reconfig-check=false")
 """Without the last one, etcd refuses a change of its members within 5 s of the previous one."""
 JOINING = ("--initial-cluster-state", "existing")

@@ -104,7 +104,6 @@ async def dialogue(etcd):
     await made.client.close()
 
 
-@pytest.mark.slow
 async def test_each_call_is_answered_by_its_own_event(dialogue):
     assert await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead) == EtcdSnapshotRead(1, ())
     lease = await dialogue.ask(GrantLease(30), LeaseGranted)
@@ -123,7 +122,6 @@ async def test_each_call_is_answered_by_its_own_event(dialogue):
     assert (await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)).pairs == ()
 
 
-@pytest.mark.slow
 async def test_a_lease_is_renewed_through_the_grpc_proxy_until_it_is_gone(etcd):
     async with real_etcd.grpc_proxy(etcd) as proxy:
         dialogue = Dialogue(proxy)
@@ -137,7 +135,6 @@ async def test_a_lease_is_renewed_through_the_grpc_proxy_until_it_is_gone(etcd):
             await dialogue.client.close()
 
 
-@pytest.mark.slow
 async def test_a_renewal_counts_although_the_node_stalls_beyond_its_deadline_after_the_answer(etcd):
     dialogue, read = Dialogue(etcd.endpoint, etcd_timeout=1), grpc.aio._call.StreamStreamCall.read
 
@@ -179,7 +176,6 @@ async def test_the_watch_reports_puts_deletions_and_ended_leases_one_revision_at
     assert [change.value for change in ended.changes] == [None, None], "both keys went at one revision"
 
 
-@pytest.mark.slow
 async def test_a_new_watch_ends_the_old_one_without_a_word(dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
     dialogue.client.execute(WatchKeys(2, 2))
@@ -197,7 +193,6 @@ async def test_a_compacted_start_revision_ends_the_watch_with_the_reason(etcd, d
     assert ended == EtcdWatchEnded(1, "compacted at revision 4")
 
 
-@pytest.mark.thorough
 async def test_a_watch_that_falls_behind_a_compaction_ends_with_the_reason(etcd, dialogue):
     lease = await dialogue.ask(GrantLease(int(NEVER_S)), LeaseGranted)
     await dialogue.ask(TransactKey("register", KEY, b"value", lease.lease_id, 0), EtcdTransactionDone)
@@ -208,7 +203,6 @@ async def test_a_watch_that_falls_behind_a_compaction_ends_with_the_reason(etcd,
     assert event == EtcdWatchEnded(1, f"compacted at revision {revision}")
 
 
-@pytest.mark.slow
 async def test_after_a_kill_calls_fail_with_a_reason_and_work_again_soon_after_the_restart(etcd, dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
@@ -225,7 +219,6 @@ async def test_after_a_kill_calls_fail_with_a_reason_and_work_again_soon_after_t
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)  # The first call works: there is no back-off to wait for.
 
 
-@pytest.mark.thorough
 async def test_a_stopped_etcd_ends_a_watch_beside_which_there_is_no_call(etcd, dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
@@ -248,7 +241,6 @@ async def test_an_effect_after_the_close_does_nothing(dialogue):
     assert (failures, dialogue.events.qsize()) == ([], 0)
 
 
-@pytest.mark.slow
 async def test_a_stopped_etcd_costs_a_call_its_deadline_and_is_used_again_when_it_goes_on(etcd):
     # Far below the time-out of a ping that may be under way, or either could be the first to end.
     dialogue = Dialogue(etcd.endpoint, etcd_timeout=PING_TIMEOUT_MS / 1000 / 2)
@@ -263,7 +255,6 @@ async def test_a_stopped_etcd_costs_a_call_its_deadline_and_is_used_again_when_i
         await dialogue.client.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_lagging", "is_alone", "is_kept"), [(True, True, True), (False, True, False), (True, False, False)]
 )
@@ -340,7 +331,6 @@ async def test_a_host_name_is_as_good_as_an_address(etcd):
         await dialogue.client.close()
 
 
-@pytest.mark.slow
 async def test_too_many_keys_are_refused_with_a_reason(dialogue, monkeypatch):
     monkeypatch.setattr("zephyr.etcd.client.KEYS_MAX", 2)
     for number in range(3):
@@ -390,7 +380,7 @@ async def test_an_unreadable_certificate_is_one_line():
         Dialogue("127.0.0.1:1", etcd_ca="/nowhere/ca.pem")
 
 
-@pytest.fixture(params=["simple", pytest.param("jwt", marks=pytest.mark.thorough)])
+@pytest.fixture(params=["simple", pytest.param("jwt", marks=pytest.mark.nightly)])
 async def etcd_with_users(request, tmp_path):
     """An etcd with either kind of token and the user `root`; its authentication is still off."""
     key = tmp_path / "jwt.key"
@@ -407,7 +397,6 @@ async def etcd_with_users(request, tmp_path):
 AS_ROOT = {"etcd_user": "root", "etcd_password": "secret"}
 
 
-@pytest.mark.slow
 async def test_no_change_of_authentication_fails_a_call_or_a_watch(etcd_with_users):
     etcd = etcd_with_users
     dialogue = Dialogue(etcd.endpoint, **AS_ROOT)
@@ -444,7 +433,6 @@ async def test_no_change_of_authentication_fails_a_call_or_a_watch(etcd_with_use
         await dialogue.client.close()
 
 
-@pytest.mark.slow
 async def test_a_watch_is_accepted_after_any_change_of_authentication(etcd_with_users):
     etcd = etcd_with_users
     await etcdctl(etcd, f"put {KEY.decode()} value")
@@ -460,7 +448,6 @@ async def test_a_watch_is_accepted_after_any_change_of_authentication(etcd_with_
         await dialogue.client.close()
 
 
-@pytest.mark.slow
 async def test_calls_whose_token_is_refused_at_once_share_a_new_one(etcd_with_users):
     etcd = etcd_with_users
     await etcdctl(etcd, "auth enable")
@@ -483,7 +470,6 @@ async def test_calls_whose_token_is_refused_at_once_share_a_new_one(etcd_with_us
         await dialogue.client.close()
 
 
-@pytest.mark.slow
 async def test_a_refused_user_learns_the_reason(etcd_with_users):
     etcd = etcd_with_users
     await etcdctl(etcd, "user add reader:secret")
@@ -535,7 +521,6 @@ def named(etcd: EmbeddedEtcd) -> str:
     return f"etcd.test:{etcd.endpoint.rpartition(':')[2]}"
 
 
-@pytest.mark.slow
 async def test_an_etcd_that_returns_at_another_address_is_found(etcd):
     async with name_server() as server:
         server.set("etcd.test", etcd.host)
@@ -568,7 +553,6 @@ async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd, monkey
             await dialogue.client.close()
 
 
-@pytest.mark.slow
 async def test_while_dns_is_silent_tls_checks_the_name_at_its_last_address(tmp_path, monkeypatch):
     authority, ca, pem = trustme.CA(), str(tmp_path / "ca.pem"), str(tmp_path / "etcd.pem")
     authority.cert_pem.write_to_path(ca)
@@ -591,7 +575,6 @@ async def test_while_dns_is_silent_tls_checks_the_name_at_its_last_address(tmp_p
         assert "another host" in (await wrong.ask(ReadSnapshot(), EtcdCallFailed)).reason
 
 
-@pytest.mark.slow
 async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_watch_too(etcd):
     async with name_server() as server:
         server.set("etcd.test", etcd.host)
@@ -618,7 +601,6 @@ async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_wat
             await other.close()
 
 
-@pytest.mark.slow
 async def test_nothing_is_emitted_after_the_end(etcd):
     dialogue = Dialogue(etcd.endpoint)
     dialogue.client.execute(WatchKeys(1, 2))

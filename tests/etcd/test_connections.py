@@ -81,7 +81,6 @@ async def tls_etcd(tmp_path, files, closing):
     return etcd
 
 
-@pytest.mark.slow
 async def test_a_renewed_certificate_and_authority_are_used_without_a_restart(tmp_path, files, tls_etcd, closing):
     client = closing(Client(tls_etcd.endpoint, **files))
     await until(client.is_served)
@@ -92,7 +91,6 @@ async def test_a_renewed_certificate_and_authority_are_used_without_a_restart(tm
     assert client.expiries["etcd-cert"] == expiry
 
 
-@pytest.mark.slow
 async def test_without_an_authority_of_its_own_the_client_trusts_the_systems(files, tls_etcd, closing, monkeypatch):
     authority = files.pop("etcd_ca")
     assert not await closing(Client(tls_etcd.endpoint, **files)).is_served()
@@ -135,7 +133,6 @@ async def test_a_half_written_renewal_waits_until_it_is_whole(tmp_path, files, m
         await client.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("message", ["rpc not supported for learner", "not capable"])
 async def test_a_member_that_cannot_serve_is_left_for_the_next_endpoint(closing, message):
     refused = []
@@ -157,7 +154,6 @@ async def test_a_member_that_cannot_serve_is_left_for_the_next_endpoint(closing,
     assert refused
 
 
-@pytest.mark.slow
 async def test_files_as_windows_saves_them_are_read(tmp_path, files, tls_etcd, closing):
     for name, encoding in zip(files, ("utf-8-sig", "utf-16", "utf-8"), strict=True):
         copy = tmp_path / f"{name}.txt"
@@ -168,7 +164,6 @@ async def test_files_as_windows_saves_them_are_read(tmp_path, files, tls_etcd, c
     assert client.expiries.keys() == {"etcd-ca", "etcd-cert"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("host", "advice"), [("127.0.0.1", "--etcd-ca"), ("localhost", "another host")])
 async def test_a_refused_certificate_of_etcd_is_explained(files, tls_etcd, closing, host, advice):
     if advice == "--etcd-ca":

@@ -50,7 +50,6 @@ def test_etcd_is_taken_from_path_or_else_from_the_python_environment(monkeypatch
         assert find_etcd() == str(folder / "etcd")
 
 
-@pytest.mark.slow
 async def test_variables_meant_for_another_etcd_are_ignored(etcd, monkeypatch):
     monkeypatch.setenv("ETCD_NAME", "production")  # etcd exits if a variable and a flag set the same option.
     await etcd.kill()
@@ -82,7 +81,6 @@ async def serves(etcd) -> None:
     writer.close()
 
 
-@pytest.mark.slow
 async def test_a_pause_of_an_etcd_that_has_ended_or_does_not_stop_is_an_error(etcd, monkeypatch):
     with monkeypatch.context() as changed:
         changed.setattr(embedded, "PAUSE_MAX_S", 0.1)
@@ -106,7 +104,6 @@ input()
 """Takes ports and stays. All are given one process id: ids that repeat modulo the number of blocks are ordinary."""
 
 
-@pytest.mark.slow
 def test_processes_side_by_side_are_given_no_port_twice():
     with contextlib.ExitStack() as stack:
         given = []

@@ -26,7 +26,6 @@ def test_all_seeds_are_valid(target):
     assert [seed for seed in target.seeds if not target.accepts(seed)] == []
 
 
-@pytest.mark.slow
 @each_target
 def test_a_changed_input_is_accepted_or_refused_with_the_documented_error(target):
     rng = random.Random(1)

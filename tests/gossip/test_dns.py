@@ -246,7 +246,6 @@ async def test_a_silent_server_is_waited_for_no_longer_than_the_bound(monkeypatc
         await until(lambda: server.queries)
 
 
-@pytest.mark.slow
 async def test_a_lost_query_is_repeated_and_then_given_up(monkeypatch):
     monkeypatch.setattr(dns, "LOOKUP_TIMEOUT_S", WAIT_MAX_S)
     async with name_server() as server:

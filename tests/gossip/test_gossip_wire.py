@@ -598,7 +598,6 @@ def test_arbitrary_bytes_raise_nothing_but_wire_errors(data, kind):
     open_quietly(envelope("n2"), plain(data, kind))
 
 
-@pytest.mark.slow
 @given(kind=st.integers(0, 12), fields=st.lists(values, max_size=6), several=st.lists(values, max_size=3))
 def test_arbitrary_fields_raise_nothing_but_wire_errors(kind, fields, several):
     for packet_kind in (0, 2):
@@ -607,7 +606,6 @@ def test_arbitrary_fields_raise_nothing_but_wire_errors(kind, fields, several):
         open_quietly(envelope("n2"), plain_with([4, 1], head=(*fields[:4],), kind=packet_kind))
 
 
-@pytest.mark.thorough
 @given(
     several=st.lists(messages, min_size=1, max_size=3),
     sync=syncs,

@@ -45,7 +45,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 @pytest.mark.networks
 def test_each_name_of_a_changing_file_resolves_as_in_the_c_library(tmp_path):
     (hosts := tmp_path / "hosts").touch()

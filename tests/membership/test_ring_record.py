@@ -40,7 +40,6 @@ names = st.from_regex(r"[A-Za-z0-9._-]{1,64}", fullmatch=True)
 places = st.builds(Place, names, st.floats(0.1, 10), st.just("") | names, st.just(0))
 
 
-@pytest.mark.thorough
 @given(st.lists(places, max_size=8, unique_by=lambda place: place.id), st.text(max_size=600), st.integers(0, 1 << 40))
 def test_a_record_survives_its_text(members, why, created):
     record = first_record(created, members, SHAPE, "n1", why)
@@ -262,7 +261,6 @@ json_values = st.recursive(
 CHANGING = joins(first("n1"), "n2")
 
 
-@pytest.mark.slow
 @given(st.sampled_from([*json.loads(CHANGING.text)]), json_values)
 def test_a_field_of_any_value_is_read_or_refused(field, value):
     with contextlib.suppress(ValueError):

@@ -47,6 +47,7 @@ def complaints(folder: Path, name: str, board: str) -> str:
 
 
 @pytest.mark.prometheus
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", [board.name for board in BOARDS])
 def test_a_dashboard_matches_the_schema_of_grafana(compiler, name):
     board = (ROOT / f"deploy/monitoring/dashboards/{name}.json").read_text()
@@ -54,6 +55,7 @@ def test_a_dashboard_matches_the_schema_of_grafana(compiler, name):
 
 
 @pytest.mark.prometheus
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("valid", "invalid"),
     [

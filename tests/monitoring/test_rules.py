@@ -33,7 +33,6 @@ def test_an_alert_has_a_series_that_fires_it(alert):
     assert f'alertname="{alert}"' in (FOLDER / "rules.test.yml").read_text()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", [("check", "rules", "rules.yml"), ("test", "rules", "rules.test.yml")])
 def test_promtool_accepts_the_rules_and_their_cases(command):
     if shutil.which("promtool") is None:

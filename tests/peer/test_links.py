@@ -112,7 +112,6 @@ async def test_a_peer_that_is_gone_refuses_and_its_calls_fail_at_once(world):
     assert await n1.failure(n1.send("n2", Operation.READ, b"k")) == (refused, False)
 
 
-@pytest.mark.slow
 async def test_a_link_comes_back_when_the_peer_is_back(world):
     n1, n2 = await world.node("n1"), await world.node("n2")
     await n1.join(n2)
@@ -204,7 +203,6 @@ async def test_a_new_generation_is_dialled_at_once_though_the_old_one_is_in_back
     await world.changes.until(n1.connected_ids)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_every_call_ends_once_and_unsent_means_unserved_whatever_breaks(world, seed):
     rng = random.Random(seed)
@@ -248,7 +246,6 @@ async def test_every_call_ends_once_and_unsent_means_unserved_whatever_breaks(wo
     assert sum(len(node.failures) for node in nodes) > 0
 
 
-@pytest.mark.slow
 async def test_a_peer_that_is_left_out_receives_a_goodbye_and_its_calls_fail(world):
     n1, peer = await world.node("n1"), await world.stranger()
     await n1.join(peer)
@@ -350,7 +347,6 @@ async def test_a_third_member_passes_on_what_two_others_copy_from_each_other(wor
     assert (await n1.call("n3", Operation.RELAY, "n2"))[0] == Status.BAD_REQUEST
 
 
-@pytest.mark.slow
 async def test_a_relayed_request_ends_when_its_receiver_dies(world):
     n1, n3, silent = await world.node("n1"), await world.node("n3"), await world.stranger("n2")
     await n1.join(n3)

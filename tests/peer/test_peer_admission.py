@@ -104,7 +104,6 @@ def test_every_release_derives_the_same_authority():
     )
 
 
-@pytest.mark.slow
 async def test_no_call_fails_from_plaintext_to_one_key_and_on_to_the_next(world):
     one, two = await nodes(world, None, None)
     await one.join(two)

@@ -97,7 +97,6 @@ async def test_a_slow_peer_gets_everything_in_the_end(world):
     assert link._unsent_bytes == 0
 
 
-@pytest.mark.slow
 async def test_a_caller_that_does_not_read_its_answers_is_not_read_from(world):
     n1 = await world.node("n1")
     n1.records[b"big"] = bytes(VALUE_MAX)
@@ -239,7 +238,6 @@ async def test_closing_is_bounded_though_a_peer_reads_nothing(world, monkeypatch
     assert len(n1.failures) == 20
 
 
-@pytest.mark.slow
 async def test_a_goodbye_that_is_not_read_does_not_keep_the_connection(world, monkeypatch):
     monkeypatch.setattr("zephyr.peer.connection.LINGER_S", 0.05)
     n1, peer = await world.node("n1"), await world.stranger()

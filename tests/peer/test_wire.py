@@ -125,7 +125,6 @@ def greeted(bound: int = BOUND) -> FrameDecoder:
 # --- round trips ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @given(requests | replies | goodbyes | hellos)
 def test_every_frame_survives_the_round_trip(frame):
     data = encode(frame)
@@ -133,13 +132,11 @@ def test_every_frame_survives_the_round_trip(frame):
     assert decode_frame(data[LENGTH_BYTES:]) == frame
 
 
-@pytest.mark.slow
 @given(members)
 def test_every_member_survives_the_round_trip(member):
     assert decode_member(msgpack.unpackb(msgpack.packb(astuple(member)), use_list=False)) == member
 
 
-@pytest.mark.slow
 @given(st.lists(requests | replies, max_size=6), st.data())
 def test_pieces_of_any_size_give_the_same_frames(frames, data):
     stream = b"".join([encode_hello(HELLO), *map(encode, frames), encode_goodbye("enough")])
@@ -198,7 +195,6 @@ def test_random_bytes_are_frames_or_wire_errors(data):
     assert all(type(frame) in (Hello, Goodbye) for frame in frames)
 
 
-@pytest.mark.slow
 @given(requests | replies | goodbyes | hellos, st.data())
 def test_mutated_frames_are_frames_or_wire_errors(frame, data):
     body = bytearray(encode(frame)[LENGTH_BYTES:])

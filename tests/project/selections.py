@@ -2,17 +2,17 @@
 
     python tests/project/selections.py FILE
 
-FILE has a JSON list of the commands' arguments. It is replaced by the tests of each, and under `ALL` by all that exist.
+FILE has a JSON list of groups of commands. A command says whether it runs on the wheel, and has its arguments. The list
+is replaced by one with all tests that exist, and then the tests of each group.
 """
 
 import json
 import shlex
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
-
-ALL = "all"
 
 
 class WholeModule(pytest.File):
@@ -20,8 +20,9 @@ class WholeModule(pytest.File):
 
     def collect(self):
         item = pytest.Function.from_parent(self, name="all", callobj=lambda: None)
-        if "pytest.mark.clients" in self.path.read_text().partition("\npytestmark = ")[2].partition("\n\n")[0]:
-            item.add_marker("clients")
+        for marker in ("clients", "nightly"):
+            if f"pytest.mark.{marker}" in self.path.read_text().partition("\npytestmark = ")[2].partition("\n\n")[0]:
+                item.add_marker(marker)
         yield item
 
 
@@ -44,7 +45,8 @@ class Selection:
         self.tests = [item.nodeid.replace("\\", "") for item in session.items]
 
 
-def select(arguments: str, *, ignores_nothing: bool = False) -> list[str]:
+def select(arguments: str, *, is_on_wheel: bool = False, ignores_nothing: bool = False) -> list[str]:
+    import_module("tests.support.tiers").IS_COMPILED = is_on_wheel
     selection = Selection(ignores_nothing=ignores_nothing)
     again = ["-W", "ignore::pytest.PytestAssertRewriteWarning"]
     status = pytest.main(["--collect-only", "-qq", *again, *shlex.split(arguments)], [selection])
@@ -55,5 +57,10 @@ def select(arguments: str, *, ignores_nothing: bool = False) -> list[str]:
 if __name__ == "__main__":
     sys.path[0] = str(Path.cwd())  # As with `python -m pytest`.
     file = Path(sys.argv[1])
-    found = {ALL: select("-m ''", ignores_nothing=True)}
-    file.write_text(json.dumps(found | {arguments: select(arguments) for arguments in json.loads(file.read_text())}))
+    tiers = import_module("tests.support.tiers")
+    found = [select(f"--tier all:{','.join(tiers.BUILDS + tiers.TOOLS)}", ignores_nothing=True)]
+    found += [
+        [test for wheel, arguments in commands for test in select(arguments, is_on_wheel=bool(wheel))]
+        for commands in json.loads(file.read_text())
+    ]
+    file.write_text(json.dumps(found))

@@ -101,7 +101,6 @@ def test_the_soak_tells_a_leak_from_bursts():
     assert leaks(leaking) == ["descriptors grew from 30 to 44", "threads grew from 9 to 23"]
 
 
-@pytest.mark.thorough
 @pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not installed")
 def test_standard_traffic_has_unique_request_ids_varied_sizes_and_skewed_keys():
     seen = []
@@ -128,7 +127,7 @@ def test_standard_traffic_has_unique_request_ids_varied_sizes_and_skewed_keys():
     assert Counter(keys)[0] > 100 * len(keys) / STANDARD.keys
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_count_of_calls_has_a_line_for_each_command():
     output = subprocess.check_output([sys.executable, "-m", "bench.calls"], cwd=DOCUMENT.parents[1], text=True)
     assert re.findall(r"^(\w+): \d+ calls in \d+ files$", output, re.MULTILINE) == ["SET", "GET", "INCR"]

@@ -90,7 +90,7 @@ def test_without_a_compiler_the_source_is_built_and_no_old_extension_gets_in(pro
     assert "will run interpreted" in warnings
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @needs_compiler
 def test_a_package_is_compiled_except_for_the_listed_modules(project):
     assert call_hook(project, "get_requires_for_build_wheel()").stdout.split()[-1] == "['mypy']"
@@ -102,7 +102,7 @@ def test_a_package_is_compiled_except_for_the_listed_modules(project):
     assert said == "42 builtin_function_or_method\n"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @needs_compiler
 def test_a_compiler_that_fails_half_way_leaves_the_plain_source(project):
     compiler = project / "cc"
@@ -115,7 +115,6 @@ def test_a_compiler_that_fails_half_way_leaves_the_plain_source(project):
     assert "no second.c" in warnings
 
 
-@pytest.mark.thorough
 @needs_compiler
 def test_a_demanded_build_fails_on_a_type_error(project):
     (project / "zephyr/core/second.py").write_text("WRONG: int = ''\n")
@@ -124,7 +123,7 @@ def test_a_demanded_build_fails_on_a_type_error(project):
     assert "Incompatible types" in result.stdout + result.stderr
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @needs_compiler
 def test_a_module_is_compiled_at_its_level_and_what_runs_at_import_is_not_optimised(project):
     setup = project / "setup.py"

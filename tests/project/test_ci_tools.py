@@ -154,11 +154,11 @@ def test_packages_that_only_root_can_install_are_named(run):
 def test_bare_runs_both_commands_in_containers_as_an_ordinary_user_and_as_root(run):
     done = run(script="bare", docker=RUNS_COMMANDS)
     assert done.returncode == 0, done.stderr
-    *ordinary, user_tests, slow_tests, root, demo, some_tests = done.stdout.splitlines()
+    *ordinary, user_tests, root, demo, some_tests = done.stdout.splitlines()
     assert ordinary == ["somebody", demo]
     assert user_tests.startswith("make test ARGS=")
     assert "tests/api/test_proxies.py" in user_tests, "the tests that look for a program must be skipped there"
-    assert slow_tests.replace(" -m slow", "") == user_tests
+    assert "--tier quick,ci" in user_tests
     assert root == "root"
     assert "make demo" in demo
     assert some_tests.startswith("make test ARGS=")

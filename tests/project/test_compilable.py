@@ -68,7 +68,7 @@ def test_no_compiled_exception_inherits_weak_references_from_an_interpreted_clas
     assert [base for base in bases if base.__weakrefoffset__] == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_no_type_error_stops_the_compiler_on_macos():
     with contextlib.chdir(ROOT):
         build = runpy.run_path("setup.py")

@@ -19,7 +19,6 @@ def test_an_edit_must_fit_in_exactly_one_place(source):
         Mutation("rule", "file", "a", "c", "test").apply(source)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("new", "is_caught"), [("1", True), ("3", False), ("(", False)])
 def test_only_a_failed_test_catches_an_edit(tmp_path, new, is_caught):
     (tmp_path / "rule.py").write_text("QUORUM = 2")

@@ -55,7 +55,6 @@ def test_names_that_compile_correctly_pass(body):
     assert findings(body) == []
 
 
-@pytest.mark.thorough
 def test_an_int_that_is_used_as_a_bool_is_found(tmp_path):
     (path := tmp_path / "narrowed.py").write_text(NARROWED)
     failing = [number for number, line in enumerate(NARROWED.split("\n"), 1) if line.endswith("# fails")]

@@ -27,7 +27,6 @@ def test_other(subtests):
 REASONS = {"history": "earlier releases need git and a full clone", "tool": "no browser", "other": "no IPv6"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("variables", "failed"),
     [({}, set()), ({"CI": "true", "CI_MAY_SKIP": "1"}, {"history"}), ({"CI": "true"}, {"history", "tool"})],
@@ -48,7 +47,6 @@ def test_a_test_that_cannot_run_fails_or_is_listed(tmp_path, variables, failed):
     assert {name for name, reason in REASONS.items() if f"SKIPPED 1 in test_it.py: {reason}" not in listed} == failed
 
 
-@pytest.mark.thorough
 def test_a_file_that_a_release_lacks_is_no_reason_to_skip():
     assert releases.read(releases.PREVIOUS, "setup.cfg")
     with pytest.raises(releases.ReleaseError, match="no-such-file") as caught:

@@ -16,7 +16,8 @@ import pytest
 import yaml
 
 from tests.project import selections
-from tests.support.tiers import CHOSEN_SIMULATIONS, SIMULATIONS
+from tests.support.costs import function_of
+from tests.support.tiers import safety_tests
 
 ROOT = Path(__file__).parents[2]
 TOOLS = """actionlint apt-get chromium curl docker-compose go haproxy helm javac kube-apiserver kube-controller-manager
@@ -27,9 +28,13 @@ WITHOUT_TESTS = """.ci/bare .ci/engine .ci/packages .ci/pythons .ci/wheel build/
 MAKE = '"$REAL_MAKE" --dry-run --directory "$ROOT" "$@" >"$(mktemp -p "$COMMANDS")"'
 FOR_EACH_CHANGE = (
     "tests/compat/",
-    "test_a_recent_release_upgrades_and_rolls_back_until_finish[0.6-etcd]",
+    "test_a_recent_release_upgrades_and_rolls_back_until_finish[0.7-etcd]",
     "test_the_five_commands_work_on_every_up",
+    "tests/redis_clients/test_redis_libraries.py",
+    "tests/end_to_end/test_debug_page.py",
 )
+RANDOM_RUNS = {"test_claims.py", "test_mixed.py", "test_random_mutants.py"}
+"""The files of simulations that may have only nightly tests, because the job `seeds` plays their scenarios."""
 
 pytestmark = pytest.mark.skipif(not shutil.which("make"), reason="needs make")
 
@@ -62,46 +67,33 @@ def jobs_of(script):
 def arguments_of(module, done, commands):
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stderr.endswith("ci: nothing was skipped\n")
-    return sorted(re.findall(rf"python -m {module}(.*)", commands))
+    return sorted(re.findall(rf"^(cd build/compiled)?.*python -m {module}(.*)", commands, re.MULTILINE))
 
 
-@pytest.mark.thorough
 @pytest.mark.timeout(900)
 def test_each_test_is_selected_by_a_job(dry_run, tmp_path, figure):
-    commands = {script: arguments_of("pytest", *dry_run(script)) for script in (".ci/run", ".ci/nightly")}
+    commands = [arguments_of("pytest", *dry_run(script)) for script in (".ci/run", ".ci/nightly")]
     file = tmp_path / "selections.json"
-    file.write_text(json.dumps([*commands[".ci/run"], *commands[".ci/nightly"]]))
+    file.write_text(json.dumps(commands))
     subprocess.run([sys.executable, selections.__file__, file], cwd=ROOT, check=True)
-    selected = json.loads(file.read_text())
-    everything = set(selected[selections.ALL])
-    change, night = ({test for arguments in tier for test in selected[arguments]} for tier in commands.values())
+    everything, change, night = map(set, json.loads(file.read_text()))
 
     assert everything == change | night
     for name in FOR_EACH_CHANGE:
         assert set() < {test for test in everything if name in test} <= change, name
-    chosen = {f"tests/simulation/{module}.py::{name}" for module, names in CHOSEN_SIMULATIONS.items() for name in names}
-    assert chosen - change - {test.partition("[")[0] for test in change} == set(), "update each_change.toml"
+    assert safety_tests(ROOT) - set(map(function_of, change)) == set(), "a safety rule is tested only at night"
+    simulated = {Path(test.partition("::")[0]).name for test in change if test.startswith("tests/simulation/")}
+    assert {path.name for path in ROOT.glob("tests/simulation/test_*.py")} - simulated <= RANDOM_RUNS
     figure("for each change", len(change), "tests")
     figure("only at night", len(night - change), "tests")
 
 
-def test_each_file_of_thorough_simulations_has_a_choice_of_tests_that_exist():
-    sources = {path.stem: path.read_text() for path in SIMULATIONS.glob("test_*.py")}
-    thorough = {module for module, source in sources.items() if "mark.thorough" in source}
-    assert thorough == {*CHOSEN_SIMULATIONS}, "update each_change.toml"
-    for module, names in CHOSEN_SIMULATIONS.items():
-        defined = re.findall(r"def (test_\w+)", sources[module])
-        assert [name for name in names if name.partition("[")[0] not in defined] == [], "update each_change.toml"
-
-
-@pytest.mark.slow
 def test_a_whole_run_does_what_its_jobs_do(dry_run):
     whole, by_name = dry_run(".ci/run"), dry_run(".ci/run", *jobs_of(".ci/run"))
     for module in ("pytest", "zephyr", "tools"):
         assert arguments_of(module, *whole) == arguments_of(module, *by_name) != []
 
 
-@pytest.mark.slow
 def test_a_whole_run_ends_with_what_it_skipped(dry_run):
     done, _ = dry_run(".ci/run", chromium="exit 1")
     assert done.returncode == 0
@@ -112,7 +104,7 @@ def test_a_named_job_fails_without_its_tool_and_the_next_one_still_runs(dry_run)
     done, commands = dry_run(".ci/run", "browser", "source", chromium="exit 1")
     assert done.returncode == 1
     assert "ci: FAILED: browser\n" in done.stderr
-    assert "--source-only" in commands
+    assert "--tier ci:source" in commands
 
 
 @pytest.mark.parametrize("jobs", [(), ("lint",)])

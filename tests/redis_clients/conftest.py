@@ -9,7 +9,7 @@ from tools.redis_nodes import redis_nodes
 
 def pytest_ignore_collect(config: pytest.Config) -> bool | None:
     """Other runs lack the libraries that these modules import."""
-    return config.option.markexpr != "clients" or None
+    return "clients" not in config.pluginmanager.get_plugin("tiers").selection.parts or None
 
 
 @pytest.fixture(scope="session")

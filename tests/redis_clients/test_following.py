@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.clients.failover import CHANGES, REDIS_PORT, follow, open_site
 
-pytestmark = [pytest.mark.clients, pytest.mark.networks, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.clients, pytest.mark.nightly, pytest.mark.networks, pytest.mark.timeout(900)]
 
 
 async def test_every_client_follows_the_cluster(tmp_path, figure):

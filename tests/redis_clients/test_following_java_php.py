@@ -21,7 +21,7 @@ from tests.support.clients.failover import (
 from tests.support.waiting import until
 from tools.releases import ROOT
 
-pytestmark = [pytest.mark.clients, pytest.mark.networks, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.clients, pytest.mark.nightly, pytest.mark.networks, pytest.mark.timeout(1200)]
 SENTINEL_PORT = 26379
 FLAGS = ("--redis-slot-map", "compact", "--redis-sentinel-names", "mymaster,any")
 JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "--class-path", f"{ROOT}/build/java:{ROOT}/build/java/*")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import redis
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.clients, pytest.mark.nightly]
 HERE = Path(__file__).resolve().parent
 PHP = HERE.parents[1] / "build/php/php"
 

@@ -16,7 +16,7 @@ import pytest
 from tests.support.clients.near_cache_cluster import TOLD_WITHIN_S, connect, open_cluster
 from tools.releases import ROOT
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.clients, pytest.mark.nightly, pytest.mark.timeout(600)]
 KEYS = [f"key:{number}" for number in range(500)]
 
 

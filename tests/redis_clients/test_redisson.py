@@ -12,7 +12,7 @@ from tools.redis_nodes import redis_nodes
 from tools.releases import ROOT
 from zephyr.local.etcd import free_port
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.clients, pytest.mark.nightly, pytest.mark.timeout(600)]
 JAVA = ("java", "-XX:TieredStopAtLevel=1", "--class-path", f"{ROOT}/build/redisson:{ROOT}/build/redisson/*", "Locks")
 HELD_S = 70
 KILL_AFTER_S = 12

@@ -23,8 +23,8 @@ def new_recording():
 
 @pytest.fixture
 def server(request):
-    """The recorded replies. The long runs of `make thorough` would make too large a recording."""
-    if request.node.get_closest_marker("thorough"):
+    """The recorded replies. The long runs at night would make too large a recording."""
+    if request.node.get_closest_marker("nightly"):
         return request.getfixturevalue("running_server")
     if os.environ.get("ZEPHYRCACHE_RECORD"):
         server = request.getfixturevalue("running_server")

@@ -128,7 +128,6 @@ def test_a_peer_cannot_send_what_is_no_reply(value):
         unpack_reply(msgpack.packb(value))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [

@@ -13,7 +13,6 @@ from zephyr.redis.commands import COMMANDS
 from zephyr.redis.replies import reply_bytes
 
 
-@pytest.mark.slow
 def test_a_running_server_gives_the_recorded_replies(running_server):
     assert len(recorded()) > 100
     for test, exchanges in recorded().items():
@@ -77,7 +76,7 @@ def random_command(rng):
     return [rng.choice([name, name.upper()]), KEY, *(rng.choice(WORDS[kind]) for kind in form)]
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in (2, 3))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (2, 3))])
 def test_random_commands_get_the_same_replies_and_leave_the_same_expiry(running_server, seed):
     rng, ours, server = random.Random(seed), OneKey(), running_server  # The replies depend on its clock.
     server(b"del", KEY)

@@ -74,17 +74,15 @@ def test_what_redis_refuses_too_is_caught(text):
     assert ours(guarded(text)) == b"caught"
 
 
-@pytest.mark.thorough
-def test_redis_runs_the_first_kind_and_refuses_the_second(server):
+def test_redis_runs_the_first_kind_and_refuses_the_second(running_server):
     for text in [*REFUSED, *CAUGHT]:
-        server(b"set", KEY, b"old")
-        assert server(*guarded(text)) == (b"ran" if text in REFUSED else b"caught"), text
+        running_server(b"set", KEY, b"old")
+        assert running_server(*guarded(text)) == (b"ran" if text in REFUSED else b"caught"), text
 
 
-@pytest.mark.thorough
-def test_exactly_the_commands_that_redis_offers_to_scripts_are_served_or_escape_pcall(server):
+def test_exactly_the_commands_that_redis_offers_to_scripts_are_served_or_escape_pcall(running_server):
     offered = set()
-    for name, _, flags, *_, subcommands in server(b"command"):
+    for name, _, flags, *_, subcommands in running_server(b"command"):
         rows = [row[2] for row in subcommands if not row[0].endswith(b"|help")] or [flags]
         offered |= {name} if any("noscript" not in row for row in rows) else set()
     offered -= {b"cluster", b"asking", b"readonly", b"readwrite"}  # They fail without a cluster.

@@ -153,7 +153,7 @@ DAMAGE = b'{ } [ ] : , " \\ \\u \\ud83d \\udc00 \0 \t \f - + . e E5 0 0x 0x1.8p1
 )
 
 
-@pytest.mark.parametrize("count", [1000, pytest.param(20_000, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("count", [1000, pytest.param(20_000, marks=pytest.mark.nightly)])
 def test_random_json_is_read_and_written_alike_also_if_damaged(alike, count):
     rng = random.Random(count)
     for _ in range(count):
@@ -164,7 +164,6 @@ def test_random_json_is_read_and_written_alike_also_if_damaged(alike, count):
         alike("local value = cjson.decode(ARGV[1])\nreturn {cjson.encode(value)}", text)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [

@@ -48,7 +48,7 @@ def alike():
     return check
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(2000, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("count", [300, pytest.param(2000, marks=pytest.mark.nightly)])
 def test_random_patterns_give_the_same_results_and_errors(alike, count):
     rng, matched = random.Random(count), 0
     for _ in range(count):
@@ -59,7 +59,6 @@ def test_random_patterns_give_the_same_results_and_errors(alike, count):
     assert matched > count / 5
 
 
-@pytest.mark.thorough
 def test_every_short_set_has_the_same_members(alike):
     script = b"return select(2, pcall(string.gsub, '!$%&,-.]^_`abAB1', ARGV[1], '')) .. ''"
     for length in range(6):

@@ -159,7 +159,6 @@ def peak_bytes(call):
         tracemalloc.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "text"),
     [("hash", "hgetall"), ("hash", "hvals"), ("hash", "hrandfield -2000 withvalues"), ("set", "smembers"),

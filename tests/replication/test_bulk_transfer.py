@@ -71,7 +71,6 @@ def everything(owner: StoreNode) -> dict:
     return {key: record for slot in owner.store.occupied_slots() for key, record in owner.store.entries(slot).items()}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "value"),
     [(KEYS, b"v"), (TAGGED, b"v"), (TAGGED[:40], bytes(50_000)), (TAGGED[:3], bytes(2 * PAGE_BYTES_MAX))],
@@ -97,7 +96,6 @@ def test_in_a_large_slot_only_the_ranges_that_differ_are_listed():
     assert everything(receiver) == everything(source)
 
 
-@pytest.mark.slow
 def test_a_range_that_never_becomes_equal_is_asked_for_once():
     source, receiver = holding(TAGGED), side("n2")
     fetch(receiver, source)

@@ -269,7 +269,6 @@ def test_a_store_with_room_fetches_all_that_it_once_left_out(monkeypatch):
     assert all(pair.sides["n2"].value(key) for key in KEYS)
 
 
-@pytest.mark.slow
 def test_a_store_with_room_lists_little_in_vain_and_gives_each_slot_its_turn(monkeypatch):
     monkeypatch.setattr("zephyr.replication.repair.anti_entropy.SPARE_ENTRIES", SPARE_ENTRIES // 10)
     pair, last = Pair(3), max(KEYS, key=key_slot)

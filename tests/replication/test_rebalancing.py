@@ -140,7 +140,6 @@ def test_a_lone_node_is_in_sync_at_once():
     assert cluster.pages == []
 
 
-@pytest.mark.slow
 def test_a_node_that_replaces_a_dead_member_fetches_its_keys():
     cluster = filled("n1", "n2", "n3", "n4", "n5")
     cluster.dead["n2"] = True
@@ -150,7 +149,6 @@ def test_a_node_that_replaces_a_dead_member_fetches_its_keys():
     assert_complete(cluster)
 
 
-@pytest.mark.slow
 def test_a_restarted_node_has_everything_again():
     cluster = filled("n1", "n2", "n3", "n4", "n5")
     cluster.sides["n2"] = StoreNode("n2")
@@ -159,7 +157,6 @@ def test_a_restarted_node_has_everything_again():
     assert_complete(cluster)
 
 
-@pytest.mark.thorough
 def test_one_after_the_other_may_die_and_nothing_is_lost():
     cluster = filled("n1", "n2", "n3", "n4", "n5", "n6")
     for victim, rest in (("n1", "23456"), ("n4", "2356"), ("n6", "235")):
@@ -169,7 +166,6 @@ def test_one_after_the_other_may_die_and_nothing_is_lost():
         assert_complete(cluster)
 
 
-@pytest.mark.slow
 def test_a_newcomer_fetches_its_share():
     cluster = filled("n1", "n2", "n3", "n4")
     cluster.change("n1", "n2", "n3", "n4", "n5")
@@ -177,7 +173,6 @@ def test_a_newcomer_fetches_its_share():
     assert_complete(cluster)
 
 
-@pytest.mark.slow
 def test_newcomers_copy_from_the_owners_before_also_what_only_newcomers_own_now():
     old, new = ring("n1", "n2", "n3"), ring("n1", "n2", "n3", "n4", "n5", "n6")
     cluster = filled("n1", "n2", "n3")
@@ -191,7 +186,6 @@ def test_newcomers_copy_from_the_owners_before_also_what_only_newcomers_own_now(
     assert [key for key in gained for side in newcomers if side.value(key) is None] == []
 
 
-@pytest.mark.slow
 def test_the_next_step_of_a_change_leaves_every_slot_in_sync():
     cluster = filled("n1", "n2", "n3")
     rebalancing = cluster.sides["n1"].rebalancing
@@ -211,7 +205,6 @@ def test_a_member_that_leaves_goes_on_copying_what_it_owned_until_the_change_is_
     assert leaver.rebalancing.pending == SLOTS
 
 
-@pytest.mark.slow
 def test_a_slot_is_in_sync_when_all_other_owners_have_answered_and_not_before():
     cluster = filled("n1", "n2", "n3")
     newcomer = cluster.sides["n2"] = StoreNode("n2")
@@ -225,7 +218,6 @@ def test_a_slot_is_in_sync_when_all_other_owners_have_answered_and_not_before():
     assert newcomer.rebalancing.is_in_sync(slot)
 
 
-@pytest.mark.slow
 def test_the_time_left_follows_from_the_pace_until_now():
     cluster = filled("n1", "n2", "n3")
     newcomer = cluster.sides["n2"] = StoreNode("n2")
@@ -248,7 +240,6 @@ def test_a_slot_that_an_owner_keeps_over_a_change_of_the_ring_stays_in_sync():
     assert all(rebalancing.is_in_sync(slot) for slot in range(SLOTS) if "n1" in kept.owners(slot))
 
 
-@pytest.mark.slow
 def test_deletions_travel_and_newer_values_stay():
     cluster = filled("n1", "n2", "n3")
     cluster.write(KEYS[0], None)
@@ -274,7 +265,6 @@ def expiring(cluster: Cluster, key: bytes, second: float, *, missed_by: str) -> 
 
 
 @pytest.mark.parametrize("is_expired", [True, False])
-@pytest.mark.thorough
 def test_a_value_that_expired_does_not_come_back_from_an_owner_that_missed_it(is_expired):
     cluster = Cluster("n1", "n2", "n3", "n4")
     keys = [key for key in KEYS if cluster.owners(key)[0] != "n1"]
@@ -297,7 +287,6 @@ def test_a_value_that_expired_does_not_come_back_from_an_owner_that_missed_it(is
     assert newcomers > 50
 
 
-@pytest.mark.slow
 def test_a_value_that_one_owner_evicted_is_fetched_from_another_in_any_order_of_answers():
     cluster = filled("n1", "n2", "n3", "n4", "n5")
     for key in KEYS:
@@ -319,7 +308,6 @@ def test_a_value_that_one_owner_evicted_is_fetched_from_another_in_any_order_of_
     assert fetched > 200
 
 
-@pytest.mark.slow
 def test_ghosts_without_room_are_held_only_until_all_sources_have_sent_their_slot():
     cluster = Cluster("n1", "n2", "n3")
     for key in KEYS:
@@ -447,7 +435,6 @@ def test_fetching_evicts_nothing():
     assert small.value(b"own") == b"value"
 
 
-@pytest.mark.slow
 def test_a_source_that_fails_is_asked_again_and_one_that_dies_is_waited_for_until_it_is_out_of_the_ring():
     cluster = filled("n1", "n2", "n3")
     newcomer = cluster.sides["n2"] = StoreNode("n2")
@@ -486,7 +473,6 @@ def test_the_answer_of_a_source_with_an_older_ring_does_not_count():
     assert cluster.sides["n2"].value(key) == b"late"
 
 
-@pytest.mark.slow
 def test_after_it_dropped_all_a_node_fetches_all_again():
     cluster = filled("n1", "n2", "n3")
     side = cluster.sides["n2"]
@@ -510,7 +496,6 @@ def test_a_node_that_restarts_during_a_ring_change_also_fetches_its_slots_of_bef
     assert [key for key in owned if again.value(key) is None] == []
 
 
-@pytest.mark.thorough
 def test_slots_that_only_newcomers_own_are_fetched_from_earlier_owners_after_any_refetch():
     old = ("n1", "n2", "n3", "n4", "n5", "n6")
     cluster = filled(*old, replicas=2)
@@ -701,7 +686,6 @@ class Asking:
 ASKING = Asking()
 
 
-@pytest.mark.slow
 @given(payload=st.lists(VALUES, max_size=6).map(tuple), status=st.sampled_from(list(Status)))
 def test_an_answer_of_another_form_is_none(payload, status):
     assume(len(payload) != 5 or type(payload[1]) is not int)
@@ -711,7 +695,6 @@ def test_an_answer_of_another_form_is_none(payload, status):
     assert rebalancing.pending == SLOTS
 
 
-@pytest.mark.slow
 @given(arguments=st.lists(VALUES, max_size=3).map(tuple))
 def test_a_question_of_another_form_is_refused(arguments):
     with suppress(ValidationError):

@@ -80,7 +80,6 @@ def test_a_replica_answers_an_older_write_with_the_newer_version():
     assert coordinator.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[0] == Status.OK, "idempotent"
 
 
-@pytest.mark.slow
 def test_a_replica_that_can_never_hold_a_record_that_others_have_accepted_gives_up_the_older_one():
     coordinator = build("n1", "n2", "n3")
     coordinator.serve(Operation.WRITE, (b"key", record_at(1)), RING_ONE, at(1))

@@ -177,7 +177,6 @@ def test_an_update_travels_unchanged(request_):
     assert read == request_
 
 
-@pytest.mark.slow
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers() | st.binary(max_size=20) | st.text(max_size=9),

@@ -158,15 +158,15 @@ def placement_of(second=(), read_need=2):
     return ReplicaPlacement(Settings(), b"", FIRST, second, read_majority=2, default_read_need=read_need)
 
 
-def slow(*values):
-    return pytest.param(*values, marks=pytest.mark.thorough)
+def nightly(*values):
+    return pytest.param(*values, marks=pytest.mark.nightly)
 
 
 @pytest.mark.parametrize(
     ("second", "need", "read_need"),
     [
-        ((), 2, 2), slow((), 1, 2), slow((), 3, 2), slow((), 3, 1), slow((), 1, 3),
-        slow(("a", "b", "d"), 2, 2),
+        ((), 2, 2), nightly((), 1, 2), nightly((), 3, 2), nightly((), 3, 1), nightly((), 1, 3),
+        nightly(("a", "b", "d"), 2, 2),
     ],
 )  # fmt: skip
 def test_every_step_keeps_the_rules(second, need, read_need):
@@ -205,7 +205,7 @@ def test_a_guess_is_given_up_only_after_the_last_answer_and_is_an_ordinary_write
             assert step is answers.step(WriteFacts(is_late=is_late))
 
 
-@pytest.mark.parametrize("second", [(), slow(("a", "b", "d"))])
+@pytest.mark.parametrize("second", [(), nightly(("a", "b", "d"))])
 def test_an_abstaining_proposer_waits_for_each_asked_peer_and_insists_only_after_an_acknowledgement(second):
     for states in combinations_of_states(second):
         answers = Answers(states, placement_of(second), 2)

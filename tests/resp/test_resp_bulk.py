@@ -43,7 +43,6 @@ def short_steps(monkeypatch):
         monkeypatch.setattr(f"zephyr.api.resp.{name}", value)
 
 
-@pytest.mark.slow
 async def test_a_node_with_more_memory_takes_larger_commands_transactions_and_replies():
     async with serving(memory=280 * MIB) as served:
         redis, names = await served.connect(), range(34)
@@ -99,7 +98,6 @@ async def test_the_reads_of_one_key_keep_the_fixed_limit(served, redis):
     assert ("commands for one key exceed 1000 bytes" in replies[0], served.asked) == (True, [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [1000, 3000])
 @pytest.mark.parametrize("is_queued", [False, True])
 async def test_an_mget_stops_reading_once_its_reply_is_too_large(count, is_queued):
@@ -112,7 +110,6 @@ async def test_an_mget_stops_reading_once_its_reply_is_too_large(count, is_queue
         await until(lambda: not served.admission.ledger.in_use())
 
 
-@pytest.mark.slow
 async def test_a_client_may_send_the_largest_transaction_before_it_reads():
     async with serving(memory=512 * MIB) as served:
         redis = await served.connect(64 << 10)

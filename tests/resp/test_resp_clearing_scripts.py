@@ -51,7 +51,6 @@ async def held_at_third_key(served, redis):
     return name
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", [BY_KEYS, AT_ONCE, BY_SCAN], ids=["keys", "at once", "scan"])
 async def test_it_deletes_the_matching_keys_of_the_selected_database(redis, script):
     names = [b"group:{tag}%d" % number for number in range(150)] + [
@@ -187,7 +186,6 @@ async def test_a_failure_ends_it_despite_pcall_and_says_that_a_part_ran(served, 
     assert await redis(after_listing("redis.pcall('get', 'other')")) == "-TRYAGAIN unavailable: by the test"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "script", "error"),
     [
@@ -279,7 +277,7 @@ async def test_it_needs_the_role_write_to_its_end():
         assert (await redis.read()).endswith("a part of the script ran, and deleted 3 keys")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_its_listings_cover_the_whole_cluster_at_both_ports(tmp_path):
     names = [b"group:%d" % number for number in range(300)]
 

@@ -24,7 +24,6 @@ def announced_writes(count):
     return [command for number in range(count) for command in (f"SET k{number} 1", f"PUBLISH news {number}")]
 
 
-@pytest.mark.thorough
 @on_both_loops
 async def test_all_commands_run_however_the_client_closes():
     for count in (3, 600):  # The longer pipeline is still in the kernel when the first reply fails.
@@ -61,7 +60,6 @@ async def test_all_commands_run_behind_tls(tmp_path):
         assert await (await served.connect())("DBSIZE") == 600
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("filling", [0, 3000], ids=["short", "partly unread"])
 @pytest.mark.parametrize(
     "late",

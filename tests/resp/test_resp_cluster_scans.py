@@ -182,7 +182,7 @@ async def listed(ports):
     return scanned, keys
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_client_that_got_its_map_while_a_node_was_away_lists_all_keys_after_further_restarts(tmp_path):
     flags = ("--redis-cluster-port", "127.0.0.1:0", "--redis-slot-map", "compact")
     flags += ("--state-dir", str(tmp_path / "state"), "--restart-grace", NEVER, "--shutdown-delay", "0s")

@@ -37,7 +37,6 @@ async def section(redis, name):
     return dict(line.split(":") for line in (await redis(f"INFO {name}")).decode().splitlines()[1:])
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("command", "name", "reason"),
     [

@@ -76,9 +76,8 @@ async def play(injection):
         return escaped, "request-failed" in [entry["event"] for entry in logs], is_counted
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # It was on its way to the function that raised.
-@pytest.mark.parametrize("share", [0, *(pytest.param(share, marks=pytest.mark.thorough) for share in range(1, 8))])
+@pytest.mark.parametrize("share", [0, *(pytest.param(share, marks=pytest.mark.nightly) for share in range(1, 8))])
 async def test_a_fault_in_any_function_is_logged_and_counted_and_ends_no_other_client(share):
     survey = Injection()
     assert await play(survey) == ([], False, False)

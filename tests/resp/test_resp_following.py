@@ -21,7 +21,6 @@ def nodes(tmp_path):
         yield started
 
 
-@pytest.mark.thorough
 async def test_the_cluster_port_redirects_and_scans_its_own_slots_and_the_other_stays_standalone(nodes):
     port, owners = min(nodes), []
 
@@ -50,7 +49,7 @@ async def test_the_cluster_port_redirects_and_scans_its_own_slots_and_the_other_
     assert "use --redis for Sentinel" in await ask(owners[0], "SENTINEL MASTERS")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_an_idle_cluster_client_scans_the_slots_of_a_node_that_has_returned(nodes):
     first, _, last = sorted(nodes)
     await ask(first, *(["SET", name, name] for name in NAMES))
@@ -71,7 +70,6 @@ async def test_an_idle_cluster_client_scans_the_slots_of_a_node_that_has_returne
         assert sorted({*replies[0], *replies[1]}) == NAMES
 
 
-@pytest.mark.slow
 async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_goes(nodes):
     first, second, third = nodes
     for port in nodes:
@@ -100,7 +98,6 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
         assert await redis.ended() == b""
 
 
-@pytest.mark.thorough
 async def test_a_node_that_stops_names_a_peer_to_those_who_ask(tmp_path):
     async def names_a_peer():
         return int((await ask(port, "SENTINEL GET-MASTER-ADDR-BY-NAME any"))[1]) in {*nodes} - {port}
@@ -146,7 +143,6 @@ async def test_a_connection_subscribes_to_sentinels_events_and_then_runs_no_othe
         assert await redis.read(2) == ["+RESET", b"1"]
 
 
-@pytest.mark.thorough
 async def test_a_node_without_a_ring_is_loading_and_in_the_end_sends_away_a_client_that_waits_for_it():
     port = free_port()
     with lone_process.node("--redis", str(port), "--etcd", f"127.0.0.1:{free_port()}") as node:

@@ -30,7 +30,6 @@ async def test_long_listings_arrive_whole_and_in_order_amid_other_replies(filled
     assert [sorted(replies[9]), *replies[10:]] == [MEMBERS, -1, COUNT]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "start"),
     [("hgetall h", b"%4000\r\n$12"), ("smembers s", b"~4000\r\n$12"), ("hkeys h", b"*4000\r\n$12"),
@@ -66,7 +65,6 @@ async def test_a_random_read_that_shares_the_request_of_another_read_is_random(s
     assert len(chosen) > 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["sinter", "sunion", "sdiff"])
 async def test_reads_that_share_a_request_each_get_the_error_of_a_reply_that_is_too_large(command):
     async with serving(node_settings={"memory": 256 << 20}) as served:

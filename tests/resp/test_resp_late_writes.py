@@ -187,13 +187,13 @@ def flush(served):
 
 @pytest.mark.parametrize(
     "is_flush",
-    [pytest.param(False, marks=pytest.mark.slow), pytest.param(True, marks=pytest.mark.thorough)],
+    [False, pytest.param(True, marks=pytest.mark.nightly)],
     ids=["by key", "flush"],
 )
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize(
     ("protocol", "rule"),
-    [("redis", "silence"), pytest.param("redis", "age", marks=pytest.mark.repetition), ("http", "silence")],
+    [("redis", "silence"), pytest.param("redis", "age", marks=pytest.mark.nightly), ("http", "silence")],
 )
 async def test_a_later_operation_stands(protocol, rule, place, is_flush):
     laters = [name for name in LATER if (name == "flush") == is_flush]
@@ -230,7 +230,6 @@ async def test_a_later_operation_stands(protocol, rule, place, is_flush):
                 assert re.search(rb"deadline.passed|overloaded", replies), (write, replies)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", [place for place in PLACES if place != "pause"])
 async def test_a_patient_pipeline_succeeds(place):
     commands = ["SET a 1", "INCR a", "HSET h f 1", "HDEL h none", "HINCRBY h f 1", "MSET a 5 b 1", "DEL b", "INCR a"]
@@ -247,7 +246,6 @@ async def test_a_patient_pipeline_succeeds(place):
         assert scene.received[client].endswith(b"+OK\r\n:2\r\n:1\r\n:0\r\n:2\r\n+OK\r\n:1\r\n:6\r\n+OK\r\n")
 
 
-@pytest.mark.slow
 async def test_a_client_can_repeat_a_refused_write_at_once_on_the_same_connection():
     async with serving(request_timeout=TIMEOUT_S) as served:
         redis, scene = await served.connect(), StallingNode(served, None, "redis", "memory for a body")
@@ -260,7 +258,6 @@ async def test_a_client_can_repeat_a_refused_write_at_once_on_the_same_connectio
         assert await redis(["SET", "a", BULK]) == "+OK"
 
 
-@pytest.mark.slow
 async def test_a_client_that_always_has_much_in_flight_is_not_taken_for_late():
     async with serving(redis_deadline="age") as served:
         redis, served.holding, command = await served.connect(), {b"a"}, ["SET", "a", bytes(8000)]
@@ -281,7 +278,6 @@ async def test_a_client_that_always_has_much_in_flight_is_not_taken_for_late():
         assert account.used_bytes == 0
 
 
-@pytest.mark.slow
 async def test_a_late_clearing_script_leaves_only_the_keys_that_others_have_written_and_says_so():
     script = "redis.call('keys', '-') redis.call('get', 'held') for n = 1, 3 do redis.call('del', 'k' .. n) end"
     async with serving(request_timeout=TIMEOUT_S) as served:
@@ -296,7 +292,6 @@ async def test_a_late_clearing_script_leaves_only_the_keys_that_others_have_writ
         assert await redis("KEYS *") == [b"k1"]
 
 
-@pytest.mark.slow
 async def test_a_long_rename_loses_nothing_that_it_has_taken_and_its_pipeline_goes_on():
     async with serving(request_timeout=TIMEOUT_S) as served:
         redis, other = await served.connect(), await served.connect()
@@ -314,7 +309,6 @@ async def test_a_long_rename_loses_nothing_that_it_has_taken_and_its_pipeline_go
         assert await redis("HLEN new", "HKEYS old") == [301, [b"fresh"]]
 
 
-@pytest.mark.slow
 async def test_a_request_that_follows_a_refusal_at_once_is_not_as_old_as_the_refused_body():
     def put_twice():
         with contextlib.closing(HTTPConnection(served.http.bound_address, timeout=WAIT_MAX_S)) as client:

@@ -73,7 +73,6 @@ def test_a_packed_reply_is_the_same_for_clients_and_peers(make, count, protocol)
     assert (b"".join(pieces), packed.pieces) == (encode(reply, protocol), [])
 
 
-@pytest.mark.slow
 async def test_replies_keep_their_order_when_every_step_takes_a_turn(served, redis, monkeypatch):
     many = range(3000)
     await redis(["RPUSH", "l", *many], ["SADD", "s", *many], "SADD t 7 x", ["SET", "v", bytes(100_000)])

@@ -43,7 +43,6 @@ def shrink(ledger, request_bytes):
     ledger.total.bytes_max, ledger.total.peak_bytes = request_bytes + MIB, 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", READS)
 async def test_long_replies_that_fit_only_one_by_one_all_arrive_within_the_total(served, redis, case):
     commands, ledger = READS[case], served.admission.ledger
@@ -91,7 +90,6 @@ async def test_a_wide_command_in_a_transaction_runs_in_parts_and_each_key_stays_
     assert sorted(served.asked) == sorted(FIELDS)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_closed", [False, True])
 @pytest.mark.parametrize(
     ("account", "command"), [("bodies", ["SET", "a", bytes(40_000)]), ("responses", "GETSET a new")]
@@ -114,7 +112,6 @@ async def test_a_write_that_waited_beyond_its_deadline_is_dropped_if_its_client_
         assert (await other("GET a") == VALUE) == is_closed
 
 
-@pytest.mark.slow
 async def test_a_transaction_that_waited_for_memory_does_not_outlive_its_client():
     async with serving(request_timeout=0.5) as served:
         redis, other, budget = await served.connect(), await served.connect(), served.admission.responses
@@ -129,7 +126,6 @@ async def test_a_transaction_that_waited_for_memory_does_not_outlive_its_client(
         assert ("has closed" in await redis.read(), await other("GET x")) == (True, b"new")
 
 
-@pytest.mark.slow
 async def test_a_client_that_holds_memory_is_not_kept_at_the_gate_by_one_that_waits_for_memory(served, monkeypatch):
     monkeypatch.setattr("zephyr.api.admission.controller.BATCH_CLAIMS_MAX", 1)
     waiting, holding, new = [await served.connect() for _ in range(3)]
@@ -154,14 +150,12 @@ async def test_a_key_gets_all_its_commands_of_a_transaction_when_the_other_keys_
     assert ("outcome unknown" in replies[-2][0], replies[-1]) == (True, [b"new"])
 
 
-@pytest.mark.slow
 async def test_a_long_transaction_gives_back_the_parts_that_have_run(served):
     shrink(served.admission.ledger, 4 * MIB)
     commands = [*(["SET", name, VALUE] for name in FIELDS), *["INCR n"] * 3000]
     assert (await (await served.connect())("MULTI", *commands, "EXEC"))[-1][-1] == 3000
 
 
-@pytest.mark.slow
 async def test_a_transaction_that_trickles_loses_the_memory_that_another_client_waits_for():
     async with serving(replace(PATIENT, hoard_s=0.3)) as served:
         limit(served.admission.bodies, 1)
@@ -172,7 +166,6 @@ async def test_a_transaction_that_trickles_loses_the_memory_that_another_client_
         assert await other.read() == "+OK"
 
 
-@pytest.mark.slow
 async def test_a_client_that_does_not_read_loses_the_memory_that_a_long_update_waits_for():
     async with serving(replace(PATIENT, hoard_s=0.3), node_settings={"memory": 64 * MIB}) as served:
         redis, stalled, ledger = await served.connect(), await served.connect(4096), served.admission.ledger

@@ -134,7 +134,6 @@ async def over_http(served, method, path, body=None):
         return response.status, await response.json(content_type=None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("catch_up_s", "is_served"), [(0.001, True), (NEVER_S, False)])
 async def test_in_http_short_stalls_add_up_if_they_follow_each_other(served, monkeypatch, catch_up_s, is_served):
     monkeypatch.setattr("zephyr.system.pauses.CATCH_UP_MAX_S", catch_up_s)

@@ -16,8 +16,6 @@ from zephyr.api.resp.run.table import TABLE
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
 
-pytestmark = pytest.mark.thorough
-
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
@@ -94,6 +92,7 @@ async def scanned(wire, *options):
     return sorted(names)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("seed", range(int(os.environ.get("ZEPHYRCACHE_REDIS_SEEDS", "1"))))
 async def test_random_pipelines_get_the_same_replies_as_from_redis_server(nodes, redis_port, protocol, seed):
@@ -165,6 +164,7 @@ async def test_a_script_that_one_node_has_loaded_is_known_at_the_others(nodes):
         await until(is_known)
 
 
+@pytest.mark.nightly
 async def test_each_node_lists_the_keys_that_the_slot_map_gives_it_also_after_a_kill(tmp_path):
     names = sorted(b"key %d" % number for number in range(300))
 

@@ -85,13 +85,11 @@ async def transcript(ports, protocol):
         return lines
 
 
-@pytest.mark.thorough
 async def test_clients_of_three_nodes_get_the_bytes_that_those_of_one_redis_server_get(patient_nodes, redis_port):
     for protocol in (2, 3):
         assert await transcript(patient_nodes, protocol) == await transcript([redis_port] * 3, protocol)
 
 
-@pytest.mark.slow
 async def test_subscribers_get_all_messages_in_order_and_are_disconnected_when_a_node_dies(patient_nodes):
     first, second, third = nodes = patient_nodes
     async with connected(first) as listener, connected(second) as publisher, connected(third) as other:
@@ -115,7 +113,7 @@ async def test_subscribers_get_all_messages_in_order_and_are_disconnected_when_a
             assert await again.read() == [b"message", b"news", b"back"]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_a_node_that_was_paused_disconnects_its_subscribers(nodes):
     first, second, _ = nodes
     async with connected(first) as listener, connected(second) as publisher, connected(second) as witness:

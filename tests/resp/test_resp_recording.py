@@ -23,21 +23,19 @@ async def check(redis, run, theirs):
         assert line == expected, step
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    "name", [name if name == "small-resp3" else pytest.param(name, marks=pytest.mark.thorough) for name in RUNS]
+    "name", [name if name == "small-resp3" else pytest.param(name, marks=pytest.mark.nightly) for name in RUNS]
 )
 async def test_random_commands_get_the_recorded_replies(redis, name):
     await check(redis, RUNS[name], recorded(name))
 
 
-@pytest.mark.thorough
 async def test_small_values_get_them_in_the_large_form_too():
     async with serving(packed_max=1) as served:
         await check(await served.connect(), RUNS["small-resp3"], recorded("small-resp3"))
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(10, 10 + int(os.environ.get("ZEPHYRCACHE_REDIS_SEEDS", "1"))))
 async def test_other_seeds_get_the_replies_of_a_running_server(redis, seed):
     if not shutil.which("redis-server") or b" v=7.0." not in subprocess.check_output(["redis-server", "--version"]):  # noqa: ASYNC221

@@ -136,7 +136,6 @@ def test_a_lost_report_is_repeated_and_an_old_one_is_not_trusted(world):
     assert world.connect("b")("GET k") == "a"
 
 
-@pytest.mark.thorough
 def test_no_client_is_sent_back_however_the_views_change(world):
     rng, connections, hops = random.Random(1), {name: world.connect(name) for name in PORTS}, 0
     for _ in range(60):

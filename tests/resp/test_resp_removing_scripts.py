@@ -48,7 +48,6 @@ async def test_it_removes_entries_and_their_places_in_undeclared_tags(served, re
     assert served.api.splits["eval"] == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("keys", ["", "a", "a a", "a b", "unused b set"])
 @pytest.mark.parametrize(
     ("text", "reply", "left"),
@@ -80,7 +79,6 @@ async def test_the_name_of_its_command_may_be_an_argument_and_it_need_not_send_a
     assert await redis(script("return {KEYS[2], ARGV[1]}", "a b", "c")) == [b"b", b"c"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -128,7 +126,6 @@ def random_program(rng):
     return steps
 
 
-@pytest.mark.slow
 async def test_a_short_script_runs_exactly_if_no_reply_decides_about_a_command(redis):
     rng, verdicts = random.Random(1), set()
     for _ in range(60):

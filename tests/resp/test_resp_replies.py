@@ -31,7 +31,6 @@ async def redis(served):
     return redis
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True])
 @pytest.mark.parametrize("case", LARGE)
 async def test_a_large_reply_waits_for_room_and_its_command_takes_effect_once(served, redis, case, is_remote):

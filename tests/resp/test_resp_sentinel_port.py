@@ -70,7 +70,7 @@ async def unread(subscriber):
     return messages
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_thirty_clients_spread_over_four_nodes_and_a_restart_moves_only_those_of_its_node(tmp_path):
     async with contextlib.AsyncExitStack() as stack:
         site = await stack.enter_async_context(SentinelNodes(tmp_path, 4, 4))
@@ -105,7 +105,7 @@ async def test_thirty_clients_spread_over_four_nodes_and_a_restart_moves_only_th
             assert [text for *_, text in await unread(subscribers["n1", host])][-2::2] == back
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_nodes_without_the_port_and_of_release_0_3_are_masters_but_no_sentinels(tmp_path):
     async with SentinelNodes(tmp_path, 3, 2) as site:
         site.nodes["n3"].program = releases.program(releases.BY_CLUSTER_VERSION[3])
@@ -119,7 +119,6 @@ async def test_nodes_without_the_port_and_of_release_0_3_are_masters_but_no_sent
         await site.until_spread_over("n1", "n2")
 
 
-@pytest.mark.thorough
 async def test_the_port_uses_the_certificate_and_the_tokens_of_the_node(tmp_path):
     files, port, redis_port = ClientSecrets(tmp_path), free_port(), free_port()
     flags = ("--redis", str(redis_port), "--redis-sentinel-port", str(port), "--redis-sentinel-names", "cache, pages")

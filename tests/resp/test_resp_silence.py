@@ -321,7 +321,6 @@ async def test_a_push_does_not_hide_the_replies_that_move_ahead_of_it(served, cl
     assert await overwrites(served, redis.ended())
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not tell whether a client acknowledges")
 async def test_replies_that_the_network_loses_are_no_service():
     attach_filter, detach_filter = 26, 27

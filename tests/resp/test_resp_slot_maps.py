@@ -73,7 +73,7 @@ async def assert_each_answers_for_its_range(ranges, *, has_changed=False):
         await until(has_answered)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 async def test_real_nodes_follow_a_compact_map_and_list_one_that_restarts(tmp_path):
     flags = (*COMPACT, "--state-dir", str(tmp_path / "state"), "--restart-grace", NEVER)
     with three_nodes(tmp_path, *flags) as nodes:

@@ -96,7 +96,6 @@ async def test_writes_and_flushes_over_http_invalidate(served, options):
             await client.wait_for(told)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", ["", "BCAST"])
 async def test_the_end_of_a_ttl_invalidates(served, redis, options):
     await redis("SET a 1 PX 1000")
@@ -106,7 +105,6 @@ async def test_the_end_of_a_ttl_invalidates(served, redis, options):
     assert await client("GET a") == "_"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("options", "told"), [("", b"a"), ("BCAST", ALL)])
 async def test_a_copy_that_nothing_changes_is_invalidated_at_the_maximum_age(options, told):
     async with serving(node_settings={"tracking_max_age": 1.0}) as served:
@@ -140,7 +138,6 @@ async def test_a_full_table_invalidates_the_oldest_copies_and_all_memory_returns
     await until(lambda: served.node.ledger.in_use().keys() <= {"journal"})
 
 
-@pytest.mark.slow
 async def test_a_full_table_is_a_notice_of_health_for_a_while_and_no_problem(served, monkeypatch):
     async def health():
         async with aiohttp.request("GET", f"http://{served.http.bound_address}/cluster/health") as response:
@@ -162,7 +159,6 @@ async def test_a_full_table_is_a_notice_of_health_for_a_while_and_no_problem(ser
     await until(lambda: shows((False, verdict)))
 
 
-@pytest.mark.slow
 async def test_a_client_that_does_not_read_takes_bounded_memory_and_then_drops_everything(served, redis):
     client = await tracking(served, "BCAST", buffer_bytes=4096)
     client.wire.writer.transport.pause_reading()
@@ -177,7 +173,6 @@ async def test_a_client_that_does_not_read_takes_bounded_memory_and_then_drops_e
     await client.wait_for(b"last")
 
 
-@pytest.mark.slow
 async def test_a_read_of_more_keys_than_a_command_can_track_is_followed_by_dropping_everything(served):
     client = await tracking(served)
     replies = await client(["MGET", *range(KEYS_MAX + 1)])
@@ -302,7 +297,6 @@ async def test_a_client_drops_everything_before_a_reply_in_parts_in_which_no_pus
     assert client.order[-3:] == [("push", ALL), replies, ("push", b"a")]
 
 
-@pytest.mark.thorough
 async def test_a_read_at_the_cluster_port_is_invalidated_by_a_write_through_any_node(tmp_path):
     read = ["CLIENT CACHING YES", "MULTI", "PTTL a", "GET a", "EXEC"]
     with three_nodes(tmp_path, *CLUSTER_PORT) as nodes:

@@ -11,8 +11,6 @@ from tests.support.resp.tracking_wire import ALL, Tracked
 from tests.support.resp.wire import connected, serving
 from zephyr.config import parse_address
 
-pytestmark = pytest.mark.thorough
-
 MODES = [
     f"{mode} {noloop}".strip()
     for mode in ("", "OPTIN", "OPTOUT", "BCAST", "BCAST PREFIX s PREFIX h")
@@ -91,6 +89,7 @@ async def compare(redis_port, ports, mode, receiver, count, *, may_repeat):
             await side.receiver.wait_for(ALL)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("mode", "receiver"), [*itertools.product(MODES, RECEIVERS)])
 async def test_one_node_gives_the_pushes_of_redis_and_only_bcast_repeats_any(redis_port, mode, receiver):
     async with serving() as served:
@@ -104,6 +103,7 @@ def ports(tmp_path_factory):
         yield [*nodes]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("mode", "receiver"), [*zip(MODES, itertools.cycle(RECEIVERS))])
 async def test_changes_through_another_node_give_the_pushes_of_redis(redis_port, ports, mode, receiver):
     await compare(redis_port, ports, mode, receiver, 120, may_repeat=True)

@@ -105,7 +105,6 @@ def test_owners_are_those_of_the_plain_definition(members, replicas, virtual_nod
     assert {slot: ring.owners(slot) for slot in expected} == expected
 
 
-@pytest.mark.thorough
 def test_owners_are_those_of_the_plain_definition_where_segments_are_narrow_and_runs_are_many():
     # 30 heavy members of two runs each, and a light one alone in its zone, which every walk has to find.
     members = [RingMember(f"node-{number}", 10.0, "a") for number in range(30)] + [RingMember("light", 0.1, "b")]
@@ -172,7 +171,6 @@ def test_a_ring_of_one_member_gives_it_every_slot():
 # --- zones -----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @settings(deadline=None, max_examples=25)
 @given(member_lists(), st.integers(1, 7))
 def test_replicas_are_in_as_many_zones_as_there_are_up_to_n(members, replicas):
@@ -195,7 +193,6 @@ def test_zones_do_not_change_the_primary(members):
 # --- moves of a change -------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @settings(deadline=None, max_examples=15)
 @given(member_lists(min_size=2), st.integers(1, 5))
 def test_a_join_gives_primaries_to_the_newcomer_and_moves_none_between_others(members, replicas):
@@ -216,7 +213,6 @@ def test_without_zones_a_join_only_inserts_the_newcomer_into_the_owners_of_a_slo
         assert len(kept) >= after.owners_per_slot - 1
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(("members_count", "each_pp"), [(5, None), (10, 1.0), (20, 1.0)])
 def test_a_join_moves_its_share_of_the_primaries_within_one_percentage_point(members_count, each_pp):
     """For the mean of ten sets of ids always, and for each of the ten sets from ten members on.
@@ -238,7 +234,7 @@ def test_a_join_moves_its_share_of_the_primaries_within_one_percentage_point(mem
 # --- balance and weights -------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_primaries_are_balanced_at_ten_members_over_100_sets_of_ids():
     largest = sorted(
         10 * max(primary for primary, _ in build_ring(numbered(10, of_set), 3, 1024).shares().values())
@@ -316,7 +312,6 @@ MIXED = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("slots_max", [None, 1, 50, 64, 1000, SLOTS])
 def test_a_table_filled_in_slices_equals_one_filled_by_questions(nothing_built, slots_max):
     asked = build_ring(MIXED, 3, 256)
@@ -531,7 +526,6 @@ def always_derived(nothing_built, monkeypatch):
     monkeypatch.setattr(ring_module, "LOOKUPS_PER_SLOT", 10**6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 2, 3])
 def test_small_changes_of_members_and_zones_derive_the_plain_definition(always_derived, monkeypatch, replicas):
     """Each of three members is absent or in one of three zones, beside two that stay."""
@@ -554,7 +548,6 @@ def test_small_changes_of_members_and_zones_derive_the_plain_definition(always_d
 @pytest.mark.parametrize(
     ("virtual_nodes", "weight", "zone_count"), [(1, 1.0, 1), (16, 0.1, 2), (64, 1.0, 5), (1024, 10.0, 1)]
 )
-@pytest.mark.slow
 def test_a_derived_table_equals_the_whole_one_slot_for_slot(always_derived, virtual_nodes, weight, zone_count):
     members = [replace(item, zone=str(at % zone_count)) for at, item in enumerate(numbered(14))]
     following = [*members[2:], replace(members[0], weight=weight, zone="1" if zone_count > 1 else "0")]

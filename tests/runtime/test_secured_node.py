@@ -12,9 +12,8 @@ from zephyr.cli import main
 from zephyr.client import Client
 from zephyr.config import parse_address
 
-pytestmark = pytest.mark.thorough
 
-
+@pytest.mark.nightly
 def test_all_processes_are_locked_and_local_commands_need_no_credentials(tmp_path, capsys):
     files = ClientSecrets(tmp_path, "cache.test")  # As usual, the certificate does not name loopback.
     files.context.check_hostname = False

@@ -16,7 +16,7 @@ runpy.run_module("zephyr", run_name="__main__")
 """
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_repeated_sigterms_do_not_abort_the_drain():
     with node("--shutdown-delay", "500ms") as process:
         block_until(lambda: get(process.http, "/readyz")[0] == 200)
@@ -25,7 +25,6 @@ def test_repeated_sigterms_do_not_abort_the_drain():
         assert process.log.text().count("drain_timeout_s") == 1
 
 
-@pytest.mark.thorough
 def test_sigint_aborts_the_drain():
     with node("--shutdown-delay", "60s", "--drain-timeout", "100s") as process:
         block_until(lambda: get(process.http, "/readyz")[0] == 200)
@@ -43,14 +42,12 @@ def test_a_stop_signal_has_a_handler_before_the_slow_imports(number):
         assert process.log.text() == ""
 
 
-@pytest.mark.slow
 def test_a_sighup_during_the_start_is_handled_afterwards():
     with node(program=("-c", SIGNAL_DURING_IMPORTS.format(signal.SIGHUP))) as process:
         block_until(lambda: "keyring" in process.log.text() or process.poll() is not None)
         assert process.poll() is None
 
 
-@pytest.mark.thorough
 def test_a_key_file_that_hangs_holds_up_neither_requests_nor_the_exit(tmp_path):
     keys = tmp_path / "keys"
     keys.write_bytes(base64.b64encode(os.urandom(32)))

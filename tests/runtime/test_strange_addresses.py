@@ -59,7 +59,6 @@ async def reach_all() -> list[dict]:
     return failures
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 def test_no_address_of_a_member_makes_a_task_fail(loop_factory):
     with asyncio.Runner(loop_factory=loop_factory) as runner:

@@ -63,7 +63,7 @@ def answered(url: str, method: str = "GET", body: bytes | None = None) -> tuple[
         return 0, b""
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_one_command_runs_members_that_share_a_port_and_one_signal_ends_them(tmp_path):
     while (ports := [free_port() for _ in range(10)])[-1] != ports[0] + 9:
         pass
@@ -104,7 +104,6 @@ def children(process):
     return [int(pid) for pid in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()]
 
 
-@pytest.mark.thorough
 def test_a_sigterm_to_every_process_as_systemd_sends_it_drains_all_members():
     with node("--processes", "2", "--shutdown-delay", "1s") as machine:
         block_until(lambda: machine.log.text().count("version=") == 2)
@@ -116,7 +115,6 @@ def test_a_sigterm_to_every_process_as_systemd_sends_it_drains_all_members():
         assert machine.wait(WAIT_MAX_S) == 0
 
 
-@pytest.mark.thorough
 def test_the_exit_of_an_inherited_child_is_ignored():
     with node("--processes", "2", program=after("os.fork() or os._exit(2)")) as machine:
         block_until(lambda: machine.poll() is not None or get(machine.http, "/healthz")[0] == 200)
@@ -129,7 +127,7 @@ def test_a_member_that_fails_to_start_logs_why():
         block_until(lambda: all(words in machine.log.text() for words in ("import of uvloop", "member-exited")))
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_supervisor_restarts_members_and_exits_while_the_log_pipe_is_full():
     with node("--processes", "2", is_log_full=True) as machine:
         block_until(lambda: len(children(machine)) == 2)

@@ -18,7 +18,6 @@ from zephyr.ring.slots import key_slot
 THREE = IDS[:3]
 DELAY_S = 2.0
 GRACE_S = 20.0
-thorough = pytest.mark.thorough
 
 
 class HeaderDisks(Simulation):
@@ -124,7 +123,7 @@ ONE_MACHINE = {"n4": {"machine": "m"}, "n5": {"machine": "m"}}
 # --- one machine ----------------------------------------------------------------------------------------
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("etcd", [("etcd:2379",), ()])
 def test_a_node_keeps_its_place_and_nobody_calls_it_dead(etcd):
     cluster = saving_headers(etcd=etcd)
@@ -141,7 +140,7 @@ def test_a_node_keeps_its_place_and_nobody_calls_it_dead(etcd):
     assert not logged(cluster, "member-suspected") + logged(cluster, "member-dead")
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_node_that_saves_only_coordinates_and_exits_afterwards():
     cluster = saving_headers()
     cluster.save_s = 20
@@ -157,8 +156,7 @@ def test_a_node_that_saves_only_coordinates_and_exits_afterwards():
     assert exits(cluster, "n3") == RESTART
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=thorough)])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.nightly)])
 def test_in_a_rollout_each_node_may_stop_as_soon_as_the_last_one_is_ready(seed):
     cluster = saving_headers(seed=seed, shutdown_delay=0.0)
     cluster.copy_s = 0.02
@@ -170,7 +168,7 @@ def test_in_a_rollout_each_node_may_stop_as_soon_as_the_last_one_is_ready(seed):
     assert values(cluster, "n1") == {b"old"}
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_node_may_return_at_another_address_with_a_clock_that_was_set_back():
     cluster = saving_headers()
     cluster.clock_offsets_ms["n3"] = 20_000
@@ -184,7 +182,6 @@ def test_a_node_may_return_at_another_address_with_a_clock_that_was_set_back():
     assert kept_places(cluster)
 
 
-@pytest.mark.slow
 def test_an_absence_lasts_until_every_member_has_heard_of_the_return():
     cluster = saving_headers(etcd=())
     stop(cluster, "n1")
@@ -198,7 +195,6 @@ def test_an_absence_lasts_until_every_member_has_heard_of_the_return():
     assert kept_places(cluster)
 
 
-@pytest.mark.thorough
 def test_a_node_that_stays_away_is_removed_after_the_grace_time_and_a_newcomer_waits_for_that():
     cluster = saving_headers()
     stop(cluster, "n3")
@@ -209,7 +205,7 @@ def test_a_node_that_stays_away_is_removed_after_the_grace_time_and_a_newcomer_w
     assert values(cluster, "n4") == {b"old"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("cause", "staying"),
     [
@@ -229,8 +225,10 @@ def test_any_other_departure_ends_the_absence_at_once(cause, staying):
     assert values(cluster, "n1") == {b"old"}
 
 
-@pytest.mark.thorough
-@pytest.mark.parametrize("pause_s", [0, 5, *(pytest.param(item, marks=thorough) for item in (1, DELAY_S + 0.01))])
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    "pause_s", [0, 5, *(pytest.param(item, marks=pytest.mark.nightly) for item in (1, DELAY_S + 0.01))]
+)
 def test_a_scale_down_from_five_to_three_loses_no_key(pause_s):
     cluster = saving_headers(IDS)
     keys = [b"key-%d" % number for number in range(60)]
@@ -244,7 +242,7 @@ def test_a_scale_down_from_five_to_three_loses_no_key(pause_s):
     assert all(cluster.node(item).store.peek(key_slot(key), key, 0) for item in THREE for key in keys)
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
@@ -262,7 +260,7 @@ def test_a_node_that_cannot_be_spared_hands_off(changes, reason):
     assert values(cluster, "n1") == {b"old"}
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_node_waits_for_one_that_still_copies_and_then_hands_off():
     cluster = saving_headers()
     cluster.copy_s = 1.5
@@ -272,7 +270,7 @@ def test_a_node_waits_for_one_that_still_copies_and_then_hands_off():
     assert logged(cluster, "n2 is copying data") == 1
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_drained_node_leaves_for_good():
     cluster = saving_headers(IDS[:4])
     cluster.drain("n4", by="n1")
@@ -281,14 +279,14 @@ def test_a_drained_node_leaves_for_good():
     assert not cluster.headers
 
 
-@thorough
+@pytest.mark.nightly
 def test_processes_of_one_machine_hand_off_if_they_share_slots():
     cluster = saving_headers(IDS, own_settings=ONE_MACHINE)
     assert stop(cluster, "n4", "n5") == LEAVE
     assert logged(cluster, "would lack a quorum")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_processes_of_one_machine_go_together_and_are_ready_together():
     zones = {item: {"zone": item} for item in THREE} | {item: {"machine": "m", "zone": "m"} for item in ONE_MACHINE}
     cluster = saving_headers(IDS, own_settings=zones)
@@ -302,7 +300,6 @@ def test_processes_of_one_machine_go_together_and_are_ready_together():
     assert kept_places(cluster)
 
 
-@pytest.mark.slow
 def test_without_etcd_at_the_signal_a_node_saves_and_the_ring_stands():
     cluster = saving_headers()
     cluster.switch_etcd(is_up=False)
@@ -314,8 +311,8 @@ def test_without_etcd_at_the_signal_a_node_saves_and_the_ring_stands():
     assert kept_places(cluster)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", [etcd_fails, wipe_etcd])
-@thorough
 def test_a_node_returns_although_etcd_has_failed_meanwhile(fault):
     cluster = saving_headers()
     stop(cluster, "n3")
@@ -339,8 +336,7 @@ def start_in_order(cluster, ids, pause_s=0.0):
         cluster.wait(pause_s)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("ids", [IDS[:1], IDS[:2], THREE, pytest.param(IDS, marks=thorough)], ids=len)
+@pytest.mark.parametrize("ids", [IDS[:1], IDS[:2], THREE, pytest.param(IDS, marks=pytest.mark.nightly)], ids=len)
 @pytest.mark.parametrize("etcd", [("etcd:2379",), ()], ids=["etcd", "none"])
 def test_signals_within_the_delay_make_a_full_stop_and_ordered_starts_end_it(ids, etcd):
     cluster = saving_headers(ids, etcd=etcd)
@@ -357,7 +353,7 @@ def test_signals_within_the_delay_make_a_full_stop_and_ordered_starts_end_it(ids
     assert not logged(cluster, "member-dead")
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=thorough) for seed in (2, 3))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (2, 3))])
 def test_the_owners_of_a_busy_key_stop_with_the_same_version(seed):
     cluster = saving_headers(seed=seed, shutdown_delay=0.0)
     stores = [cluster.node(item).store for item in THREE]
@@ -372,7 +368,7 @@ def test_the_owners_of_a_busy_key_stop_with_the_same_version(seed):
     assert None not in held
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_wiped", [False, True])
 def test_a_full_stop_needs_etcd_neither_at_the_signal_nor_its_data_at_the_start(is_wiped):
     cluster = saving_headers()
@@ -390,7 +386,6 @@ def test_a_full_stop_needs_etcd_neither_at_the_signal_nor_its_data_at_the_start(
     assert kept_places(cluster)
 
 
-@thorough
 def test_a_file_does_not_take_over_another_cluster():
     cluster = saving_headers()
     stop(cluster, *THREE)
@@ -402,7 +397,7 @@ def test_a_file_does_not_take_over_another_cluster():
     assert "from cluster id" in cluster.node("n1").warm_restart.validity.reason
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_never_returns_holds_the_others_up_for_the_grace_time():
     cluster = saving_headers()
     stop(cluster, *THREE)
@@ -415,7 +410,7 @@ def test_a_node_that_never_returns_holds_the_others_up_for_the_grace_time():
     assert cluster.node("n3").warm_restart.validity.kind == "single"
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_crash_during_the_starts_does_not_end_a_full_stop():
     cluster = saving_headers()
     stop(cluster, *THREE)
@@ -428,7 +423,7 @@ def test_a_crash_during_the_starts_does_not_end_a_full_stop():
     assert kept_places(cluster)
 
 
-@thorough
+@pytest.mark.nightly
 def test_other_nodes_take_over_only_after_the_grace_time():
     cluster = saving_headers()
     stop(cluster, *THREE)
@@ -438,8 +433,8 @@ def test_other_nodes_take_over_only_after_the_grace_time():
     settles(cluster, ["n4"], 5)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("goes", [stop, lambda cluster, node_id: cluster.crash(node_id)])
-@thorough
 def test_a_full_stop_includes_a_member_that_has_gone_before(goes):
     cluster = saving_headers(evict_after=10.0)
     goes(cluster, "n3")
@@ -450,7 +445,6 @@ def test_a_full_stop_includes_a_member_that_has_gone_before(goes):
     assert kept_places(cluster)
 
 
-@thorough
 def test_a_full_stop_waits_until_a_silent_machine_is_removed():
     cluster = saving_headers(IDS[:4], drain_timeout=35.0)
     cluster.split("n4")
@@ -459,7 +453,7 @@ def test_a_full_stop_waits_until_a_silent_machine_is_removed():
     assert len({header.stop for header in cluster.headers.values()}) == 1
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_node_that_is_cut_off_does_not_stop_the_others():
     cluster = saving_headers()
     cluster.split("n3")
@@ -468,7 +462,6 @@ def test_a_node_that_is_cut_off_does_not_stop_the_others():
     settles(cluster, ["n1", "n2"])
 
 
-@pytest.mark.slow
 def test_an_operator_stops_all_members():
     cluster = saving_headers()
     request_stop(cluster)
@@ -476,7 +469,7 @@ def test_an_operator_stops_all_members():
     assert sorted(cluster.headers) == THREE
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_members_that_hold_may_be_replaced_one_by_one_however_long_it_takes():
     cluster = saving_headers()
     request_stop(cluster, hold=True)

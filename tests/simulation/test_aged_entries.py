@@ -32,7 +32,7 @@ KINDS = {
 }
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["string, read-n2"])
 @pytest.mark.parametrize(
     ("kind", "restarted"),
     [("string, read", "n2"), ("hash, read", "n1 n2 n3"), ("large hash, updated", "")],

@@ -2,8 +2,6 @@
 
 from collections import Counter
 
-import pytest
-
 from tests.support.simulation.large_hash import FIELDS, LargeHashClient, block, hset
 from tests.support.simulation.replication import owners_of
 from tests.support.simulation.updates import KEY, keys_of
@@ -24,7 +22,6 @@ SCALE = 100
 SLICE_WORK = slices.SLICE_WORK // SCALE
 
 
-@pytest.mark.slow
 def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
     client, turns = LargeHashClient(), Counter()
     cluster = client.cluster
@@ -77,7 +74,6 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
     assert max(turns.values()) < 4 * SLICE_WORK
 
 
-@pytest.mark.slow
 def test_a_ring_change_gets_its_share_beside_a_flood_of_long_reads(monkeypatch):
     client = LargeHashClient()
     cluster = client.cluster

@@ -30,7 +30,6 @@ def copy_by_no_owner(client, monkeypatch):
     return target, client.run(client.first, restore)
 
 
-@pytest.mark.slow
 def test_the_owners_fetch_a_body_from_a_writer_that_is_no_owner(monkeypatch):
     client = LargeHashClient()
     cluster = client.cluster
@@ -55,7 +54,6 @@ def write_as_in_0_3(replica, slot, key, record, now):
     return replica.store.apply(slot, key, record, now.unix_ms)
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("write", [Replica.write, write_as_in_0_3])
 def test_a_write_whose_body_no_owner_gets_does_not_succeed(write, monkeypatch):
     client = LargeHashClient()
@@ -70,7 +68,7 @@ def test_a_write_whose_body_no_owner_gets_does_not_succeed(write, monkeypatch):
     assert copy_by_no_owner(client, monkeypatch)[1] is Failure.UNKNOWN
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_replica_answers_no_write_from_its_ghost_because_release_0_3_would_count_that():
     client = LargeHashClient()
     node, now = client.cluster.node(client.third), client.cluster.instant()
@@ -84,7 +82,6 @@ def test_a_replica_answers_no_write_from_its_ghost_because_release_0_3_would_cou
         node.store.lose(key_slot(KEY), KEY)
 
 
-@pytest.mark.thorough
 def test_a_repair_that_finds_no_room_is_refused():
     client = LargeHashClient(memory=2 << 20, value_max=100_000)
     node, now = client.cluster.node(client.third), client.cluster.instant()
@@ -92,7 +89,7 @@ def test_a_repair_that_finds_no_room_is_refused():
     assert replica.serve_repair(RepairRecord(KEY, record), replica.version, now).status == Status.TOO_LARGE
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_change_of_the_ring_waits_for_a_body_however_long_it_is_out_of_reach():
     client = LargeHashClient(drain_timeout=60.0)
     cluster = client.cluster
@@ -109,7 +106,6 @@ def test_a_change_of_the_ring_waits_for_a_body_however_long_it_is_out_of_reach()
     client.assert_replicated()
 
 
-@pytest.mark.slow
 def test_an_owner_does_not_tell_a_full_one_that_it_holds_a_collection_before_it_has_the_body():
     client = LargeHashClient()
     cluster = client.cluster
@@ -131,7 +127,7 @@ def test_an_owner_does_not_tell_a_full_one_that_it_holds_a_collection_before_it_
     assert status() == OK
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_missed_all", [False, True])
 def test_a_full_stop_keeps_a_collection_whose_newest_head_has_no_body(has_missed_all):
     """The writer has died, or timed out, before any owner could acknowledge that head."""
@@ -164,7 +160,7 @@ def test_beside_release_0_3_an_owner_runs_a_copy_even_if_all_are_unfit():
     assert client.run(client.first, restore) == ["OK"]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("ttl_ms", [1, 50])
 def test_a_write_succeeds_if_its_head_expires_before_the_owners_have_the_body(ttl_ms):
     client = LargeHashClient()

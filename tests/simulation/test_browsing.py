@@ -23,8 +23,6 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record
 from zephyr.store.store import Store
 
-pytestmark = pytest.mark.thorough
-
 KEY = b"user:1"
 NAMES = [b"user:%d" % number for number in range(60)]
 FIELDS = {b"field-%d" % number: b"%040d" % number for number in range(1000)}
@@ -151,6 +149,7 @@ async def test_an_old_value_is_not_shown_if_any_owner_knows_of_its_end(cluster):
             assert await browsing.names(prefix=KEY) == [], (name, knowing)
 
 
+@pytest.mark.nightly
 async def test_the_last_copy_and_the_newest_value_are_shown(cluster):
     first, second, third = owners_of(cluster, KEY)
     cluster.ask("n1", WriteRequest(KEY, b"old"), wait_s=0.3)
@@ -161,6 +160,7 @@ async def test_the_last_copy_and_the_newest_value_are_shown(cluster):
     assert await Browsing(cluster, third).string(KEY) == b"new"
 
 
+@pytest.mark.nightly
 async def test_flushed_keys_are_in_no_document_before_they_are_swept(cluster, monkeypatch):
     plant(cluster, [*NAMES, b"kept:1"])
     cluster.ask("n1", block(hset(FIELDS, b"user:large")), wait_s=0.3)
@@ -175,6 +175,7 @@ async def test_flushed_keys_are_in_no_document_before_they_are_swept(cluster, mo
     assert await browsing.names() == [b"kept:1"]
 
 
+@pytest.mark.nightly
 async def test_a_large_collection_is_previewed_through_any_node_by_an_owner_with_its_body(cluster):
     cluster.ask("n1", block(hset(FIELDS, KEY)), wait_s=0.3)
     owners = owners_of(cluster, KEY)
@@ -189,6 +190,7 @@ async def test_a_large_collection_is_previewed_through_any_node_by_an_owner_with
     assert (value["type"], value["length"], value["items"]) == ("hash", None, [])
 
 
+@pytest.mark.nightly
 async def test_a_search_for_a_missing_prefix_ends_early_and_goes_on_by_its_cursor(cluster, monkeypatch):
     monkeypatch.setattr(scan_part, "LOOKED_MAX", 10)
     plant(cluster, [b"key-%d" % number for number in range(1000)])
@@ -199,6 +201,7 @@ async def test_a_search_for_a_missing_prefix_ends_early_and_goes_on_by_its_curso
     assert (await browsing.get("keys", prefix="nothing", cursor=page["cursor"]))["searched"] > page["searched"]
 
 
+@pytest.mark.nightly
 async def test_a_bounded_sample_finds_the_shares_despite_a_hash_tag_and_one_large_collection(cluster, monkeypatch):
     monkeypatch.setattr(sampling, "KEYS_OF_ALL", 5 * 40)
     spread, tagged = [b"app:user:%d" % n for n in range(4000)], [b"app:cart:{1}%d" % n for n in range(2000)]
@@ -222,6 +225,7 @@ async def test_a_bounded_sample_finds_the_shares_despite_a_hash_tag_and_one_larg
     assert await browsing.string(b"other:1") == 404
 
 
+@pytest.mark.nightly
 async def test_each_giant_among_many_large_collections_has_its_own_memory(cluster, monkeypatch):
     monkeypatch.setattr(sampling, "SAMPLE_KEYS_MAX", 8)
     carts, giants = [b"cart:{1}%d" % number for number in range(20)], [b"a:{1}", b"b:{1}"]
@@ -234,6 +238,7 @@ async def test_each_giant_among_many_large_collections_has_its_own_memory(cluste
     assert memory["cart%3A"] == pytest.approx(sum(true[key] for key in carts), abs=sum(true.values()) / 8 / 2)
 
 
+@pytest.mark.nightly
 async def test_a_prefix_with_many_keys_is_named_although_they_take_little_memory(cluster):
     plant(cluster, [b"flag:%d" % number for number in range(10)])
     for number in range(browser.PREFIXES_MAX + 5):
@@ -242,6 +247,7 @@ async def test_a_prefix_with_many_keys_is_named_although_they_take_little_memory
     assert (len(named), named[-1]["prefix"], named[-1]["keys"]) == (browser.PREFIXES_MAX, "flag%3A", 10)
 
 
+@pytest.mark.nightly
 async def test_only_the_largest_of_many_prefixes_are_named_and_all_count(cluster):
     plant(cluster, [b"%d:key" % number for number in range(300)] + [b"a_b:1", b"a_b:2", b"a_1", b"a_2", b"a_3", b"a"])
     sample = await Browsing(cluster).get("prefixes")
@@ -249,6 +255,7 @@ async def test_only_the_largest_of_many_prefixes_are_named_and_all_count(cluster
     assert [(row["prefix"], row["keys"]) for row in sample["prefixes"][:2]] == [("a_", 3), ("a_b%3A", 2)]
 
 
+@pytest.mark.nightly
 async def test_all_documents_come_in_time_beside_a_silent_node_and_a_dead_one(cluster):
     plant(cluster, NAMES)
     cluster.stop("n3")
@@ -262,6 +269,7 @@ async def test_all_documents_come_in_time_beside_a_silent_node_and_a_dead_one(cl
     assert await browsing.string(KEY) == b""
 
 
+@pytest.mark.nightly
 async def test_one_owner_alone_shows_no_value(cluster):
     cluster.ask("n1", WriteRequest(KEY, b"old"), wait_s=0.3)
     first, *others = owners_of(cluster, KEY)
@@ -270,6 +278,7 @@ async def test_one_owner_alone_shows_no_value(cluster):
     assert await Browsing(cluster, first).string(KEY) == 503
 
 
+@pytest.mark.nightly
 async def test_no_earlier_value_is_shown_while_the_ring_grows(cluster):
     keys = NAMES[:8]
     cluster.start_nodes("n6", "n7", "n8")
@@ -288,6 +297,7 @@ async def test_no_earlier_value_is_shown_while_the_ring_grows(cluster):
     assert len(steps) > 1
 
 
+@pytest.mark.nightly
 async def test_before_the_upgrade_is_finished_there_are_names_and_no_new_calls(monkeypatch):
     cluster = synced_cluster(version_max=3)
     plant(cluster, NAMES)

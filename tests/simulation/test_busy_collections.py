@@ -102,13 +102,12 @@ def short_pages(monkeypatch):
     monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [
         (overwrite,),
-        pytest.param((prune,), marks=pytest.mark.thorough),
-        pytest.param((overwrite, rescore, churn) * 2, marks=pytest.mark.thorough),
+        pytest.param((prune,), marks=pytest.mark.nightly),
+        pytest.param((overwrite, rescore, churn) * 2, marks=pytest.mark.nightly),
     ],
 )
 def test_one_snapshot_is_enough_however_much_is_written_meanwhile(changes, monkeypatch):
@@ -127,7 +126,6 @@ def test_one_snapshot_is_enough_however_much_is_written_meanwhile(changes, monke
     assert cluster.node(client.first).store.evictions == evictions
 
 
-@pytest.mark.slow
 def test_a_snapshot_continues_at_another_source(monkeypatch):
     client = LargeHashClient()
     cluster = client.cluster
@@ -145,7 +143,7 @@ def test_a_snapshot_continues_at_another_source(monkeypatch):
     assert resumed <= client.fetcher(client.third).pages_taken - resumed + 1
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_writers_slow_down_for_a_replica_that_misses_more_than_the_log_keeps():
     client = RewritingClient(overwrite)
     cluster = client.cluster
@@ -167,7 +165,7 @@ def test_writers_slow_down_for_a_replica_that_misses_more_than_the_log_keeps():
     assert client.fetcher(client.third).snapshots_taken <= 4
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_restarts_amid_such_writers_gets_ready():
     client = RewritingClient(overwrite)
     cluster = client.cluster
@@ -190,7 +188,6 @@ def following_heads(node, count, now):
     return heads, made
 
 
-@pytest.mark.slow
 def test_healing_does_not_wait_for_the_steps_that_follow_its_last_slot():
     client = LargeHashClient()
     node, now = client.cluster.node(client.third), client.cluster.instant()
@@ -236,7 +233,7 @@ def longest_turn(client, node_id, monkeypatch):
     return longest
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("command", [b"zadd", b"hset"])
 def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(command, monkeypatch):
     client = LargeHashClient()
@@ -250,7 +247,7 @@ def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(com
     assert client.fetcher(client.third).snapshots_taken == 0
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):
     client = LargeHashClient()
     cluster = client.cluster
@@ -270,7 +267,7 @@ def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):
     assert [store.bodies.owed_bytes for store in stores] == [0] * len(stores)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
     client = LargeHashClient()
     cluster = client.cluster
@@ -290,7 +287,6 @@ def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
 # --- copies -------------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
 def test_borrowed_bodies_count_and_take_turns():
     client = LargeHashClient(memory=2 << 20, value_max=100_000)
     cluster = client.cluster

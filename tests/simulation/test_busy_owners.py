@@ -12,8 +12,7 @@ from zephyr.replication.repair.restore import Restore
 from zephyr.resources import scheduler, slices
 from zephyr.resources.scheduler import WorkClass, Worker
 
-pytestmark = pytest.mark.slow
-anywhere = pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.thorough), "outsider"])
+anywhere = pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.nightly), "outsider"])
 NAMES = [*FIELDS][:50]
 
 

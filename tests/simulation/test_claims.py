@@ -8,7 +8,7 @@ from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_seed_keeps_the_claims_and_gives_the_same_history_again_which_a_file_keeps(tmp_path):
     first, second = ClaimsRun(3), ClaimsRun(3)
     report = first.run()

@@ -20,7 +20,6 @@ from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation
 from zephyr.store.record import record_value
 
-pytestmark = pytest.mark.thorough
 IDS = ["n1", "n2", "n3"]
 
 
@@ -72,6 +71,7 @@ def stopped_hosts(cluster):
     return [host for host, life in cluster.nodes.items() if life.stopped]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("order", ["ab", "ba"])
 @pytest.mark.parametrize("etcd", ["up", "down", "none"])
 def test_a_node_at_a_foreign_address_joins_its_own_cluster(etcd, order):
@@ -88,6 +88,7 @@ def test_a_node_at_a_foreign_address_joins_its_own_cluster(etcd, order):
     assert [side_at(both, host) for host in ("a1", "a4", "b1", "a3")] == ["a", "a", "b", "b"]
 
 
+@pytest.mark.nightly(but=["ab"])
 @pytest.mark.parametrize("order", ["ab", "ba"])
 def test_a_node_that_believed_a_stranger_exits_when_it_reads_etcd(order):
     both = neighbours(order)
@@ -101,6 +102,7 @@ def test_a_node_that_believed_a_stranger_exits_when_it_reads_etcd(order):
     assert [side_at(both, host) for host in ("a1", "b1")] == ["a", "b"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("joiner", ["older", "younger"])
 def test_one_seed_joins_two_clusters_without_etcd_under_the_older_id(joiner):
     cluster = empty_cluster(etcd=())
@@ -122,6 +124,7 @@ def test_one_seed_joins_two_clusters_without_etcd_under_the_older_id(joiner):
     assert read_all(cluster, "n5") == []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("late_s", [0, 4, 14])
 def test_the_survivor_brings_back_id_and_data_when_etcd_and_two_of_three_nodes_restart(late_s):
     cluster = empty_cluster()
@@ -153,6 +156,7 @@ def test_the_record_of_an_older_foreign_cluster_is_refused_counted_and_reported_
     assert (node.record, node.status(now).foreign_records, logged(both, "foreign-record")) == (own, 2, 1)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("down_s", [1, 4, 18])
 def test_a_restarted_seed_without_seeds_is_found_before_it_founds_a_ring(down_s):
     cluster = empty_cluster(etcd=())

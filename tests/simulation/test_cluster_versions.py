@@ -60,7 +60,6 @@ def store(cluster, record: dict) -> None:
     etcd.execute("operator", put, now_s, now_s, print)
 
 
-@pytest.mark.slow
 @with_and_without_etcd
 @pytest.mark.parametrize("lowest", [*OLDER, NEWEST])
 def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(settings, lowest):
@@ -73,7 +72,7 @@ def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(sett
     assert versions(cluster) == {lowest}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @with_and_without_etcd
 def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_upgraded(settings):
     cluster = rolled(IDS[:4], **settings)
@@ -94,7 +93,7 @@ def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_up
     assert read_all(cluster, "n3") == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @with_and_without_etcd
 @pytest.mark.parametrize("old", OLDER)
 def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings, old):
@@ -107,7 +106,6 @@ def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings, o
     assert cluster.node("n1").record == record
 
 
-@pytest.mark.thorough
 def test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade():
     cluster = rolled()
     backup = stored(cluster)
@@ -121,7 +119,7 @@ def test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade():
     assert not logged(cluster, "n1 note ring-record  number 50"), "a running member never uses it, even briefly"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("upgraded", [[], IDS[1:]], ids=["first", "last"])
 def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finish_it(upgraded):
     cluster = rolled(upgraded, etcd=())
@@ -140,7 +138,7 @@ def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finis
     assert sum(cluster.node(node_id).store.items for node_id in IDS) == 3 * len(KEYS), "database 1 is gone"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_older_cluster_takes_the_higher_version_of_one_that_joins_it():
     cluster = rolled(etcd=())
     cluster.settings = replace(cluster.settings, join=("n6:79",))
@@ -154,7 +152,6 @@ def test_an_older_cluster_takes_the_higher_version_of_one_that_joins_it():
     assert (ring_of_all(cluster), versions(cluster)) == ([*IDS, "n6", "n7"], {NEWEST})
 
 
-@pytest.mark.thorough
 def test_a_merge_raises_the_version_no_higher_than_that_of_either_cluster():
     cluster = rolled(etcd=())
     cluster.settings = replace(cluster.settings, join=("n6:79",))
@@ -169,7 +166,7 @@ def test_a_merge_raises_the_version_no_higher_than_that_of_either_cluster():
     assert (ring_of_all(cluster), versions(cluster)) == ([*IDS, "n6", "n7"], {2})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("old", OLDER)
 def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns(old):
     cluster = rolled(IDS[:4], old=old, etcd=())
@@ -183,7 +180,7 @@ def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns(o
     assert (rings(cluster)["n1"], versions(cluster)) == (IDS[:4], {NEWEST})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": NEWEST + 1, "members": {}}])
 def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(cluster, news):
     write_all(cluster, b"value")
@@ -225,7 +222,7 @@ FAULTS = {
 }
 IN_CI = {("rollback", True, 0), ("etcd-wiped", True, 0), ("kill", False, 0), ("partition", False, 0)}
 CASES = [
-    pytest.param(*case, marks=pytest.mark.thorough if case in IN_CI else pytest.mark.chaos)
+    pytest.param(*case, marks=() if case in IN_CI else pytest.mark.nightly)
     for case in itertools.product(FAULTS, (True, False), range(6))
     if case[1] or not case[0].startswith("etcd")
 ]

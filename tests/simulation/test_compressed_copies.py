@@ -28,7 +28,6 @@ def copies(cluster, key):
     return [record for record in found if record]
 
 
-@pytest.mark.slow
 def test_nodes_that_do_not_compress_or_allow_less_copy_and_serve_the_same_bytes():
     cluster = seeded_cluster()
     cluster.pause("n5", 1)
@@ -46,7 +45,7 @@ def test_nodes_that_do_not_compress_or_allow_less_copy_and_serve_the_same_bytes(
         assert record_value(ask_slowly(cluster, "n2", ReadRequest(key)).record) == VALUE
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["5"])
 @pytest.mark.parametrize("version", [1, 2, 3, 5])
 def test_nodes_that_join_an_older_cluster_bring_it_no_compressed_record(monkeypatch, version):
     cluster = seeded_cluster(version_max=version, etcd=())

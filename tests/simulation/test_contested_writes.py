@@ -53,12 +53,12 @@ def has_promised(node):
     return bool(node.coordinator.replica.history.promises._young.versions)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_token_is_taken_once_and_no_request_fails():
     take_tokens(KeyClient())
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_that_also_holds_with_clocks_that_differ_and_an_owner_that_is_dead():
     client = KeyClient()
     cluster = client.cluster
@@ -69,7 +69,7 @@ def test_that_also_holds_with_clocks_that_differ_and_an_owner_that_is_dead():
     take_tokens(client)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it():
     client = KeyClient()
     for number in range(1, 100):
@@ -131,7 +131,6 @@ class DelayedWriteClient(KeyClient):
         return self.cluster.outcome(self.result).failure is None
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("has_died", [False, True])
 def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
     client = DelayedWriteClient()
@@ -149,7 +148,6 @@ def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
     assert client.read(client.second) == b"later"
 
 
-@pytest.mark.thorough
 def test_a_write_that_a_round_has_overwritten_unseen_is_repeated():
     client = DelayedWriteClient()
     client.updates(client.first).outliers.unfit.add(client.third)  # So it is not read.
@@ -172,7 +170,6 @@ def test_a_write_that_an_update_has_found_expired_is_not_repeated():
     assert client.read(client.second) == b"lock"
 
 
-@pytest.mark.slow
 def test_a_write_that_was_read_and_overwritten_is_not_repeated():
     client = DelayedWriteClient()
     client.send(b"slow")
@@ -184,7 +181,6 @@ def test_a_write_that_was_read_and_overwritten_is_not_repeated():
     assert client.read(client.second) == b"later"
 
 
-@pytest.mark.slow
 def test_a_read_does_not_return_a_write_that_promises_keep_out():
     client = DelayedWriteClient()
     cluster = client.cluster
@@ -211,7 +207,7 @@ def test_a_write_to_all_owners_does_not_count_one_that_has_turned_it_down():
     assert client.cluster.ask(client.third, ReadRequest(KEY, "1"), wait_s=0.3).record is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_write_to_all_owners_that_was_read_and_overwritten_is_not_repeated():
     client = DelayedWriteClient()
     client.send(b"slow", "all")
@@ -224,7 +220,7 @@ def test_a_write_to_all_owners_that_was_read_and_overwritten_is_not_repeated():
     assert client.read(client.second) == b"later"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
     client = DelayedWriteClient(read_quorum="1", write_quorum="all")
     cluster = client.cluster
@@ -238,7 +234,6 @@ def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
     assert (record_value(cluster.outcome(counted).record), client.value()) == (b"1", 1000)
 
 
-@pytest.mark.thorough
 def test_while_the_ring_changes_a_write_is_not_lost_to_a_round_that_reads_the_other_group():
     client = DelayedWriteClient()
     cluster = client.cluster
@@ -258,7 +253,7 @@ def test_while_the_ring_changes_a_write_is_not_lost_to_a_round_that_reads_the_ot
     assert client.read(client.second) == b"slow"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_write_that_a_repair_has_brought_to_a_majority_is_not_repeated():
     client = DelayedWriteClient()
     cluster = client.cluster
@@ -276,7 +271,6 @@ def test_a_write_that_a_repair_has_brought_to_a_majority_is_not_repeated():
     assert client.read(client.second) == b"later"
 
 
-@pytest.mark.slow
 def test_a_write_from_a_slow_clock_replaces_an_earlier_one_that_a_silent_owner_shares():
     client = DelayedWriteClient()
     cluster = client.cluster
@@ -288,7 +282,7 @@ def test_a_write_from_a_slow_clock_replaces_an_earlier_one_that_a_silent_owner_s
     assert client.read(client.second) == b"later"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_uncontested_write_needs_no_round():
     client = KeyClient()
     for node_id in IDS * 4:
@@ -297,7 +291,7 @@ def test_an_uncontested_write_needs_no_round():
     assert sum(client.updates(node_id).proposer.update_count for node_id in IDS) == 20
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("prefix", [KEY, b"other"])
 @pytest.mark.parametrize("quorum", [None, "quorum"], ids=["short rounds", "long rounds"])
 def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix, quorum):
@@ -323,7 +317,6 @@ def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix, quoru
         assert client.value() == (1000100 if prefix != KEY else sum(value < 1000000 for value in counted))
 
 
-@pytest.mark.thorough
 def test_a_round_that_a_flush_interrupts_succeeds_and_leaves_nothing_of_the_old_value():
     client = KeyClient()
     cluster = client.cluster
@@ -340,7 +333,6 @@ def test_a_round_that_a_flush_interrupts_succeeds_and_leaves_nothing_of_the_old_
     assert cluster.ask(client.outsider, ReadRequest(KEY)).record is None
 
 
-@pytest.mark.thorough
 def test_a_flush_removes_a_value_that_is_updated_while_the_mark_is_on_its_way():
     client = KeyClient()
     cluster = client.cluster
@@ -405,7 +397,7 @@ MUTANTS = {
 }  # fmt: skip
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_scenario_fails_without_its_rule(name, monkeypatch):
     *change, scenario = MUTANTS[name]

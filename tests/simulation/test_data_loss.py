@@ -17,8 +17,6 @@ from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.ring.slots import key_slot
 
-slow, thorough = pytest.mark.slow, pytest.mark.thorough
-
 
 def started(count, settings=SETTINGS, **changes):
     cluster = LossCluster(1, count, replace(settings, **changes))
@@ -47,8 +45,8 @@ def drop_calls(cluster, monkeypatch, *operations):
     monkeypatch.setattr(cluster.simulation, "_passes", lambda a, b, op=0: op not in operations and passes(a, b, op))
 
 
-@pytest.mark.parametrize("fault", [remove, pytest.param(restart, marks=slow)])
-@pytest.mark.parametrize("etcd", [SETTINGS.etcd, pytest.param((), marks=thorough)], ids=["etcd", "no-etcd"])
+@pytest.mark.parametrize("fault", [remove, restart])
+@pytest.mark.parametrize("etcd", [SETTINGS.etcd, pytest.param((), marks=pytest.mark.nightly)], ids=["etcd", "no-etcd"])
 def test_three_of_five_lose_the_slots_that_only_they_had_and_each_node_logs_it_once(fault, etcd):
     cluster, victims = started(5, etcd=etcd), ("n3", "n4", "n5")
     assert cluster.reports() == ()
@@ -83,7 +81,7 @@ def test_the_survivor_of_three_may_have_lost_writes_although_it_fetches_nothing(
 
 @pytest.mark.parametrize(
     ("old", "new"),
-    [("n1", "n1"), pytest.param("n1 n2 n3", "n1 n2 n3", marks=slow), pytest.param("n1 n2", "n3 n4", marks=slow)],
+    [("n1", "n1"), ("n1 n2 n3", "n1 n2 n3"), ("n1 n2", "n3 n4")],
 )
 def test_a_crash_of_all_nodes_loses_everything_even_in_the_first_ring(old, new):
     cluster = started(len(old.split()))
@@ -94,7 +92,6 @@ def test_a_crash_of_all_nodes_loses_everything_even_in_the_first_ring(old, new):
     assert (report.nodes, slot_share(report.lost)) == (tuple(old.split()), 1)
 
 
-@slow
 def test_without_etcd_restarted_owners_are_empty_although_they_founded_a_ring_of_their_own():
     cluster = started(3, etcd=())
     cluster.simulation.pause("n1", 3)
@@ -107,7 +104,6 @@ def test_without_etcd_restarted_owners_are_empty_although_they_founded_a_ring_of
     assert [report.nodes for report in cluster.reports()] == [("n2", "n3")]
 
 
-@slow
 def test_no_node_rules_out_a_loss_on_the_word_of_a_process_that_has_died():
     cluster = started(5)
     assert cluster.reports() == ()
@@ -119,7 +115,6 @@ def test_no_node_rules_out_a_loss_on_the_word_of_a_process_that_has_died():
         assert all(node.status(cluster.simulation.instant()).data_loss[:2] != ((), True) for node in cluster.nodes())
 
 
-@slow
 def test_a_stop_of_all_nodes_without_state_folders_loses_everything():
     cluster = started(3)
     cluster.stop(cluster.ids)
@@ -127,7 +122,6 @@ def test_a_stop_of_all_nodes_without_state_folders_loses_everything():
     assert [slot_share(report.lost) for report in cluster.reports()] == [1]
 
 
-@slow
 def test_a_report_needs_no_etcd_and_outlasts_a_full_stop_and_the_processes_that_made_it():
     cluster = started(3, state_dir="state")
     cluster.switch_etcd(is_up=False)
@@ -141,7 +135,6 @@ def test_a_report_needs_no_etcd_and_outlasts_a_full_stop_and_the_processes_that_
     assert cluster.reports() == (report,)
 
 
-@slow
 def test_a_finding_survives_with_the_copies_that_were_made_after_it(monkeypatch):
     cluster = started(3)
     drop_calls(cluster, monkeypatch, Operation.LOSSES)
@@ -153,7 +146,6 @@ def test_a_finding_survives_with_the_copies_that_were_made_after_it(monkeypatch)
     assert [slot_share(report.at_risk) for report in cluster.reports()] == [1]
 
 
-@slow
 @pytest.mark.parametrize(("without_file", "state"), [(("n3",), "at-risk"), (("n2", "n3"), "lost")])
 def test_files_that_are_missing_after_a_full_stop_lose_data(without_file, state):
     cluster = started(3, state_dir="state")
@@ -166,7 +158,6 @@ def test_files_that_are_missing_after_a_full_stop_lose_data(without_file, state)
     assert {report.state_of(key_slot(key)) for key in cluster.take_lost()} == {state}
 
 
-@slow
 def test_owners_that_were_only_cut_off_turn_lost_into_may_have():
     cluster = started(5)
     cluster.split(["n3", "n4", "n5"])
@@ -179,7 +170,6 @@ def test_owners_that_were_only_cut_off_turn_lost_into_may_have():
     assert (after.lost, after.at_risk) == (0, before.affected)
 
 
-@slow
 @pytest.mark.parametrize("end", [LossCluster.kill, LossCluster.stop])
 def test_a_removed_node_that_takes_over_a_deserted_ring_lacks_the_later_writes(end):
     cluster = started(3)
@@ -193,7 +183,6 @@ def test_a_removed_node_that_takes_over_a_deserted_ring_lacks_the_later_writes(e
     assert [(it.nodes, slot_share(it.at_risk)) for it in cluster.reports()] == [(("n1", "n2"), 1)]
 
 
-@slow
 @pytest.mark.parametrize("victims", [("n3",), ("n2", "n3")])
 def test_draining_nodes_that_take_over_count_as_the_owners_that_they_were(victims):
     cluster = started(3)
@@ -207,7 +196,6 @@ def test_draining_nodes_that_take_over_count_as_the_owners_that_they_were(victim
     assert [(it.nodes, slot_share(it.at_risk)) for it in cluster.reports()] == [(victims, 1)] * (len(victims) - 1)
 
 
-@slow
 @pytest.mark.parametrize("is_dropped", [False, True])
 def test_a_slot_that_returns_to_a_former_owner_is_lost_only_if_that_has_dropped_it(is_dropped, monkeypatch):
     cluster = started(1, replicas=1)
@@ -223,7 +211,6 @@ def test_a_slot_that_returns_to_a_former_owner_is_lost_only_if_that_has_dropped_
     assert cluster.take_lost() & keys == (moved if is_dropped else set())
 
 
-@slow
 @pytest.mark.parametrize(("quorum", "victims", "count"), [("1", ["n3"], 1), ("all", ["n2", "n3"], 0)])
 def test_the_write_quorum_of_the_cluster_decides_how_many_owners_it_can_lose(quorum, victims, count):
     cluster = started(3, write_quorum=quorum)
@@ -231,7 +218,6 @@ def test_the_write_quorum_of_the_cluster_decides_how_many_owners_it_can_lose(quo
     assert len(cluster.reports()) == count
 
 
-@slow
 def test_a_slot_is_not_safe_before_the_members_of_its_large_collections_have_arrived(monkeypatch):
     cluster, words = started(3), [b"%d" % number for number in range(2000)]
     for fields in (words, [b"the head has", b"only the last change"]):
@@ -246,7 +232,6 @@ def test_a_slot_is_not_safe_before_the_members_of_its_large_collections_have_arr
     assert [report.affected for report in cluster.reports()] == [1 << key_slot(b"large")]
 
 
-@slow
 @pytest.mark.parametrize(("fault", "relief"), [(restart, ""), (remove, ""), (restart, "room"), (restart, "turnover")])
 def test_one_death_may_lose_data_while_copies_are_left_out(fault, relief):
     cluster = started(5, full_settings(SETTINGS))
@@ -270,7 +255,6 @@ def test_one_death_may_lose_data_while_copies_are_left_out(fault, relief):
     assert [(it.nodes, it.lost) for it in cluster.reports()] == ([] if relief else [(("n4",), 0)])
 
 
-@slow
 def test_nothing_is_claimed_below_cluster_version_6_and_the_upgrade_reports_nothing():
     cluster = LossCluster(1, 3)
     cluster.simulation.version_max = 5
@@ -288,7 +272,7 @@ def test_nothing_is_claimed_below_cluster_version_6_and_the_upgrade_reports_noth
     assert len(cluster.reports()) == 1
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [*range(1, 7), pytest.param(100, id="a-source-dies-within-a-page")])
 def test_the_reports_of_a_random_run_match_its_losses(seed):
     assert run_case(Case("losses", seed=seed, nodes=3 + seed % 3)).failure == ""
@@ -309,7 +293,7 @@ class KillEpisode(LossRun):
         self._kill_at_once()
 
 
-@thorough
+@pytest.mark.nightly(but=["2-at-risk-intact"])
 @pytest.mark.parametrize(
     ("victims", "verdict", "wrong"), [(2, "at-risk", "intact"), (3, "lost", "at-risk"), (1, "intact", "at-risk")]
 )

@@ -20,8 +20,6 @@ from zephyr.redis.globs import Glob
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import ValueType, pack_record, record_value, type_extension
 
-pytestmark = pytest.mark.thorough
-
 ALL = range(DATABASES)
 NAMES = [b"name-%d" % number for number in range(20)]
 
@@ -60,6 +58,7 @@ def assert_on_all_owners(cluster, key, record):
     assert [cluster.node(owner).store.stored(key_slot(key), key) for owner in owners] == [record] * 3
 
 
+@pytest.mark.nightly
 def test_one_name_is_a_key_of_its_own_in_each_database(cluster):
     fill(cluster, ALL)
     run(cluster, [WriteRequest(in_database(3, b"name"), None), WriteRequest(b"\x04name", None)])
@@ -92,6 +91,7 @@ def test_hints_rebalancing_and_anti_entropy_keep_database_and_type(cluster):
     cluster.node("n6").store.check_invariants()
 
 
+@pytest.mark.nightly(but=["etcd"])
 @pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "no etcd"])
 def test_each_database_is_flushed_alone_and_never_meets_the_limit_on_prefixes(settings):
     cluster = seeded_cluster(**settings)
@@ -111,6 +111,7 @@ def test_each_database_is_flushed_alone_and_never_meets_the_limit_on_prefixes(se
     assert len(cluster.node("n5").record.admin_commands.flushes) == 1
 
 
+@pytest.mark.nightly
 async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(cluster):
     names = [b"%b%d" % (tag, number) for tag in (b"", b"{one slot}") for number in range(250)]
     fill(cluster, [7], names)
@@ -129,6 +130,7 @@ async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(clust
     ) == [b"199"]
 
 
+@pytest.mark.nightly
 async def test_the_newest_version_decides_the_type_and_dead_entries_are_not_counted(cluster):
     fill(cluster, [2], NAMES)
     changed, deleted, expired = (in_database(2, name) for name in NAMES[:3])
@@ -141,6 +143,7 @@ async def test_the_newest_version_decides_the_type_and_dead_entries_are_not_coun
     assert [await keyspace.count_keys(*node, Selection(number)) for number in (0, 2)] == [0, len(NAMES) - 2]
 
 
+@pytest.mark.nightly
 async def test_the_primaries_share_the_keys_also_while_a_member_is_dead(cluster):
     fill(cluster, [1], NAMES)
     cluster.switch_etcd(is_up=False)
@@ -156,6 +159,7 @@ async def test_the_primaries_share_the_keys_also_while_a_member_is_dead(cluster)
     assert sorted(found) == sorted(NAMES)
 
 
+@pytest.mark.nightly
 async def test_cluster_version_1_has_only_database_0_and_says_so():
     cluster = seeded_cluster(version_max=1)
     fill(cluster, [0], NAMES)

@@ -14,7 +14,7 @@ from zephyr.node.view import NodeView
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.telemetry.metrics import Metrics
 
-pytestmark = [pytest.mark.thorough, pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.timeout(3600)
 
 SEED = 1
 LOOK_S, NAMED_S, GONE_S = 3, 45, 60
@@ -95,6 +95,21 @@ def named(findings):
     return current(findings) or [(item["code"], item["nodes"]) for item in findings if item["code"].startswith("node-")]
 
 
+@pytest.mark.nightly(
+    but=[
+        "exit-3",
+        "hang-3",
+        "partition-5",
+        "one-way-3",
+        "link-3",
+        "udp-3",
+        "tcp-3",
+        "lossy-3",
+        "stalls-3",
+        "no-etcd-3",
+        "crash-loop-3",
+    ]
+)
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_fault_is_one_finding_on_each_side_until_its_repair(name, size):
@@ -116,6 +131,7 @@ def test_a_fault_is_one_finding_on_each_side_until_its_repair(name, size):
     assert partitioned_members(cluster) == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "names", ["exit+cut-off", "udp+no-etcd", "tcp+clock", "lossy+cut-off", "udp+lossy", "udp+udp", "tcp+tcp"]
 )
@@ -129,6 +145,7 @@ def test_two_faults_at_once_are_both_named(names):
     assert found == {(node, fault.code) for node, fault in faults.items()}
 
 
+@pytest.mark.nightly
 def test_of_two_halves_the_one_that_has_lost_the_ring_is_cut_off():
     cluster = settled(4)
     cluster.split("n3", "n4")
@@ -139,6 +156,7 @@ def test_of_two_halves_the_one_that_has_lost_the_ring_is_cut_off():
     assert list(map(current, last.values())) == [[("partition", others)], [("cut-off", others)]]
 
 
+@pytest.mark.nightly
 def test_a_partition_outlasts_a_restart_on_its_small_side():
     cluster = settled(3)
     cluster.split("n3")
@@ -149,6 +167,7 @@ def test_a_partition_outlasts_a_restart_on_its_small_side():
     assert partitioned_members(cluster) == 1
 
 
+@pytest.mark.nightly
 def test_without_etcd_neither_side_claims_to_know_that_the_other_runs():
     cluster = settled(5, etcd=(), join=gossip_seeds(5))
     cluster.split("n4", "n5")
@@ -224,6 +243,7 @@ def busy(cluster, ids):
 OPTIONS = {upgrade: {"version_max": CLUSTER_VERSION_MAX - 1}, warm_restart: {"state_dir": "/state"}}
 
 
+@pytest.mark.nightly(but=["upgrade-3", "busy-3"])
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("change", [first_start, rolling_restart, warm_restart, scaling, upgrade, election, busy])
 def test_routine_is_no_fault_and_leaves_no_warning(change, size):

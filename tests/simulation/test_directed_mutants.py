@@ -180,7 +180,6 @@ MUTANTS = {
 }  # fmt: skip
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_check_is_green_with_the_safeguard_and_red_without(name, monkeypatch):
     *change, plan = MUTANTS[name]
@@ -190,7 +189,7 @@ def test_a_check_is_green_with_the_safeguard_and_red_without(name, monkeypatch):
     assert plan().colour == "red"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("stalled", "recorded"), [({}, "leave"), ({"n4": True}, "kill")])
 def test_the_history_counts_a_node_as_lost_only_if_it_exits_before_its_hand_off_ends(stalled, recorded):
     plan = Plan()

@@ -10,7 +10,6 @@ from zephyr.protocol.events import EtcdWatchEnded
 from zephyr.protocol.loss_report import LossReport
 from zephyr.ring.empty_start import EmptyStart, is_empty_start
 
-slow, thorough = pytest.mark.slow, pytest.mark.thorough
 OLD, NEW = ("n1", "n2", "n3"), ("m1", "m2", "m3")
 
 
@@ -56,7 +55,7 @@ def test_a_lone_node_starts_empty_unless_it_was_killed(killed):
     assert up(cluster, ("m1",)) == [not killed]
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("gap_s", [0, 0.002, 0.3, 7])
 @pytest.mark.parametrize("order", list(permutations(OLD)), ids="".join)
 def test_every_order_of_graceful_stops_is_planned(order, gap_s):
@@ -65,7 +64,7 @@ def test_every_order_of_graceful_stops_is_planned(order, gap_s):
     assert up(cluster, OLD if order[0] == "n2" else NEW) == [True]
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("gap_s", "successors"), [(0, OLD), (0.3, NEW), (7, NEW)])
 @pytest.mark.parametrize("kills", list(product((0, 1), repeat=3))[1:], ids=str)
 def test_no_stop_with_any_kill_is_planned(kills, gap_s, successors):
@@ -74,7 +73,7 @@ def test_no_stop_with_any_kill_is_planned(kills, gap_s, successors):
     assert up(cluster, successors) == [False]
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("count", "seed"), [(5, 1), (5, 2), (5, 3), (10, 1)])
 def test_a_simultaneous_stop_of_many_nodes_is_planned(count, seed):
     cluster = like_compose(count, seed)
@@ -82,7 +81,7 @@ def test_a_simultaneous_stop_of_many_nodes_is_planned(count, seed):
     assert up(cluster, NEW, gap_s=1.05) == [True]
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("after_s", [2, 4.9, 5.2])
 def test_new_nodes_that_overlap_with_the_stopping_ones_get_the_data_or_start_empty(after_s):
     cluster = like_compose(3)
@@ -92,7 +91,6 @@ def test_new_nodes_that_overlap_with_the_stopping_ones_get_the_data_or_start_emp
     assert up(cluster, NEW) in ([], [True])
 
 
-@slow
 @pytest.mark.parametrize("has_signal", [False, True])
 def test_a_kill_counts_although_the_ring_has_healed_or_the_node_was_leaving(has_signal):
     cluster = like_compose(2)
@@ -111,7 +109,6 @@ def test_a_node_with_a_state_folder_that_it_cannot_use_has_not_planned_the_loss(
     assert up(cluster, ("m1",)) == [False]
 
 
-@slow
 def test_lost_state_files_are_no_empty_start():
     cluster = start_cluster(2, state_dir="state", restart_grace=10.0)
     down(cluster, OLD[:2])
@@ -134,12 +131,12 @@ def test_the_last_node_gives_up_its_place_although_its_mirror_is_stale_when_it_l
 @pytest.mark.parametrize(
     ("killed", "started", "expected"),
     [
-        pytest.param(NEW[:1], (), [True], marks=slow),
-        pytest.param(NEW, NEW, [False], marks=slow),
-        pytest.param(NEW[:2], (), [False], marks=slow),
-        pytest.param(NEW[:1], NEW[:1], [True], marks=thorough),
-        pytest.param(NEW[:2], NEW[:2], [False], marks=thorough),
-        pytest.param(NEW, OLD, [False], marks=thorough),
+        (NEW[:1], (), [True]),
+        (NEW, NEW, [False]),
+        (NEW[:2], (), [False]),
+        pytest.param(NEW[:1], NEW[:1], [True], marks=pytest.mark.nightly),
+        pytest.param(NEW[:2], NEW[:2], [False], marks=pytest.mark.nightly),
+        pytest.param(NEW, OLD, [False], marks=pytest.mark.nightly),
     ],
 )
 def test_a_loss_that_joins_the_report_of_an_empty_start_makes_it_an_ordinary_one(killed, started, expected):

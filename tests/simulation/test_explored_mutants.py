@@ -96,7 +96,7 @@ def test_a_counterexample_keeps_the_guarantees_and_breaks_them_with_its_mutant(n
     assert replay(COUNTEREXAMPLES[name]).violation.startswith("key: "), "renew it as counterexamples.toml says"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["replicas promise nothing"])
 @pytest.mark.parametrize("name", FOUND_BY)
 def test_a_run_fails_with_the_mutant_and_its_script_passes_without(name, monkeypatch):
     part, (operations, *start) = PARTS[FOUND_BY[name][0]], FOUND_BY[name][1:]

@@ -33,7 +33,6 @@ QUICK = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", QUICK)
 def test_no_order_breaks_a_guarantee(case):
     result = explore(parse_case(case), QUICK[case])
@@ -80,9 +79,9 @@ def test_each_fault_has_its_effects(fault, outcomes, values):
     ("case", "bounds"),
     [
         ("set at n1, get at n2; n2 behind", Bounds()),
-        pytest.param("set at n2, incr at n1; present; clocks n2 n1", Bounds(), marks=pytest.mark.thorough),
-        pytest.param("incr at n2; present; then crash n1", Bounds(), marks=pytest.mark.thorough),
-        pytest.param("incr at n2; n2 behind", Bounds(faults=("loss", "eviction")), marks=pytest.mark.thorough),
+        pytest.param("set at n2, incr at n1; present; clocks n2 n1", Bounds(), marks=pytest.mark.nightly),
+        pytest.param("incr at n2; present; then crash n1", Bounds(), marks=pytest.mark.nightly),
+        pytest.param("incr at n2; n2 behind", Bounds(faults=("loss", "eviction")), marks=pytest.mark.nightly),
     ],
 )
 def test_delivering_idle_answers_at_once_loses_no_history(case, bounds):
@@ -139,7 +138,6 @@ def test_each_incident_and_each_role_has_its_effect(script, line):
     assert line in played
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name", "returned", "case", "finding"),
     [

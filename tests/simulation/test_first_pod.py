@@ -5,9 +5,8 @@ import pytest
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.membership import seeded_cluster
 
-pytestmark = pytest.mark.thorough
 
-
+@pytest.mark.nightly(but=["is replaced-crash-returns empty"])
 @pytest.mark.parametrize(
     ("first", "others", "etcd"),
     [

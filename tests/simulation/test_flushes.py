@@ -27,8 +27,7 @@ def flush(cluster: Simulation, node_id: str, prefix: bytes = b"key-", timeout_s:
     return cluster.submit(node_id, FlushRequest(prefix, stamp.version, timeout_s))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("by", ["n1", pytest.param("n5", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("by", ["n1", pytest.param("n5", marks=pytest.mark.nightly)])
 def test_flushed_keys_are_gone_at_every_replica_when_the_flush_is_answered(cluster, by):
     write_all(cluster, b"old")
     other = cluster.ask("n1", WriteRequest(b"other", b"stays"), wait_s=3)
@@ -55,11 +54,10 @@ def reads_after(cluster: Simulation, duration_s: float) -> list[Outcome]:
     return [cluster.outcome(item) for item in asked]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
     # With 0, 3 and 7, the test finds a flush that does not wait for silent members.
-    [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 20))],
+    [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 20))],
 )
 def test_replicas_that_were_cut_off_during_a_flush_bring_nothing_back(seed):
     """Two of the five may own a quorum of a key. They lose etcd with the others, or only when the flush begins."""
@@ -80,7 +78,6 @@ def test_replicas_that_were_cut_off_during_a_flush_bring_nothing_back(seed):
     assert [cluster.node(node_id).store.items for node_id in IDS] == [0] * 5, "nothing comes back later"
 
 
-@pytest.mark.thorough
 def test_a_flush_waits_for_a_member_that_is_called_dead_but_still_serves(cluster):
     write_all(cluster, b"old")
     stamp = cluster.ask("n1", WriteRequest(b"key-\0", None), wait_s=3)
@@ -91,7 +88,6 @@ def test_a_flush_waits_for_a_member_that_is_called_dead_but_still_serves(cluster
     assert stale_reads(cluster, "n4", 0.1) == 0
 
 
-@pytest.mark.thorough
 def test_a_write_that_a_replica_missed_is_not_handed_over_after_a_flush(cluster):
     cluster.split("n5")
     cluster.cut_etcd("n5")
@@ -105,7 +101,6 @@ def test_a_write_that_a_replica_missed_is_not_handed_over_after_a_flush(cluster)
     assert [cluster.node(node_id).store.items for node_id in IDS] == [0] * 5
 
 
-@pytest.mark.slow
 def test_a_flush_is_refused_while_etcd_is_unavailable_and_unknown_when_it_fails_meanwhile(cluster):
     write_all(cluster, b"old")
     stamp = cluster.ask("n1", WriteRequest(b"key-", None), wait_s=3)
@@ -117,7 +112,6 @@ def test_a_flush_is_refused_while_etcd_is_unavailable_and_unknown_when_it_fails_
     assert read_all(cluster, "n1") == []
 
 
-@pytest.mark.thorough
 def test_a_flush_during_a_change_of_the_ring_is_answered_and_holds(cluster):
     write_all(cluster, b"old")
     cluster.start("n6")
@@ -129,7 +123,6 @@ def test_a_flush_during_a_change_of_the_ring_is_answered_and_holds(cluster):
     assert read_all(cluster, "n6") == KEYS
 
 
-@pytest.mark.slow
 def test_without_etcd_a_flush_is_known_to_every_member():
     cluster = empty_cluster(etcd=())
     cluster.start_nodes(*IDS)
@@ -157,8 +150,7 @@ def write_ahead_then_flush(cluster: Simulation, ahead_ms: int, between=lambda: N
     return key, cluster.now_s - began_s
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("ahead_ms", [100, pytest.param(450, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("ahead_ms", [100, pytest.param(450, marks=pytest.mark.nightly)])
 def test_a_flush_removes_a_write_from_a_clock_that_is_ahead_without_waiting_for_it(cluster, ahead_ms):
     key, took_s = write_ahead_then_flush(cluster, ahead_ms)
     assert took_s < 0.15
@@ -173,7 +165,6 @@ def test_a_flush_removes_a_write_from_a_clock_that_was_ahead_on_a_node_that_was_
     assert cluster.ask("n1", ReadRequest(key), wait_s=3).record is None
 
 
-@pytest.mark.slow
 def test_a_flush_removes_a_write_that_only_a_silent_owner_has(cluster):
     ring = cluster.node("n1").ring
     key = next(key for key in KEYS if "n2" in ring.owners(key_slot(key)))

@@ -16,7 +16,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["slru"])
 @pytest.mark.parametrize("eviction", ["slru", "sieve", "lru"])
 def test_keys_that_are_read_through_one_node_stay_on_all_owners(eviction):
     client = FillingClient(IDS[:3], eviction=eviction)
@@ -40,7 +40,7 @@ def test_an_owner_that_has_evicted_a_key_gets_it_back_when_it_is_read():
     assert client.copies(used) == {3}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("prefix", [b"", b"{tag}"])
 def test_owners_that_evict_other_keys_list_nothing_and_still_find_a_missed_deletion(prefix):
     client, rng = FillingClient(IDS[:3]), random.Random(1)
@@ -78,7 +78,7 @@ def test_owners_that_evict_other_keys_list_nothing_and_still_find_a_missed_delet
     assert cluster.node("n3").store.stored(slot, keys[0]) == tombstone
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_newest_keys_have_three_copies_after_two_kills_and_then_repair_ends():
     client = FillingClient()
     newest = client.write(800)[-100:]
@@ -96,7 +96,7 @@ def test_the_newest_keys_have_three_copies_after_two_kills_and_then_repair_ends(
     assert client.total(moved) == before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("eviction", ["slru", "sieve", "lru"])
 def test_keys_that_were_read_before_a_rolling_restart_are_still_known_to_be_in_use(eviction):
     client = FillingClient(IDS[:3], eviction=eviction)
@@ -109,7 +109,7 @@ def test_keys_that_were_read_before_a_rolling_restart_are_still_known_to_be_in_u
     assert client.copies(used) == {3}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_at_version_1_nodes_that_restart_with_less_room_leave_out_different_keys():
     client = FillingClient(IDS[:3], version=1)
     keys = client.write(2 * ROOM)[-ROOM + 10 :]
@@ -118,7 +118,7 @@ def test_at_version_1_nodes_that_restart_with_less_room_leave_out_different_keys
     assert client.copies(keys) == {2, 3}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_third_of_the_capacity_keeps_three_copies_through_a_kill_a_join_and_a_rolling_restart():
     client = FillingClient()
     cluster = client.cluster
@@ -142,7 +142,7 @@ def test_a_third_of_the_capacity_keeps_three_copies_through_a_kill_a_join_and_a_
     assert read_all(cluster, "n1", used) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_restarted_node_is_not_ready_while_another_member_copies_slowly(monkeypatch):
     client = FillingClient(IDS[:3])
     cluster = client.cluster

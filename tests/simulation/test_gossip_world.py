@@ -26,14 +26,14 @@ def values(text: str) -> dict[str, float]:
 # --- one fault ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("scenario", ["crash", "container"])
 @pytest.mark.parametrize("nodes", [2, 5, 10])
 def test_an_ended_process_is_known_to_all_within_half_a_second(scenario, nodes):
     assert values(f"{scenario},nodes={nodes}")["all_s"] < 0.5
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_run_goes_on_after_the_death_for_as_long_as_asked():
     text = "crash,nodes=10,lasts_s=30.0"
     assert values(text) == values("crash,nodes=10")
@@ -45,7 +45,7 @@ def test_a_silent_death_is_known_within_its_bound():
     assert 4.0 < values("silent,nodes=10")["all_s"] < 2 * 9 + 1 + 24 + 2
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["0"])
 @pytest.mark.parametrize("seed", range(5))
 def test_a_process_that_is_paused_for_three_seconds_harms_nobody_and_is_back_at_once(seed):
     shown = values(f"pause,nodes=10,seed={seed}")
@@ -63,7 +63,6 @@ def test_a_node_that_was_paused_probes_as_often_as_before():
     assert node.host.packets_sent - before == pytest.approx(60, abs=8), "one ping and one ack a second"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("refusing", [False, True])
 def test_a_partition_heals_whether_it_was_silent_or_refusing(refusing):
     shown = values(f"partition,nodes=10,refusing={refusing}")
@@ -116,7 +115,6 @@ def test_all_join_through_seeds_that_are_names():
     assert all(len(node.host.connections) == 9 for node in world.running())
 
 
-@pytest.mark.thorough
 def test_idle_nodes_send_two_packets_a_period_however_many_they_are():
     few, many = (values(f"idle,nodes={nodes}")["packets_node_period"] for nodes in (10, 100))
     assert few == pytest.approx(2.0, rel=0.1)
@@ -135,7 +133,7 @@ def test_every_connection_is_kept_up_to_a_size_and_a_few_beyond():
     assert len({tuple(sorted(node.links)) for node in large.running()}) > 60, "each chooses for itself"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_chosen_connections_follow_the_live_members():
     world = GossipWorld(1)
     nodes = world.converged_start(72)
@@ -155,21 +153,21 @@ def test_the_chosen_connections_follow_the_live_members():
 # --- many faults --------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_random_fault_plans_hold():
     results = map(run_case, cases("plan", 4, [10], "lan"))
     failures = [f"{result.failure}: {replay_command(result.case)}" for result in results if result.failure]
     assert not failures, "\n".join(failures[:10])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_lifeguard_spares_a_member_that_plain_swim_loses():
     cell = "lifeguard,nodes=30,loss=0.05,starved=0.1,seed=1"
     assert values(cell)["false_deaths"] == 0
     assert values(f"{cell},lifeguard=False,connections=False")["false_deaths"] > 0
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("text", ["plan,seed=3", "crash,nodes=20", "partition,nodes=8,refusing=True"])
 def test_the_same_seed_gives_the_same_run_to_the_byte(text):
     first, second = (run_case(parse_case(text), "lines") for _ in range(2))
@@ -236,7 +234,7 @@ def test_percentiles_are_values_that_occurred():
     assert percentile([], 0.5) == float("inf")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_tables_show_failures_and_compare_the_arms_of_lifeguard():
     runs = [run_case(case) for case in cases("lifeguard", 1, [5], "lan")[:3]]
     first, second, third = tables(runs)
@@ -246,7 +244,7 @@ def test_tables_show_failures_and_compare_the_arms_of_lifeguard():
     assert all(len(row) == len(table.columns) for table in (first, second, third) for row in table.rows)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_arm_of_lifeguard_may_be_left_out():
     chosen = cases("lifeguard", 1, [5], "lan", ["lifeguard", "swim"])
     assert len(chosen) == 18

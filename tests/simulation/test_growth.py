@@ -43,12 +43,10 @@ def calls_per_datagram(node_count: int) -> float:
     return sum(costs) / len(costs)
 
 
-@pytest.mark.slow
 def test_a_datagram_without_news_costs_as_much_among_sixteen_members_as_among_four():
     assert calls_per_datagram(16) < 1.1 * calls_per_datagram(4)
 
 
-@pytest.mark.slow
 def test_slow_nodes_join_heal_and_serve_without_etcd_and_lose_no_lease():
     assert run_case(Case("growth", nodes=6)).failure == ""
 
@@ -66,7 +64,6 @@ def watched(simulation: SlowNodes, node_id: str) -> list[tuple]:
     return seen
 
 
-@pytest.mark.slow
 def test_a_node_that_joins_makes_few_views_and_push_pulls_however_many_members_it_meets():
     simulation = settled(24)
     simulation.start("new")
@@ -79,7 +76,6 @@ def test_a_node_that_joins_makes_few_views_and_push_pulls_however_many_members_i
     assert 0 < cluster.reconcile.call_count <= 8
 
 
-@pytest.mark.slow
 def test_no_slice_of_a_ring_runs_while_the_lease_is_being_renewed():
     simulation = settled(3)
     node = simulation.node("n02")
@@ -102,7 +98,6 @@ def test_slowness_follows_the_lag_and_ends_with_it(lag_s, slowness):
     assert node.swim.slowness == 1
 
 
-@pytest.mark.slow
 def test_a_newcomer_asks_many_sources_that_lack_its_ring_no_faster_than_four():
     simulation = settled(17)
     for simulated in simulation.nodes.values():
@@ -116,7 +111,7 @@ def test_a_newcomer_asks_many_sources_that_lack_its_ring_no_faster_than_four():
     assert not any(effects for event, effects in seen if type(event) is PeerAnswered)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_nodes_that_stop_and_start_together_do_not_keep_asking_each_other():
     count, simulation = 24, SlowNodes(1)
     simulation.settings = replace(simulation.settings, state_dir="state", shutdown_delay=5.0)
@@ -137,7 +132,6 @@ def test_nodes_that_stop_and_start_together_do_not_keep_asking_each_other():
     assert simulation.messages.total() - stop_messages < 15 * count * count
 
 
-@pytest.mark.slow
 def test_a_newcomer_is_added_however_long_a_view_would_pause(monkeypatch):
     monkeypatch.setattr("zephyr.node.control.VIEW_PAUSE_PER_MEMBER_S", 1.0)
     simulation = settled(4)
@@ -146,7 +140,6 @@ def test_a_newcomer_is_added_however_long_a_view_would_pause(monkeypatch):
     assert "new" in simulation.node("n00").record.ids
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lag_s", [0, 0.1])
 def test_only_a_node_that_lags_lets_its_slices_wait_for_any_call_to_etcd(lag_s):
     simulation = settled(3)
@@ -158,7 +151,6 @@ def test_only_a_node_that_lags_lets_its_slices_wait_for_any_call_to_etcd(lag_s):
     assert ("new" in node.record.ids) == (lag_s == 0)
 
 
-@pytest.mark.slow
 def test_a_state_file_is_not_checked_with_all_members_again_and_again_while_one_is_late():
     simulation = SlowNodes(1)
     simulation.settings = replace(simulation.settings, state_dir="state", shutdown_delay=1.0)

@@ -29,7 +29,7 @@ from zephyr.protocol.model import Member, ReadRequest, WriteRequest
 # --- registered ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_registered_and_alive_is_an_owner_and_all_agree(cluster):
     changes_before = change_counts(cluster)
     cluster.wait(20)
@@ -38,7 +38,7 @@ def test_registered_and_alive_is_an_owner_and_all_agree(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_suspected_member_is_an_owner_and_is_sent_requests(cluster):
     changes_before = change_counts(cluster)
     cluster.pause("n3", 6.0)
@@ -55,7 +55,7 @@ def test_a_suspected_member_is_an_owner_and_is_sent_requests(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_registered_node_that_nobody_hears_is_not_added(cluster):
     changes_before = change_counts(cluster)
     stranger = Member("n9", "n9:80", "n9:79", "n9:99", 1)
@@ -70,7 +70,6 @@ def test_a_registered_node_that_nobody_hears_is_not_added(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
 def test_a_dead_member_is_sent_nothing_and_leaves_the_ring(cluster):
     cluster.crash("n2")
     cluster.wait(PROCESS_GONE_S)
@@ -80,7 +79,7 @@ def test_a_dead_member_is_sent_nothing_and_leaves_the_ring(cluster):
     assert set(map(tuple, rings(cluster).values())) == {("n1", "n3", "n4", "n5")}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_member_that_leaves_without_reaching_etcd_is_removed_at_once(cluster):
     cluster.cut_etcd("n2")
     cluster.wait(3)
@@ -89,7 +88,7 @@ def test_a_member_that_leaves_without_reaching_etcd_is_removed_at_once(cluster):
     assert rings(cluster)["n1"] == ["n1", "n3", "n4", "n5"]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_leaving_node_serves_until_its_shutdown_delay_is_over(cluster):
     cluster.leave("n2")
     cluster.wait(SETTINGS.shutdown_delay - 3.5)
@@ -101,7 +100,7 @@ def test_a_leaving_node_serves_until_its_shutdown_delay_is_over(cluster):
     assert cluster.nodes["n2"].stopped == "left the cluster"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_hears_nobody_does_not_remove_the_next_generation_of_a_member_that_left(cluster):
     changes_before = change_counts(cluster)
     cluster.leave("n2")
@@ -115,7 +114,7 @@ def test_a_node_that_hears_nobody_does_not_remove_the_next_generation_of_a_membe
     assert change_counts(cluster)["n1"] == changes_before["n1"] + 2, "n2 left and joined again"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_operator_removes_a_member_and_it_joins_again(cluster):
     assert cluster.node("n1").eviction_objection("n3") == ""
     assert cluster.node("n1").eviction_objection("n7") == "n7 is not in the ring"
@@ -128,7 +127,7 @@ def test_an_operator_removes_a_member_and_it_joins_again(cluster):
     assert record.place("n3").since == record.place("n1").since, "it was back before its data was copied"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_nodes_that_start_together_are_added_in_one_change(cluster):
     changes_before = change_counts(cluster)
     for node_id in ("n6", "n7", "n8"):
@@ -139,7 +138,7 @@ def test_nodes_that_start_together_are_added_in_one_change(cluster):
     assert change_counts(cluster)["n1"] == changes_before["n1"] + 1
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("count", "left"), [(14, 8), (24, 13)])
 def test_many_members_that_die_together_are_removed_in_a_few_changes(count, left):
     cluster = empty_cluster(gossip_profile="local")
@@ -158,7 +157,7 @@ def test_many_members_that_die_together_are_removed_in_a_few_changes(count, left
 # --- not registered -----------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_member_whose_registration_is_lost_registers_again_and_keeps_its_place(cluster):
     changes_before = change_counts(cluster)
     cluster.etcd.delete(cluster.node("n1").etcd.mirror.keyspace.member("n3"))
@@ -167,7 +166,6 @@ def test_a_member_whose_registration_is_lost_registers_again_and_keeps_its_place
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
 def test_a_member_that_cannot_register_keeps_its_place(cluster):
     changes_before = change_counts(cluster)
     cluster.cut_etcd("n3")
@@ -184,7 +182,7 @@ def test_a_member_that_cannot_register_keeps_its_place(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_cut_from_etcd_alone_learns_from_its_peers_that_a_member_was_removed(cluster):
     cluster.cut_etcd("n3")
     cluster.wait(10)
@@ -193,7 +191,6 @@ def test_a_node_cut_from_etcd_alone_learns_from_its_peers_that_a_member_was_remo
     assert set(map(tuple, rings(cluster).values())) == {("n1", "n2", "n3", "n4")}
 
 
-@pytest.mark.thorough
 def test_a_minority_removes_a_majority_that_died_once_its_leases_have_ended(cluster):
     for node_id in IDS[2:]:
         cluster.crash(node_id)
@@ -204,7 +201,7 @@ def test_a_minority_removes_a_majority_that_died_once_its_leases_have_ended(clus
     assert cluster.ask("n1", WriteRequest(b"key", b"value"), wait_s=3).failure is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_removed_member_is_forgotten_in_time():
     cluster = seeded_cluster(dead_memory=30.0)
     cluster.crash("n2")
@@ -218,7 +215,7 @@ def test_a_removed_member_is_forgotten_in_time():
 # --- the lifecycle of a cluster -----------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_restart_is_no_change_of_the_ring(cluster):
     keys = [b"key-%d" % number for number in range(100)]
     write_all(cluster, b"value", keys)
@@ -246,7 +243,7 @@ def hear_only_each_other(cluster: Simulation, *ids: str) -> None:
     cluster._send_packet, cluster._open_stream = send_packet_within, open_stream_within
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_restarted_node_that_gets_no_place_in_the_ring_is_not_ready():
     cluster = empty_cluster()
     cluster.start_nodes(*IDS[:3])
@@ -265,14 +262,14 @@ def test_a_restarted_node_that_gets_no_place_in_the_ring_is_not_ready():
     assert cluster.node("n1").readiness() == ()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_new_node_is_ready_when_it_is_in_the_ring_and_not_before(cluster):
     cluster.start("n6")
     cluster.until(lambda: not cluster.node("n6").readiness(), poll_s=0.01)
     assert "n6" in cluster.node("n6").view.owners
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_cluster_that_stopped_as_a_whole_is_back_when_its_nodes_are(cluster):
     for node_id in IDS:
         cluster.crash(node_id)
@@ -283,7 +280,7 @@ def test_a_cluster_that_stopped_as_a_whole_is_back_when_its_nodes_are(cluster):
     assert all(cluster.node(node_id).readiness() == () for node_id in IDS)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_restarts_keeps_members_that_are_cut_off_from_etcd(cluster):
     cluster.settings = replace(cluster.settings, join=())
     cluster.cut_etcd(*IDS[1:])
@@ -294,7 +291,7 @@ def test_a_node_that_restarts_keeps_members_that_are_cut_off_from_etcd(cluster):
     assert ring_of_all(cluster) == IDS
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_members_that_do_not_come_back_after_a_stop_are_removed(cluster):
     for node_id in IDS:
         cluster.crash(node_id)
@@ -306,7 +303,6 @@ def test_members_that_do_not_come_back_after_a_stop_are_removed(cluster):
     assert rings(cluster) == dict.fromkeys(IDS[:2], IDS[:2])
 
 
-@pytest.mark.thorough
 def test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left(cluster):
     for node_id in IDS:
         cluster.crash(node_id)
@@ -319,7 +315,7 @@ def test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left(cluster):
     assert cluster.node("m2").readiness() == ()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_cluster_restarts_at_once_after_all_its_members_left(cluster):
     for node_id in IDS:
         cluster.leave(node_id)
@@ -332,7 +328,7 @@ def test_a_cluster_restarts_at_once_after_all_its_members_left(cluster):
     assert rings(cluster)["m1"] == ["m1"]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_replicas_change_when_every_member_wants_so(cluster):
     cluster.settings = replace(cluster.settings, replicas=2)
     for node_id in IDS:
@@ -362,7 +358,7 @@ def test_of_two_nodes_the_other_serves_again_about_a_second_after_a_process_ende
 # --- without etcd -------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_without_etcd_the_first_node_of_an_ordered_start_becomes_ready_by_itself():
     cluster = empty_cluster(etcd=())
     cluster.start("n1")
@@ -383,7 +379,6 @@ def test_without_etcd_nodes_that_start_together_make_one_ring():
     assert len({cluster.node(node_id).view.version for node_id in IDS}) == 1
 
 
-@pytest.mark.thorough
 def test_without_etcd_the_dead_leave_and_both_sides_of_a_split_serve():
     cluster = empty_cluster(etcd=())
     cluster.start_nodes(*IDS)
@@ -404,7 +399,6 @@ def test_without_etcd_the_dead_leave_and_both_sides_of_a_split_serve():
 # --- drained members ----------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
 def test_a_drained_member_hands_its_data_over_and_goes_on_to_coordinate(cluster):
     write_all(cluster, b"new")
     cluster.drain("n4", by="n2")
@@ -418,7 +412,7 @@ def test_a_drained_member_hands_its_data_over_and_goes_on_to_coordinate(cluster)
     assert member_row(cluster, "n1", "n4").verdict == "agree"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_drained_member_stays_out_when_it_restarts_until_an_operator_ends_that(cluster):
     cluster.drain("n4", by="n1")
     cluster.wait(5)
@@ -432,7 +426,7 @@ def test_a_drained_member_stays_out_when_it_restarts_until_an_operator_ends_that
     assert ring_of_all(cluster) == IDS
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_without_etcd_a_member_is_drained_too():
     cluster = empty_cluster(etcd=())
     cluster.start_nodes(*IDS)
@@ -445,7 +439,7 @@ def test_without_etcd_a_member_is_drained_too():
     assert read_all(cluster, "n4") == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_last_member_that_owns_data_cannot_be_drained(cluster):
     for node_id in IDS[1:]:
         cluster.drain(node_id, by="n1")
@@ -457,7 +451,7 @@ def test_the_last_member_that_owns_data_cannot_be_drained(cluster):
     assert ring_of_all(cluster) == ["n1"]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_drained_member_owns_data_again_when_nobody_else_is_left(cluster):
     write_all(cluster, b"new")
     cluster.drain("n5", by="n1")
@@ -471,7 +465,7 @@ def test_a_drained_member_owns_data_again_when_nobody_else_is_left(cluster):
     assert ring_of_all(cluster) == ["n1"], "the order counts again"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_member_that_leaves_hands_its_data_to_a_drained_one_when_nobody_else_is_left(cluster):
     write_all(cluster, b"new")
     for node_id in IDS[1:]:
@@ -484,7 +478,7 @@ def test_a_member_that_leaves_hands_its_data_to_a_drained_one_when_nobody_else_i
     assert read_all(cluster, "n2") == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_last_owner_may_die_while_the_others_are_being_drained(cluster):
     write_all(cluster, b"new")
     for node_id in IDS[1:]:
@@ -496,7 +490,7 @@ def test_the_last_owner_may_die_while_the_others_are_being_drained(cluster):
     assert read_all(cluster, "n2") == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_new_node_joins_although_the_first_members_cannot_propose_it(cluster):
     cluster.cut_etcd("n1", "n2")
     cluster.wait(SETTINGS.lease_ttl)
@@ -505,7 +499,7 @@ def test_a_new_node_joins_although_the_first_members_cannot_propose_it(cluster):
     assert cluster.node("n3").view.owners == (*IDS, "n6")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_change_ends_although_no_member_hears_all_others(cluster):
     for one, other in (("n1", "n2"), ("n3", "n4")):
         cluster.cut(one, other)
@@ -515,7 +509,7 @@ def test_a_change_ends_although_no_member_hears_all_others(cluster):
     assert {cluster.node(node_id).record.step for node_id in IDS[:4]} == {"settled"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_restarts_is_ready_soon_although_one_member_does_not_hear_it(cluster):
     cluster.cut("n1", "n2")
     cluster.crash("n1")

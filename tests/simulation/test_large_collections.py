@@ -40,7 +40,6 @@ def client(monkeypatch):
     return LargeHashClient()
 
 
-@pytest.mark.slow
 def test_only_the_change_and_the_reply_travel(client, monkeypatch):
     cluster = client.cluster
     sizes = []
@@ -53,7 +52,6 @@ def test_only_the_change_and_the_reply_travel(client, monkeypatch):
     client.assert_replicated()
 
 
-@pytest.mark.slow
 def test_an_explanation_has_the_type_and_the_size_of_a_value_unless_old_nodes_may_read_it(client):
     cluster = client.cluster
 
@@ -89,7 +87,6 @@ def test_a_read_fetches_a_long_change_only_to_repair_with_it(client):
     assert client.fetcher(client.third).deltas_applied == 0
 
 
-@pytest.mark.slow
 def test_a_listing_by_parts_shows_one_revision_amid_changes(client):
     cluster = client.cluster
     reading = cluster.submit(client.outsider, block([b"hgetall", KEY], [b"hlen", KEY], [b"hkeys", KEY]))
@@ -101,7 +98,6 @@ def test_a_listing_by_parts_shows_one_revision_amid_changes(client):
     assert (b"count" in fields) != (b"field-1" in fields)
 
 
-@pytest.mark.slow
 def test_a_scan_through_changing_nodes_and_changes_returns_each_lasting_member_once(client):
     cursor, seen, nodes = b"0", [], [*client.cluster.nodes]
     while cursor != b"0" or not seen:
@@ -112,7 +108,6 @@ def test_a_scan_through_changing_nodes_and_changes_returns_each_lasting_member_o
     assert sorted(name for name in seen if name in FIELDS) == sorted(FIELDS)
 
 
-@pytest.mark.slow
 def test_a_replica_that_has_missed_changes_gets_them_from_the_log(client):
     cluster = client.cluster
     cluster.tcp_stalled[client.third] = True
@@ -124,7 +119,6 @@ def test_a_replica_that_has_missed_changes_gets_them_from_the_log(client):
     assert (client.fetcher(client.third).deltas_applied, client.fetcher(client.third).snapshots_taken) == (1, 0)
 
 
-@pytest.mark.slow
 def test_beyond_the_log_it_gets_a_snapshot_and_reads_do_not_wait_for_it(client, monkeypatch):
     cluster = client.cluster
     monkeypatch.setattr(holding, "PATH_DELTAS_MAX", 3)
@@ -155,12 +149,10 @@ def acknowledges_only_with_a_quorum_of_bodies(client):
     client.change(1)
 
 
-@pytest.mark.slow
 def test_a_head_without_its_body_counts_for_no_update(client):
     acknowledges_only_with_a_quorum_of_bodies(client)
 
 
-@pytest.mark.slow
 def test_an_update_waits_for_the_snapshot_of_an_owner_that_had_evicted_the_key(client):
     cluster = client.cluster
     cluster.node(client.third).store.lose(key_slot(KEY), KEY)
@@ -169,7 +161,6 @@ def test_an_update_waits_for_the_snapshot_of_an_owner_that_had_evicted_the_key(c
     assert held(cluster.node(client.third)) == client.fields
 
 
-@pytest.mark.slow
 def test_the_first_owner_fetches_what_it_has_evicted_so_that_no_second_node_competes(client):
     cluster = client.cluster
     cluster.node(client.first).store.lose(key_slot(KEY), KEY)
@@ -180,7 +171,6 @@ def test_the_first_owner_fetches_what_it_has_evicted_so_that_no_second_node_comp
     client.assert_replicated()
 
 
-@pytest.mark.slow
 def test_it_passes_updates_on_if_that_takes_long(client):
     cluster = client.cluster
     client.drop(Operation.PULL_SNAPSHOT)
@@ -193,7 +183,6 @@ def test_it_passes_updates_on_if_that_takes_long(client):
     client.assert_replicated()
 
 
-@pytest.mark.slow
 def test_a_change_that_has_lost_its_round_is_undone_without_a_snapshot(client):
     cluster = client.cluster
     client.drop(Operation.WRITE, to=[client.second, client.first])
@@ -210,7 +199,6 @@ def test_a_change_that_has_lost_its_round_is_undone_without_a_snapshot(client):
     assert client.fetcher(client.third).snapshots_taken == 0
 
 
-@pytest.mark.slow
 def test_a_head_whose_body_nobody_has_is_an_eviction(client):
     cluster = client.cluster
     client.drop(Operation.PULL_BODY)
@@ -224,7 +212,7 @@ def test_a_head_whose_body_nobody_has_is_an_eviction(client):
     assert client.run(client.outsider, [b"hset", KEY, b"a", b"1"], [b"hlen", KEY]) == [1, 1]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_so_is_one_whose_body_stays_out_of_reach(client):
     cluster = client.cluster
     client.drop(Operation.PULL_BODY)
@@ -237,7 +225,7 @@ def test_so_is_one_whose_body_stays_out_of_reach(client):
     assert client.run(client.third, [b"hlen", KEY]) == [2001]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "ending",
     [WriteRequest(KEY, b"text"), WriteRequest(KEY, None), UpdateRequest(KEY, "expire", ttl_ms=50),
@@ -254,7 +242,6 @@ def test_the_memory_counts_and_goes_with_the_head(client, ending):
     store.check_invariants()
 
 
-@pytest.mark.slow
 def test_a_ttl_is_kept_through_changes_and_a_flush_removes_all(client):
     assert client.run(client.outsider, [b"expire", KEY, b"100"]) == [1]
     client.change(1)
@@ -265,7 +252,6 @@ def test_a_ttl_is_kept_through_changes_and_a_flush_removes_all(client):
     assert client.run(client.outsider, [b"hlen", KEY]) == [0]
 
 
-@pytest.mark.slow
 def test_a_block_that_fails_leaves_no_trace_and_a_script_sees_its_own_changes(client):
     script = b"redis.call('hset', KEYS[1], 'a', '1') redis.call('hdel', KEYS[1], 'field-1') "
     assert client.run(client.outsider, [b"hget", KEY, b"a"]) == [None]
@@ -276,7 +262,6 @@ def test_a_block_that_fails_leaves_no_trace_and_a_script_sees_its_own_changes(cl
     assert client.cluster.ask(client.outsider, request_for(KEY, [counting], VALUE_MAX)).replies == [2000]
 
 
-@pytest.mark.slow
 def test_the_limit_refuses_growth_and_nothing_else():
     client = LargeHashClient(value_max=1000, collection_max=200_000)
     [refusal] = client.run(client.first, hset({b"more-%d" % number: bytes(900) for number in range(100)}))
@@ -288,7 +273,6 @@ def test_the_limit_refuses_growth_and_nothing_else():
     client.assert_replicated()
 
 
-@pytest.mark.slow
 def test_dump_gives_only_what_restore_takes():
     client = LargeHashClient(value_max=120_000)
     [payload] = client.run(client.outsider, [b"dump", KEY])
@@ -297,7 +281,7 @@ def test_dump_gives_only_what_restore_takes():
     assert "--value-max" in client.run(client.outsider, [b"dump", KEY])[0].text
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_one_delta_changes_a_bounded_amount_but_may_remove_any_range(client):
     for batch in range(9):
         names = [b"%d-%d" % (batch, number) + bytes(99_000) for number in range(10)]
@@ -308,7 +292,6 @@ def test_one_delta_changes_a_bounded_amount_but_may_remove_any_range(client):
     assert client.run(client.first, [b"zremrangebyrank", b"z", b"0", b"-1"], [b"exists", b"z"]) == [45, 0]
 
 
-@pytest.mark.slow
 def test_collections_stay_packed_before_cluster_version_3():
     client = KeyClient(redis="6379")
     cluster = client.cluster
@@ -322,7 +305,6 @@ def test_collections_stay_packed_before_cluster_version_3():
     assert len(held(cluster.node(client.third))) == 1999
 
 
-@pytest.mark.slow
 def test_a_reference_copies_one_revision_to_the_owners_of_another_key(client):
     cluster = client.cluster
     target = next(key for key in map(b"copy-%d".__mod__, range(99)) if owners_of(cluster, key)[0] == client.outsider)
@@ -337,7 +319,6 @@ def test_a_reference_copies_one_revision_to_the_owners_of_another_key(client):
     client.assert_replicated(target)
 
 
-@pytest.mark.slow
 def test_a_full_cache_evicts_the_whole_collection_and_others_for_it():
     client = LargeHashClient(memory=2 << 20, value_max=100_000, eviction="lru")
     cluster = client.cluster
@@ -354,7 +335,6 @@ def test_a_full_cache_evicts_the_whole_collection_and_others_for_it():
 # --- rings and restarts -------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
 def test_the_collection_outlives_the_leave_of_all_its_owners_at_once(client):
     cluster = client.cluster
     owners = owners_of(cluster, KEY)
@@ -367,7 +347,6 @@ def test_the_collection_outlives_the_leave_of_all_its_owners_at_once(client):
     client.assert_replicated()
 
 
-@pytest.mark.thorough
 def test_a_restarted_node_is_not_ready_before_it_has_the_body(client):
     cluster = client.cluster
     client.drop(Operation.PULL_SNAPSHOT)
@@ -382,7 +361,7 @@ def test_a_restarted_node_is_not_ready_before_it_has_the_body(client):
     client.assert_replicated()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_anti_entropy_repairs_a_replica_that_has_no_hint(client):
     cluster = client.cluster
     cluster.tcp_stalled[client.third] = True
@@ -395,7 +374,7 @@ def test_anti_entropy_repairs_a_replica_that_has_no_hint(client):
     client.assert_replicated()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_restarts_under_a_thousand_changes_a_second_catches_up_with_one_snapshot():
     client = LargeHashClient()
     cluster = client.cluster
@@ -419,7 +398,7 @@ def test_a_node_that_restarts_under_a_thousand_changes_a_second_catches_up_with_
     assert fields == held(cluster.node(client.second))
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("count", "stopped"), [(1, ["n1"]), (3, ["n2"]), (3, ["n1", "n2", "n3"])])
 def test_a_state_file_brings_the_body_back(count, stopped, monkeypatch):
     monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
@@ -434,7 +413,7 @@ def test_a_state_file_brings_the_body_back(count, stopped, monkeypatch):
         assert node.store.bodies.offered == {}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_damaged_snapshot_in_a_file_comes_from_another_owner_or_is_a_miss(monkeypatch):
     monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
     cluster = saving_cluster(3, redis="6379", memory=4 << 20)
@@ -448,7 +427,7 @@ def test_a_damaged_snapshot_in_a_file_comes_from_another_owner_or_is_a_miss(monk
         assert [len(held(cluster.node(node_id)) or ()) for node_id in cluster.hosts] == [length] * 3
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("tag", [b"", b"{one slot}"])
 @pytest.mark.parametrize(("file_share", "memory_mib", "least"), [(0.95, 8, 34), (0.5, 8, 16), (1, 1, 8)])
 def test_a_short_file_or_less_memory_costs_collections_in_proportion(tag, file_share, memory_mib, least):
@@ -466,7 +445,7 @@ def test_a_short_file_or_less_memory_costs_collections_in_proportion(tag, file_s
     assert node.status(cluster.instant()).state_file.losses
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_mutant_that_counts_a_head_without_its_body_is_red(client, monkeypatch):
     monkeypatch.setattr(Replica, "lacks_body", lambda *_: False)
     for node_id in client.cluster.nodes:
@@ -475,7 +454,6 @@ def test_the_mutant_that_counts_a_head_without_its_body_is_red(client, monkeypat
         acknowledges_only_with_a_quorum_of_bodies(client)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

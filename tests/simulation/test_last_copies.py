@@ -14,7 +14,6 @@ from zephyr.store.uses import IN_USE_MS
 
 IDS = ["n1", "n2", "n3", "n4", "n5", "n6"]
 ZONES = {node_id: {"zone": "abc"[number // 2]} for number, node_id in enumerate(IDS)}
-thorough = pytest.mark.thorough
 
 
 class UnevenFillingClient(FillingClient):
@@ -61,7 +60,6 @@ class UnevenFillingClient(FillingClient):
         return min(self.copies(self.keys))
 
 
-@thorough
 def test_a_killed_node_costs_no_key_and_leaves_each_two_copies_if_they_fit():
     client = UnevenFillingClient(4, share=0.8)
     client.keys = client.having(3)
@@ -70,7 +68,7 @@ def test_a_killed_node_costs_no_key_and_leaves_each_two_copies_if_they_fit():
     assert client.fewest_copies() == 2
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("version", [1, 2])
 def test_a_lost_zone_costs_no_key_and_all_copies_return_with_it(version):
     client = UnevenFillingClient(6, ZONES, version=version)
@@ -89,7 +87,6 @@ def held_only_by(client, key, holder):
             item.node.store.discard(key_slot(key), key, record_version(record))
 
 
-@pytest.mark.slow
 def test_a_read_during_a_ring_change_finds_a_last_copy_at_a_new_owner(monkeypatch):
     client = UnevenFillingClient(3, share=0.1)
     cluster = client.cluster
@@ -123,7 +120,7 @@ def test_a_read_waits_for_a_slow_owner_with_the_last_copy_but_only_once_for_a_si
     assert is_found_within(client.keys[4], 0.4)
 
 
-@thorough
+@pytest.mark.nightly
 def test_keys_that_are_all_in_use_do_not_displace_each_other():
     client = UnevenFillingClient(4, share=0.9)
     client.read(client.keys)
@@ -133,7 +130,7 @@ def test_keys_that_are_all_in_use_do_not_displace_each_other():
     assert client.fewest_copies() > 0
 
 
-@thorough
+@pytest.mark.nightly
 def test_keys_that_were_read_long_ago_displace_no_last_copy_of_an_unread_one():
     client = UnevenFillingClient(5, share=0.95)
     client.read(client.keys[: ROOM - 20])
@@ -142,7 +139,7 @@ def test_keys_that_were_read_long_ago_displace_no_last_copy_of_an_unread_one():
     assert client.fewest_copies() > 0
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("eviction", ["slru", "sieve", "lru"])
 def test_keys_in_use_get_their_copies_from_surplus_ones_also_after_the_healing(eviction):
     client = UnevenFillingClient(4, share=1, eviction=eviction)
@@ -160,7 +157,7 @@ def test_keys_in_use_get_their_copies_from_surplus_ones_also_after_the_healing(e
     assert client.fewest_copies() > 0
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("count", "replicas", "share", "left"), [(6, 3, 0.9, 3), (4, 2, 0.75, 2), (3, 3, 1.2, 2)])
 def test_departing_owners_hand_over_the_last_copies(count, replicas, share, left):
     own = {IDS[count - 1]: {"memory": 2 << 20}}
@@ -169,14 +166,14 @@ def test_departing_owners_hand_over_the_last_copies(count, replicas, share, left
     assert client.fewest_copies() > 0
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_single_copy_still_displaces_colder_ones():
     client = UnevenFillingClient(3, share=0.9, replicas=1)
     client.scale_down("n3")
     assert client.copies(client.keys[-ROOM:]) == {1}
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("own", [{"n1": {"memory": 500_000}, "n2": {"memory": 2 << 20}}, {"n1": {"weight": 0.5}}])
 def test_a_copy_is_not_surplus_because_of_an_owner_that_has_evicted_the_key(own):
     client = UnevenFillingClient(5, own, share=1.1)
@@ -185,14 +182,14 @@ def test_a_copy_is_not_surplus_because_of_an_owner_that_has_evicted_the_key(own)
         assert client.fewest_copies() > 0
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_rolling_restart_of_a_full_cache_costs_no_key():
     client = UnevenFillingClient(4, share=1.2)
     client.roll()
     assert min(client.copies(client.keys)) > 0
 
 
-@thorough
+@pytest.mark.nightly
 def test_the_policy_alone_evicts_again_when_the_surplus_copies_have_gone():
     client = UnevenFillingClient(4, share=1)
     client.lose("n4")

@@ -62,14 +62,13 @@ def play_all_cases(later, version):
     assert cluster.counts["checked"] >= len(cases) // 2  # The other keys have the wrong type for the operation.
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("version", [pytest.param(5, marks=pytest.mark.thorough), 6])
+@pytest.mark.parametrize("version", [pytest.param(5, marks=pytest.mark.nightly), 6])
 @pytest.mark.parametrize("later", LATER)
 def test_a_later_operation_stands_whatever_the_key_the_write_and_its_coordinator(later, version):
     play_all_cases(later, version)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("later", ["removal of nothing", "addition of nothing"])
 def test_that_holds_when_the_owners_forget_their_promises_and_fails_if_they_are_not_asked(monkeypatch, later):
     monkeypatch.setattr(promises, "UNFULFILLED_KEYS_MAX", 4)
@@ -79,7 +78,7 @@ def test_that_holds_when_the_owners_forget_their_promises_and_fails_if_they_are_
         play_all_cases(later, 6)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_clients_give_up_amid_faults(seed):
     figures = LateRun(seed, 3 + seed % 3).run()
@@ -87,7 +86,6 @@ def test_clients_give_up_amid_faults(seed):
     assert figures["checked"] > 100
 
 
-@pytest.mark.slow
 def test_the_checker_rejects_a_node_that_applies_late_writes_while_their_connections_are_open(monkeypatch):
     def give_up_and_write_again(key):
         sent_s = cluster.pass_a_deadline()
@@ -102,7 +100,6 @@ def test_the_checker_rejects_a_node_that_applies_late_writes_while_their_connect
         give_up_and_write_again(b"applied")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("node_count", "version"), [(1, 6), (4, 6), (3, 5)])
 def test_a_patient_pipeline_succeeds_however_long_it_was_held_up(node_count, version):
     cluster = Calm(node_count, version)
@@ -122,7 +119,6 @@ def test_a_served_pipeline_shares_its_key_and_after_a_gap_knows_its_own_versions
     assert (cluster.counts["errors of the patient"], cluster.counts["checked"]) == (0, 4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("signature", [OWN, b"else"])
 def test_forgotten_versions_refuse_a_late_write_unless_they_are_its_own(signature):
     cluster, keys = Calm(3), [b"%d" % number for number in range(20)]
@@ -137,7 +133,6 @@ def test_forgotten_versions_refuse_a_late_write_unless_they_are_its_own(signatur
     assert result == (["OK"] if signature == OWN else Failure.LATE)
 
 
-@pytest.mark.slow
 def test_a_flush_removes_a_late_write_that_lands_before_its_mark():
     cluster = Calm(3)
     sent_s = cluster.pass_a_deadline()
@@ -154,7 +149,7 @@ def dated(client, request):
     return request
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["write-outsider"])
 @pytest.mark.parametrize("role", ["first", "outsider"])
 @pytest.mark.parametrize("later", ["write", "deletion", "flush"])
 def test_a_long_command_and_those_behind_it_do_not_undo_what_has_passed_their_queue(monkeypatch, role, later):
@@ -176,7 +171,7 @@ def test_a_long_command_and_those_behind_it_do_not_undo_what_has_passed_their_qu
     assert client.run(client.third, [b"get", KEY]) == [b"new" if later == "write" else None]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_a_pipeline_goes_on_after_its_own_long_command(monkeypatch, role):
     client = SlicedHashClient(monkeypatch, slice_s=0.1)

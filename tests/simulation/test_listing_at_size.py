@@ -14,8 +14,6 @@ from zephyr.protocol.model import FlushMark, ScanCursor, ScanRequest
 from zephyr.replication.queries.scan_part import LOOKED_MAX, key_rank
 from zephyr.ring.slots import key_slot
 
-pytestmark = pytest.mark.thorough
-
 TAGGED = [b"{tag}%d" % number for number in range(2 * LOOKED_MAX + 2000)]
 SLOT = key_slot(TAGGED[0])
 SPREAD = [b"key-%d" % number for number in range(2 * EXACT_KEYS_MAX)]
@@ -56,6 +54,7 @@ async def numeric_pages(cluster, database=0):
     return pages
 
 
+@pytest.mark.nightly
 async def test_pages_within_a_hash_tag_are_bounded_although_the_owners_differ(cluster):
     plant(cluster, TAGGED[:9000], 3, slice(2))
     plant(cluster, TAGGED[9000:], 3, slice(1, 3))
@@ -82,6 +81,7 @@ async def test_keys_of_one_rank_come_once(cluster):
     assert (sorted(first), second) == (sorted(earlier), sorted([name, twin]))
 
 
+@pytest.mark.nightly
 async def test_a_cursor_of_an_earlier_release_finishes_its_slot_in_the_order_of_bytes(cluster):
     names = sorted(TAGGED[:300])
     plant(cluster, names + SPREAD[:100])
@@ -90,6 +90,7 @@ async def test_a_cursor_of_an_earlier_release_finishes_its_slot_in_the_order_of_
     assert sorted(found[200:]) == sorted(name for name in SPREAD[:100] if key_slot(name) > SLOT)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("version", [1, 2])
 async def test_earlier_cluster_versions_get_only_cursors_that_their_releases_know(version):
     cluster, names = seeded_cluster(version_max=version), TAGGED[:1500] + SPREAD[:300]
@@ -104,6 +105,7 @@ async def test_earlier_cluster_versions_get_only_cursors_that_their_releases_kno
     assert await node.count() == len(names)
 
 
+@pytest.mark.nightly
 async def test_a_count_lists_nothing_and_hides_an_owner_that_differs(cluster):
     plant(cluster, TAGGED, owners=slice(2))
     plant(cluster, SPREAD)
@@ -113,6 +115,7 @@ async def test_a_count_lists_nothing_and_hides_an_owner_that_differs(cluster):
     assert [page.keys for page in node.pages] == [()] * 8
 
 
+@pytest.mark.nightly
 async def test_a_small_database_is_counted_exactly_without_reading_a_large_one(cluster):
     plant(cluster, TAGGED + SPREAD)
     for number, owners in enumerate([slice(0, 2), slice(1, 3), slice(0, 3, 2)]):
@@ -122,6 +125,7 @@ async def test_a_small_database_is_counted_exactly_without_reading_a_large_one(c
     assert (await node.count(2), len(node.pages)) == (0, 8)
 
 
+@pytest.mark.nightly
 async def test_flushed_keys_are_not_counted_before_the_sweep_has_passed(cluster):
     plant(cluster, TAGGED + SPREAD)
     flushed = (b"{tag}1", b"key-1")
@@ -142,6 +146,7 @@ async def test_flushed_keys_are_not_counted_before_the_sweep_has_passed(cluster)
     assert any(is_unswept), "the large slot was listed, page by page"
 
 
+@pytest.mark.nightly
 async def test_each_slot_is_counted_once_while_nodes_join_and_die(cluster):
     plant(cluster, SPREAD)
     for change, members in ((lambda: cluster.start("n6"), 6), (lambda: cluster.crash("n3"), 5)):

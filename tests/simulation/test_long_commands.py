@@ -26,8 +26,7 @@ def client(monkeypatch):
     return SlicedHashClient(monkeypatch)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.thorough), "outsider"])
+@pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.nightly), "outsider"])
 def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behind_it(monkeypatch, role):
     client = SlicedHashClient(monkeypatch, slice_s=0.1)
     cluster = client.cluster
@@ -43,7 +42,7 @@ def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behi
     assert not any(client.updates(node_id).outliers.unfit for node_id in cluster.nodes)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_before_cluster_version_4_an_update_returns_to_its_coordinator_only_if_it_would_be_late(monkeypatch):
     for slice_s, offers in (0.002, 1), (0.1, 2):
         with monkeypatch.context() as patch:
@@ -55,7 +54,7 @@ def test_before_cluster_version_4_an_update_returns_to_its_coordinator_only_if_i
             assert seen.count(KEY) == offers
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_extra_time_has_an_end_and_http_has_none(monkeypatch):
     monkeypatch.setattr(dispatch, "EXTRA_S", 1.0)
     client = SlicedHashClient(monkeypatch, slice_s=0.1)
@@ -67,7 +66,7 @@ def test_the_extra_time_has_an_end_and_http_has_none(monkeypatch):
     client.assert_replicated()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_a_plain_write_between_two_slices_comes_first(client, role):
     long = client.begin_long(getattr(client, role), hset(MORE))
@@ -77,14 +76,14 @@ def test_a_plain_write_between_two_slices_comes_first(client, role):
     assert record_value(client.cluster.ask(client.third, ReadRequest(KEY), wait_s=0.3).record) == b"text"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_deletions_between_all_slices_do_not_starve_a_command(client):
     long = client.begin_long(client.outsider, hset(FIELDS | MORE))
     client.keep_sending([client.second], WriteRequest(KEY, None), 0.02)
     assert client.end_of(long) == [len(FIELDS | MORE)]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_flush_between_two_slices_leaves_only_the_new_members(client):
     long = client.begin_long(client.outsider, hset(MORE))
     version = client.cluster.ask(client.second, WriteRequest(b"other", None)).version
@@ -94,14 +93,13 @@ def test_a_flush_between_two_slices_leaves_only_the_new_members(client):
     assert client.run(client.outsider, [b"hgetall", KEY]) == [MORE]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_key_that_expires_between_two_slices_does_not_return(client):
     client.run(client.first, [b"pexpire", KEY, b"60"])
     assert client.end_of(client.begin_long(client.first, [b"persist", KEY], hset(MORE))) == [0, len(MORE)]
     assert client.run(client.outsider, [b"hgetall", KEY]) == [MORE]
 
 
-@pytest.mark.thorough
 def test_a_round_of_another_node_between_two_slices_is_not_lost(client):
     long = client.begin_long(client.first, hset(MORE))
     client.updates(client.second).outliers.unfit.add(client.first)
@@ -112,7 +110,7 @@ def test_a_round_of_another_node_between_two_slices_is_not_lost(client):
     client.assert_replicated()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("role", ["second", "outsider"])
 def test_a_long_command_returns_to_the_first_owner_when_that_runs_updates_again(monkeypatch, role):
     monkeypatch.setattr(dispatch, "EXTRA_S", 1.0)
@@ -127,7 +125,7 @@ def test_a_long_command_returns_to_the_first_owner_when_that_runs_updates_again(
     assert client.end_of(long) == [len(MORE)]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_death_of_the_first_owner_between_two_slices_leaves_nothing_of_the_command(client):
     cluster = client.cluster
     began_s, long = cluster.now_s, client.begin_long(client.outsider, hset(MORE))
@@ -137,7 +135,7 @@ def test_the_death_of_the_first_owner_between_two_slices_leaves_nothing_of_the_c
     assert client.run(client.outsider, [b"hgetall", KEY]) == [FIELDS | MORE]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["outsider"])
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkeypatch, role):
     client = SlicedHashClient(monkeypatch, slice_s=0.3)
@@ -154,7 +152,7 @@ def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkey
     assert held(cluster.node(client.outsider)) == held(cluster.node(client.first)) == FIELDS | MORE | {b"n": b"1"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_only_a_few_long_commands_hold_memory_and_all_end(client, monkeypatch):
     monkeypatch.setattr(scheduler, "UNDER_WAY_MAX", 2)
     keys = [b"{%b}%d" % (KEY, number) for number in range(5)]
@@ -165,7 +163,7 @@ def test_only_a_few_long_commands_hold_memory_and_all_end(client, monkeypatch):
     assert [client.end_of(result) for result in results] == [[len(FIELDS)]] * len(keys)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_long_reads_take_turns_and_show_one_state(client, monkeypatch, role):
     cluster = client.cluster
@@ -181,7 +179,7 @@ def test_long_reads_take_turns_and_show_one_state(client, monkeypatch, role):
     assert [len(reply) for reply in client.end_of(drawn)] == [500]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(client, monkeypatch):
     cluster = client.cluster
     monkeypatch.setattr(scheduler, "TURN_WORK_MAX", SLICE_WORK)
@@ -192,7 +190,7 @@ def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(client, monkeypatch):
         assert [cluster.outcome(result).replies[0] for result in results] == [*FIELDS.values()][:100]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_one_command_may_change_4_mib_through_any_node(client):
     long = {b"long-%d" % number: bytes(1_000_000) for number in range(4)}
     assert client.run(client.outsider, hset(long)) == [4]
@@ -203,7 +201,7 @@ def test_one_command_may_change_4_mib_through_any_node(client):
     client.assert_replicated()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_coordinator_decodes_a_long_reply_in_slices(client, monkeypatch):
     client.run(client.first, [b"zadd", b"{counter}z", *[word for name in FIELDS.values() for word in (b"1", name)]])
     monkeypatch.setattr(dispatch, "LONG_REPLIES_BYTES", 1000)
@@ -214,7 +212,7 @@ def test_a_coordinator_decodes_a_long_reply_in_slices(client, monkeypatch):
     assert client.share(client.outsider).slice_count > 10
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkeypatch):
     client = SlicedHashClient(monkeypatch, slice_s=0.3)
     cluster = client.cluster
@@ -229,7 +227,7 @@ def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkey
     assert client.unfit() == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_mixed_workload_keeps_the_guarantees_in_short_slices(monkeypatch):
     verdicts, holds_for = [], Evaluation.holds_for
     monkeypatch.setattr(slices, "SLICE_WORK", 30_000)
@@ -238,7 +236,6 @@ def test_the_mixed_workload_keeps_the_guarantees_in_short_slices(monkeypatch):
     assert verdicts.count(True) > 10
 
 
-@pytest.mark.slow
 def test_long_commands_whose_peaks_do_not_fit_together_run_one_after_the_other(client, monkeypatch):
     cluster = client.cluster
     ledger, keys = cluster.node(client.first).ledger, [b"{%b}%d" % (KEY, number) for number in range(3)]
@@ -250,7 +247,6 @@ def test_long_commands_whose_peaks_do_not_fit_together_run_one_after_the_other(c
     cluster.check_buffers()
 
 
-@pytest.mark.slow
 def test_a_long_command_keeps_its_reservation_while_its_result_waits_for_the_replicas(client, monkeypatch):
     cluster = client.cluster
     work = cluster.node(client.first).ledger.accounts["work"]
@@ -262,7 +258,6 @@ def test_a_long_command_keeps_its_reservation_while_its_result_waits_for_the_rep
     cluster.check_buffers()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_write", [True, False])
 def test_a_long_write_evicts_from_its_first_slices_on_while_the_process_is_short_of_memory(client, is_write):
     cluster = client.cluster
@@ -279,7 +274,6 @@ def test_a_long_write_evicts_from_its_first_slices_on_while_the_process_is_short
     assert not isinstance(client.end_of(result), Failure)
 
 
-@pytest.mark.slow
 def test_a_full_store_has_made_room_for_the_leaves_of_a_long_write_before_its_record_is_sent(client):
     cluster = client.cluster
     node = cluster.node(client.first)
@@ -294,14 +288,12 @@ def test_a_full_store_has_made_room_for_the_leaves_of_a_long_write_before_its_re
     assert client.end_of(result) == [2000]
 
 
-@pytest.mark.slow
 def test_the_simulator_notices_memory_that_is_not_given_back(client):
     client.cluster.node(client.first).ledger.accounts["work"].add(1)
     with pytest.raises(AssertionError, match="keeps memory"):
         client.cluster.check_buffers()
 
 
-@pytest.mark.slow
 def test_an_owner_that_is_full_of_forwarded_commands_refuses_a_large_one_and_takes_a_small_one(client):
     account = client.cluster.node(client.first).ledger.accounts["forwarded"]
     account.add(account.bytes_max)

@@ -27,7 +27,6 @@ def cluster():
     return start_cluster(kind=MachineSimulation)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_fault_has_its_symptoms_until_it_is_repaired(cluster, name):
     make, is_connected, answers = FAULTS[name]
@@ -61,7 +60,6 @@ def test_a_look_does_not_change_the_run(cluster):
     assert (cluster.log, cluster.rng.random()) == (other.log, other.rng.random())
 
 
-@pytest.mark.slow
 def test_a_node_that_can_only_send_leaves_the_ring_like_a_silent_one():
     cluster = start_cluster(5, kind=MachineSimulation)
     cluster.wait(3.0)

@@ -69,13 +69,12 @@ def texts(posts):
     return [text for _, _, text in posts]
 
 
-@pytest.mark.slow
 def test_subscribing_builds_no_pattern(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY)
     assert {glob._matcher for glob in cluster.node("n2").hub.subscribers.patterns.globs.values()} == {None}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @anywhere
 @pytest.mark.parametrize("patterns", [COSTLY, [b"*:%d" % number for number in range(10_000)]], ids=["long", "many"])
 def test_failed_tests_are_charged_and_all_messages_arrive_in_order_with_their_counts(cluster, publisher, patterns):
@@ -91,7 +90,6 @@ def test_failed_tests_are_charged_and_all_messages_arrive_in_order_with_their_co
     assert not cluster.dropped
 
 
-@pytest.mark.slow
 def test_the_copies_of_a_long_message_are_charged(cluster):
     cluster.add("n2", 1, PATTERN, *[b"*" * stars + b"a" for stars in range(1, 100)])
     copies = Counter()
@@ -100,7 +98,6 @@ def test_the_copies_of_a_long_message_are_charged(cluster):
     assert max(copies.values()) << 20 < SLICE_WORK
 
 
-@pytest.mark.slow
 def test_the_streams_of_all_nodes_share_the_turns_and_keep_their_order(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     streams = {node_id: [(CHANNEL, LONG, node_id.encode() + b"%d" % n) for n in range(9)] for node_id in cluster.nodes}
@@ -113,7 +110,6 @@ def test_the_streams_of_all_nodes_share_the_turns_and_keep_their_order(cluster):
     assert not cluster.dropped
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delay_s", [0, 0.15, 0.3, 0.45])
 def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(cluster, monkeypatch, delay_s):
     """The message takes 1.4 s. That outlasts its call, but not the time after which it would count as missed."""
@@ -128,7 +124,7 @@ def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(clust
     assert (cluster.got, cluster.dropped) == ({1: [b"0"]}, {})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["from a peer"])
 @anywhere
 def test_a_node_that_cannot_keep_up_disconnects_only_the_owner_of_the_costly_patterns(cluster, publisher):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
@@ -143,14 +139,12 @@ def test_a_node_that_cannot_keep_up_disconnects_only_the_owner_of_the_costly_pat
     assert cluster.got[1] == texts(posts)[: len(cluster.got[1])]
 
 
-@pytest.mark.slow
 def test_a_loss_behind_a_slow_message_is_reported_after_it(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     cluster.ask("n1", PublishRequest([*numbered(1), (LOST, b"", b"")], is_owed=True))
     assert (cluster.got, [*cluster.dropped]) == ({1: [b"0"]}, [1])
 
 
-@pytest.mark.slow
 def test_a_pattern_that_ends_during_a_message_does_not_get_it(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     request_id = cluster.submit("n2", PublishRequest(numbered(1)))
@@ -159,7 +153,7 @@ def test_a_pattern_that_ends_during_a_message_does_not_get_it(cluster):
     assert (cluster.outcomes[request_id].replies, cluster.got) == ([0], {})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @anywhere
 def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher):
     names = [b"%1000d" % number for number in range(1000)]
@@ -169,7 +163,7 @@ def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher
     assert max(cluster.work.values()) < 1.05 * SLICE_WORK
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @anywhere
 def test_a_question_that_takes_too_long_fails_and_leaves_no_node_out(cluster, publisher, monkeypatch):
     cluster.add("n2", 1, CHANNEL, *[b"%1000d" % number for number in range(1000)])

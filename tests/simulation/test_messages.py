@@ -46,7 +46,6 @@ def test_without_subscribers_an_idle_node_sends_nothing_and_a_busy_one_asks_once
     assert (publish(cluster, "n2", b"first"), cluster.heard) == (1, [b"first"])
 
 
-@pytest.mark.slow
 def test_a_subscription_waits_for_a_publisher_that_sleeps_and_cannot_be_woken(cluster):
     publish(cluster, "n2", b"nobody")
     cluster.cut("n2", "n1")
@@ -57,7 +56,6 @@ def test_a_subscription_waits_for_a_publisher_that_sleeps_and_cannot_be_woken(cl
     assert cluster.heard == [b"late"]
 
 
-@pytest.mark.slow
 def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
     subscribe(cluster, "n1")
     cluster.cuts["n1", "n2"] = True
@@ -68,7 +66,6 @@ def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
     assert cluster.heard == [b"a", b"b"]
 
 
-@pytest.mark.slow
 def test_a_third_node_reveals_the_last_message_of_a_node_that_is_out_of_reach(cluster):
     cluster.cut("n2", "n1")
     subscribe(cluster, "n1")
@@ -98,7 +95,6 @@ def test_a_node_that_is_cut_off_disconnects_its_subscribers_and_serves_no_new_on
     assert (subscribe(cluster, "n2"), publish(cluster, "n3", b"")) == (None, 1)
 
 
-@pytest.mark.slow
 def test_messages_for_a_silent_node_have_a_bound_and_their_loss_is_noticed(cluster):
     subscribe(cluster, "n1")
     cluster.cuts["n2", "n1"] = True
@@ -145,7 +141,7 @@ def test_an_older_cluster_gets_no_call():
     )
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [10, 14, 19, 24])
 def test_random_runs_are_green(seed):
     assert {verdict.colour for verdict in MessagesRun(seed).run().verdicts} == {"green"}
@@ -221,7 +217,7 @@ MUTANTS = {
 }  # fmt: skip
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["without disconnections"])
 @pytest.mark.parametrize(("mutant", "check", "play"), MUTANTS.values(), ids=MUTANTS)
 def test_a_mutant_is_red(monkeypatch, mutant, check, play):
     assert colour_of(check, DirectedRun().verdicts_after(play)) == "green"
@@ -229,7 +225,7 @@ def test_a_mutant_is_red(monkeypatch, mutant, check, play):
     assert colour_of(check, DirectedRun().verdicts_after(play)) == "red"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_random_run_in_which_all_scripts_are_slow_is_green(monkeypatch):
     monkeypatch.setattr("zephyr.chaos.sim.message_scenarios.SLOW_SHARE", 1.0)
     assert not MessagesRun(30).run().red

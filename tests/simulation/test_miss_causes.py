@@ -117,7 +117,7 @@ def test_reads_and_the_explanation_name_the_cause_the_time_and_the_node(client, 
     assert explained(client).node_id == {"evicted": client.second, "deleted": client.outsider}.get(cause, "")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("cause", ENDS)
 def test_only_an_update_that_deletes_changes_the_cause(client, cause):
     cluster = client.cluster
@@ -143,7 +143,6 @@ def test_a_value_lives_until_its_last_copy_goes(client):
     assert named(client)[0] == "expired"
 
 
-@pytest.mark.slow
 def test_no_miss_is_explained_if_too_few_owners_answer_for_a_read():
     client = KeyClient()
     cluster = client.cluster
@@ -158,7 +157,7 @@ def test_no_miss_is_explained_if_too_few_owners_answer_for_a_read():
     assert explanation.miss is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("cause", ["deleted", "flushed"])
 def test_after_a_death_the_explanation_keeps_a_cause_that_a_read_through_the_new_owner_has_lost(cause):
     client = KeyClient()
@@ -171,7 +170,6 @@ def test_after_a_death_the_explanation_keeps_a_cause_that_a_read_through_the_new
     assert explained(client).cause == cause
 
 
-@pytest.mark.thorough
 def test_nodes_send_no_removal_at_cluster_version_3():
     client = KeyClient(redis="6379", version_max=3)
     cluster = client.cluster
@@ -202,7 +200,7 @@ def cause_after_a_forgotten_write(client, cause):
     return CAUSES[removal_cause(cluster.ask(client.third, ReadRequest(KEY), wait_s=SOON_S).removal)]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_owner_that_has_missed_a_forgotten_write_is_not_believed(monkeypatch):
     monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)
     client = KeyClient(memory=128 << 10)
@@ -214,7 +212,7 @@ def test_an_owner_that_has_missed_a_forgotten_write_is_not_believed(monkeypatch)
 # --- random runs ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_healthy_cluster_names_the_cause_of_95_percent_of_the_misses():
     run = CausesRun(0, lasts_s=12.0).run()
     assert run.wrong == []
@@ -222,7 +220,7 @@ def test_a_healthy_cluster_names_the_cause_of_95_percent_of_the_misses():
     assert run.named["unknown"] <= 0.05 * run.named.total()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [3, 12, 4])
 def test_each_named_cause_is_true_through_kills_restarts_and_rebalancing(seed):
     run = CausesRun(seed, lasts_s=16.0).run()
@@ -268,7 +266,6 @@ MUTANTS = {
 }  # fmt: skip
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_runs_catch_a_wrong_cause(name, monkeypatch):
     *change, play = MUTANTS[name]

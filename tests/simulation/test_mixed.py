@@ -13,7 +13,7 @@ from zephyr.replication.paxos.states import Accepting
 from zephyr.store.large.head import is_head
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_healthy_full_cache_answers_every_request_as_the_model_does():
     run = MixedRun(9)
     assert assert_green(run).verdict("values").unknown == 0
@@ -21,13 +21,13 @@ def test_a_healthy_full_cache_answers_every_request_as_the_model_does():
     assert run.tally.answered > 100
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [14, 2])
 def test_so_does_a_cache_with_room_also_under_faults_and_with_clocks_that_differ(seed):
     assert_green(MixedRun(seed))
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_seed_with_faults_in_a_full_cache_is_green_and_plays_the_same_again():
     first, second = MixedRun(13), MixedRun(13)
     assert assert_green(first) == second.run()
@@ -43,7 +43,7 @@ def renamenx_run(monkeypatch, seed):
     return run
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_renamenx_does_what_it_replies_while_nodes_stop_and_the_ring_changes(monkeypatch):
     run, rename, steps = renamenx_run(monkeypatch, 4), KeyMove.rename_if_absent, set()
 
@@ -60,7 +60,7 @@ def violations(run):
     return [violation.text for violation in run.run().verdict("values").violations]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_copy_whose_node_dies_before_any_owner_has_the_body_may_empty_its_target(monkeypatch):
     as_if_no_owner_held_the_old_key(monkeypatch)
     monkeypatch.setattr(mixed_scenarios, "BURSTS", 0)

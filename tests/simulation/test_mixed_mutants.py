@@ -28,8 +28,6 @@ from zephyr.store.memory import StoreMemory
 from zephyr.store.removals import DELETED
 from zephyr.updates.updater import Updater
 
-pytestmark = pytest.mark.thorough
-
 APPLY, APPLY_STEP, OVERTAKEN_STEP = Updater.apply, Bodies.apply, write_states._overtaken_step
 KEY, NEW_KEY = "big/set", "big/moved/set"
 
@@ -181,6 +179,7 @@ def test_a_rename_that_leaves_its_content_under_both_names_is_red(monkeypatch):
     assert any(": take " in text for text in play())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["rename", "renamenx"])
 def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch, name):
     def play():
@@ -208,6 +207,7 @@ def test_a_renamenx_that_replaces_its_new_key_is_red(monkeypatch):
     assert play()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("evicts", [False, True])
 def test_a_rename_whose_body_reaches_no_owner_is_red_whatever_the_size_of_the_cache(monkeypatch, evicts):
     def play():
@@ -226,6 +226,7 @@ def test_a_rename_whose_body_reaches_no_owner_is_red_whatever_the_size_of_the_ca
     assert any(text.startswith(NEW_KEY) for text in play())
 
 
+@pytest.mark.nightly
 def test_a_full_cache_excuses_no_miss_without_an_eviction_of_its_key(monkeypatch):
     def play():
         calls = Calls(evicts=True, memory=mixed_scenarios.FULL_MEMORY_BYTES, eviction="lru")
@@ -239,6 +240,7 @@ def test_a_full_cache_excuses_no_miss_without_an_eviction_of_its_key(monkeypatch
     assert play()
 
 
+@pytest.mark.nightly
 def test_a_change_that_is_applied_to_the_wrong_base_is_red(monkeypatch):
     def play():
         cluster = recorded_cluster(redis="6379", packed_max=1)

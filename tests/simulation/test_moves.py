@@ -75,7 +75,7 @@ class Other:
         self.reply, self.request = self.request(), None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_a_collector_gets_each_update_once_under_a_steady_stream(version, form):
     keys = TypedKeysClient(version, form)
@@ -88,7 +88,7 @@ def test_a_collector_gets_each_update_once_under_a_steady_stream(version, form):
         assert stop() == collected + keys.count(old)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("version", [3, 4])
 def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_that_gets_an_error(version):
     keys = TypedKeysClient(version, value_max=1024)
@@ -103,7 +103,6 @@ def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_t
         assert (Command(keys, old, new).finish(), keys.count(old), keys.count(new)) == ("OK", 0, total)
 
 
-@pytest.mark.slow
 def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(monkeypatch):
     monkeypatch.setitem(revisions.STORE_PARTS, "revisions", revisions.STORE_PARTS["revisions"]._replace(share=0))
     keys = TypedKeysClient(form="large")
@@ -118,7 +117,7 @@ def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(mo
     assert stop() + 3 == keys.count(old)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("passed", "reply"), [(ATTEMPTS_MAX - 1, 1), (ATTEMPTS_MAX, Failure.UNAVAILABLE)])
 def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
     keys = TypedKeysClient(3, "large")
@@ -129,7 +128,7 @@ def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
     assert copy.finish() == reply
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename(version, form):
     keys = TypedKeysClient(version, form)
@@ -150,7 +149,7 @@ def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename
     assert results("expire", "99") == {("OK", 1, "none", "hash", True), ("OK", 0, "none", "hash", False)}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_a_key_that_expires_during_a_rename_ends_under_both_names_without_an_error(version, form):
     keys = TypedKeysClient(version, form)
@@ -164,7 +163,7 @@ def test_a_key_that_expires_during_a_rename_ends_under_both_names_without_an_err
     assert found == {("OK", 0, 0), (NO_SUCH_KEY, 0, 0)}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["4-large"])
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_no_failure_of_a_step_empties_both_keys_and_after_a_write_it_is_unknown(version, form):
     keys, found = TypedKeysClient(version, form), set()
@@ -192,11 +191,10 @@ TWO_RENAMES = {  # Their keys; the items of a, b and c; and the results that Red
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", TWO_RENAMES)
 @pytest.mark.parametrize(
     ("version", "form"),
-    [pytest.param(*case, marks=[pytest.mark.thorough] * (case != (4, "packed"))) for case in VERSIONS_AND_FORMS[:3]],
+    [pytest.param(*case, marks=[pytest.mark.nightly] * (case != (4, "packed"))) for case in VERSIONS_AND_FORMS[:3]],
 )
 def test_two_renames_in_any_order_end_as_in_redis_or_say_that_they_do_not_know(version, form, name):
     (pairs, counts, possible), keys = TWO_RENAMES[name], TypedKeysClient(version, form, replicas=1)
@@ -217,7 +215,6 @@ def evict(keys, key):
         simulated.node.store.lose(key_slot(key), key)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS[:2])
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_an_eviction_of_the_old_key_at_any_step_never_empties_a_new_key_that_was_written(version, form, is_changed):
@@ -284,7 +281,7 @@ def value_of(keys, key):
     return set(keys.run(key, "smembers").items) if keys.run(key, "type") == "set" else keys.run(key, "get")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @EACH_FORM
 def test_amid_any_two_writers_renamenx_ends_as_in_redis_or_leaves_the_old_key_and_what_they_wrote(form):
     keys, replies = TypedKeysClient(6, form, replicas=1), set()
@@ -315,7 +312,6 @@ def test_amid_any_two_writers_renamenx_ends_as_in_redis_or_leaves_the_old_key_an
     assert replies == {0, 1, NO_SUCH_KEY, UNKNOWN}
 
 
-@pytest.mark.slow
 @EACH_FORM
 @pytest.mark.parametrize("changes", [ATTEMPTS_MAX - 1, ATTEMPTS_MAX])
 def test_renamenx_follows_a_changing_key_only_so_often_and_then_leaves_both(form, changes):
@@ -332,7 +328,7 @@ def test_renamenx_follows_a_changing_key_only_so_often_and_then_leaves_both(form
         assert (command.finish(), keys.count(old), keys.count(new)) == expected
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @EACH_FORM
 @pytest.mark.parametrize("is_rival_nx", [True, False], ids=["renamenx", "rename"])
 @pytest.mark.parametrize("rival", ["ab", "ac", "bc", "ba", "db"])
@@ -356,7 +352,6 @@ def test_beside_another_rename_in_any_order_renamenx_loses_nothing_and_doubles_n
             assert (replies, left) == (([1, 0], [0, 2, 0, 1]) if is_rival_nx else ([1, "OK"], [0, 1, 0, 0]))
 
 
-@pytest.mark.slow
 @EACH_FORM
 @pytest.mark.parametrize(
     ("events", "expected"),
@@ -388,7 +383,7 @@ def test_renamenx_tells_an_eviction_of_the_old_key_from_its_expiry_and_follows_a
     assert found == expected
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["4-packed"])
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_whichever_step_of_renamenx_fails_one_key_has_all_updates(version, form):
     keys, found = TypedKeysClient(version, form), set()

@@ -292,7 +292,7 @@ MUTANTS = {
 }  # fmt: skip
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["a lease is enough to be an owner"])
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_scenario_turns_red(monkeypatch, name):
     mutant = MUTANTS[name]

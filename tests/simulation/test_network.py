@@ -496,7 +496,6 @@ def everything(seed: int) -> RecordingHosts:
     return world
 
 
-@pytest.mark.slow
 def test_the_same_seed_gives_the_same_log_to_the_byte_and_another_seed_another():
     first, second, other = everything(1), everything(1), everything(2)
     assert len(first.log.lines) > 1000

@@ -33,25 +33,25 @@ def test_a_text_that_is_no_sequence_is_refused(text):
         parse_sequence(text)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", NAMED)
 def test_a_named_sequence_loses_nothing(name):
     result = played(name)
     assert (result.failure, result.excuses) == ("", set())
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_leaving_owner_that_restarts_reports_no_loss_of_what_the_new_owners_have_copied():
     assert played("4 term:n1 term:n2 etcd-stop@copy").failure == ""
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_all_shares_together_play_every_sequence():
     def sequences(share):
         """Search a world in which each moment has three steps, and no two situations are equal."""
@@ -74,7 +74,7 @@ def test_all_shares_together_play_every_sequence():
     assert max(map(len, shares)) < 30
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_small_share_passes():
     share = WHOLE.piece(0, 400)
     search, results = Search(CLUSTERS["3"], share), []
@@ -84,13 +84,12 @@ def test_a_small_share_passes():
     assert [result.failure for result in results if result.failure] == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_it_is_red_if_a_node_serves_an_unchecked_page(monkeypatch):
     monkeypatch.setattr(restore, "weigh", lambda *_: restore_evidence.IN_SYNC)
     assert played("3 term:n1").failure.startswith("revived")
 
 
-@pytest.mark.thorough
 def test_it_is_red_if_a_file_outlasts_an_acknowledged_deletion(monkeypatch):
     sequence = "3 stop start:n1 start:n2 kill:n1 kill:n2"
     assert played(sequence).failure == ""

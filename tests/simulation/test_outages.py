@@ -29,7 +29,6 @@ from zephyr.protocol.model import Failure, ReadRequest, WriteRequest
 # --- etcd lost something ------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_leases_that_all_end_at_once_change_no_ring(cluster):
     changes_before = change_counts(cluster)
     cluster.etcd.revoke_all()
@@ -38,7 +37,7 @@ def test_leases_that_all_end_at_once_change_no_ring(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_away", [True, False])
 def test_a_wiped_etcd_gets_the_ring_back(cluster, is_away):
     changes_before = change_counts(cluster)
@@ -54,7 +53,7 @@ def test_a_wiped_etcd_gets_the_ring_back(cluster, is_away):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_wiped_etcd_that_only_one_member_reaches_changes_no_ring(cluster):
     changes_before = change_counts(cluster)
     cluster.switch_etcd(is_up=False)
@@ -69,7 +68,7 @@ def test_a_wiped_etcd_that_only_one_member_reaches_changes_no_ring(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_removed_members_that_are_the_first_to_reach_a_wiped_etcd_serve_nothing_old(cluster):
     keys = [b"key-%d" % number for number in range(100)]
     write_all(cluster, b"old", keys)
@@ -91,7 +90,6 @@ def test_removed_members_that_are_the_first_to_reach_a_wiped_etcd_serve_nothing_
     assert values(cluster, "n4", keys) == {b"new"}
 
 
-@pytest.mark.thorough
 def test_the_older_cluster_wins_over_a_ring_that_began_in_the_wiped_etcd(cluster):
     changes_before = change_counts(cluster)
     cluster.switch_etcd(is_up=False)
@@ -111,7 +109,7 @@ def test_the_older_cluster_wins_over_a_ring_that_began_in_the_wiped_etcd(cluster
     assert change_counts(cluster)["n1"] == changes_before["n1"] + 1
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_etcd_that_refuses_to_write_changes_nothing_and_a_restarted_member_keeps_its_place(cluster):
     cluster.etcd.is_read_only = True
     write_all(cluster, b"value")
@@ -131,7 +129,6 @@ def test_an_etcd_that_refuses_to_write_changes_nothing_and_a_restarted_member_ke
 # --- etcd cannot be reached ---------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
 def test_when_nobody_reaches_etcd_the_ring_stands_and_no_request_fails(cluster):
     changes_before = change_counts(cluster)
     cluster.switch_etcd(is_up=False)
@@ -148,7 +145,7 @@ def test_when_nobody_reaches_etcd_the_ring_stands_and_no_request_fails(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("period_s", [1.0, 3.0, 6.0])
 def test_an_etcd_that_comes_and_goes_changes_no_ring(cluster, period_s):
     changes_before = change_counts(cluster)
@@ -161,7 +158,7 @@ def test_an_etcd_that_comes_and_goes_changes_no_ring(cluster, period_s):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_joins_while_etcd_is_unavailable_coordinates_and_owns_data_when_it_is_back(cluster):
     changes_before = change_counts(cluster)
     cluster.switch_etcd(is_up=False)
@@ -180,7 +177,7 @@ def test_a_node_that_joins_while_etcd_is_unavailable_coordinates_and_owns_data_w
     assert change_counts(cluster)["n1"] == changes_before["n1"] + 1
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_member_that_dies_while_etcd_is_unavailable_keeps_its_place_until_etcd_is_back(cluster):
     cluster.switch_etcd(is_up=False)
     cluster.wait(5)
@@ -194,7 +191,7 @@ def test_a_member_that_dies_while_etcd_is_unavailable_keeps_its_place_until_etcd
     assert set(map(tuple, rings(cluster).values())) == {("n1", "n2", "n3", "n5")}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_a_rolling_restart_without_etcd_and_seeds_loses_nothing(is_orderly):
     cluster = empty_cluster()
@@ -222,7 +219,6 @@ def test_a_rolling_restart_without_etcd_and_seeds_loses_nothing(is_orderly):
         assert read_all(cluster, node_id, keys) == []
 
 
-@pytest.mark.thorough
 def test_nodes_that_start_without_etcd_make_no_cluster_of_their_own():
     cluster = empty_cluster()
     cluster.switch_etcd(is_up=False)
@@ -236,7 +232,7 @@ def test_nodes_that_start_without_etcd_make_no_cluster_of_their_own():
     assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_starts_without_etcd_takes_the_ring_from_its_peers_however_late_it_reaches_them(cluster):
     cluster.crash("n3")
     cluster.switch_etcd(is_up=False)
@@ -253,7 +249,6 @@ def test_a_node_that_starts_without_etcd_takes_the_ring_from_its_peers_however_l
 # --- the network is cut -------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
 def test_a_minority_without_etcd_refuses_strict_requests_and_marks_others(cluster):
     write_all(cluster, b"value")
     cluster.split("n4", "n5")
@@ -274,7 +269,6 @@ def test_a_minority_without_etcd_refuses_strict_requests_and_marks_others(cluste
     assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
-@pytest.mark.thorough
 def test_a_node_that_was_alone_removes_nobody_when_it_hears_the_others_again(cluster):
     changes_before = change_counts(cluster)
     for node_id in IDS:
@@ -288,7 +282,7 @@ def test_a_node_that_was_alone_removes_nobody_when_it_hears_the_others_again(clu
     assert set(authorities(cluster).values()) == {"both"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_of_two_halves_that_both_reach_etcd_one_wins_and_the_other_joins_again(cluster):
     cluster.crash("n5")
     cluster.wait(SETTINGS.evict_after + 3)
@@ -305,7 +299,7 @@ def test_of_two_halves_that_both_reach_etcd_one_wins_and_the_other_joins_again(c
     assert cluster.ask("n1", ReadRequest(b"key"), wait_s=3).record is not None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_members_that_were_removed_while_they_lived_bring_their_copies_along(seed):
     cluster = seeded_cluster(seed=seed)
@@ -326,7 +320,7 @@ def test_members_that_were_removed_while_they_lived_bring_their_copies_along(see
     assert read_all(cluster, "n5", written) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_reaches_etcd_and_hears_nobody_is_not_ready(cluster):
     cluster.split("n3")
     cluster.wait(8)
@@ -339,7 +333,7 @@ def test_a_node_that_reaches_etcd_and_hears_nobody_is_not_ready(cluster):
     assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_blocked_udp_at_all_changes_no_ring_and_the_dead_leave_it(cluster):
     changes_before = change_counts(cluster)
     cluster.udp_blocked = dict.fromkeys(IDS, True)
@@ -354,7 +348,7 @@ def test_blocked_udp_at_all_changes_no_ring_and_the_dead_leave_it(cluster):
     assert set(authorities(cluster).values()) == {"both"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_blocked_udp_at_one_node_changes_no_ring(cluster):
     changes_before = change_counts(cluster)
     cluster.udp_blocked = {"n2": True}
@@ -363,7 +357,7 @@ def test_blocked_udp_at_one_node_changes_no_ring(cluster):
     assert change_counts(cluster) == changes_before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_outage_of_etcd_where_udp_is_blocked_stops_nobody(cluster):
     cluster.udp_blocked = dict.fromkeys(IDS, True)
     cluster.wait(60)

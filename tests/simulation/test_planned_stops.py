@@ -25,7 +25,6 @@ from zephyr.replication.repair import saved_pages
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
 
-thorough = pytest.mark.thorough
 KEYS = [b"key-%d" % number for number in range(40)]
 
 
@@ -80,8 +79,7 @@ def with_a_doubtful_key(value, **settings):
 # --- an owner stays away --------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("value", [b"new", pytest.param(None, marks=thorough)])
+@pytest.mark.parametrize("value", [b"new", pytest.param(None, marks=pytest.mark.nightly)])
 def test_two_of_three_serve_what_their_files_decide_and_name_the_third_for_the_rest(value):
     cluster = with_a_doubtful_key(value)
     begin(cluster, "n1", "n2")
@@ -96,7 +94,7 @@ def test_two_of_three_serve_what_their_files_decide_and_name_the_third_for_the_r
     assert not any(cluster.node(node_id).store.memory.restored_bytes for node_id in cluster.hosts)
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_scan_does_not_pass_over_a_waiting_value():
     cluster = with_a_doubtful_key(b"new")
     begin(cluster, "n1", "n2")
@@ -108,7 +106,7 @@ def test_a_scan_does_not_pass_over_a_waiting_value():
     assert failure is Failure.UNAVAILABLE
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_waiting_value_is_dropped_when_the_absent_owner_loses_its_place():
     cluster = with_a_doubtful_key(None, restart_grace=8.0)
     begin(cluster, "n1", "n2", wait_s=12)
@@ -134,19 +132,17 @@ def removed_while_waiting(remove):
     return read(cluster, KEY)
 
 
-@thorough
 @pytest.mark.parametrize("remove", [delete, flush])
 def test_a_waiting_value_that_is_removed_is_not_saved_again(remove):
     assert removed_while_waiting(remove) is None
 
 
-@thorough
+@pytest.mark.nightly
 def test_it_would_return_if_pages_were_saved_as_they_were_loaded(monkeypatch):
     monkeypatch.setattr(saved_pages.Leftover, "_unrefuted", lambda _self, part: part)
     assert removed_while_waiting(delete) == b"new"
 
 
-@thorough
 def test_an_owner_without_its_file_does_not_stand_in_for_the_absent_one():
     cluster = stopping_cluster()
     write_without(cluster, ["n2"], b"new")
@@ -160,7 +156,7 @@ def test_an_owner_without_its_file_does_not_stand_in_for_the_absent_one():
     assert (read(cluster, KEY), read(cluster, b"written meanwhile")) == (b"new", b"value")
 
 
-@thorough
+@pytest.mark.nightly
 def test_such_an_owner_keeps_what_is_written_meanwhile_through_any_number_of_restarts():
     cluster = stopping_cluster()
     stop_all(cluster)
@@ -182,7 +178,7 @@ def without_etcd(count):
     return {"etcd": (), "join": tuple(f"n{number + 1}:79" for number in range(count))}
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("restarts", [0, 3])
 def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_turn_the_ring_back(restarts):
     cluster = stopping_cluster(5, restart_grace=12.0, **without_etcd(5))
@@ -204,7 +200,7 @@ def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_t
     assert [get(cluster, key) for key in KEYS] == [None if key in deleted else key for key in KEYS]
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_late", [True, False])
 def test_without_etcd_the_only_copy_waits_for_most_members_too(is_late):
     cluster = stopping_cluster(replicas=1, restart_grace=6.0, **without_etcd(3))
@@ -223,7 +219,6 @@ def test_without_etcd_the_only_copy_waits_for_most_members_too(is_late):
     assert [get(cluster, key) for key in KEYS] == [None if is_late and key in own else key for key in KEYS]
 
 
-@thorough
 def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
     cluster = stopping_cluster(5)
     fill(cluster)
@@ -240,9 +235,10 @@ def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
 # --- a second stop --------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    "stops", [[("n1", "n2")], pytest.param([("n1",), ("n2",), ("n1", "n2")], marks=thorough)], ids=["both", "in turn"]
+    "stops",
+    [[("n1", "n2")], pytest.param([("n1",), ("n2",), ("n1", "n2")], marks=pytest.mark.nightly)],
+    ids=["both", "in turn"],
 )
 def test_restarts_while_an_owner_is_away_lose_nothing(stops):
     cluster = with_a_doubtful_key(b"new")
@@ -256,7 +252,7 @@ def test_restarts_while_an_owner_is_away_lose_nothing(stops):
     assert (read(cluster, KEY), read(cluster, OTHER)) == (b"new", b"since")
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("version", [3, 4])
 def test_files_of_release_0_3_outlast_restarts_of_others_and_serve_by_majority(version, monkeypatch):
     cluster = stopping_cluster(version_max=version)
@@ -272,7 +268,7 @@ def test_files_of_release_0_3_outlast_restarts_of_others_and_serve_by_majority(v
     assert [get(cluster, key) for key in [*KEYS, b"never written"]] == [*KEYS, None]
 
 
-@thorough
+@pytest.mark.nightly
 def test_an_operator_stops_those_that_are_back():
     cluster = with_a_doubtful_key(b"new")
     begin(cluster, "n1", "n2")
@@ -285,8 +281,9 @@ def test_an_operator_stops_those_that_are_back():
     assert read(cluster, KEY) == b"new"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("end", [stop_and_save, pytest.param(lambda *_: None, marks=thorough)], ids=["signal", "kill"])
+@pytest.mark.parametrize(
+    "end", [stop_and_save, pytest.param(lambda *_: None, marks=pytest.mark.nightly)], ids=["signal", "kill"]
+)
 def test_a_node_that_gets_no_ring_leaves_its_file_as_it_is(end):
     cluster = stopping_cluster()
     fill(cluster)
@@ -300,7 +297,7 @@ def test_a_node_that_gets_no_ring_leaves_its_file_as_it_is(end):
     assert_all_return(cluster)
 
 
-@thorough
+@pytest.mark.nightly
 def test_nodes_that_stop_one_by_one_without_etcd_lose_nothing():
     cluster = stopping_cluster()
     fill(cluster)
@@ -323,7 +320,7 @@ def with_a_stop_that_etcd_and_n1_have_missed(*, is_n1_recorded, **settings):
     return cluster
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_n1_recorded", [True, False])
 def test_machines_that_shut_down_one_by_one_with_etcd_may_start_in_that_order(is_n1_recorded):
     cluster = with_a_stop_that_etcd_and_n1_have_missed(is_n1_recorded=is_n1_recorded)
@@ -331,7 +328,7 @@ def test_machines_that_shut_down_one_by_one_with_etcd_may_start_in_that_order(is
     assert [get(cluster, key) for key in KEYS] == KEYS
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_evicted", [True, False], ids=["eviction", "grace"])
 def test_the_wait_for_members_that_may_have_saved_ends(is_evicted):
     cluster = with_a_stop_that_etcd_and_n1_have_missed(is_n1_recorded=True, restart_grace=300.0 if is_evicted else 30.0)
@@ -341,7 +338,7 @@ def test_the_wait_for_members_that_may_have_saved_ends(is_evicted):
     cluster.until(lambda: cluster.node("n1").record.ids == ("n1",))
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_drained_node_outwaits_a_full_stop_of_any_length():
     cluster = stopping_cluster(4, restart_grace=8.0)
     fill(cluster)
@@ -378,7 +375,7 @@ def by_order(cluster):
     cluster.order("n2", StopRequested())
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("stop", [by_signal, by_order])
 @pytest.mark.parametrize("change", [death, join, drain])
 def test_a_full_stop_during_a_slow_ring_change_loses_nothing(change, stop):
@@ -392,7 +389,7 @@ def test_a_full_stop_during_a_slow_ring_change_loses_nothing(change, stop):
     assert_all_return(cluster)
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_join_begins_again_although_etcd_has_missed_the_stop():
     cluster = stopping_cluster(4)
     fill(cluster)
@@ -407,7 +404,7 @@ def test_a_join_begins_again_although_etcd_has_missed_the_stop():
     assert list(cluster.node("n5").record.ids) == cluster.hosts
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_node_that_still_fetches_saves_what_it_has_acknowledged_itself():
     cluster = stopping_cluster()
     cluster.copy_s = 30.0
@@ -422,7 +419,7 @@ def test_a_node_that_still_fetches_saves_what_it_has_acknowledged_itself():
     assert read(cluster, KEY) == b"new"
 
 
-@thorough
+@pytest.mark.nightly
 def test_without_etcd_a_node_that_was_away_at_the_full_stop_may_start_first():
     cluster = stopping_cluster(**without_etcd(3))
     fill(cluster)
@@ -434,7 +431,7 @@ def test_without_etcd_a_node_that_was_away_at_the_full_stop_may_start_first():
     assert [get(cluster, key) for key in KEYS] == KEYS
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_member_that_is_being_drained_takes_the_data_of_those_that_stop():
     cluster = stopping_cluster(drain_timeout=20.0)
     fill(cluster)
@@ -452,7 +449,7 @@ def test_a_member_that_is_being_drained_takes_the_data_of_those_that_stop():
     assert [get(cluster, key) for key in [KEY, *KEYS]] == [None, *KEYS]
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_node_does_not_wait_for_a_ring_change_in_the_time_that_it_needs_to_save(monkeypatch):
     monkeypatch.setattr(shutdown, "SAVED_BYTES_PER_S", 1)
     cluster = stopping_cluster(4, drain_timeout=55.0)
@@ -464,7 +461,7 @@ def test_a_node_does_not_wait_for_a_ring_change_in_the_time_that_it_needs_to_sav
     assert all_have_exited(cluster)
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_node_is_not_ready_while_a_slow_disk_keeps_it_from_serving(monkeypatch):
     monkeypatch.setattr("zephyr.chaos.sim.simulator.SPEND_S", 20.0)
     cluster = stopping_cluster()
@@ -485,7 +482,7 @@ def switch_etcd_off(cluster, *, is_barred):
     cluster.switch_etcd(is_up=not is_barred)
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("bar", [drain_n4, switch_etcd_off])
 def test_a_node_that_can_get_no_place_is_ready_with_its_file_on_the_disk(monkeypatch, bar):
     monkeypatch.setattr("zephyr.chaos.sim.simulator.SPEND_S", 6.0)

@@ -10,7 +10,6 @@ from zephyr.protocol.model import Failure, PublishRequest
 from zephyr.protocol.pubsub import CHANNEL
 from zephyr.pubsub.shutdown import LAST_CALL_S, STOPPING, ShutdownStage
 
-pytestmark = pytest.mark.thorough
 OWED = PublishRequest([(CHANNEL, b"news", b"owed")], is_owed=True)
 WAYS = pytest.mark.parametrize("state_dir", ["", "state"], ids=["handing off", "saving"])
 
@@ -45,6 +44,7 @@ def restart(cluster, node_ids, publisher, down_s):
     return texts + publish_until(cluster, publisher, lambda: cluster.now_s >= start_s + 3.5)
 
 
+@pytest.mark.nightly
 @WAYS
 @pytest.mark.parametrize("etcd", [{}, {"etcd": (), "join": ("n1:79",)}], ids=["etcd", "no etcd"])
 def test_a_subscriber_stays_while_another_node_restarts(state_dir, etcd):
@@ -53,6 +53,7 @@ def test_a_subscriber_stays_while_another_node_restarts(state_dir, etcd):
     assert restart(cluster, ["n3"], "n2", down_s=0.2) == cluster.heard
 
 
+@pytest.mark.nightly
 def test_a_subscriber_stays_while_a_machine_with_two_processes_restarts():
     class Machines(TappedSimulation):
         def settings_of(self, node_id):
@@ -65,6 +66,7 @@ def test_a_subscriber_stays_while_a_machine_with_two_processes_restarts():
     assert not any("handing-off" in line for line in cluster.log)
 
 
+@pytest.mark.nightly
 def test_a_subscriber_stays_when_the_majority_needs_a_new_member_that_has_yet_to_answer():
     cluster = messaging_cluster(1)
     subscribe(cluster, "n1")
@@ -75,6 +77,7 @@ def test_a_subscriber_stays_when_the_majority_needs_a_new_member_that_has_yet_to
     assert cluster.node("n1").view.owners == ("n1", "n2")
 
 
+@pytest.mark.nightly
 @WAYS
 def test_publishers_neither_fail_nor_wait_while_a_node_with_subscribers_stops(state_dir):
     cluster = messaging_cluster(state_dir=state_dir)
@@ -90,6 +93,7 @@ def test_publishers_neither_fail_nor_wait_while_a_node_with_subscribers_stops(st
     assert cluster.heard == [b"text"] * sum(counts) + [STOPPING]
 
 
+@pytest.mark.nightly
 def test_subscribers_stay_at_nodes_that_hold_while_a_majority_runs():
     cluster = messaging_cluster(state_dir="state")
     subscribe(cluster, "n1")
@@ -106,6 +110,7 @@ def test_subscribers_stay_at_nodes_that_hold_while_a_majority_runs():
     assert cluster.heard[1:] == ["this node cannot reach a majority of the members"]
 
 
+@pytest.mark.nightly
 @WAYS
 @pytest.mark.parametrize(("version", "then"), [(4, []), (3, [lost("n3")])])
 def test_a_node_waits_for_the_message_of_a_write_that_has_begun_and_refuses_new_ones(state_dir, version, then):
@@ -127,6 +132,7 @@ def test_a_node_waits_for_the_message_of_a_write_that_has_begun_and_refuses_new_
     assert cluster.heard == [b"last call", b"owed", *then]
 
 
+@pytest.mark.nightly(but=["saving"])
 @WAYS
 def test_a_node_whose_write_never_ends_stops_without_a_farewell(state_dir):
     cluster = messaging_cluster(state_dir=state_dir)
@@ -153,6 +159,7 @@ def test_a_node_waits_for_a_slow_peer_to_take_its_messages():
     assert cluster.heard == [b"first", b"slow"]
 
 
+@pytest.mark.nightly
 def test_a_peer_that_is_out_of_reach_delays_a_stop_only_briefly_and_disconnects_its_subscribers():
     cluster = messaging_cluster()
     subscribe(cluster, "n1")
@@ -182,6 +189,7 @@ def return_at_once(cluster):
     cluster.start("n3")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("stage", "is_confirmed"), [(ShutdownStage.OPEN, True), (ShutdownStage.PARTING, False)])
 def test_a_third_node_that_restarts_takes_no_knowledge_with_it(stage, is_confirmed):
     cluster = cut_off_from_n2()
@@ -196,6 +204,7 @@ def test_a_third_node_that_restarts_takes_no_knowledge_with_it(stage, is_confirm
     assert [reason.endswith("has not arrived") for reason in cluster.heard] == [True] * is_confirmed
 
 
+@pytest.mark.nightly
 def test_a_node_that_has_just_returned_tells_no_publisher_that_nobody_subscribes():
     cluster = cut_off_from_n2()
     cluster.drops = lambda caller, _effect: caller == "n1"

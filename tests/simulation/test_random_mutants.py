@@ -38,7 +38,7 @@ NODES = {"losses": [3], "late": [3], "transfers": [5]}
 """In the other scenarios, the seed selects the number of nodes."""
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("scenario", MUTANTS)
 def test_an_early_seed_is_red_with_the_mutant_and_green_without(monkeypatch, scenario):
     mutant, expected = MUTANTS[scenario]

@@ -7,8 +7,6 @@ from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.redis.requests import update_for
 from zephyr.ring.slots import key_slot
 
-thorough = pytest.mark.thorough
-
 
 def held(client, keys, copies=(1, 2, 3)):
     return [key for key in keys if min(client.copies([key])) in copies]
@@ -35,7 +33,7 @@ def censuses(client):
     return client.total(lambda node: node.rebalancing.holders.scan_number)
 
 
-@thorough
+@pytest.mark.nightly(but=["1-True-slru"])
 @pytest.mark.parametrize("eviction", ["slru", "sieve", "lru"])
 @pytest.mark.parametrize("is_healed", [True, False])
 @pytest.mark.parametrize("order", [1, -1])
@@ -48,7 +46,7 @@ def test_reading_all_keys_again_and_again_loses_none(eviction, is_healed, order)
         item.node.store.check_invariants()
 
 
-@thorough
+@pytest.mark.nightly
 def test_updates_that_change_nothing_lose_no_key_either():
     client, keys = full()
     for key in keys:
@@ -58,7 +56,6 @@ def test_updates_that_change_nothing_lose_no_key_either():
     assert len(held(client, keys, (1, 2))) > 10
 
 
-@thorough
 def test_reading_before_and_during_the_healing_loses_none():
     client, keys = full(is_healed=False)
     read = keys[len(keys) // 4 :]
@@ -69,7 +66,7 @@ def test_reading_before_and_during_the_healing_loses_none():
     assert held(client, keys) == keys
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("begins", ["before", "after"])
 def test_keys_in_steady_use_survive_a_crawler_and_a_second_kill(begins):
     client, keys = full()
@@ -84,7 +81,6 @@ def test_keys_in_steady_use_survive_a_crawler_and_a_second_kill(begins):
     assert held(client, steady) == steady
 
 
-@pytest.mark.slow
 def test_writes_leave_room_for_further_copies_so_that_these_need_no_surplus_scan():
     client = FillingClient(["n1", "n2", "n3"])
     for number in range(5):
@@ -98,7 +94,7 @@ def test_writes_leave_room_for_further_copies_so_that_these_need_no_surplus_scan
     assert censuses(client) == 0
 
 
-@thorough
+@pytest.mark.nightly
 def test_writes_end_a_surplus_scan_for_reads_so_that_a_healthy_cluster_keeps_its_redundancy():
     client, keys = full(is_healed=False)
     crawl(client, held(client, keys, (1, 2)))
@@ -107,7 +103,7 @@ def test_writes_end_a_surplus_scan_for_reads_so_that_a_healthy_cluster_keeps_its
     assert client.total(lambda node: node.store.memory.surplus is not None) == 0
 
 
-@thorough
+@pytest.mark.nightly
 def test_an_owner_without_room_for_a_copy_still_refuses_older_versions():
     client, keys = full()
     cluster = client.cluster

@@ -15,7 +15,6 @@ from zephyr.updates import http
 SCRIPT = [b"eval", b"return redis.call('incr', KEYS[1])", b"1", KEY]
 
 
-@pytest.mark.slow
 def test_commands_scripts_and_http_updates_count_together():
     client = KeyClient(redis="6379")
     outcomes = client.together(client.outsider, increment(), block([b"incr", KEY], [b"hlen", KEY]), block(SCRIPT))
@@ -23,7 +22,6 @@ def test_commands_scripts_and_http_updates_count_together():
     assert client.value() == 3
 
 
-@pytest.mark.slow
 def test_a_hash_longer_than_a_frames_arrays_travels_and_stays_a_hash_after_a_patch():
     client, words = KeyClient(), [b"%d" % number for number in range(10_000)]
     cluster = client.cluster
@@ -33,7 +31,7 @@ def test_a_hash_longer_than_a_frames_arrays_travels_and_stays_a_hash_after_a_pat
     assert record_type(cluster.ask(client.outsider, ReadRequest(KEY), wait_s=0.3).record) is ValueType.HASH
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("runner", ["third", "outsider"])
 def test_owners_without_scripts_are_passed_over(runner):
     client = KeyClient(redis="6379")
@@ -44,7 +42,6 @@ def test_owners_without_scripts_are_passed_over(runner):
     assert client.unfit() == []
 
 
-@pytest.mark.slow
 def test_a_node_without_lua_declines_the_scripts_of_its_peers(monkeypatch):
     monkeypatch.setattr("zephyr.config.HAS_LUA", False)
     client = KeyClient(redis="6379")
@@ -52,7 +49,7 @@ def test_a_node_without_lua_declines_the_scripts_of_its_peers(monkeypatch):
     assert client.cluster.ask(client.outsider, block([b"incr", KEY]), wait_s=0.3).replies == [1]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("settings", [{}, {"redis": "6379", "redis_scripts": "off"}])
 def test_scripts_need_the_listener_and_their_setting(settings):
     client = KeyClient(**settings)
@@ -61,7 +58,6 @@ def test_scripts_need_the_listener_and_their_setting(settings):
     assert "--redis-scripts" in outcome.detail
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("module", "name", "update"),
     [(strings, "_count", block([b"del", KEY], [b"incr", KEY])), (strings, "_count", block(SCRIPT)),
@@ -81,7 +77,6 @@ def test_an_update_that_meets_a_bug_fails_alone_and_is_logged(module, name, upda
     assert client.cluster.ask(client.first, block(SCRIPT), wait_s=0.3).replies == [12]
 
 
-@pytest.mark.slow
 def test_a_busy_key_does_not_shorten_the_ttls_of_others():
     client = KeyClient()
     cluster = client.cluster

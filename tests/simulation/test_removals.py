@@ -42,14 +42,12 @@ def is_gone_after(client, update):
     return cluster.ask(client.outsider, ReadRequest(KEY, "all"), wait_s=0.3).record is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("update", REMOVALS + OTHERS)
 def test_an_update_that_finds_only_ghosts_makes_the_miss_final(client, update):
     leave_one_copy(client)
     assert is_gone_after(client, update)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("update", REMOVALS)
 def test_a_removal_cleans_up_after_a_write_that_reached_one_owner(client, update):
     cluster = client.cluster
@@ -60,7 +58,6 @@ def test_a_removal_cleans_up_after_a_write_that_reached_one_owner(client, update
     assert is_gone_after(client, update)
 
 
-@pytest.mark.slow
 def test_an_update_that_changes_nothing_writes_nothing_otherwise():
     client = KeyClient()
     cluster = client.cluster

@@ -39,7 +39,6 @@ def key_of(cluster: Simulation, wanted) -> bytes:
 # --- hints --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_an_owner_that_missed_a_write_gets_it_when_it_is_back(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     first, *_ = owners = owners_of(cluster, key)
@@ -54,7 +53,7 @@ def test_an_owner_that_missed_a_write_gets_it_when_it_is_back(cluster):
     assert (hint_count(cluster, "delivered"), hint_count(cluster, "pending")) == (1, 0)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_sloppy_write_succeeds_with_one_owner_and_a_strict_one_is_refused(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     alive, *gone = owners = owners_of(cluster, key)
@@ -77,7 +76,6 @@ def test_a_sloppy_write_succeeds_with_one_owner_and_a_strict_one_is_refused(clus
     assert hint_count(cluster, "pending") == 0
 
 
-@pytest.mark.thorough
 def test_hints_for_a_dead_owner_go_to_the_node_that_takes_its_place(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     dead = owners_of(cluster, key)[0]
@@ -94,7 +92,7 @@ def test_hints_for_a_dead_owner_go_to_the_node_that_takes_its_place(cluster):
 # --- comparisons --------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_repair_sends_at_most_twice_the_bytes_that_differed(monkeypatch):
     """A fifth of 500 values of 1 kB was rewritten while one owner was cut off, and its hints expired."""
     cluster = synced_cluster(hint_window=0.5)
@@ -138,7 +136,6 @@ def write_all(cluster: Simulation, keys: list[bytes], value: bytes) -> None:
 # --- reading repairs ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_read_repairs_the_replica_that_lacks_the_newest(cluster):
     key = key_of(cluster, lambda owners: "n1" in owners)
     cluster.ask("n1", WriteRequest(key, b"old"), wait_s=0.3)
@@ -154,7 +151,6 @@ def test_a_read_repairs_the_replica_that_lacks_the_newest(cluster):
 # --- updates --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_one_of_fifty_creations_at_once_wins(cluster):
     begun = [
         cluster.submit(IDS[number % 5], UpdateRequest(b"lock", "put", CREATE, value=b"%d" % number))
@@ -168,7 +164,6 @@ def test_one_of_fifty_creations_at_once_wins(cluster):
     assert record_value(cluster.ask("n3", ReadRequest(b"lock"), wait_s=0.3).record) == winner
 
 
-@pytest.mark.slow
 def test_no_step_of_a_counter_is_lost_or_counted_twice(cluster):
     begun = [cluster.submit(IDS[number % 5], UpdateRequest(b"hits", "increment", step=1)) for number in range(100)]
     cluster.wait(5)
@@ -176,7 +171,6 @@ def test_no_step_of_a_counter_is_lost_or_counted_twice(cluster):
     assert numbers == list(range(1, 101))
 
 
-@pytest.mark.slow
 def test_a_change_is_made_on_what_was_read_and_on_nothing_else(cluster):
     written = cluster.ask("n1", WriteRequest(b"key", b"one"), wait_s=0.3)
     match = (Condition(is_match=True, versions=(written.version,)),)
@@ -192,7 +186,7 @@ def test_a_change_is_made_on_what_was_read_and_on_nothing_else(cluster):
     assert cluster.ask("n1", ReadRequest(b"key"), wait_s=0.3).record is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_deadline_is_changed_and_the_value_stays(cluster):
     written = cluster.ask("n1", WriteRequest(b"key", b"value"), wait_s=0.3)
     outcome = cluster.ask("n2", UpdateRequest(b"key", "expire", ttl_ms=2000), wait_s=0.3)
@@ -203,7 +197,6 @@ def test_a_deadline_is_changed_and_the_value_stays(cluster):
     assert cluster.ask("n4", UpdateRequest(b"key", "expire", ttl_ms=2000), wait_s=0.3).failure is Failure.ABSENT
 
 
-@pytest.mark.slow
 def test_updates_go_on_after_the_first_owner_is_gone(cluster):
     cluster.ask("n1", UpdateRequest(b"hits", "increment", step=1), wait_s=0.3)
     first = owners_of(cluster, b"hits")[0]
@@ -214,7 +207,6 @@ def test_updates_go_on_after_the_first_owner_is_gone(cluster):
     assert record_value(outcome.record) == b"2"
 
 
-@pytest.mark.thorough
 def test_the_minority_of_a_split_changes_nothing(cluster):
     cluster.ask("n1", UpdateRequest(b"hits", "increment", step=1), wait_s=0.3)
     cluster.cut("n4", "n1", "n2", "n3")
@@ -230,7 +222,6 @@ def test_the_minority_of_a_split_changes_nothing(cluster):
 # --- batches, listings, explanations --------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_batch_sends_each_peer_one_frame(cluster):
     node, now = cluster.node("n1"), cluster.instant()
     requests = [WriteRequest(b"batch-%d" % number, b"%d" % number) for number in range(100)]
@@ -261,7 +252,6 @@ def scanned(cluster: Simulation, prefix: bytes, limit: int) -> list[bytes]:
     return keys
 
 
-@pytest.mark.thorough
 def test_a_listing_has_every_key_once_and_no_deleted_one(cluster):
     names = [b"user:%d" % number for number in range(60)] + [b"other:%d" % number for number in range(20)]
     for name in names:
@@ -273,7 +263,7 @@ def test_a_listing_has_every_key_once_and_no_deleted_one(cluster):
     assert scanned(cluster, b"nothing", 100) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_listing_with_too_few_replicas_is_refused_rather_than_short(cluster):
     cluster.ask("n1", WriteRequest(b"key", b"v"), wait_s=0.3)
     cluster.cut("n1", "n2", "n3", "n4")
@@ -282,7 +272,7 @@ def test_a_listing_with_too_few_replicas_is_refused_rather_than_short(cluster):
     assert cluster.surveys[page].failure is Failure.UNAVAILABLE
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_explanation_shows_the_state_of_each_replica(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     owners = owners_of(cluster, key)
@@ -309,7 +299,7 @@ def let_two_nodes_make_updates(cluster: Simulation) -> None:
         cluster.node(node_id).coordinator.updates.outliers.unfit.update({*IDS} - {node_id})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(5))
 def test_no_step_of_a_counter_is_lost_or_counted_twice_by_two_first_owners(seed):
     cluster = synced_cluster(seed=seed)
@@ -325,7 +315,7 @@ def test_no_step_of_a_counter_is_lost_or_counted_twice_by_two_first_owners(seed)
     assert failures[None] > 20, "each of the two nodes ends many updates of the other one"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["increment", "expire"])
 def test_an_update_and_a_deletion_at_the_same_moment_both_count(cluster, kind):
     rng = cluster.rng
@@ -340,7 +330,6 @@ def test_an_update_and_a_deletion_at_the_same_moment_both_count(cluster, kind):
         assert value is None or (kind == "increment" and record_value(value) == b"1"), "the deletion was undone"
 
 
-@pytest.mark.thorough
 def test_one_of_many_creations_wins_at_two_first_owners(cluster):
     let_two_nodes_make_updates(cluster)
     winners = Counter()

@@ -38,7 +38,6 @@ from zephyr.store.record import record_value
 # --- one node -----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_node_keeps_what_is_unchanged_with_its_time_of_use():
     cluster = saving_cluster()
     write(cluster, OTHER, b"used", quorum="all")
@@ -63,18 +62,16 @@ def deleted_and_forgotten_meanwhile():
     return read(cluster, KEY), read(cluster, OTHER)
 
 
-@pytest.mark.slow
 def test_a_deletion_holds_that_the_others_have_forgotten():
     assert deleted_and_forgotten_meanwhile() == (None, b"old")
 
 
-@pytest.mark.slow
 def test_it_would_not_if_the_highest_version_won(monkeypatch):
     monkeypatch.setattr(restore, "weigh", lambda *_: restore_evidence.IN_SYNC)
     assert deleted_and_forgotten_meanwhile() == (b"old", b"old")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_no_hint_brings_back_what_was_written_deleted_and_forgotten_meanwhile():
     cluster = saving_cluster()
     stop_and_save(cluster, "n3")
@@ -86,7 +83,7 @@ def test_no_hint_brings_back_what_was_written_deleted_and_forgotten_meanwhile():
     assert read(cluster, KEY) is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_write_that_only_the_saved_node_has_survives():
     cluster = saving_cluster()
     record = write(cluster, b"elsewhere", b"new").version + b"\0new"
@@ -97,7 +94,6 @@ def test_a_write_that_only_the_saved_node_has_survives():
     assert read(cluster, KEY) == b"new"
 
 
-@pytest.mark.thorough
 def test_a_flush_holds_that_came_meanwhile():
     cluster = saving_cluster()
     stop_and_save(cluster, "n3")
@@ -116,7 +112,7 @@ def test_a_file_that_is_too_old_is_dropped():
     assert "--tombstone-grace" in restore_reports(cluster)[0]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_so_is_one_whose_node_has_a_clock_that_was_set_back():
     cluster = saving_cluster(1)
     stop_all(cluster)
@@ -129,7 +125,7 @@ def test_so_is_one_whose_node_has_a_clock_that_was_set_back():
 # --- all nodes ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("count", "replicas"), [(1, 3), (2, 2), (3, 1), (4, 3)])
 def test_a_full_stop_loses_nothing_but_what_expires(count, replicas):
     cluster = saving_cluster(count, replicas=replicas)
@@ -141,7 +137,7 @@ def test_a_full_stop_loses_nothing_but_what_expires(count, replicas):
     assert not any(cluster.node(node_id).store.memory.restored_bytes for node_id in cluster.hosts)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("lost", "value"), [(["n1"], b"old"), (["n1", "n2"], None)])
 def test_a_value_needs_a_majority_of_the_files(lost, value):
     cluster = saving_cluster()
@@ -152,7 +148,7 @@ def test_a_value_needs_a_majority_of_the_files(lost, value):
     assert read(cluster, KEY) == value
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("value", [b"new", None])
 def test_a_write_that_one_file_has_beats_the_older_value_of_the_majority(value):
     cluster = saving_cluster()
@@ -162,7 +158,7 @@ def test_a_write_that_one_file_has_beats_the_older_value_of_the_majority(value):
     assert read(cluster, KEY) == value
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_deletion_holds_that_one_file_has_missed_and_the_others_have_forgotten():
     cluster = saving_cluster()
     write_without(cluster, ["n3"], None)
@@ -172,7 +168,6 @@ def test_a_deletion_holds_that_one_file_has_missed_and_the_others_have_forgotten
     assert (read(cluster, KEY), read(cluster, OTHER)) == (None, b"old")
 
 
-@pytest.mark.thorough
 def test_files_of_an_earlier_stop_do_not_count():
     cluster = saving_cluster()
     stop_all(cluster)
@@ -197,12 +192,11 @@ def deleted_and_forgotten_before_the_last_node_starts():
     return read(cluster, KEY), read(cluster, OTHER)
 
 
-@pytest.mark.thorough
 def test_a_deletion_holds_that_is_forgotten_before_the_files_are_checked():
     assert deleted_and_forgotten_before_the_last_node_starts() == (None, b"old")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_it_would_not_if_writes_were_not_noted_in_the_versions_of_the_file(monkeypatch):
     monkeypatch.setattr(restore_evidence.SavedVersions, "note_write", lambda *_: None)
     assert deleted_and_forgotten_before_the_last_node_starts() == (b"old", b"old")
@@ -244,7 +238,7 @@ def red_texts(report):
     return [violation.text for verdict in report.red for violation in verdict.violations]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_random_run_is_green_and_plays_the_same_again():
     first, second = RestartsRun(3), RestartsRun(3)
     report = first.run()
@@ -271,7 +265,6 @@ def ledger_after_a_restart(stopped):
     return keys.verdicts()
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("verdict", "check", "stopped"),
     [(restore_evidence.IN_SYNC, "none-revived", ["n3"]), (restore_evidence.NOTHING, "none-lost", ["n1", "n2", "n3"])],
@@ -283,7 +276,6 @@ def test_the_ledger_is_red_if_files_are_served_unchecked_or_not_at_all(monkeypat
     assert colour_of(check, ledger_after_a_restart(stopped)) == "red"
 
 
-@pytest.mark.slow
 def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch):
     cluster = saving_cluster()
     stop_and_save(cluster, "n3")
@@ -299,7 +291,7 @@ def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch)
 # --- what a node says about its file ------------------------------------------------------------------
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("change", "words"),
     [
@@ -329,7 +321,7 @@ def test_the_status_says_why_a_file_was_dropped():
     assert "in the future" in loss
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_status_counts_the_values_that_too_few_owners_confirm():
     cluster = saving_cluster()
     stop_all(cluster)
@@ -338,7 +330,7 @@ def test_the_status_counts_the_values_that_too_few_owners_confirm():
     assert state_losses(cluster, "n1") == ("2 values were dropped, because too few owners confirmed them",)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_forced_stop_includes_a_member_without_a_state_folder(monkeypatch):
     settings_of = Simulation.settings_of
 

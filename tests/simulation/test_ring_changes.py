@@ -44,7 +44,7 @@ def copies(cluster: Simulation, key: bytes) -> int:
     return sum(cluster.node(owner).store.peek(slot, key, 0) is not None for owner in owners)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_seven_nodes_that_join_three_at_once_lose_no_key_and_fail_no_request(seed):
     cluster = empty_cluster(seed=seed)
@@ -63,7 +63,7 @@ def test_seven_nodes_that_join_three_at_once_lose_no_key_and_fail_no_request(see
     assert held == 3 * len(keys), "departed slots are dropped"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_five_of_ten_nodes_that_stop_at_once_hand_over_what_they_hold(seed):
     cluster = empty_cluster(seed=seed)
@@ -81,7 +81,7 @@ def test_five_of_ten_nodes_that_stop_at_once_hand_over_what_they_hold(seed):
     assert {copies(cluster, key) for key in keys} == {3}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_newcomer_that_dies_while_it_copies_ends_the_change_and_costs_nothing(cluster):
     keys = [b"key-%d" % number for number in range(300)]
     write_all(cluster, b"value", keys)
@@ -118,7 +118,7 @@ def grown(cluster: Simulation) -> list[str]:
     return joining
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_reads_and_writes_go_on_while_new_members_copy_for_long():
     cluster = empty_cluster()
     joining = grown(cluster)
@@ -133,7 +133,7 @@ def test_reads_and_writes_go_on_while_new_members_copy_for_long():
     assert values(cluster, "n2", GROWN_KEYS) == {b"new"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_change_waits_for_members_that_died_in_it_and_joined_again():
     cluster = empty_cluster()
     joining = grown(cluster)
@@ -157,7 +157,7 @@ def test_a_change_waits_for_members_that_died_in_it_and_joined_again():
     assert values(cluster, "n2", GROWN_KEYS) == {b"old"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_former_members_that_are_cut_off_while_data_is_copied_serve_nothing_old():
     """Those with etcd end the change and write. Nobody on the other side may confirm the ring that it still has."""
     cluster = empty_cluster()
@@ -172,7 +172,7 @@ def test_former_members_that_are_cut_off_while_data_is_copied_serve_nothing_old(
     assert values(cluster, "n1", GROWN_KEYS) == set()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_former_owners_serve_at_once_when_all_new_members_die_while_they_copy():
     cluster = empty_cluster()
     joining = grown(cluster)
@@ -187,7 +187,7 @@ def test_former_owners_serve_at_once_when_all_new_members_die_while_they_copy():
     assert all(cluster.node(node_id).rebalancing.is_done for node_id in IDS[:3])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_last_two_owners_compare_their_copies_before_the_change_is_settled():
     """One of them missed a write, and the node that could have told it died. No other node replaces the dead one."""
     cluster = empty_cluster()
@@ -207,7 +207,7 @@ def test_the_last_two_owners_compare_their_copies_before_the_change_is_settled()
     assert {record_value(item) for item in stored} == {b"new"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("before", "after"), [(3, 1), (5, 2)])
 def test_fewer_replicas_keep_the_writes_that_the_remaining_owners_missed(before, after):
     cluster = seeded_cluster(replicas=before)
@@ -233,7 +233,7 @@ def test_fewer_replicas_keep_the_writes_that_the_remaining_owners_missed(before,
     assert values(cluster, "n1", keys) == {b"new"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_another_number_of_virtual_nodes_loses_no_key(cluster):
     keys = [b"key-%d" % number for number in range(300)]
     write_all(cluster, b"value", keys)
@@ -247,7 +247,7 @@ def test_another_number_of_virtual_nodes_loses_no_key(cluster):
     assert read_all(cluster, "n1", keys) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_dead_members_that_an_operator_drains_leave_the_ring(cluster):
     for node_id in ("n3", "n4", "n5"):
         cluster.crash(node_id)
@@ -258,7 +258,7 @@ def test_dead_members_that_an_operator_drains_leave_the_ring(cluster):
     assert cluster.node("n1").record.ids == ("n1", "n2")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_write_whose_calls_leave_after_the_ring_changed_reaches_the_new_owners():
     cluster = empty_cluster()
     grown(cluster)
@@ -278,7 +278,7 @@ def test_a_write_whose_calls_leave_after_the_ring_changed_reaches_the_new_owners
     assert values(cluster, "n2", GROWN_KEYS) == {b"new"}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_outage_of_etcd_while_data_is_copied_fails_no_request_and_the_change_goes_on_afterwards(cluster):
     keys = [b"key-%d" % number for number in range(100)]
     write_all(cluster, b"value", keys)
@@ -295,7 +295,6 @@ def test_an_outage_of_etcd_while_data_is_copied_fails_no_request_and_the_change_
     assert read_all(cluster, "n6", keys) == []
 
 
-@pytest.mark.slow
 def test_one_copy_of_each_key_is_enough_for_joins_and_leaves_to_lose_nothing():
     cluster = empty_cluster(replicas=1)
     keys = [b"key-%d" % number for number in range(300)]
@@ -311,7 +310,7 @@ def test_one_copy_of_each_key_is_enough_for_joins_and_leaves_to_lose_nothing():
     assert read_all(cluster, "n3", keys) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_two_members_that_end_before_their_data_is_copied_stop_no_request(cluster, is_killed):
     keys = [b"key-%d" % number for number in range(200)]
@@ -332,7 +331,6 @@ def test_two_members_that_end_before_their_data_is_copied_stop_no_request(cluste
     assert read_all(cluster, "n1", keys) == []
 
 
-@pytest.mark.thorough
 def test_new_members_get_the_writes_that_come_after_they_copied_a_slot():
     cluster = empty_cluster()
     grown(cluster)
@@ -347,7 +345,6 @@ def test_new_members_get_the_writes_that_come_after_they_copied_a_slot():
     assert values(cluster, "n2", GROWN_KEYS) == {b"new"}
 
 
-@pytest.mark.thorough
 def test_members_that_learn_late_of_a_step_read_what_the_others_write():
     cluster = empty_cluster()
     joining = grown(cluster)
@@ -370,7 +367,6 @@ def test_members_that_learn_late_of_a_step_read_what_the_others_write():
     assert values(cluster, "n1", GROWN_KEYS) == {b"new"}
 
 
-@pytest.mark.thorough
 def test_restarted_members_do_not_answer_for_keys_that_they_have_still_to_copy(cluster):
     keys = [b"key-%d" % number for number in range(100)]
     write_all(cluster, b"value", keys)
@@ -385,7 +381,7 @@ def test_restarted_members_do_not_answer_for_keys_that_they_have_still_to_copy(c
     assert read_all(cluster, "n4", keys) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_new_members_that_all_die_while_they_copy_fail_no_request():
     cluster = empty_cluster()
     joining = grown(cluster)
@@ -398,7 +394,7 @@ def test_new_members_that_all_die_while_they_copy_fail_no_request():
     assert read_all(cluster, "n2", GROWN_KEYS) == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_member_that_refuses_every_write_does_not_hold_up_a_change(cluster):
     cluster.clock_offsets_ms["n5"] = -800
     cluster.wait(3)
@@ -411,7 +407,6 @@ def test_a_member_that_refuses_every_write_does_not_hold_up_a_change(cluster):
     assert (record.step, record.ids) == ("settled", (*IDS, "n6"))
 
 
-@pytest.mark.thorough
 def test_no_counter_fails_or_loses_a_step_while_the_ring_changes(cluster):
     asked, rng = [], random.Random(1)
     cluster.start("n6")

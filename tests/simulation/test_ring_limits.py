@@ -17,9 +17,9 @@ from tests.support.simulation.membership import (
 from zephyr.protocol.model import ReadRequest, WriteRequest
 
 
+@pytest.mark.nightly(but=["2-etcd"])
 @pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
 @pytest.mark.parametrize("founders", [2, 5])
-@pytest.mark.thorough
 def test_nodes_beyond_the_member_limit_wait_for_a_free_place(monkeypatch, settings, founders):
     for module in ("ring.ring", "membership.founding", "membership.additions", "membership.cluster", "readiness"):
         monkeypatch.setattr(f"zephyr.{module}.MEMBERS_MAX", 3)
@@ -36,7 +36,7 @@ def test_nodes_beyond_the_member_limit_wait_for_a_free_place(monkeypatch, settin
     assert ring_of_all(cluster) == ["n1", "n3", "n4"]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_rolling_restart_without_etcd_changes_the_replication_factor():
     cluster = seeded_cluster(etcd=())
     write_all(cluster, b"value")
@@ -49,7 +49,7 @@ def test_a_rolling_restart_without_etcd_changes_the_replication_factor():
     assert sum(cluster.node(item).store.items for item in IDS) == 4 * len(KEYS)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("settings", "advice"), [({}, "every member"), ({"etcd": ()}, "zephyr upgrade finish")])
 def test_a_node_says_once_that_the_ring_has_another_replication_factor(settings, advice):
     cluster = seeded_cluster(version_max=1, **settings)

@@ -16,7 +16,6 @@ def script(key, text):
     return UpdateRequest(key, "commands", commands=[[b"eval", text, b"1", key]])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replicas, monkeypatch):
     client, runs = KeyClient(redis="6379", replicas=replicas), []
@@ -34,7 +33,6 @@ def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replic
     assert min(later - earlier for earlier, later in pairwise(moments)) >= REST_S
 
 
-@pytest.mark.thorough
 def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
     client = KeyClient(memory=256 << 20)
     keys, waits, peaks = keys_of(client, client.first, 30), client.updates(client.first).proposer.waits, []

@@ -48,7 +48,7 @@ def world(request) -> Simulation:
     return running(*IDS, etcd=request.param)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_the_node_that_was_there_first_stays_however_often_the_other_one_starts(world):
     changes = {host: item.node.ring_change_count for host, item in world.nodes.items()}
     for pause_s in (HEARD_S, HEARD_S, 0.01, 0.1, 3.0, SETTLED_S):
@@ -78,7 +78,6 @@ def test_the_first_node_stays_when_a_member_restarts_and_hears_of_the_other_one_
     assert all_call(world, "n3")
 
 
-@pytest.mark.thorough
 def test_a_newcomer_with_a_taken_id_is_never_an_owner(world):
     world.pause("n3", SLOW_S)
     other, states = start_other(world), set()
@@ -89,7 +88,7 @@ def test_a_newcomer_with_a_taken_id_is_never_an_owner(world):
     assert "owner" not in states
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_successor_at_another_address_takes_the_place_of_a_process_that_ended(world):
     world.crash("n3")
     other = start_other(world)
@@ -99,7 +98,6 @@ def test_a_successor_at_another_address_takes_the_place_of_a_process_that_ended(
     assert all_call(world, OTHER)
 
 
-@pytest.mark.thorough
 def test_a_process_that_was_paused_while_a_successor_took_its_place_stops_when_it_goes_on(world):
     world.stop("n3")
     world.wait(SETTLED_S)
@@ -124,7 +122,7 @@ def test_a_lone_node_stays_when_the_other_node_with_its_id_has_no_other_seed(etc
     assert not world.node("n3").readiness()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("ids", [IDS, ["n3"]], ids=["five", "alone"])
 def test_the_first_node_stays_when_its_lease_ended_and_the_other_one_is_registered(ids):
     world = running(*ids, etcd=True)

@@ -26,7 +26,7 @@ def scan(cluster: Simulation, node_id: str) -> ScanPage:
     return cluster.surveys[asked]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("without_etcd", [(), ("n1",)])
 def test_scans_neither_fail_nor_omit_keys_while_five_nodes_grow_to_ten(cluster, without_etcd):
     keys = sorted(KEYS, key=key_slot)[:100]
@@ -43,7 +43,6 @@ def test_scans_neither_fail_nor_omit_keys_while_five_nodes_grow_to_ten(cluster, 
     assert [page.detail for page in pages if page.failure] == []
 
 
-@pytest.mark.slow
 def test_members_that_were_removed_while_cut_off_list_nothing(cluster):
     cluster.split("n4", "n5")
     cluster.cut_etcd("n4", "n5")
@@ -57,7 +56,6 @@ def test_members_that_were_removed_while_cut_off_list_nothing(cluster):
     assert cluster.surveys[asked].failure is not None
 
 
-@pytest.mark.slow
 def test_a_scan_that_lacks_owners_names_those_that_are_absent(cluster):
     absent = [node_id for node_id in cluster.node("n1").ring.owners(0) if node_id != "n1"][:2]
     cluster.cut_etcd(*rings(cluster))

@@ -12,7 +12,6 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record, record_value
 from zephyr.updates.updater import Updater
 
-thorough = pytest.mark.thorough
 SLOT = key_slot(KEY)
 SHORT = [Operation.WRITE_GUESS] * 2
 
@@ -50,7 +49,6 @@ class CallWatchingClient(KeyClient):
         self.cluster.wait(0.01)
 
 
-@pytest.mark.slow
 def test_an_update_takes_one_round_trip_on_a_key_that_is_absent_present_deleted_or_expired():
     client = CallWatchingClient()
     cluster = client.cluster
@@ -65,14 +63,14 @@ def test_an_update_takes_one_round_trip_on_a_key_that_is_absent_present_deleted_
     assert (client.count(), client.calls) == (1, SHORT)
 
 
-@thorough
+@pytest.mark.nightly
 def test_peers_that_are_behind_confirm_a_guess():
     client = CallWatchingClient()
     client.put(b"7", client.first)
     assert (client.count(), client.calls) == (8, SHORT)
 
 
-@thorough
+@pytest.mark.nightly
 def test_an_owner_that_has_missed_a_write_decides_anew():
     client = CallWatchingClient()
     client.put(b"1")
@@ -81,7 +79,7 @@ def test_an_owner_that_has_missed_a_write_decides_anew():
     assert client.calls[:2] == SHORT
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("late", ["second", "third"])
 def test_the_last_peer_gets_a_confirmed_record_although_it_disagrees(late):
     client = CallWatchingClient()
@@ -94,7 +92,6 @@ def test_the_last_peer_gets_a_confirmed_record_although_it_disagrees(late):
     assert hint_count(cluster, "queued") == 0
 
 
-@thorough
 def test_an_update_finds_the_last_copy_of_an_evicted_key():
     client = CallWatchingClient()
     client.put(b"7")
@@ -103,7 +100,7 @@ def test_an_update_finds_the_last_copy_of_an_evicted_key():
     assert client.count() == 8
 
 
-@thorough
+@pytest.mark.nightly
 def test_an_update_that_changes_nothing_reads_a_quorum_and_is_decided_once(monkeypatch):
     client, decisions, apply = CallWatchingClient(), [], Updater.apply
     cluster = client.cluster
@@ -120,7 +117,7 @@ def test_an_update_that_changes_nothing_reads_a_quorum_and_is_decided_once(monke
     assert client.count(conditions=if_absent) == 1
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_peer_that_is_only_late_causes_no_unknown_outcome():
     client = CallWatchingClient()
     client.put(b"1")
@@ -129,7 +126,6 @@ def test_a_peer_that_is_only_late_causes_no_unknown_outcome():
     assert client.count() == 8
 
 
-@thorough
 def test_a_guess_that_a_silent_peer_may_have_is_never_decided_anew_and_holds_up_no_later_update():
     client = CallWatchingClient()
     cluster = client.cluster
@@ -144,7 +140,7 @@ def test_a_guess_that_a_silent_peer_may_have_is_never_decided_anew_and_holds_up_
     assert record_value(cluster.outcome(second).record) == b"8"
 
 
-@thorough
+@pytest.mark.nightly
 def test_a_peer_that_gossips_but_answers_no_call_costs_one_guess_and_no_more():
     client = CallWatchingClient()
     client.put(b"1")
@@ -156,7 +152,7 @@ def test_a_peer_that_gossips_but_answers_no_call_costs_one_guess_and_no_more():
     assert [client.count(), client.count(), client.calls] == [10, 11, SHORT]
 
 
-@thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("changes", "is_short"),
     [

@@ -31,7 +31,7 @@ def assert_equal_rings(simulation: Simulation, expected: list[str]) -> None:
     assert len({item.node.view.version for item in simulation.nodes.values()}) == 1
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_a_value_written_through_any_node_is_read_through_every_node(replicas):
     simulation = cluster(replicas=replicas)
@@ -42,7 +42,7 @@ def test_a_value_written_through_any_node_is_read_through_every_node(replicas):
             assert ask_slowly(simulation, reader, ReadRequest(key)).record.endswith(writer.encode())
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_killed_node_leaves_every_ring_when_a_majority_has_evicted_it():
     simulation = cluster(evict_after=4.0)
     killed_s = simulation.now_s
@@ -54,7 +54,7 @@ def test_a_killed_node_leaves_every_ring_when_a_majority_has_evicted_it():
     assert_equal_rings(simulation, ["n1", "n3", "n4", "n5"])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_without_a_majority_a_killed_node_leaves_when_its_lease_ends_and_not_before():
     simulation = cluster(evict_after=1.0)
     killed_s = simulation.now_s
@@ -66,7 +66,7 @@ def test_without_a_majority_a_killed_node_leaves_when_its_lease_ends_and_not_bef
     assert_equal_rings(simulation, ["n1", "n5"])
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_split_with_etcd_on_both_sides_is_no_duel_of_evictions():
     simulation = cluster(evict_after=2.0)
     before = simulation.node("n1").ring_change_count
@@ -79,7 +79,7 @@ def test_a_split_with_etcd_on_both_sides_is_no_duel_of_evictions():
     assert simulation.node("n1").ring_change_count - before <= 4, "each leaves once and returns once"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_with_three_replicas_one_killed_node_fails_no_request():
     simulation = cluster()
     keys = [b"key-%d" % number for number in range(50)]
@@ -91,7 +91,7 @@ def test_with_three_replicas_one_killed_node_fails_no_request():
         assert ask_slowly(simulation, "n3", WriteRequest(key, b"w")).failure is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_restarted_node_takes_its_id_over_and_keeps_its_place():
     simulation = cluster()
     before = simulation.node("n1").view.version
@@ -102,7 +102,7 @@ def test_a_restarted_node_takes_its_id_over_and_keeps_its_place():
     assert simulation.node("n1").view.version == before
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_calm_cluster_publishes_no_new_view():
     simulation = cluster()
     simulation.wait(5)
@@ -111,7 +111,7 @@ def test_a_calm_cluster_publishes_no_new_view():
     assert all(item.node.view is views[node_id] for node_id, item in simulation.nodes.items())
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_etcd_outage_changes_no_ring_and_fails_no_request():
     simulation = cluster()
     changes = [item.node.ring_change_count for item in simulation.nodes.values()]
@@ -129,7 +129,7 @@ def test_an_etcd_outage_changes_no_ring_and_fails_no_request():
     assert simulation.node("n1").view.etcd.state == "connected"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_wiped_etcd_changes_no_ring_and_has_all_members_back_within_five_seconds():
     simulation = cluster()
     changes = [item.node.ring_change_count for item in simulation.nodes.values()]
@@ -144,7 +144,6 @@ def test_a_wiped_etcd_changes_no_ring_and_has_all_members_back_within_five_secon
     assert changes == [item.node.ring_change_count for item in simulation.nodes.values()]
 
 
-@pytest.mark.thorough
 def test_a_wipe_that_the_watch_cannot_see_is_found_by_the_check():
     simulation = cluster()
     simulation.etcd.revision, simulation.etcd.pairs, simulation.etcd.leases = 1, {}, {}
@@ -153,7 +152,7 @@ def test_a_wipe_that_the_watch_cannot_see_is_found_by_the_check():
     assert_equal_rings(simulation, IDS)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_when_all_leases_end_while_etcd_is_cut_off_no_ring_changes():
     simulation = cluster()
     changes = {node_id: item.node.ring_change_count for node_id, item in simulation.nodes.items()}
@@ -167,7 +166,7 @@ def test_when_all_leases_end_while_etcd_is_cut_off_no_ring_changes():
     assert {node_id: item.node.ring_change_count for node_id, item in simulation.nodes.items()} == changes
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_member_that_is_dead_is_not_waited_for_after_a_wipe():
     simulation = cluster()
     simulation.crash("n5")
@@ -191,7 +190,7 @@ def test_without_etcd_at_the_start_a_node_says_so_and_is_not_ready():
     assert not simulation.node("n1").readiness()
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
     simulation = cluster()
     simulation.order("n3", LeaveRequested(0))
@@ -203,7 +202,7 @@ def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
     assert simulation.nodes["n3"].stopped == "left the cluster"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_request_through_a_node_with_an_older_ring_waits_for_the_newer_one():
     simulation = cluster(replicas=1)
     simulation.nodes["n1"].etcd_line_s = simulation.now_s + 2.6  # Its watch is late, and it does not compare.
@@ -240,7 +239,6 @@ def test_a_silent_peer_costs_its_requests_a_timeout_and_no_more():
     assert simulation.node("n1").coordinator.requests.unanswered_count == 0
 
 
-@pytest.mark.thorough
 def test_a_seed_holds_and_gives_the_same_log_to_the_byte():
     first, second = RandomRun(3, 5), RandomRun(3, 5)
     first.run()

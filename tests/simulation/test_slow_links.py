@@ -52,7 +52,6 @@ def store(client, size_bytes, count=1):
     return cluster.now_s - began_s
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("links", QUEUES)
 @pytest.mark.parametrize(("bytes_per_s", "count"), [(5e6, 1), (5e6, 8), (12e6, 16)])
 def test_long_updates_are_not_taken_from_a_healthy_owner(links, bytes_per_s, count):

@@ -20,7 +20,7 @@ from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_node_that_was_paused_serves_nothing_before_its_ring_is_confirmed():
     cluster = seeded_cluster()
     write_all(cluster, b"old")
@@ -37,7 +37,6 @@ def test_a_node_that_was_paused_serves_nothing_before_its_ring_is_confirmed():
     assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
-@pytest.mark.thorough
 def test_a_node_that_was_paused_compares_with_etcd_before_it_trusts_its_lease():
     cluster = seeded_cluster(lease_ttl=17.0)
     write_all(cluster, b"old")
@@ -68,7 +67,7 @@ def remove_while_cut_off(cluster: Simulation) -> None:
     write_all(cluster, b"new")
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old(seed):
     cluster = seeded_cluster(seed=seed)
@@ -78,14 +77,12 @@ def test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old(seed):
     assert rings(cluster) == dict.fromkeys(IDS, IDS)
 
 
-@pytest.mark.thorough
 def test_a_long_lease_confirms_no_node_that_is_cut_off():
     cluster = seeded_cluster(lease_ttl=25.0)
     remove_while_cut_off(cluster)
     assert stale_reads(cluster, "n3", 1.0) == 0
 
 
-@pytest.mark.thorough
 def test_a_node_that_missed_its_own_removal_and_return_refetches_its_data():
     cluster = seeded_cluster(lease_ttl=60.0)  # It stays registered.
     remove_while_cut_off(cluster)
@@ -100,7 +97,7 @@ def test_a_node_that_missed_its_own_removal_and_return_refetches_its_data():
     assert node.record.step == "settled"
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_write_that_one_owner_missed_survives_when_the_other_two_are_replaced_at_once(seed):
     ids = [*IDS, "n6", "n7", "n8"]
@@ -120,7 +117,6 @@ def test_a_write_that_one_owner_missed_survives_when_the_other_two_are_replaced_
     assert len(found) > 80
 
 
-@pytest.mark.thorough
 def test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one(cluster):
     keys = [b"key-%d" % number for number in range(200)]
     exchange = cluster.node("n1").exchange
@@ -138,7 +134,7 @@ def test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one(cluster):
         assert (held is not None) == ("n6" in newcomer.ring.owners(slot))
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_write_that_waited_until_its_node_was_an_owner_again_goes_to_the_owners_of_the_new_ring(cluster):
     node = cluster.node("n3")
     node.exchange.ask = lambda _node_id: None

@@ -133,7 +133,7 @@ def races():
     quick = before_removal, before_end_of_join_with_one_copy
     moments = "instead of the stop", "before the stop", "before saving", "while saving", "never"
     for case in itertools.product([*quick, before_end_of_join, before_end_of_healing], moments, [True, False]):
-        marks = [] if case[0] in quick and case[1] == "never" else [pytest.mark.thorough]
+        marks = [] if case[0] in quick and case[1] == "never" else [pytest.mark.nightly]
         if case == (before_end_of_join_with_one_copy, "instead of the stop", True):
             reason = "n1 stops the new ring, whose new member has saved nothing (docs/restarts.md)"
             marks.append(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
@@ -170,7 +170,7 @@ def test_a_stop_outlasts_a_rival_that_changes_whose_data_is_read(prepare, learne
     assert read(cluster, KEY) is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(40))
 def test_nodes_that_stall_and_lose_etcd_during_a_full_stop_lose_nothing(seed):
     rng = random.Random(seed)

@@ -21,7 +21,6 @@ def seconds_of(client, request):
     return client.cluster.now_s - began_s
 
 
-@pytest.mark.slow
 def test_an_update_at_a_hung_owner_runs_once_at_the_next_and_later_ones_do_not_wait():
     client = KeyClient()
     client.cluster.stop(client.first)
@@ -32,7 +31,7 @@ def test_an_update_at_a_hung_owner_runs_once_at_the_next_and_later_ones_do_not_w
     assert (client.value(), takeovers(client)) == (2, {"withdrawn": 1})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_with_five_owners_the_takeover_waits_for_a_failed_probe():
     client = KeyClient(replicas=5)
     client.cluster.stop(client.first)
@@ -40,7 +39,7 @@ def test_with_five_owners_the_takeover_waits_for_a_failed_probe():
     assert client.value() == 1
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("changes", [{"version_max": 6}, {"write_quorum": "1"}, {"read_quorum": "1"}], ids=str)
 def test_there_is_no_takeover_in_an_older_cluster_or_without_majorities(changes):
     client = KeyClient(**changes)
@@ -48,7 +47,7 @@ def test_there_is_no_takeover_in_an_older_cluster_or_without_majorities(changes)
     assert (client.cluster.ask(client.outsider, increment()).failure, takeovers(client)) == (Failure.UNKNOWN, {})
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_owner_that_has_announced_a_long_update_keeps_its_keys_through_a_stall():
     client = KeyClient()
     client.cluster.node(client.outsider).coordinator.routes.note_long_rounds(client.first, client.cluster.instant())
@@ -57,7 +56,7 @@ def test_an_owner_that_has_announced_a_long_update_keeps_its_keys_through_a_stal
     assert takeovers(client) == {}
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_miss_of_an_expired_key_does_not_wait_long_for_a_hung_owner():
     client = KeyClient()
     client.cluster.ask(client.outsider, WriteRequest(KEY, b"1", ttl_ms=50), wait_s=0.2)
@@ -65,7 +64,7 @@ def test_a_miss_of_an_expired_key_does_not_wait_long_for_a_hung_owner():
     assert seconds_of(client, ReadRequest(KEY)) < 0.3
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_coordinator_whose_clock_is_behind_the_start_of_the_witnesses_fails_no_update():
     client = KeyClient()
     client.cluster.clock_offsets_ms[client.outsider] = -3_600_000
@@ -74,7 +73,7 @@ def test_a_coordinator_whose_clock_is_behind_the_start_of_the_witnesses_fails_no
     assert client.value() == 1
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly(but=["n2"])
 @pytest.mark.parametrize("slow", ["n1", "n2", "n3", "n4"])
 def test_a_node_that_is_a_little_late_with_the_ring_delays_requests_by_about_as_little(slow):
     client = KeyClient()
@@ -100,14 +99,13 @@ def test_a_node_that_is_a_little_late_with_the_ring_delays_requests_by_about_as_
     assert slowest_s < OTHER_RING_PAUSE_S / 2
 
 
-@pytest.mark.thorough
 def test_the_workload_feels_a_hung_owner_only_before_cluster_version_7():
     assert TakeoverRun(HANG_OF_FIRST_OWNER, 3, cluster_version=6).run()["failed requests"] > 100
     figures = TakeoverRun(HANG_OF_FIRST_OWNER, 3).run()
     assert (figures["failed requests"], figures["takeovers"] > 10) == (0, True)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("other", range(4))
 def test_lasting_rival_rounds_over_a_broken_link_fail_no_update(other):
     run = TakeoverRun(other * CASES, 5)

@@ -71,7 +71,6 @@ def test_without_tracking_clients_no_node_asks_or_keeps_a_journal():
     assert (cluster.questions, [item.node.ledger.in_use() for item in cluster.nodes.values()]) == (0, [{}] * 3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
@@ -93,7 +92,6 @@ def test_unchanged_copies_stay_and_changed_ones_go_while_a_node_changes(change):
     assert cluster.told_after(1) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", [("n2", "n3"), ("n2", "n3", "n4")])
 def test_everything_goes_when_the_node_does_not_hear_as_many_members_as_a_write_needs(lost):
     cluster = warm(4)
@@ -101,7 +99,6 @@ def test_everything_goes_when_the_node_does_not_hear_as_many_members_as_a_write_
     assert cluster.told_after(2.2) is None
 
 
-@pytest.mark.slow
 def test_a_key_that_is_hot_only_in_a_near_cache_is_not_evicted():
     cluster, filler = (
         messaging_cluster(

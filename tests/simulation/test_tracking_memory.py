@@ -58,14 +58,12 @@ def test_ten_clients_with_the_same_ten_thousand_keys_need_no_loan_at_256_mib():
     assert (scene.counts, scene.account.borrowed_bytes()) == ({}, 0)
 
 
-@pytest.mark.slow
 def test_a_node_of_1_gib_tracks_160_000_different_copies():
     scene = TightTrackingTable(1024, clients=1)
     scene.read(range(160_000), lambda number: number / 3000)
     assert (scene.counts, len(scene.table.listed.by_key)) == ({}, 160_000)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("end_s", [None, lambda _: 30, lambda number: 30 + number], ids=["no end", "one end", "many"])
 @pytest.mark.parametrize(("clients", "count"), [(1, 6000), (10, 1500), (300, 30)])
 def test_the_account_covers_the_real_memory_while_the_table_grows_changes_and_shrinks(clients, count, end_s):

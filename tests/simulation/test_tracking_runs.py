@@ -144,13 +144,12 @@ MUTANTS = {
 """By the number of the rule in `zephyr.tracking`: the change, the verdict that must be red, and what shows it."""
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [0, 1, 3, 8, 18, 50, 80])
 def test_random_runs_are_green(seed):
     assert {verdict.colour for verdict in TrackingRun(seed).run().verdicts} == {"green"}
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(("mutant", "check", "play"), MUTANTS.values(), ids=MUTANTS)
 def test_a_mutant_is_red(monkeypatch, mutant, check, play):
     monkeypatch.setattr(TreeWalk, "_compare", lambda *_, **__: None)  # Anti-entropy could reveal a hidden write.

@@ -14,8 +14,6 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.large.deltas import LOG_MS
 from zephyr.store.record import pack_record, record_version
 
-pytestmark = pytest.mark.slow
-
 KEY = b"hash"
 FIELDS = {b"count": b"0", **{b"field-%d" % number: incompressible(500) for number in range(150)}}
 LAST_CHANGE = {b"field-0": incompressible(10_000)}

@@ -27,7 +27,6 @@ from zephyr.updates import updater
 from zephyr.updates.codec import encode_outcome
 
 
-@pytest.mark.thorough
 def test_waiting_updates_share_a_round_and_only_the_last_etag_matches():
     client = KeyClient()
     outcomes = client.together(client.first, *[increment()] * 20)
@@ -38,7 +37,6 @@ def test_waiting_updates_share_a_round_and_only_the_last_etag_matches():
     assert failures == [Failure.PRECONDITION] * 19 + [None, Failure.PRECONDITION]
 
 
-@pytest.mark.slow
 def test_a_round_needs_its_strictest_quorum_and_then_fails_for_all():
     client = KeyClient()
     client.cluster.tcp_stalled[client.third] = True
@@ -47,7 +45,6 @@ def test_a_round_needs_its_strictest_quorum_and_then_fails_for_all():
     assert [outcome.failure for outcome in outcomes] == [Failure.UNKNOWN] * 3
 
 
-@pytest.mark.slow
 def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
     client = KeyClient()
     in_long_round = increment(4, quorum="quorum")  # A short one would have sent all before that deadline.
@@ -56,7 +53,7 @@ def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
     assert client.value() == 4
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("cluster_version", [2, 3])
 def test_a_patch_succeeds_amid_puts(cluster_version):
     client = KeyClient()
@@ -70,7 +67,7 @@ def test_a_patch_succeeds_amid_puts(cluster_version):
         assert cluster.ask(node_id, patch).failure is None
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_a_put_outlasts_many_rounds():
     client = KeyClient()
     cluster = client.cluster
@@ -86,7 +83,7 @@ def test_a_put_outlasts_many_rounds():
     assert [stored_value(cluster, owner, KEY) for owner in owners_of(cluster, KEY)].count(b"1") >= 2
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
     client = KeyClient()
     for node_id in IDS:
@@ -128,7 +125,6 @@ class Duel(KeyClient):
         assert {verdict.colour for verdict in self.checks.verdicts(lambda *_: True)} == {"green"}
 
 
-@pytest.mark.thorough
 def test_of_two_rounds_that_have_read_the_same_record_only_one_builds_on_it():
     duel = Duel()
     releases = [duel.hold_writes(owner, *IDS) for owner in (duel.first, duel.second)]
@@ -137,7 +133,6 @@ def test_of_two_rounds_that_have_read_the_same_record_only_one_builds_on_it():
     duel.judge_after(*releases)
 
 
-@pytest.mark.thorough
 def test_a_round_that_a_rival_has_built_on_is_neither_repeated_nor_refused():
     duel = Duel()
     release = duel.hold_writes(duel.first, duel.second)
@@ -146,7 +141,6 @@ def test_a_round_that_a_rival_has_built_on_is_neither_repeated_nor_refused():
     duel.judge_after(release)
 
 
-@pytest.mark.thorough
 def test_a_round_that_a_put_overtakes_succeeds_at_cluster_version_2():
     client = KeyClient(version_max=2)
     cluster = client.cluster
@@ -160,7 +154,6 @@ def test_a_round_that_a_put_overtakes_succeeds_at_cluster_version_2():
     assert (cluster.finish(counted).failure, client.value()) == (None, 7)
 
 
-@pytest.mark.thorough
 def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_one_record():
     client = KeyClient()
     cluster = client.cluster
@@ -199,7 +192,7 @@ def test_a_new_process_refuses_writes_from_before_its_start_but_only_for_one_dea
     assert replica.write(key_slot(KEY), KEY, record, simulation.instant("n1")).applied is is_stored
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize(("version", "failure"), [(6, Failure.UNKNOWN), (7, None)])
 def test_an_update_whose_answer_is_lost_is_not_offered_again(version, failure):
     client = KeyClient(version_max=version)
@@ -212,7 +205,7 @@ def test_an_update_whose_answer_is_lost_is_not_offered_again(version, failure):
     assert (cluster.outcome(result).failure, client.value()) == (failure, 1)
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("offset_ms", [-2000, 2000])
 def test_an_owner_with_a_wrong_clock_fails_no_update(offset_ms):
     client = KeyClient()
@@ -223,7 +216,6 @@ def test_an_owner_with_a_wrong_clock_fails_no_update(offset_ms):
     assert client.value() == 30
 
 
-@pytest.mark.thorough
 def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
     client = KeyClient(version_max=6)
     cluster = client.cluster
@@ -241,7 +233,6 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
     assert client.updates(client.second).proposer.update_count == 4  # Its first read was slow, which caused a probe.
 
 
-@pytest.mark.slow
 def test_an_update_without_witnesses_ends_when_its_owner_is_declared_dead():
     client = KeyClient()
     cluster = client.cluster
@@ -267,7 +258,7 @@ def count_during_stalls(client, stalls, stall_s, period_s):
     return prompt
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("period_s", [0.25, 0.29])
 @pytest.mark.parametrize("version", [6, 7])
 def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s, version):
@@ -281,7 +272,7 @@ def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s, ver
     assert client.unfit() == []
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_owner_that_is_late_because_it_is_busy_is_not_passed_over():
     client = KeyClient()
     cluster = client.cluster
@@ -293,7 +284,7 @@ def test_an_owner_that_is_late_because_it_is_busy_is_not_passed_over():
     assert client.unfit() == [client.first]
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("turn_s", [0.08, 0.2])
 def test_no_owner_is_passed_over_when_a_load_slows_all_nodes(turn_s):
     client, results = KeyClient(), []
@@ -332,14 +323,13 @@ def test_slow_probes_pass_while_the_other_peers_are_slow_too(took_s):
         assert not detector.unfit
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 def test_an_owner_is_not_passed_over_for_rare_stalls():
     client = KeyClient()
     count_during_stalls(client, 4, 0.3, 2)
     assert passed_over(client) == []
 
 
-@pytest.mark.slow
 def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
     client = KeyClient()
     client.cluster.tcp_stalled[client.third] = True
@@ -400,7 +390,7 @@ MUTANTS = {
 }  # fmt: skip
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_scenario_fails_without_its_rule(name, monkeypatch):
     *change, scenario = MUTANTS[name]

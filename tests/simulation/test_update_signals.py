@@ -26,7 +26,6 @@ def test_replies_without_room_change_nothing_through_any_node(monkeypatch, versi
     assert {(bool(message.room_bytes), b"room" in message.value) for message in seen} == {(version == 5, version < 5)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("version", "dropped"), [(4, {"signal": 0}), (5, {"detail": "in other words"})])
 def test_a_long_update_gets_more_time_by_the_text_of_release_0_4_or_by_the_signal_alone(monkeypatch, version, dropped):
     encode = dispatch.encode_outcome

@@ -7,9 +7,8 @@ from zephyr.chaos.sim.transfer_scenarios import TransferRun
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.replication.repair.transfer import Transfer
 
-pytestmark = pytest.mark.thorough
 
-
+@pytest.mark.nightly
 @pytest.mark.parametrize(("seed", "node_count"), [(1, 3), (1, 5), (2, 3), (4, 3)])
 def test_no_old_value_returns_and_no_new_one_is_lost(seed, node_count):
     vanished = TransferRun(seed, node_count).run()
@@ -39,6 +38,7 @@ class StaleSourceFirst(TransferRun):
         self.simulation.tcp_stalled.clear()
 
 
+@pytest.mark.nightly(but=["7"])
 @pytest.mark.parametrize("version", [1, 2, CLUSTER_VERSION_MAX])
 def test_old_values_would_return_if_listed_versions_were_forgotten(version, monkeypatch):
     monkeypatch.setattr(transfer_scenarios, "REMOVED_SHARE", 1.0)

@@ -74,7 +74,6 @@ def restarted(cache):
     return new
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("use", USES)
 @pytest.mark.parametrize(("page_size", "session_size"), [(4000, 300), (300, 4000), (20_000, 10)])
 def test_unread_sessions_outlast_pages_that_were_used_once_long_ago(use, page_size, session_size):
@@ -111,9 +110,8 @@ def test_loaded_entries_age_and_stay_as_they_would_have(use):
     cache.store.check_invariants()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("use", USES)
-@pytest.mark.parametrize("period_ms", [pytest.param(SECOND_MS, marks=pytest.mark.thorough), HOUR_MS])
+@pytest.mark.parametrize("period_ms", [pytest.param(SECOND_MS, marks=pytest.mark.nightly), HOUR_MS])
 def test_entries_in_steady_use_survive_floods_between_their_uses(use, period_ms):
     cache = Cache()
     steady = write(cache, 0.75)
@@ -207,7 +205,6 @@ def test_entries_age_after_the_clock_was_set_back():
     assert not any(map(cache.has, pages))
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(3))
 def test_each_victim_obeys_the_rules_whatever_the_pauses(seed):
     """The oracle knows each key's true history, and nothing of queues or tiers."""
@@ -246,7 +243,6 @@ def test_each_victim_obeys_the_rules_whatever_the_pauses(seed):
     cache.store.check_invariants()
 
 
-@pytest.mark.slow
 def test_the_tiers_agree_with_a_dict():
     protected, model, rng = ProtectedSegment(), {}, random.Random(1)
     for step in range(3000):

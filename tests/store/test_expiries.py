@@ -54,7 +54,6 @@ def test_each_of_a_few_values_expires_at_its_expiry(ttl_ms: int):
         assert values.expire(START_MS + ttl_ms + number) == 1
 
 
-@pytest.mark.thorough
 def test_of_many_values_few_have_expired_and_few_are_examined_for_each_that_expires():
     values, count, shares = Values(), 5000, []
     for number in range(count):
@@ -67,7 +66,6 @@ def test_of_many_values_few_have_expired_and_few_are_examined_for_each_that_expi
     assert values.examined < 2 * WANTED_ONE_IN * count
 
 
-@pytest.mark.slow
 def test_a_large_slot_is_not_examined_for_each_value_that_expires():
     values, seconds = Values(), 300
     for number in range(2000):
@@ -79,7 +77,6 @@ def test_a_large_slot_is_not_examined_for_each_value_that_expires():
     assert len(values) < 2000 + 2 * WAIT_MAX_MS / 1000
 
 
-@pytest.mark.slow
 def test_a_call_examines_a_limited_number_of_values_and_returns_a_limited_number():
     values, count = Values(), 5 * EXAMINED_MAX
     for number in range(count):
@@ -97,7 +94,6 @@ def test_a_call_examines_a_limited_number_of_values_and_returns_a_limited_number
     assert all(record_expires_unix_ms(record) > later_ms for record in values.values())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_no_expired_value_stays_for_long_whatever_happens(seed: int):
     rng, values, now_ms = random.Random(seed), Values(), START_MS

@@ -16,7 +16,6 @@ def short_segments(monkeypatch):
     monkeypatch.setattr(queues, "SEGMENT_KEYS", 8)
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(3))
 def test_an_entry_stays_until_a_twentieth_of_the_memory_is_written_after_it(seed):
     cache, rng = Cache(), random.Random(seed)
@@ -46,7 +45,6 @@ def test_a_lock_outlives_older_pages_that_were_read_once():
         assert cache.has(b"lock-%d" % turn)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("sizes", [(10, 10), (10, 100)])
 def test_an_overwrite_is_a_use(policy, sizes):
@@ -150,7 +148,6 @@ def test_a_lowered_limit_takes_the_unused_entries():
     assert all(map(cache.has, used))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 def test_defragmentation_changes_no_entry_while_writes_go_on(policy, monkeypatch):
     monkeypatch.setattr("zephyr.store.defragmentation.SLICE_OBJECTS", 50)

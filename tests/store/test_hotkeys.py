@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,7 +12,6 @@ from zephyr.store import hotkeys
 from zephyr.store.hotkeys import FADE_AFTER, KEYS_MAX, HotKeys
 
 
-@pytest.mark.thorough
 @given(st.integers(0, 2**32))
 def test_a_share_is_never_too_high_and_hardly_too_low(seed):
     rng = random.Random(seed)

@@ -62,7 +62,6 @@ def assert_like(body, model, rng):
         assert body.rank(probe) == bisect_left(sort_keys, probe)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_ranked", [False, True])
 def test_a_body_grows_and_shrinks_like_a_dict_and_its_past_stays_as_it_was(is_ranked):
     rng, body, model, past = random.Random(1), empty_body(is_ranked=is_ranked), {}, []
@@ -213,7 +212,6 @@ def test_the_log_and_past_revisions_stay_within_their_share_and_end():
     store.check_invariants()
 
 
-@pytest.mark.thorough
 def test_a_full_store_makes_room_for_a_body_in_slices_before_it_arrives():
     store, writer = make_store(2 << 20), Writer()
     for number in range(20_000):
@@ -235,7 +233,7 @@ def alive_bytes(trees):
     return sum({id(leaf): len(leaf) for tree in trees for leaf, _ in tree.leaves(0)}.values())
 
 
-@pytest.mark.thorough
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(6))
 def test_earlier_revisions_are_charged_for_the_leaves_that_they_keep_alive(seed):
     """Some members are far above the average, and one in a while above the whole share of past revisions."""

@@ -26,7 +26,6 @@ def bound_of(store):
     return size.bytes_max
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("is_used", [False, True])
 def test_the_bound_is_a_little_above_the_file(kind, is_used):

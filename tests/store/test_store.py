@@ -29,9 +29,8 @@ def get(store: Store, key: bytes, at_ms: int) -> bytes | None:
     return None if record is None else record_value(record)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 12))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 12))])
 def test_random_operations_agree_with_a_naive_model(policy: str, seed: int):
     """The model keeps the highest version ever seen of each key, and never forgets.
 
@@ -303,7 +302,6 @@ def test_the_count_of_bytes_is_that_of_keys_records_and_a_named_overhead():
     assert store.tombstone_bytes == 24 + TOMBSTONE_OVERHEAD_BYTES
 
 
-@pytest.mark.thorough
 def test_emptied_entries_do_not_pile_up():
     store, writer = make(memory=64 << 20), Writer()
     for number in range(20_000):

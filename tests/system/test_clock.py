@@ -30,13 +30,11 @@ def in_namespace():
     return IN_NAMESPACE
 
 
-@pytest.mark.slow
 def test_the_clock_includes_the_time_in_which_the_machine_slept(in_namespace):
     told = subprocess.run([*in_namespace, sys.executable, "-c", PROGRAM], check=True, capture_output=True, text=True)
     assert round(float(told.stdout)) == SLEPT_S
 
 
-@pytest.mark.thorough
 def test_no_part_of_a_node_reads_another_clock():
     package = Path(zephyr.__file__).parent
     found = [

@@ -29,7 +29,6 @@ def entries(process):
     return [json.loads(line) for line in process.log.text().splitlines() if line]
 
 
-@pytest.mark.slow
 def test_a_node_serves_and_exits_while_its_log_pipe_is_full():
     with node(is_log_full=True) as process:
         block_until(lambda: get(process.http, "/readyz")[0] == 200)
@@ -38,13 +37,11 @@ def test_a_node_serves_and_exits_while_its_log_pipe_is_full():
         assert process.wait(WAIT_MAX_S) == 0
 
 
-@pytest.mark.slow
 def test_a_node_that_cannot_start_exits_while_its_log_pipe_is_full(tmp_path):
     with node("--gossip-keyring", str(tmp_path / "missing"), is_log_full=True) as process:
         assert process.wait(WAIT_MAX_S) == EXIT_CONFIG
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_blocking", [True, False])
 def test_dropped_lines_are_counted_and_announced_and_the_newest_survive(is_blocking):
     script = f"{PRELUDE}os.set_blocking(2, {is_blocking}){FLOOD}"
@@ -86,7 +83,6 @@ def test_warnings_and_the_cause_of_a_crash_reach_the_log():
     assert "ValueError: cause" in fault["exception"]
 
 
-@pytest.mark.slow
 def test_a_node_without_etcd_and_without_a_ring_names_the_way_out():
     with node("--etcd", f"127.0.0.1:{free_port()}", "--log-level", "warning") as process:
         block_until(lambda: "--etcd none" in process.log.text())

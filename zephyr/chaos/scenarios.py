@@ -86,19 +86,19 @@ def _gossip(case: Case, *, keeps_log: bool = False) -> Result:
 SCENARIOS = {
     "cluster": Scenario(
         "whole nodes and etcd under random faults", _cluster,
-        default=Plan(2000, (5,)), ci=Plan(4, (5,)), nightly=Plan(150, (5,)),
+        default=Plan(2000, (5,)), ci=Plan(2, (5,)), nightly=Plan(150, (5,)),
     ),
     "claims": Scenario(
         "the guarantees of reads and writes under random faults", Recorded(claims.ClaimsRun, claims.node_count),
-        default=Plan(200), ci=Plan(2), nightly=Plan(100),
+        default=Plan(200), ci=Plan(1), nightly=Plan(100),
     ),
     "mixed": Scenario(
         "every kind of request to the same few keys", Recorded(mixed.MixedRun, mixed.node_count),
-        default=Plan(500), ci=Plan(4), nightly=Plan(100),
+        default=Plan(500), ci=Plan(2), nightly=Plan(100),
     ),
     "restarts": Scenario(
         "the same, while nodes save their state and start again", Recorded(restarts.RestartsRun, restarts.node_count),
-        default=Plan(300), ci=Plan(4), nightly=Plan(100),
+        default=Plan(300), ci=Plan(2), nightly=Plan(100),
     ),
     "messages": Scenario(
         "clients publish and subscribe", Recorded(messages.MessagesRun, messages.node_count),
@@ -106,11 +106,11 @@ SCENARIOS = {
     ),
     "tracking": Scenario(
         "clients keep near caches", Recorded(tracking.TrackingRun, tracking.node_count),
-        default=Plan(300), ci=Plan(2), nightly=Plan(100),
+        default=Plan(300), ci=Plan(1), nightly=Plan(100),
     ),
     "losses": Scenario(
         "the reports of lost data are compared with the keys that are gone", losses.run_case,
-        default=Plan(100, (3, 4, 6)), ci=Plan(2, (4,)), nightly=Plan(100, (3, 4, 6)),
+        default=Plan(100, (3, 4, 6)), ci=Plan(1, (4,)), nightly=Plan(100, (3, 4, 6)),
     ),
     "late": Scenario(
         "clients give up on writes that their nodes hold up", late.run_case,
@@ -122,7 +122,7 @@ SCENARIOS = {
     ),
     "takeovers": Scenario(
         "an owner of hot keys fails", takeovers.run_case,
-        default=Plan(5 * takeovers.CASES, (3, 5)), ci=Plan(4, (5,)), nightly=Plan(100, (3, 5)),
+        default=Plan(5 * takeovers.CASES, (3, 5)), ci=Plan(2, (5,)), nightly=Plan(100, (3, 5)),
     ),
     "growth": Scenario(
         "what membership costs slow nodes", growth.run_case,

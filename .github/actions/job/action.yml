@@ -34,7 +34,7 @@ runs:
           ~/.npm
           ~/go/pkg/mod
         key: downloads-${{ inputs.command }}-${{ hashFiles('constraints.txt', 'tests/redis_clients/*/package-lock.json', 'tests/redis_clients/*/go.sum') }}
-    # make compiles again if the wheel is missing, or is not that of these sources.
+    # make compiles again if the wheel is missing, or is not that of these sources. The workflows optimise it differently.
     - name: Cache the compiled wheel
       uses: actions/cache@v5
       with:
@@ -42,7 +42,7 @@ runs:
           dist/*.whl
           build/wheel-made
           build/wheel-sources
-        key: wheel-${{ hashFiles('zephyr/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
+        key: wheel-${{ github.workflow }}-${{ hashFiles('zephyr/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
     - name: Create the environment for the source
       shell: bash
       run: deploy/create-venv.sh .venv python3.11

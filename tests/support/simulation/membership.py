@@ -8,7 +8,7 @@ from zephyr.protocol.model import MemberView, Outcome, ReadRequest, WriteRequest
 from zephyr.store.record import record_value
 
 KEYS = [b"key-%d" % number for number in range(20)]
-SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in (2, 3))]
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (2, 3))]
 PROCESS_GONE_S = 1.0
 """Within this time all members call an ended process dead."""
 MACHINE_SILENT_S = 12.0

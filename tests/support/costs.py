@@ -1,0 +1,169 @@
+"""The measured cost of each test function, and which of them fit into `make test`.
+
+`make tiers` measures the tests with `--renew-costs`, and rewrites tests/costs.txt. The unit is a function with all its
+cases, because the ids of cases change more often than the names of functions.
+
+PYTEST_DONT_REWRITE: other modules import this one before pytest loads it as a plugin.
+"""
+
+import re
+import time
+from collections import defaultdict
+from collections.abc import Collection, Generator
+from math import inf
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+QUICK_SUM_S = 45.0
+"""What the quick tests may cost together. Two workers share it, and each must collect the tests first."""
+CHEAP_RULE_S = 0.3
+"""Up to this cost, the directed test of a safety rule is chosen before all other tests."""
+NOISE = 1.5
+"""A cost stays as it is written unless it changes by this factor, so that a renewal changes few lines."""
+FILE = "tests/costs.txt"
+HEADER = """\
+# The milliseconds that each test function takes, and its number of cases. `make tiers` writes this file.
+# The cheapest tests run in `make test`, and so do those that are not listed. A dash marks a test that was not measured.
+"""
+DEFINITION = re.compile(r"^(?:(?:async )?def (?=test)|class (?=Test)|(?=(?:test|Test)\w* = ))(\w+)", re.MULTILINE)
+
+
+class Cost(NamedTuple):
+    seconds: float
+    cases: int
+
+
+UNMEASURED = Cost(inf, 1)
+
+
+def function_of(test_id: str) -> str:
+    """Return `FILE::NAME` of a test's function or class."""
+    return "::".join(test_id.partition("[")[0].split("::")[:2])
+
+
+def functions_in(root: Path, module: str) -> set[str]:
+    """Return the test functions and classes of a module, without importing it."""
+    return {f"{module}::{name}" for name in DEFINITION.findall((root / module).read_text())}
+
+
+def read(root: Path) -> dict[str, Cost]:
+    costs, module = {}, ""
+    for line in (root / FILE).read_text().splitlines():
+        match line.split():
+            case [] | ["#", *_]:
+                pass
+            case [path]:
+                module = path
+            case ["-", name]:
+                costs[f"{module}::{name}"] = UNMEASURED
+            case [milliseconds, cases, name]:
+                costs[f"{module}::{name}"] = Cost(int(milliseconds) / 1000, int(cases))
+            case _:
+                raise pytest.UsageError(f"cannot read {line!r} in {FILE}; after a conflict, keep either side")
+    return costs
+
+
+def write(root: Path, costs: dict[str, Cost]) -> None:
+    """Write the costs of those functions that still exist."""
+    modules = sorted({function.partition("::")[0] for function in costs})
+    lines = [HEADER]
+    for module in filter(lambda module: (root / module).exists(), modules):
+        lines.append(f"\n{module}\n")
+        for function in sorted(functions_in(root, module) & costs.keys()):
+            cost = costs[function]
+            figures = (
+                f"{'-':>7}     " if cost == UNMEASURED else f"{max(1, round(cost.seconds * 1000)):7} {cost.cases:4}"
+            )
+            lines.append(f"{figures} {function.partition('::')[2]}\n")
+    (root / FILE).write_text("".join(lines))
+
+
+def too_costly(costs: dict[str, Cost], safety_tests: Collection[str]) -> set[str]:
+    """Return the functions that do not fit into `make test`. Those with the cheapest cases fit first."""
+
+    def rank(function: str) -> tuple[bool, float, str]:
+        cost = costs[function]
+        is_cheap_rule = function in safety_tests and cost.seconds <= CHEAP_RULE_S
+        return not is_cheap_rule, cost.seconds / cost.cases, function
+
+    left_s, rest = QUICK_SUM_S, set()
+    for function in sorted(costs, key=rank):
+        left_s -= costs[function].seconds
+        if left_s < 0:
+            rest.add(function)
+    return rest
+
+
+def renewed(old: Cost | None, new: Cost) -> Cost:
+    """Return the cost to write, after a measurement."""
+    if old is None:
+        return new
+    is_alike = old.cases == new.cases and old.seconds / NOISE <= new.seconds <= old.seconds * NOISE
+    return old if is_alike or new == UNMEASURED else new
+
+
+class CostMeter:
+    """The plugin of `--renew-costs`. Workers measure, and the main process writes the file."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._seconds: defaultdict[str, list[float]] = defaultdict(list)
+        """Function -> the time of each case that has passed, without shared fixtures."""
+        self._shared_s: dict[str, float] = {}
+        """Function -> the time of the shared fixtures that it needs. Each user counts it, as it may be the only one."""
+        self._setup_s: dict[tuple[str, str], float] = {}
+        """The module and the name of a shared fixture -> the time of its setup."""
+        self._setups_in_case_s = 0.0
+        self._has_passed = True
+
+    def note_unmeasured(self, item: pytest.Item) -> None:
+        """List a test that this run cannot measure."""
+        self._seconds.setdefault(function_of(item.nodeid), [])
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef) -> Generator[None, object, object]:
+        began_s = time.perf_counter()
+        try:
+            return (yield)
+        finally:
+            if fixturedef.scope != "function":
+                took_s = self._setup_s[fixturedef.baseid, fixturedef.argname] = time.perf_counter() - began_s
+                self._setups_in_case_s += took_s
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._has_passed &= report.passed
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
+        self._setups_in_case_s, self._has_passed = 0.0, True
+        began_s = time.perf_counter()
+        result = yield
+        function = function_of(item.nodeid)
+        self.note_unmeasured(item)
+        if self._has_passed:
+            self._seconds[function].append(time.perf_counter() - began_s - self._setups_in_case_s)
+            self._shared_s[function] = sum(
+                took_s
+                for (place, name), took_s in self._setup_s.items()
+                if name in item.fixturenames and item.nodeid.startswith(place)
+            )
+        return result
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_testnodedown(self, node) -> None:
+        seconds, shared_s = getattr(node, "workeroutput", {}).get("costs", ({}, {}))
+        for function, cases in seconds.items():
+            self._seconds[function] += cases
+        self._shared_s |= shared_s
+
+    def pytest_sessionfinish(self, exitstatus: int) -> None:
+        if hasattr(self._config, "workeroutput"):
+            self._config.workeroutput["costs"] = (dict(self._seconds), self._shared_s)
+        elif exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
+            costs = read(self._config.rootpath)
+            for function, cases in self._seconds.items():
+                cost = Cost(sum(cases) + self._shared_s[function], len(cases)) if cases else UNMEASURED
+                costs[function] = renewed(costs.get(function), cost)
+            write(self._config.rootpath, costs)
