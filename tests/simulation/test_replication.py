@@ -39,6 +39,7 @@ def key_of(cluster: Simulation, wanted) -> bytes:
 # --- hints --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 def test_an_owner_that_missed_a_write_gets_it_when_it_is_back(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     first, *_ = owners = owners_of(cluster, key)
@@ -164,6 +165,7 @@ def test_one_of_fifty_creations_at_once_wins(cluster):
     assert record_value(cluster.ask("n3", ReadRequest(b"lock"), wait_s=0.3).record) == winner
 
 
+@pytest.mark.smoke
 def test_no_step_of_a_counter_is_lost_or_counted_twice(cluster):
     begun = [cluster.submit(IDS[number % 5], UpdateRequest(b"hits", "increment", step=1)) for number in range(100)]
     cluster.wait(5)
