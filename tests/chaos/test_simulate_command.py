@@ -2,6 +2,7 @@
 
 import shlex
 import sys
+from collections import Counter
 from datetime import UTC, date, datetime, timedelta
 
 import pytest
@@ -34,6 +35,12 @@ def command(monkeypatch):
 
 def test_each_commit_gets_the_same_seeds_of_every_scenario(command):
     assert {case.scenario for case in command("--tier", "ci") if case.seed == 1} == set(SCENARIOS)
+
+
+def test_the_two_builds_share_the_scenarios_of_a_tier(command):
+    on_wheel, on_source = (command("--tier", "ci", "--build", build) for build in ("wheel", "source"))
+    assert Counter(on_wheel + on_source) == Counter(command("--tier", "ci"))
+    assert {case.scenario for case in on_source} == {"growth"}
 
 
 def test_the_seeds_of_a_night_are_made_of_its_date(command):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import date
-from typing import NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as gossip
@@ -67,6 +67,8 @@ class Scenario(NamedTuple):
     """For `.ci/run`, whose seeds start at 1, so that it is the same for each commit."""
     nightly: Plan
     """For `.ci/nightly`, whose seeds start at `first_seed_of` the day."""
+    build: Literal["wheel", "source"] = "wheel"
+    """The build on which the tiers play it. A scenario that counts function calls needs the source."""
 
 
 def first_seed_of(day: date) -> int:
@@ -126,7 +128,7 @@ SCENARIOS = {
     ),
     "growth": Scenario(
         "what membership costs slow nodes", growth.run_case,
-        default=Plan(1, (10, 50)), ci=Plan(1, (10,)), nightly=Plan(1, (10, 50)),
+        default=Plan(1, (10, 50)), ci=Plan(1, (10,)), nightly=Plan(1, (10, 50)), build="source",
     ),
     "lifeguard": Scenario(
         "false deaths in gossip, with and without Lifeguard", _gossip,

@@ -215,6 +215,7 @@ def _parser() -> argparse.ArgumentParser:
         "--scenario", choices=tuple(SCENARIOS), metavar="NAME", help="default: cluster, or all with --tier"
     )
     parser.add_argument("--tier", choices=("ci", "nightly"), help="play the runs of .ci/run or of .ci/nightly")
+    parser.add_argument("--build", choices=("wheel", "source"), help="with --tier, only the scenarios for that build")
     parser.add_argument("--seeds", type=_count, help="number of seeds for each cell")
     parser.add_argument("--first-seed", type=_count, help="default: 1, or with --tier nightly one made of today's date")
     parser.add_argument("--nodes", help="number of nodes, or several numbers, each with all seeds")
@@ -233,7 +234,9 @@ def _parser() -> argparse.ArgumentParser:
 
 def _planned(arguments: argparse.Namespace, nodes: Sequence[int]) -> list[list[Case]]:
     """Return the runs of each scenario that the arguments ask for."""
-    names = [arguments.scenario] if arguments.scenario else list(SCENARIOS) if arguments.tier else ["cluster"]
+    names = [arguments.scenario or "cluster"]
+    if arguments.tier and not arguments.scenario:
+        names = [name for name, row in SCENARIOS.items() if arguments.build in (None, row.build)]
     first = arguments.first_seed or (first_seed_of(datetime.now(UTC).date()) if arguments.tier == "nightly" else 1)
     plans: dict[str, Plan] = {name: getattr(SCENARIOS[name], arguments.tier or "default") for name in names}
     arms = arguments.arms.split(",")
