@@ -18,7 +18,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[1]
 COPIED = ("bench", "tests", "tools", "zephyr")
 TESTS_FAILED = 1
-"""pytest has other exit codes for a test that cannot be imported, does not exist, or is not in `make test`."""
+"""pytest has other exit codes for a test that cannot be imported, or does not exist."""
 
 
 class Mutation(NamedTuple):

@@ -179,7 +179,7 @@ def is_stale(play, left):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("is_aged", [False, True], ids=["missing", "aged"])
-@pytest.mark.parametrize("change", ["delete", "set", pytest.param("flush", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("change", ["delete", "set", "flush"])
 async def test_no_order_leaves_a_stale_value_or_computes_twice(change, is_aged, figure):
     faults = []
     async for play, left in plays(change, is_aged=is_aged):
@@ -198,9 +198,9 @@ async def test_no_order_leaves_a_stale_value_or_computes_twice(change, is_aged, 
         ("plain", "0.5.0", True),
         ("plain", "plain", False),
         ("raises", "plain", True),
-        pytest.param("plain", "0.5.0", False, marks=pytest.mark.nightly),
-        pytest.param("raises", "plain", False, marks=pytest.mark.nightly),
-        pytest.param("raises", "0.5.0", True, marks=pytest.mark.nightly),
+        ("plain", "0.5.0", False),
+        ("raises", "plain", False),
+        ("raises", "0.5.0", True),
     ],
 )
 async def test_no_order_is_stale_with_permits_a_failing_source_or_an_old_worker(

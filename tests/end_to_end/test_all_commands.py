@@ -58,10 +58,7 @@ def test_each_command_replies_alike_in_all_forms_on_each_size_and_on_a_wrong_typ
 @pytest.mark.skipif(not IS_COMPILED, reason="the limits of time are for the compiled build: use COMPILED=1")
 @pytest.mark.parametrize(
     "sizes",
-    [
-        pytest.param(part, id=part[0], marks=pytest.mark.nightly) if part else pytest.param(None, id="others")
-        for part in PARTS
-    ],
+    [pytest.param(part, id=part[0]) if part else pytest.param(None, id="others") for part in PARTS],
 )
 def test_commands_succeed_at_their_limits_and_change_nothing_above_them(sweep, sizes):
     def part_of(case):

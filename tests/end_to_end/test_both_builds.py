@@ -38,7 +38,8 @@ def simulate(python, scenario, seed):
         ("cluster", 1),
         ("mixed", 5),
         ("restarts", 1),
-        *(pytest.param("claims", seed, marks=pytest.mark.nightly) for seed in (1, 2)),
+        ("claims", 1),
+        ("claims", 2),
     ],
 )
 def test_a_simulation_has_the_same_event_log_in_both_builds(scenario, seed):

@@ -122,7 +122,6 @@ async def test_some_patient_jobs_end_as_at_redis(start_nodes, compare):
         await compare(job, nodes, is_full=False)
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("is_full", [False, True], ids=["empty", "overflowing"])
 @pytest.mark.parametrize("version", range(5, CLUSTER_VERSION_MAX + 1))
 async def test_all_patient_jobs_end_as_at_redis(start_nodes, compare, version, is_full):
@@ -131,7 +130,6 @@ async def test_all_patient_jobs_end_as_at_redis(start_nodes, compare, version, i
         await compare(job, nodes, is_full=is_full)
 
 
-@pytest.mark.nightly
 async def test_they_do_with_a_tenth_of_a_core_for_each_node(start_nodes, compare):
     nodes = await start_nodes(CLUSTER_VERSION_MAX, is_full=False)
     with throttled([node.process.pid for node in nodes], 0.1):
@@ -139,7 +137,7 @@ async def test_they_do_with_a_tenth_of_a_core_for_each_node(start_nodes, compare
             await compare(job, nodes, is_full=False)
 
 
-@pytest.mark.parametrize("way", [pytest.param("direct", marks=pytest.mark.nightly), "HAProxy"])
+@pytest.mark.parametrize("way", ["direct", "HAProxy"])
 async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_nothing(start_cluster, tmp_path, way):
     nodes = (await start_cluster(3, redis=True)).nodes
     with contextlib.ExitStack() as stack:

@@ -14,7 +14,7 @@ KEYS = 2000
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("etcd", [True, False])
 async def test_one_node_after_the_other_is_killed_and_started_again_and_no_key_is_lost(start_cluster, figure, etcd):
     cluster = await start_cluster(5, "--evict-after", "500ms", etcd=etcd)
     values = {f"key-{number}": b"%d" % number * 50 for number in range(KEYS)}

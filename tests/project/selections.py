@@ -3,7 +3,7 @@
     python tests/project/selections.py FILE
 
 FILE has a JSON list of groups of commands. A command says whether it runs on the wheel, and has its arguments. The list
-is replaced by one with all tests that exist, and then the tests of each group.
+is replaced by one with all tests that exist, those that are not for the night, and then the tests of each group.
 """
 
 import json
@@ -58,7 +58,8 @@ if __name__ == "__main__":
     sys.path[0] = str(Path.cwd())  # As with `python -m pytest`.
     file = Path(sys.argv[1])
     tiers = import_module("tests.support.tiers")
-    found = [select(f"--tier all:{','.join(tiers.BUILDS + tiers.TOOLS)}", ignores_nothing=True)]
+    parts = ",".join(tiers.BUILDS + tiers.TOOLS)
+    found = [select(f"--tier {names}:{parts}", ignores_nothing=True) for names in ("all", "quick,ci")]
     found += [
         [test for wheel, arguments in commands for test in select(arguments, is_on_wheel=bool(wheel))]
         for commands in json.loads(file.read_text())

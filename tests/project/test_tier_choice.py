@@ -134,12 +134,13 @@ def node(): time.sleep(0.2)
 def test_first(node): pass
 def test_second(node): pass
 def test_skipped(): pytest.skip()
+def test_failed(): assert False
 """)
     run(project, "-p", "xdist", "-n", workers, "--tier", "quick,ci", "--renew-costs")
     measured = {function.partition("::test_")[2]: cost for function, cost in costs.read(project).items()}
     assert {name for name, cost in measured.items() if cost == UNMEASURED} == {"page", "skipped"}
     assert min(measured["first"].seconds, measured["second"].seconds) >= 0.2
-    assert "deleted" not in measured
+    assert measured.keys().isdisjoint({"deleted", "failed"})
     assert run(project)[0] == {*QUICK, "costly", "costly_too", "first", "second"}
 
 

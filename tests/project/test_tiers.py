@@ -76,9 +76,10 @@ def test_each_test_is_selected_by_a_job(dry_run, tmp_path, figure):
     file = tmp_path / "selections.json"
     file.write_text(json.dumps(commands))
     subprocess.run([sys.executable, selections.__file__, file], cwd=ROOT, check=True)
-    everything, change, night = map(set, json.loads(file.read_text()))
+    everything, first_tiers, change, night = map(set, json.loads(file.read_text()))
 
     assert everything == change | night
+    assert first_tiers == change, "give these tests a job in .ci/run, or mark them as nightly"
     for name in FOR_EACH_CHANGE:
         assert set() < {test for test in everything if name in test} <= change, name
     assert safety_tests(ROOT) - set(map(function_of, change)) == set(), "a safety rule is tested only at night"

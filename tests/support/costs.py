@@ -18,7 +18,7 @@ import pytest
 
 QUICK_SUM_S = 45.0
 """What the quick tests may cost together. Two workers share it, and each must collect the tests first."""
-CHEAP_RULE_S = 0.3
+CHEAP_RULE_S = 0.5
 """Up to this cost, the directed test of a safety rule is chosen before all other tests."""
 NOISE = 1.5
 """A cost stays as it is written unless it changes by this factor, so that a renewal changes few lines."""
@@ -116,7 +116,8 @@ class CostMeter:
         self._setup_s: dict[tuple[str, str], float] = {}
         """The module and the name of a shared fixture -> the time of its setup."""
         self._setups_in_case_s = 0.0
-        self._has_passed = True
+        self._outcomes: set[str] = set()
+        """Those of the current case's setup, call and teardown."""
 
     def note_unmeasured(self, item: pytest.Item) -> None:
         """List a test that this run cannot measure."""
@@ -133,16 +134,17 @@ class CostMeter:
                 self._setups_in_case_s += took_s
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._has_passed &= report.passed
+        self._outcomes.add(report.outcome)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
-        self._setups_in_case_s, self._has_passed = 0.0, True
+        self._setups_in_case_s, self._outcomes = 0.0, set()
         began_s = time.perf_counter()
         result = yield
         function = function_of(item.nodeid)
-        self.note_unmeasured(item)
-        if self._has_passed:
+        if "skipped" in self._outcomes:
+            self.note_unmeasured(item)
+        elif "failed" not in self._outcomes:  # A new test that fails stays in `make test`.
             self._seconds[function].append(time.perf_counter() - began_s - self._setups_in_case_s)
             self._shared_s[function] = sum(
                 took_s
