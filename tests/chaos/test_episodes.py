@@ -31,6 +31,7 @@ def ad_hoc(play, *needs: Fault, is_etcds: bool = False) -> Scenario:
     return Scenario("ad-hoc", "", frozenset(needs), play, is_etcds=is_etcds)
 
 
+@pytest.mark.nightly
 def test_a_killed_node_is_known_at_once_and_out_after_the_grace():
     report = play(SCENARIOS["kill-one"], replace(PLAN, repetitions=2))
     assert report.has_converged
@@ -89,6 +90,7 @@ def test_the_same_seed_is_the_same_run_to_the_byte():
     assert logs[0] == logs[1] != logs[2]
 
 
+@pytest.mark.nightly
 def test_a_fault_lasts_as_long_as_requested():
     seen = []
 

@@ -31,6 +31,7 @@ def run_command(capfd):
 SIMULATED = ("--driver", "simulator", "-n", "3", "--seed", "1")
 
 
+@pytest.mark.nightly
 def test_a_table_has_a_row_a_repetition_and_the_percentiles(run_command):
     code, out, err = run_command("run", "kill-one", *SIMULATED, "--repeat", "2")
     assert code == 0
@@ -163,6 +164,7 @@ def test_docker_refuses_a_network_fault_and_names_the_drivers_that_have_it(run_c
     assert err.endswith(" here; use --driver simulator, or --driver process as root\n")
 
 
+@pytest.mark.nightly
 def test_the_diagnosis_of_a_partition_is_printed_from_both_sides(run_command):
     code, out, err = run_command("run", "partition", *SIMULATED)
     victim = out.splitlines()[1].split("\t")[1]
@@ -221,6 +223,7 @@ def test_the_list_shows_which_drivers_support_each_scenario(run_command):
     assert document["scenarios"][2]["drivers_as_root"] == ["process"]
 
 
+@pytest.mark.nightly
 def test_a_terminal_has_a_line_a_node_that_changes_in_its_place():
     ours, theirs = pty.openpty()
     with os.fdopen(ours, "rb", buffering=0) as screen:

@@ -126,6 +126,7 @@ def test_a_cluster_that_left_copies_out_does_not_claim_that_all_are_made(node, f
     assert result == (0, b"healthy: ring 7 has 3 owners, but 9 copies were left out for lack of memory\n", "")
 
 
+@pytest.mark.nightly
 def test_a_node_with_tls_is_healthy_without_its_flags(first_process, capfdbinary, tmp_path):
     with lone_process.node(*ClientSecrets(tmp_path).tls_flags) as process:
         block_until(lambda: run(capfdbinary, "health", "--ready", "--http", process.http)[0] == 0)

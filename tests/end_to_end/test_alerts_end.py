@@ -160,6 +160,7 @@ def test_each_alert_is_raised_and_ended_here_or_has_a_reason_why_not():
     assert raised == ended == set(re.findall(r"alert: Zephyr(\w+)", RULES)) - RAISED_ELSEWHERE.keys()
 
 
+@pytest.mark.nightly
 async def test_after_the_repair_of_a_full_etcd_no_node_calls_it_read_only(start_cluster):
     async with small_etcd() as etcd:
         cluster = await start_cluster(3, "--lease-ttl", "2s", "--evict-after", "0s", etcd=etcd)

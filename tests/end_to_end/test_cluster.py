@@ -186,6 +186,7 @@ async def test_without_etcd_at_the_start_a_node_says_so_and_joins_when_it_comes(
     await until(lambda: "etcd-unreachable" in node.log.read_text())
 
 
+@pytest.mark.nightly
 async def test_a_cluster_may_live_by_gossip_alone(start_cluster):
     cluster = await start_cluster(3, "--evict-after", "2s", etcd=False)
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/key", b"value"))[0] == 201

@@ -188,6 +188,7 @@ async def test_a_node_killed_while_etcd_is_down_keeps_its_place_until_etcd_is_ba
     assert {item: after[item] - before[item] for item in after} == dict.fromkeys(ids(others), 1)
 
 
+@pytest.mark.nightly
 async def test_a_node_that_joins_while_etcd_is_down_coordinates_and_owns_when_it_is_back(
     start_cluster, new_node, figure
 ):

@@ -116,6 +116,7 @@ def test_a_key_that_is_about_to_expire_may_be_on_one_side_only(old, ours, copy, 
     assert verify(copy, old, ours) == (0, {})
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ADDERS)
 def test_one_member_of_a_paged_collection_is_a_difference(old, ours, copy, between_pages, kind):
     with client(old) as source, client(ours) as target:

@@ -249,6 +249,7 @@ def fill_slot(connection, size=0):
     return [f"{{a}} moved {kind}" for kind in ("string", *ADDERS)]
 
 
+@pytest.mark.nightly
 def test_a_half_moved_slot_of_the_source_is_copied_whole(half_moved, ours, copy, between_pages, monkeypatch):
     (port, *peers), cluster, move = half_moved
     fill(cluster)

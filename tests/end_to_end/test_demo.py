@@ -175,6 +175,7 @@ def test_ctrl_c_while_etcd_starts_begins_no_tour(start_demo, base_port, fake_etc
     assert (process.returncode, out, err.strip()) == (130, "", "Starting etcd ...\nStopping ...")
 
 
+@pytest.mark.nightly
 def test_once_plays_the_tour_and_exits_on_a_terminal(start_demo, base_port):
     screen, terminal = pty.openpty()
     with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb") as stdout:
@@ -239,6 +240,7 @@ def test_a_cluster_without_etcd_plays_the_tour_too(start_demo, tmp_path, base_po
     assert_nothing_is_left(tmp_path, base_port)
 
 
+@pytest.mark.nightly
 def test_a_terminated_demo_stops_everything(start_demo, tmp_path, base_port):
     process = start_demo("--base-port", str(base_port), "--no-etcd")
     assert process.stdout.readline() == "id\turl\tpid\n"  # It is up.
@@ -250,6 +252,7 @@ def test_a_terminated_demo_stops_everything(start_demo, tmp_path, base_port):
     assert_nothing_is_left(tmp_path, base_port)
 
 
+@pytest.mark.nightly
 def test_a_demo_that_is_killed_takes_its_nodes_along(start_demo, tmp_path, base_port):
     require_etcd()
     process = start_demo("--base-port", str(base_port))

@@ -121,6 +121,7 @@ async def test_a_compaction_during_the_watch_loses_no_change(start_cluster, figu
     await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
 
+@pytest.mark.nightly
 async def test_a_change_that_was_compacted_away_before_a_slow_watch_had_it_is_not_lost(start_cluster, figure):
     cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", NEVER)
     slow, other, victim = cluster.nodes
@@ -267,6 +268,7 @@ def leader_in(status: list[dict]) -> int:
     return next(number for number, item in enumerate(status) if item["header"]["member_id"] == item["leader"])
 
 
+@pytest.mark.nightly
 async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(start_cluster, figure):
     async with three_members() as members, contextlib.AsyncExitStack() as stack:
         cluster = await start_cluster(3, etcd=members[0], endpoints=",".join(member.endpoint for member in members))

@@ -82,6 +82,7 @@ async def test_a_terminated_node_has_left_and_is_not_called_dead(start_cluster):
     assert deaths(cluster) == []
 
 
+@pytest.mark.nightly
 async def test_a_stopped_process_kills_nobody_and_is_back_when_it_goes_on(start_cluster, figure):
     cluster = await start_cluster(5, "--log-format", "json", etcd=False)
     victim = cluster.nodes[1]

@@ -18,6 +18,7 @@ def logged(level: str, *nodes) -> set[str]:
     return {entry["event"] for entry in entries if entry["level"] == level and "source" in entry}
 
 
+@pytest.mark.nightly
 async def test_a_death_a_lost_lease_and_an_outage_of_etcd_are_warnings(start_cluster):
     cluster = await start_cluster(3, *FLAGS, "--lease-ttl", "3s")
     first, _, victim = cluster.nodes

@@ -16,6 +16,7 @@ from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES
 pytestmark = pytest.mark.timeout(600)
 
 
+@pytest.mark.nightly
 async def test_a_full_cluster_heals_its_keys_in_use_and_counts_the_copies_left_out(start_cluster):
     cluster = await start_cluster(4, "--memory", "16MiB", "--evict-after", "1s", etcd=False)
     *others, victim = cluster.nodes

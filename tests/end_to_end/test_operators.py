@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 
+import pytest
+
 from tests.support.waiting import WAIT_MAX_S, until
 
 
@@ -117,6 +119,7 @@ async def test_a_plan_shows_the_moves_and_changes_nothing(start_cluster):
     assert (await cluster.request(first, "GET", f"/cluster/plan{everybody}"))[0] == 400
 
 
+@pytest.mark.nightly
 async def test_a_drained_node_is_emptied_and_serves_on_until_an_operator_ends_that(start_cluster):
     cluster = await start_cluster(4)
     first, drained = cluster.nodes[0], cluster.nodes[3]

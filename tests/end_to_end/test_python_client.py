@@ -57,6 +57,7 @@ async def test_conditions_and_counters(cache):
     assert [await cache.incr("k"), await cache.incr("k", -10)] == [8, -2]
 
 
+@pytest.mark.nightly
 async def test_many_keys_may_exceed_every_limit_of_a_batch(cache):
     values = {b"many:%d" % number: bytes(1 << 20 if number < 18 else number % 3) for number in range(1100)}
     await cache.set_many(values, ttl="1h")
@@ -82,6 +83,7 @@ def test_the_example_of_the_manual_prints_what_it_says(lone_node, capsys):
     assert capsys.readouterr().out.splitlines() == re.findall(r"# (.*)", code)
 
 
+@pytest.mark.nightly
 async def test_a_kill_under_load_fails_no_read_or_plain_write_and_counts_no_step_twice(start_cluster, figure):
     cluster = await start_cluster(3)
     urls, counts, stop = [node.http for node in cluster.nodes], Counter(), asyncio.Event()

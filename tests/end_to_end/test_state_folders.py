@@ -10,6 +10,8 @@ import socket
 import struct
 from zlib import crc32
 
+import pytest
+
 from tests.support.waiting import until
 from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
@@ -82,6 +84,7 @@ async def test_health_warns_before_a_stop_for_which_the_drain_timeout_is_too_sho
     await until(warns)
 
 
+@pytest.mark.nightly
 async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what_force_has_cost(
     start_cluster, stop_timers, tmp_path
 ):

@@ -30,6 +30,7 @@ async def test_batches_and_pages_of_keys_work_where_values_are_small(start_clust
         assert sorted(found) == keys
 
 
+@pytest.mark.nightly
 async def test_the_largest_value_is_written_and_read_within_the_default_deadline(start_cluster):
     cluster = await start_cluster(3, "--value-max", "64MiB", "--memory", "512MiB")
     value = random.Random(1).randbytes(64 << 20)
@@ -38,6 +39,7 @@ async def test_the_largest_value_is_written_and_read_within_the_default_deadline
         assert await cluster.request(node, "GET", "/kv/large") == (200, value)
 
 
+@pytest.mark.nightly
 async def test_a_rolling_restart_lowers_the_limit_and_keeps_the_larger_values(start_cluster):
     cluster = await start_cluster(2, "--value-max", "4MiB")
     value = random.Random(1).randbytes(2_000_000)

@@ -39,6 +39,7 @@ def bare_lines(source):
     return [node.lineno for node in ast.walk(ast.parse(source)) if is_bare(node)]
 
 
+@pytest.mark.nightly
 def test_no_cluster_version_is_compared_with_a_number():
     paths = [path for path in PACKAGE.rglob("*.py") if path != TABLE and "chaos" not in path.relative_to(PACKAGE).parts]
     sources = {path: text for path in paths if "version" in (text := path.read_text())}

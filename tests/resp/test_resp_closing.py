@@ -24,6 +24,7 @@ def announced_writes(count):
     return [command for number in range(count) for command in (f"SET k{number} 1", f"PUBLISH news {number}")]
 
 
+@pytest.mark.nightly
 @on_both_loops
 async def test_all_commands_run_however_the_client_closes():
     for count in (3, 600):  # The longer pipeline is still in the kernel when the first reply fails.

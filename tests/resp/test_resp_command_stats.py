@@ -37,6 +37,7 @@ async def section(redis, name):
     return dict(line.split(":") for line in (await redis(f"INFO {name}")).decode().splitlines()[1:])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("command", "name", "reason"),
     [

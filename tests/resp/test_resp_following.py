@@ -21,6 +21,7 @@ def nodes(tmp_path):
         yield started
 
 
+@pytest.mark.nightly
 async def test_the_cluster_port_redirects_and_scans_its_own_slots_and_the_other_stays_standalone(nodes):
     port, owners = min(nodes), []
 
@@ -98,6 +99,7 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
         assert await redis.ended() == b""
 
 
+@pytest.mark.nightly
 async def test_a_node_that_stops_names_a_peer_to_those_who_ask(tmp_path):
     async def names_a_peer():
         return int((await ask(port, "SENTINEL GET-MASTER-ADDR-BY-NAME any"))[1]) in {*nodes} - {port}
@@ -143,6 +145,7 @@ async def test_a_connection_subscribes_to_sentinels_events_and_then_runs_no_othe
         assert await redis.read(2) == ["+RESET", b"1"]
 
 
+@pytest.mark.nightly
 async def test_a_node_without_a_ring_is_loading_and_in_the_end_sends_away_a_client_that_waits_for_it():
     port = free_port()
     with lone_process.node("--redis", str(port), "--etcd", f"127.0.0.1:{free_port()}") as node:

@@ -207,6 +207,7 @@ async def test_each_node_lists_the_keys_that_the_slot_map_gives_it_also_after_a_
         await check(sorted(nodes)[1:], has_changed=True)
 
 
+@pytest.mark.nightly
 async def test_the_port_uses_the_certificate_and_the_tokens_of_the_node(tmp_path):
     files, port, value = ClientSecrets(tmp_path), free_port(), random.Random(1).randbytes(1 << 20)
     with lone_process.node("--redis", str(port), *files.token_flags, *files.tls_flags) as node:

@@ -85,6 +85,7 @@ async def transcript(ports, protocol):
         return lines
 
 
+@pytest.mark.nightly
 async def test_clients_of_three_nodes_get_the_bytes_that_those_of_one_redis_server_get(patient_nodes, redis_port):
     for protocol in (2, 3):
         assert await transcript(patient_nodes, protocol) == await transcript([redis_port] * 3, protocol)

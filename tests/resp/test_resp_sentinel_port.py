@@ -119,6 +119,7 @@ async def test_nodes_without_the_port_and_of_release_0_3_are_masters_but_no_sent
         await site.until_spread_over("n1", "n2")
 
 
+@pytest.mark.nightly
 async def test_the_port_uses_the_certificate_and_the_tokens_of_the_node(tmp_path):
     files, port, redis_port = ClientSecrets(tmp_path), free_port(), free_port()
     flags = ("--redis", str(redis_port), "--redis-sentinel-port", str(port), "--redis-sentinel-names", "cache, pages")

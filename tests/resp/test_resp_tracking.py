@@ -297,6 +297,7 @@ async def test_a_client_drops_everything_before_a_reply_in_parts_in_which_no_pus
     assert client.order[-3:] == [("push", ALL), replies, ("push", b"a")]
 
 
+@pytest.mark.nightly
 async def test_a_read_at_the_cluster_port_is_invalidated_by_a_write_through_any_node(tmp_path):
     read = ["CLIENT CACHING YES", "MULTI", "PTTL a", "GET a", "EXEC"]
     with three_nodes(tmp_path, *CLUSTER_PORT) as nodes:

@@ -112,6 +112,7 @@ async def test_changes_through_another_node_give_the_pushes_of_redis(redis_port,
 WORDS = ["OPTIN", "OPTOUT", "BCAST", "NOLOOP", "PREFIX a", "PREFIX ab", "PREFIX b", "PREFIX", "REDIRECT x", "FAST"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("protocol", [2, 3])
 async def test_options_are_accepted_and_shown_as_by_redis(redis_port, redis, protocol):
     def plain(reply):

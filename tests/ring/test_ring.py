@@ -213,6 +213,7 @@ def test_without_zones_a_join_only_inserts_the_newcomer_into_the_owners_of_a_slo
         assert len(kept) >= after.owners_per_slot - 1
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("members_count", "each_pp"), [(5, None), (10, 1.0), (20, 1.0)])
 def test_a_join_moves_its_share_of_the_primaries_within_one_percentage_point(members_count, each_pp):
     """For the mean of ten sets of ids always, and for each of the ten sets from ten members on.

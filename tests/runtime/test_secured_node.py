@@ -55,6 +55,7 @@ def test_all_processes_are_locked_and_local_commands_need_no_credentials(tmp_pat
     assert ANY_SECRET not in log
 
 
+@pytest.mark.nightly
 def test_a_reachable_node_warns_without_tokens_and_does_not_start_with_tokens_alone(tmp_path):
     reachable = ["--http", "0.0.0.0:0", "--peer", "0.0.0.0:0", "--advertise", "127.0.0.1"]
     with node(*reachable) as process:

@@ -25,6 +25,7 @@ def test_repeated_sigterms_do_not_abort_the_drain():
         assert process.log.text().count("drain_timeout_s") == 1
 
 
+@pytest.mark.nightly
 def test_sigint_aborts_the_drain():
     with node("--shutdown-delay", "60s", "--drain-timeout", "100s") as process:
         block_until(lambda: get(process.http, "/readyz")[0] == 200)
@@ -48,6 +49,7 @@ def test_a_sighup_during_the_start_is_handled_afterwards():
         assert process.poll() is None
 
 
+@pytest.mark.nightly
 def test_a_key_file_that_hangs_holds_up_neither_requests_nor_the_exit(tmp_path):
     keys = tmp_path / "keys"
     keys.write_bytes(base64.b64encode(os.urandom(32)))

@@ -104,6 +104,7 @@ def children(process):
     return [int(pid) for pid in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()]
 
 
+@pytest.mark.nightly
 def test_a_sigterm_to_every_process_as_systemd_sends_it_drains_all_members():
     with node("--processes", "2", "--shutdown-delay", "1s") as machine:
         block_until(lambda: machine.log.text().count("version=") == 2)

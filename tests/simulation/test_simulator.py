@@ -239,6 +239,7 @@ def test_a_silent_peer_costs_its_requests_a_timeout_and_no_more():
     assert simulation.node("n1").coordinator.requests.unanswered_count == 0
 
 
+@pytest.mark.nightly
 def test_a_seed_holds_and_gives_the_same_log_to_the_byte():
     first, second = RandomRun(3, 5), RandomRun(3, 5)
     first.run()

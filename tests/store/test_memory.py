@@ -109,6 +109,7 @@ def fill(store: Store, size: int = 20) -> None:
         store.apply(key_slot(key), key, pack_record(clock.stamp(START_MS), bytes(size)), START_MS)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
 def test_one_call_evicts_a_bounded_number_and_expiry_evicts_the_rest(policy: str):
     store = make(policy, memory_shares(Settings(id="n1", memory=16 << 20, value_max=1)))

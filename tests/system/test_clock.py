@@ -35,6 +35,7 @@ def test_the_clock_includes_the_time_in_which_the_machine_slept(in_namespace):
     assert round(float(told.stdout)) == SLEPT_S
 
 
+@pytest.mark.nightly
 def test_no_part_of_a_node_reads_another_clock():
     package = Path(zephyr.__file__).parent
     found = [
