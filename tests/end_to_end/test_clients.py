@@ -93,6 +93,7 @@ FETCH = """async ([method, url, body]) => {
 }"""
 
 
+@pytest.mark.nightly
 @pytest.mark.browser
 @pytest.mark.timeout(180)
 async def test_a_page_in_a_browser_never_gets_an_overwritten_value(start_cluster, new_page, tmp_path, subtests):

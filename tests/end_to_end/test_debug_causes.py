@@ -18,7 +18,7 @@ from tests.support.waiting import promised
 from zephyr.api.admin.history import MINUTE_STEPS, RECENT_STEPS, STEP_S
 from zephyr.chaos.values import incompressible
 
-pytestmark = [pytest.mark.browser, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.browser, pytest.mark.nightly, pytest.mark.timeout(300)]
 
 NAMED_MAX_S = 10.0
 """From the start of a problem until the page names its cause: the promise."""

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.processes.debug_browser import expect, show, take_pictures
 
-pytestmark = [pytest.mark.browser, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.browser, pytest.mark.nightly, pytest.mark.timeout(240)]
 
 WATCH_FOR_RED = """() => {
   window.red = new Set();

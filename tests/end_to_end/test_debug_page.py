@@ -179,6 +179,7 @@ async def walk(page: Any) -> None:
     await expect(pause).to_have_attribute("aria-pressed", "false")
 
 
+@pytest.mark.nightly
 async def test_the_ring_stands_while_etcd_is_unavailable_and_when_it_comes_back_empty(start_cluster, new_page):
     cluster = await start_cluster(5)
     page, seen = await show(new_page, cluster.nodes[0])
@@ -209,6 +210,7 @@ async def test_the_ring_stands_while_etcd_is_unavailable_and_when_it_comes_back_
     assert seen.complaints == []
 
 
+@pytest.mark.nightly
 async def test_a_page_outlives_the_node_that_serves_it(start_cluster, new_page):
     cluster = await start_cluster(3)
     first = cluster.nodes[0]
@@ -228,6 +230,7 @@ async def test_a_page_outlives_the_node_that_serves_it(start_cluster, new_page):
     assert seen.complaints_but("net::ERR_") == []
 
 
+@pytest.mark.nightly
 async def test_a_node_that_does_not_answer_is_named_and_does_not_delay_the_page(start_cluster, new_page):
     cluster = await start_cluster(3)
     page, seen = await show(new_page, cluster.nodes[0])

@@ -67,6 +67,7 @@ async def test_both_protocols_count_each_cause_and_http_names_it(start_cluster):
     assert misses["conclusion"] == "13 % of the misses are of evicted keys; more memory would help"
 
 
+@pytest.mark.nightly
 @pytest.mark.browser
 @pytest.mark.timeout(180)
 async def test_the_page_names_the_cause_of_each_key_and_draws_the_conclusion(start_cluster, new_page):

@@ -20,7 +20,8 @@ def test_an_edit_must_fit_in_exactly_one_place(source):
 
 
 @pytest.mark.parametrize(("new", "is_caught"), [("1", True), ("3", False), ("(", False)])
-def test_only_a_failed_test_catches_an_edit(tmp_path, new, is_caught):
+def test_only_a_failed_test_catches_an_edit(tmp_path, monkeypatch, new, is_caught):
+    monkeypatch.setenv("PYTEST_ADDOPTS", "--disable-plugin-autoload -p timeout")  # The others take seconds to load.
     (tmp_path / "rule.py").write_text("QUORUM = 2")
     (tmp_path / "test_rule.py").write_text("from rule import QUORUM\ndef test_it(): assert QUORUM > 1")
     assert try_mutation(tmp_path, Mutation("rule", "rule.py", "2", new, "test_rule.py::test_it")) is is_caught

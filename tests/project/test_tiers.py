@@ -31,7 +31,7 @@ FOR_EACH_CHANGE = (
     "test_a_recent_release_upgrades_and_rolls_back_until_finish[0.7-etcd]",
     "test_the_five_commands_work_on_every_up",
     "tests/redis_clients/test_redis_libraries.py",
-    "tests/end_to_end/test_debug_page.py",
+    "test_a_killed_node_is_named_known_to_all_removed_and_then_all_agree",
 )
 RANDOM_RUNS = {"test_claims.py", "test_mixed.py", "test_random_mutants.py"}
 """The files of simulations that may have only nightly tests, because the job `seeds` plays their scenarios."""

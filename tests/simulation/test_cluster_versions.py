@@ -220,14 +220,12 @@ FAULTS = {
     "etcd-down": lambda cluster, _victim: cluster.switch_etcd(is_up=False),
     "etcd-wiped": wipe_etcd,
 }
-IN_CI = {("rollback", True, 0), ("etcd-wiped", True, 0), ("kill", False, 0), ("partition", False, 0)}
 CASES = [
-    pytest.param(*case, marks=() if case in IN_CI else pytest.mark.nightly)
-    for case in itertools.product(FAULTS, (True, False), range(6))
-    if case[1] or not case[0].startswith("etcd")
+    case for case in itertools.product(FAULTS, (True, False), range(6)) if case[1] or not case[0].startswith("etcd")
 ]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("fault", "has_etcd", "seed"), CASES)
 def test_a_fault_around_finish_loses_no_key_and_lowers_no_version(fault, has_etcd, seed):
     rng = random.Random(f"{fault}/{has_etcd}/{seed}")

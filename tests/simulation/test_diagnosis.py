@@ -95,21 +95,7 @@ def named(findings):
     return current(findings) or [(item["code"], item["nodes"]) for item in findings if item["code"].startswith("node-")]
 
 
-@pytest.mark.nightly(
-    but=[
-        "exit-3",
-        "hang-3",
-        "partition-5",
-        "one-way-3",
-        "link-3",
-        "udp-3",
-        "tcp-3",
-        "lossy-3",
-        "stalls-3",
-        "no-etcd-3",
-        "crash-loop-3",
-    ]
-)
+@pytest.mark.nightly(but=["exit-3", "partition-5", "no-etcd-3"])
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_fault_is_one_finding_on_each_side_until_its_repair(name, size):
@@ -243,7 +229,7 @@ def busy(cluster, ids):
 OPTIONS = {upgrade: {"version_max": CLUSTER_VERSION_MAX - 1}, warm_restart: {"state_dir": "/state"}}
 
 
-@pytest.mark.nightly(but=["upgrade-3", "busy-3"])
+@pytest.mark.nightly(but=["busy-3"])
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("change", [first_start, rolling_restart, warm_restart, scaling, upgrade, election, busy])
 def test_routine_is_no_fault_and_leaves_no_warning(change, size):

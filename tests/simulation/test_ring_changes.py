@@ -407,6 +407,7 @@ def test_a_member_that_refuses_every_write_does_not_hold_up_a_change(cluster):
     assert (record.step, record.ids) == ("settled", (*IDS, "n6"))
 
 
+@pytest.mark.nightly
 def test_no_counter_fails_or_loses_a_step_while_the_ring_changes(cluster):
     asked, rng = [], random.Random(1)
     cluster.start("n6")

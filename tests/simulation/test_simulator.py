@@ -144,6 +144,7 @@ def test_a_wiped_etcd_changes_no_ring_and_has_all_members_back_within_five_secon
     assert changes == [item.node.ring_change_count for item in simulation.nodes.values()]
 
 
+@pytest.mark.nightly
 def test_a_wipe_that_the_watch_cannot_see_is_found_by_the_check():
     simulation = cluster()
     simulation.etcd.revision, simulation.etcd.pairs, simulation.etcd.leases = 1, {}, {}

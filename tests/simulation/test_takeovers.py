@@ -99,6 +99,7 @@ def test_a_node_that_is_a_little_late_with_the_ring_delays_requests_by_about_as_
     assert slowest_s < OTHER_RING_PAUSE_S / 2
 
 
+@pytest.mark.nightly
 def test_the_workload_feels_a_hung_owner_only_before_cluster_version_7():
     assert TakeoverRun(HANG_OF_FIRST_OWNER, 3, cluster_version=6).run()["failed requests"] > 100
     figures = TakeoverRun(HANG_OF_FIRST_OWNER, 3).run()
