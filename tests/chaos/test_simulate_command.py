@@ -8,8 +8,10 @@ from datetime import UTC, date, datetime, timedelta
 import pytest
 
 from zephyr.chaos import simulate
-from zephyr.chaos.scenarios import SCENARIOS, SEEDS_EACH_NIGHT_MAX, first_seed_of
-from zephyr.chaos.sim.gossip_scenarios import Result
+from zephyr.chaos.checks.checkers import Report
+from zephyr.chaos.scenarios import SCENARIOS, SEEDS_EACH_NIGHT_MAX, SERVED_TOO_LITTLE, first_seed_of
+from zephyr.chaos.sim.gossip_scenarios import Case, Result
+from zephyr.chaos.sim.message_scenarios import MessagesRun
 
 
 @pytest.fixture
@@ -68,6 +70,14 @@ def test_the_command_that_a_failure_prints_replays_that_run(command, capsys, sce
     printed = shlex.split(capsys.readouterr().out.rpartition("replay: ")[2].splitlines()[0])
     assert printed[:3] == ["python", "-m", "zephyr.chaos.simulate"]
     assert command(*printed[3:]) == [failed]
+
+
+def test_the_replay_of_a_run_that_served_too_little_fails_as_the_run_did(monkeypatch, capsys):
+    monkeypatch.setattr(MessagesRun, "run", lambda _: Report([], operations=100, served=0))
+    case = Case("messages", nodes=2)
+    assert simulate.play(case).failure == SERVED_TOO_LITTLE
+    assert simulate.replay(case, log=False) == 1
+    assert f"{SERVED_TOO_LITTLE}: 0 of 100 operations" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("arguments", ["--seeds 0", "--seeds many", "--first-seed -1", "--tier quick", "--nodes 3,x"])

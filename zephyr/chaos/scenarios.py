@@ -24,6 +24,7 @@ from zephyr.chaos.sim.cluster_scenarios import run_seed
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 
 SEEDS_EACH_NIGHT_MAX = 10_000
+SERVED_TOO_LITTLE = "the run served too little to show anything"
 
 
 class Plan(NamedTuple):
@@ -52,7 +53,7 @@ class Recorded(NamedTuple):
         """Play one run."""
         played = claims.play_run(self.new_run(case.seed, case.nodes))
         is_idle = played.report is not None and not played.report.is_served
-        failure = played.failure or ("the run served too little to show anything" if is_idle else "")
+        failure = played.failure or (SERVED_TOO_LITTLE if is_idle else "")
         return Result(case, played.figures(), failure, played.log_digest)
 
 

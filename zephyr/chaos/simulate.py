@@ -29,7 +29,7 @@ from rich.table import Table as RichTable
 from zephyr.chaos.checks.checkers import judged_share
 from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.report import Table, tables
-from zephyr.chaos.scenarios import SCENARIOS, Plan, Recorded, first_seed_of
+from zephyr.chaos.scenarios import SCENARIOS, SERVED_TOO_LITTLE, Plan, Recorded, first_seed_of
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest
 from zephyr.chaos.sim.gossip_scenarios import (
@@ -157,8 +157,10 @@ def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
         for violation in verdict.violations:
             seen = "".join(f"\n    {item.text()}" for item in violation.operations)
             print(f"  {violation.text}{seen}", file=sys.stderr)
+    if not report.is_served:
+        print(f"{SERVED_TOO_LITTLE}: {report.served} of {report.operations} operations", file=sys.stderr)
     print(f"seed {case.seed}: {len(report.red)} red; log {log_digest(run.simulation.log)}", file=sys.stderr)
-    return 1 if report.red else 0
+    return 1 if report.red or not report.is_served else 0
 
 
 def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
