@@ -113,6 +113,7 @@ async def assert_requests_pass_unchanged(checkout: Checkout) -> None:
         assert await stream.content.readline()
 
 
+@pytest.mark.nightly(but=["2"])
 @each_compose
 async def test_the_five_commands_work_on_every_up(new_checkout, version):
     checkout = new_checkout()
