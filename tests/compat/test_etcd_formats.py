@@ -14,6 +14,7 @@ from tests.compat.etcd_values import (
     RECORD_5,
     RECORD_6,
     RECORD_7,
+    RECORD_8,
     REGISTRATION_1,
     REGISTRATION_2,
     REGISTRATION_3,
@@ -21,6 +22,7 @@ from tests.compat.etcd_values import (
     REGISTRATION_5,
     REGISTRATION_6,
     REGISTRATION_7,
+    REGISTRATION_8,
     REGISTRATION_PROTOTYPE,
 )
 from zephyr.config import Settings
@@ -77,7 +79,8 @@ def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3
 
 
 @pytest.mark.parametrize(
-    ("version", "texts"), [(5, (RECORD_5, RECORD_4)), (6, (RECORD_6, RECORD_5)), (7, (RECORD_7, RECORD_6))]
+    ("version", "texts"),
+    [(5, (RECORD_5, RECORD_4)), (6, (RECORD_6, RECORD_5)), (7, (RECORD_7, RECORD_6)), (8, (RECORD_8, RECORD_7))],
 )
 def test_a_later_record_keeps_the_id_and_the_fence_and_outranks_the_version_before(version, texts):
     record, earlier = map(decode_record, texts)
@@ -135,7 +138,16 @@ def test_a_damaged_record_is_not_taken_for_a_newer_one(fields):
 def test_registrations_of_all_versions_are_read_and_may_grow():
     assert decode_registration("n1", REGISTRATION_1) == Registration(member(4), 0, 0, (3, 1024))
     for version, text in enumerate(
-        (REGISTRATION_2, REGISTRATION_3, REGISTRATION_4, REGISTRATION_5, REGISTRATION_6, REGISTRATION_7), 2
+        (
+            REGISTRATION_2,
+            REGISTRATION_3,
+            REGISTRATION_4,
+            REGISTRATION_5,
+            REGISTRATION_6,
+            REGISTRATION_7,
+            REGISTRATION_8,
+        ),
+        2,
     ):
         current, more = member(3 + version).extended(release=f"0.{version}.0"), ((3, 1024), "0123456789abcdef", version)
         assert encode_registration(current, *more) == text

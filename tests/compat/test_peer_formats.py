@@ -254,8 +254,11 @@ VERSION_7 = {
     "fence": (op.Fence(OFFER_ID), op.Testimony(is_fenced=True)),
     "receipt": (op.Fence(OFFER_ID), op.Testimony(RECEIPT, VERSION, bytes(range(16)))),
 }
-BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7}
-CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION_6 | VERSION_7
+VERSION_8 = {}
+BY_VERSION = dict(
+    enumerate([VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, VERSION_8], 1)
+)
+CASES = {name: case for cases in BY_VERSION.values() for name, case in cases.items()}
 GOLDEN = {
     name: frames
     for path in Path(__file__).parent.glob("peer_version_*.json")

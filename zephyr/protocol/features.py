@@ -104,3 +104,8 @@ COMPRESSION: Final = 6
 
 TAKEOVER: Final = 7
 """Proposers abstain, and witnesses keep receipts, so that a coordinator can take an update from a silent owner."""
+
+# --- release 0.8 ------------------------------------------------------------------------------------------
+
+LONG_KEYS: Final = 8
+"""A key may have 16 KiB instead of 1 KiB."""
