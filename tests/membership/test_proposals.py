@@ -507,6 +507,13 @@ def test_a_node_that_has_lost_its_file_leaves_each_newcomer_the_time_to_propose_
     assert side.poll(FIRST_RING_WAIT_S + 1).ids == ("n1", "n2")
 
 
+@pytest.mark.parametrize(("cluster", "is_at_once"), [("dev-alone-0123456789ab", True), ("dev", False)])
+def test_only_a_solitary_node_makes_its_first_ring_at_once(cluster, is_at_once):
+    side = ProposingMember(cluster=cluster)
+    side.present["n1"] = member("n1")
+    assert (side.poll(0) is not None) == is_at_once
+
+
 def test_no_first_ring_is_made_while_a_peer_may_know_one():
     side = ProposingMember()
     side.present["n1"] = member("n1")

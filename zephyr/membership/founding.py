@@ -88,6 +88,8 @@ class RingFounder:
             self._without_ring_s = now.monotonic_s  # A newcomer may have saved a ring, and needs its own wait.
         appeared = max(self._swim.size, 0 if self._etcd is None else len(self._etcd.registrations))
         wait_s = FIRST_RING_WAIT_S * patience_for(appeared) if saved is None else SAVED_RING_WAIT_S
+        if self._settings.is_solitary:  # No other node can appear, and none can have saved its ring.
+            wait_s = 0.0
         if self.expects_others and record is None:
             wait_s = max(wait_s, self._settings.restart_grace)
         if saved is not None or not self._turns.stands_by(present, self._without_ring_s + wait_s - TURN_MAX_S / 2, now):

@@ -16,14 +16,14 @@ SWITCH = COPY.advance("n1")
 class ProposingMember:
     """The proposals of one member, by default the first of four."""
 
-    def __init__(self, *ids: str, own: str = "n1", record: RingRecord | None = None, state_dir: str = "") -> None:
+    def __init__(self, *ids: str, own: str = "n1", record: RingRecord | None = None, **settings: object) -> None:
         self.record = record if record is not None or not ids else ring(*ids)
         self.gossip = Gossip(*(item for item in ids if item != own))
         self.etcd = Etcd(self.record, *ids)
         self.present = {item: member(item) for item in ids}
         self.connected = dict.fromkeys(self.present, True)
         self.proposer = RingProposer(
-            replace(SETTINGS, id=own, state_dir=state_dir),
+            replace(SETTINGS, id=own, **settings),
             self.etcd,
             self.gossip,
             self.gossip.progress,
