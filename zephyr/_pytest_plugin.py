@@ -7,7 +7,7 @@ pytest loads this module in every run of an environment that has ZephyrCache, so
 from __future__ import annotations
 
 import contextlib
-import os
+import sys
 from collections.abc import Iterator
 from importlib import import_module
 from importlib.util import find_spec
@@ -25,9 +25,9 @@ def _zephyr_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     from zephyr.local.process import on_loopback
 
     node = on_loopback(0, tmp_path_factory.mktemp("zephyr"))
-    name = f"pytest-{os.getpid()}"
+    node.program = (sys.executable, "-m", "zephyr.cli.solitary")
     try:
-        with LocalCluster([node], name=name, seeds=(), start_max_s=START_MAX_S, request_max_s=TIMEOUT_S):
+        with LocalCluster([node], seeds=(), start_max_s=START_MAX_S, request_max_s=TIMEOUT_S):
             yield f"http://{node.http}"
     except ZephyrError:
         pytest.fail(f"the ZephyrCache node did not start:\n{node.log.read_text()}", pytrace=False)

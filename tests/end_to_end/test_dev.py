@@ -1,5 +1,6 @@
 """`zephyr dev` as a process. The nightly workflow also runs this file on macOS."""
 
+import contextlib
 import os
 import pty
 import re
@@ -9,6 +10,8 @@ import signal
 import socket
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -18,6 +21,7 @@ from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.client import Client
 from zephyr.errors import EXIT_CONFIG
 from zephyr.local.cluster import LocalCluster
+from zephyr.local.etcd import free_port
 
 
 def page(url, path):
@@ -49,6 +53,23 @@ def test_two_nodes_serve_apart_as_soon_as_they_greet_and_stop_at_either_signal()
             assert page(greeting["HTTP"], "/cluster/health").json()["healthy"]
             node.send_signal(number)
             assert node.wait(WAIT_MAX_S) == 0
+
+
+def test_the_first_write_after_a_port_accepts_succeeds():
+    def first_reply(port, request):
+        while node.poll() is None:
+            with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)) as client:
+                client.settimeout(WAIT_MAX_S)
+                client.sendall(request)
+                return client.makefile("rb").readline()
+            time.sleep(0.002)
+        return node.stderr.read()
+
+    ports = free_port(), free_port()
+    requests = b"PUT /kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv", b"SET k v\r\n"
+    with ThreadPoolExecutor() as pool, dev_node(f"--http={ports[0]}", f"--redis={ports[1]}") as node:
+        replies = list(pool.map(first_reply, ports, requests, timeout=WAIT_MAX_S))
+    assert (replies[0][:10], replies[1]) == (b"HTTP/1.1 2", b"+OK\r\n")
 
 
 def test_it_stops_when_its_terminal_is_closed():

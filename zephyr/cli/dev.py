@@ -71,7 +71,13 @@ def dev(context: click.Context, /, **_texts: str) -> int:
 
     It needs no etcd, never joins a cluster, and loses its data when it stops.
     """
-    settings = dev_settings(context)
+    return run_solitary(dev_settings(context))
+
+
+def run_solitary(settings: Settings) -> int:
+    """Run a node that founds its ring at once and listens only when it can serve. Return its exit code."""
+    assert settings.is_solitary
+    assert not (settings.etcd or settings.join or settings.state_dir), "the founding wait protects such a node's ring"
     gc.disable()  # As for `zephyr node`.
     from zephyr.runtime.development import run_alone  # noqa: PLC0415  # slow: it imports the whole program
 

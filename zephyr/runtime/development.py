@@ -13,35 +13,42 @@ from zephyr.config import LOOPBACK, Settings, format_address, is_unspecified, pa
 from zephyr.errors import ConfigError, PortTakenError
 from zephyr.protocol.model import Address
 from zephyr.runtime.runtime import Runtime, run
-from zephyr.system.tasks import spawn
 
-READY_POLL_S = 0.05
+READY_POLL_S = 0.002
 STDOUT = 1
 """While a node runs, `sys.stdout` leads to its log."""
 _PORT_ADVICE = "stop that program, or choose other ports, as in --http 8090 --redis 6390; 0 picks a free one"
 
 
 class DevelopmentRuntime(Runtime):
-    """Prints the addresses once the node serves, and stops when its terminal is closed."""
+    """Opens the ports once the node can serve, prints their addresses, and stops when its terminal is closed.
+
+    Scripts wait for a port, `/healthz` or `PING` as they would for Redis, so none of these may succeed sooner. The
+    ports are still bound first, so that a taken one is reported at once.
+    """
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> None:
         self._has_terminal = os.isatty(STDOUT)  # Not so with nohup.
         try:
             await super()._start(stack)
+            await self._open_when_ready()
         except PortTakenError as error:
             raise ConfigError(f"{error}; {_PORT_ADVICE}") from None
         except OSError as error:  # Two programs that start at once can both bind a port, but only one can listen.
             if error.errno != errno.EADDRINUSE:
                 raise
             raise ConfigError(f"a port is taken by another program; {_PORT_ADVICE}") from None
-        stack.callback(spawn(self._loop, self._greet(), set()).cancel)
 
     def _on_signal(self, number: int) -> None:
         super()._on_signal(signal.SIGTERM if number == signal.SIGHUP and self._has_terminal else number)
 
-    async def _greet(self) -> None:
-        while self.node.readiness():  # noqa: ASYNC110  # readiness has no event
+    async def _open_when_ready(self) -> None:
+        assert self._stop is not None
+        while self.node.readiness():  # Readiness has no event. A node that drains is never ready.
+            if self._stop.done():
+                return
             await asyncio.sleep(READY_POLL_S)
+        self.api.listener.open_ports()
         text = greeting(self.settings, self.api.bound_address, self.redis.bound_address if self.settings.redis else "")
         with contextlib.suppress(OSError):  # The node serves even if nobody reads this.
             os.write(STDOUT, text.encode())
