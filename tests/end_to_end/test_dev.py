@@ -10,6 +10,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -70,6 +71,14 @@ def test_the_first_write_after_a_port_accepts_succeeds():
     with ThreadPoolExecutor() as pool, dev_node(f"--http={ports[0]}", f"--redis={ports[1]}") as node:
         replies = list(pool.map(first_reply, ports, requests, timeout=WAIT_MAX_S))
     assert (replies[0][:10], replies[1]) == (b"HTTP/1.1 2", b"+OK\r\n")
+
+
+def test_it_loads_neither_etcds_client_nor_rich():
+    with tempfile.TemporaryFile("w+") as log, dev_node(stderr=log, PYTHONVERBOSE="1") as node:
+        read_greeting(node.stdout)
+        log.seek(0)
+        loaded = set(re.findall(r"^import '(\w+)'", log.read(), re.MULTILINE))
+    assert loaded & {"grpc", "rich", "structlog"} == {"structlog"}
 
 
 def test_it_stops_when_its_terminal_is_closed():

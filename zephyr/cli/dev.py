@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import gc
 import os
+import sys
 from dataclasses import replace
+from importlib import import_module
 from typing import Any
 
 import click
@@ -77,11 +79,22 @@ def dev(context: click.Context, /, **_texts: str) -> int:
 def run_solitary(settings: Settings) -> int:
     """Run a node that founds its ring at once and listens only when it can serve. Return its exit code."""
     assert settings.is_solitary
-    assert not (settings.etcd or settings.join or settings.state_dir), "the founding wait protects such a node's ring"
+    assert not any((settings.etcd, settings.join, settings.state_dir)), "the founding wait protects such a ring"
     gc.disable()  # As for `zephyr node`.
+    _import_structlog_without_rich()
     from zephyr.runtime.development import run_alone  # noqa: PLC0415  # slow: it imports the whole program
 
     return run_alone(settings)
+
+
+def _import_structlog_without_rich() -> None:
+    """Save a fifteenth of the start. structlog imports rich wherever it finds it, only to decorate tracebacks."""
+    if "rich" not in sys.modules:
+        sys.modules["rich"] = None  # type: ignore[assignment]  # This makes its import fail.
+        try:
+            import_module("structlog")
+        finally:
+            del sys.modules["rich"]
 
 
 def dev_settings(context: click.Context) -> Settings:

@@ -13,11 +13,11 @@ from zephyr.client import Client
 
 
 @contextlib.contextmanager
-def dev_node(*flags, stdout=subprocess.PIPE, **variables):
+def dev_node(*flags, stdout=subprocess.PIPE, stderr=subprocess.PIPE, **variables):
     """Yield the process. Its ports are free ones, unless the flags name others."""
     command = [sys.executable, "-m", "zephyr", "dev", "--http=0", "--redis=0", *flags]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")} | variables
-    with subprocess.Popen(command, stdout=stdout, stderr=subprocess.PIPE, text=True, env=environment) as process:
+    with subprocess.Popen(command, stdout=stdout, stderr=stderr, text=True, env=environment) as process:
         try:
             yield process
         finally:

@@ -26,7 +26,7 @@ from zephyr.telemetry.log import log_file
 
 PROGRAM = (sys.executable, "-m", "zephyr")
 _forks = multiprocessing.get_context("forkserver")
-_forks.set_forkserver_preload(["zephyr.cli", "zephyr.runtime.runtime"])
+_forks.set_forkserver_preload(["zephyr.cli", "zephyr.runtime.runtime", "zephyr.etcd.client"])
 
 
 class ForkedProcess:
