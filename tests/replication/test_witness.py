@@ -12,7 +12,7 @@ from zephyr.protocol.operations import AcceptOffers, Fence, ReadRecord, Refusal,
 from zephyr.protocol.peer import Status
 from zephyr.replication.paxos.offers import ID_BYTES, SERIES_AT, OfferIds
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
-from zephyr.replication.paxos.receipts import SERIES_MAX, ReceiptTable
+from zephyr.replication.paxos.receipts import FENCED, SERIES_MAX, ReceiptTable
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record
 
@@ -169,6 +169,18 @@ def test_too_many_series_share_the_horizon_of_the_oldest():
     table.poll(LATER)
     assert all(table.may_be_fenced(offer_id) and table.may_be_forgotten(offer_id) for offer_id in ids)
     assert [table.may_be_fenced(OfferIds("n5").next(instant(BEGIN_S, at))) for at in (3, 5)] == [True, False]
+
+
+@pytest.mark.parametrize("name", ["responses", "work", "peers"])
+def test_other_buffers_that_overdraw_the_total_displace_no_receipt_and_no_fence(name):
+    ledger, ids = MemoryLedger(SETTINGS), OfferIds("n4")
+    table = ReceiptTable(ledger.accounts["receipts"], SETTINGS.request_timeout)
+    before, fenced, during = [ids.next(NOW) for _ in range(3)]
+    table.add(before, b"first", NOW)
+    ledger.accounts[name].add(2 * ledger.total.bytes_max)
+    table.fence(fenced, NOW)
+    table.add(during, b"second", NOW)
+    assert [table.get(offer_id) for offer_id in (before, fenced, during)] == [b"first", FENCED, b"second"]
 
 
 def test_the_oldest_receipts_give_way_and_all_memory_returns():

@@ -6,6 +6,7 @@ The last part of the total is a reserve:
     medium-sized requests              use a quarter of it
     small ones, and long commands      use half of it, so they pass the large ones, and let those finish
     replication and messages           use all of it
+    receipts                           keep their ceiling, which is below the reserve, even in an overdraft
 
 Beyond its ceiling, an account may borrow what other accounts do not use. A loan comes out of the planned total, so
 never out of the store's memory, and it leaves the reserve and a margin free. Tracking returns its loan when that is

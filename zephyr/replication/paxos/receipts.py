@@ -94,7 +94,10 @@ class ReceiptTable:
         self.add(offer_id, FENCED, now)
 
     def add(self, offer_id: bytes, entry: bytes, now: Instant) -> None:
-        """Keep an entry. There is always room, because older ones give way."""
+        """Keep an entry. There is always room, because older ones give way at the account's ceiling.
+
+        The ledger's total does not count. Other buffers may overdraw it by far more than this table could give back.
+        """
         account, buckets = self._account, self._buckets
         if (
             not buckets
@@ -106,7 +109,7 @@ class ReceiptTable:
         bucket.entries[offer_id] = entry
         bucket.size_bytes += size_bytes
         account.add(size_bytes)
-        while buckets and account.free_bytes() < 0:
+        while buckets and account.used_bytes > account.bytes_max:
             self._forget_oldest()
 
     def deadline(self) -> float:
