@@ -127,6 +127,39 @@ def test_a_flush_ends_when_every_living_member_uses_the_record():
         assert not flushing.admin_commands
 
 
+def test_a_flush_ends_when_each_member_uses_any_record_with_its_mark():
+    flushing = Flushing()
+    for node_id in IDS:
+        assert flushing.end(1) is None
+        flushing.is_known_to(node_id)
+        flushing.record = flushing.record.amend("n2", "a later command", flushing.record.admin_commands)
+    assert flushing.end(1).failure is None
+
+
+def test_a_higher_record_that_this_node_has_not_seen_does_not_count_for_a_flush():
+    flushing = Flushing()
+    flushing.is_known_to(*IDS[:3])
+    fork = flushing.before.amend("n4", "", AdminCommands(("n8",))).amend("n4", "", AdminCommands(("n9",)))
+    assert fork.version > flushing.record.version
+    flushing.gossip.show(fork, 0, "n4")
+    assert flushing.end(1) is None
+
+
+def test_reports_from_before_a_fork_without_the_mark_do_not_count_for_a_flush():
+    flushing = Flushing()
+    flushing.is_known_to(*IDS[1:])
+    assert flushing.end(1) is None
+    fork = flushing.before.amend("n4", "", AdminCommands(("n8",))).amend("n4", "", AdminCommands(("n9",)))
+    assert flushing.end(2, fork) is None
+    flushing.record = fork.amend("n1", "proposed again", flushing.record.admin_commands)
+    flushing.is_known_to("n1")
+    assert flushing.end(3) is None, "the others may use the fork by now"
+    flushing.gossip.show(fork, 0, *IDS[1:])
+    assert flushing.end(4) is None
+    flushing.is_known_to(*IDS)
+    assert flushing.end(5).failure is None
+
+
 def test_a_silent_member_is_waited_for_while_it_may_act_as_an_owner():
     flushing = Flushing()
     flushing.is_known_to(*IDS[:3])

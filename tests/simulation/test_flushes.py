@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.support.simulation.cluster import IDS
+from tests.support.simulation.cluster import IDS, gossip_seeds, start_cluster
 from tests.support.simulation.membership import (
     KEYS,
     empty_cluster,
@@ -15,6 +15,7 @@ from tests.support.simulation.membership import (
     stale_reads,
     write_all,
 )
+from zephyr.chaos.sim.network import Constant, Path
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
@@ -42,6 +43,25 @@ def test_flushed_keys_are_gone_at_every_replica_when_the_flush_is_answered(clust
     write_all(cluster, b"new")
     for node_id in IDS:
         assert read_all(cluster, node_id) == []
+
+
+def test_a_flush_ends_while_later_flushes_keep_changing_the_record():
+    """Without etcd, the records here follow each other faster than a ping returns."""
+    cluster = start_cluster(3, etcd=(), join=gossip_seeds(3))
+    cluster.set_path(Path(Constant(0.01)))
+
+    def flush_database(database: int) -> tuple[str, int]:
+        version = cluster.node("n1").clock.stamp(cluster.instant("n1").unix_ms)
+        return cluster.submit("n1", FlushRequest(b"", version, 20.0, database))
+
+    first, later = flush_database(0), []
+    while not cluster.has_ended(first):
+        assert len(later) < 60, "it waits for the later flushes"
+        later.append(flush_database(1 + len(later) % 15))
+        cluster.wait(0.005)
+    marks = {cluster.node(node_id).store.flush_version(b"key") for node_id in IDS[:3]}
+    assert marks == {cluster.outcome(first).version}
+    assert {cluster.finish(item).failure for item in (first, *later)} == {None}
 
 
 def reads_after(cluster: Simulation, duration_s: float) -> list[Outcome]:

@@ -6,13 +6,18 @@ waits here until the record shows it, because another change may come first. The
 (`zephyr.membership.proposals`) handles admin commands before membership changes.
 
 A flush is complete when no member can still return the removed keys. Members report in their gossip acks which record
-they use, as they do for the steps of a change. A member that gossip calls dead may only be cut off. The flush waits for
-such a member until its ownership lease for an older record has expired (`zephyr.membership.ownership`). That holds even
-if the member is removed from the ring in the meantime. A process that was seen to exit has no data left.
+they use, as they do for the steps of a change. Any record with the flush's mark will do, so later flushes do not delay
+it. But a higher version does not prove the mark, because records can fork: only a record that this node has itself seen
+with the mark counts.
+
+A member that gossip calls dead may only be cut off. The flush waits for such a member until its ownership lease for an
+older record has expired (`zephyr.membership.ownership`). That holds even if the member is removed from the ring in the
+meantime. A process that was seen to exit has no data left.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
 
 from zephyr.config import Settings
@@ -21,19 +26,21 @@ from zephyr.gossip.swim import Swim
 from zephyr.membership.progress import RingProgress
 from zephyr.protocol.events import CompleteRequest, Effect
 from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
-from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome
+from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome, RingVersion
 from zephyr.ring.record import AdminCommands, RingRecord
 
 ASK_FIRST_S = 0.01
 ASK_MAX_S = 0.5
 """First and longest pause between two ping rounds that check which record each member uses. The pause doubles each
 time."""
+MARKED_RECORDS_MAX = 64
+"""Records that a flush remembers. A member that is further behind is awaited until it catches up."""
 
 
 class _PendingFlush:
     """One flush that an operator waits for."""
 
-    __slots__ = ("deadline_s", "mark", "owners", "taken_s")
+    __slots__ = ("deadline_s", "mark", "marked_versions", "owners", "taken_s")
 
     def __init__(self, mark: FlushMark, deadline_s: float) -> None:
         self.mark = mark
@@ -42,6 +49,20 @@ class _PendingFlush:
         """Monotonic second at which this node learned that the record has the flush mark."""
         self.owners: frozenset[NodeId] = frozenset()
         """Members that have owned data since then."""
+        self.marked_versions: deque[RingVersion] = deque(maxlen=MARKED_RECORDS_MAX)
+        """The records that this node has seen since then, all of which have the mark."""
+
+    def observe(self, record: RingRecord, now: Instant) -> None:
+        """Take note of the newest record that this node knows."""
+        former = record.former.places if record.former is not None else ()
+        self.owners = self.owners.union(place.id for place in (*former, *record.places))
+        if not record.admin_commands.has_flushed(self.mark):
+            # After a fork, members that have reported a record with the mark move on to this one.
+            self.marked_versions.clear()
+            self.taken_s = inf
+        elif record.version not in self.marked_versions:
+            self.marked_versions.append(record.version)
+            self.taken_s = min(self.taken_s, now.monotonic_s)
 
 
 class PendingAdminCommands:
@@ -140,11 +161,9 @@ class PendingAdminCommands:
         effects: list[Effect] = []
         is_taken = False
         for request_id, flush in list(self._flushes.items()):
-            has_mark = record.admin_commands.has_flushed(flush.mark)
-            flush.taken_s = min(flush.taken_s, now.monotonic_s) if has_mark else inf
-            former = record.former.places if record.former is not None else ()
-            flush.owners = flush.owners.union(place.id for place in (*former, *record.places))
-            awaited = [item for item in sorted(flush.owners) if has_mark and self._is_awaited(item, record, flush, now)]
+            flush.observe(record, now)
+            has_mark = bool(flush.marked_versions)
+            awaited = [item for item in sorted(flush.owners) if has_mark and self._is_awaited(item, flush, now)]
             if has_mark and not awaited:
                 effects.append(CompleteRequest(request_id, Outcome(version=flush.mark.version)))
             elif now.monotonic_s >= flush.deadline_s:
@@ -164,12 +183,12 @@ class PendingAdminCommands:
         member = self._swim.status(node_id)
         return member is not None and member.has_ended
 
-    def _is_awaited(self, node_id: NodeId, record: RingRecord, flush: _PendingFlush, now: Instant) -> bool:
-        """Return whether a member may still serve requests under an older record."""
+    def _is_awaited(self, node_id: NodeId, flush: _PendingFlush, now: Instant) -> bool:
+        """Return whether a member may still serve requests under a record without the mark."""
         if node_id == self._settings.id:
-            return self._progress.own.ring_version != record.version
+            return self._progress.own.ring_version not in flush.marked_versions
         if self._swim.is_live(node_id):
-            return self._progress.report(node_id).ring_version != record.version
+            return self._progress.report(node_id).ring_version not in flush.marked_versions
         if self.has_exited(node_id) or self._etcd is None:
             return False
         return now.monotonic_s < flush.taken_s + confirmed_for_s(self._settings)
