@@ -16,14 +16,11 @@ import pytest
 from tests.support.builds import pytest_report_header, pytest_sessionstart  # noqa: F401
 from tests.support.processes.forks import launch_fork
 from tests.support.real_etcd import guard_embedded_etcd
-from zephyr.installation import HAS_LUA
 from zephyr.local.process import NodeProcess
 
 # Modules that tests share. With this, their failed assertions show the compared values, like those of tests.
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = ["tests.support.skips", "tests.support.tiers"]
-if not HAS_LUA:
-    pytest_plugins.append("tests.support.without_lua")
 NodeProcess.launch = staticmethod(launch_fork)
 guard_embedded_etcd()
 # On a busy machine, a slow example is no fault.

@@ -1,6 +1,7 @@
 """A node says which build it is, and runs without Lua."""
 
 import json
+import re
 
 import pytest
 import redis
@@ -24,7 +25,7 @@ def test_info_and_the_log_name_the_build_that_runs():
     assert (info["version"], info["build"]) == (started["version"], started["build"]) == (__version__, BUILD)
 
 
-def test_without_lua_a_node_serves_and_its_scripts_say_why_they_are_off():
+def test_without_lua_a_node_warns_and_serves_and_its_scripts_say_why_they_are_off():
     port = free_port()
     with (
         node("--redis", f"127.0.0.1:{port}", program=("-c", WITHOUT_LUA)) as process,
@@ -35,3 +36,4 @@ def test_without_lua_a_node_serves_and_its_scripts_say_why_they_are_off():
             with pytest.raises(redis.ResponseError, match="has no Lua: install the Python package lupa"):
                 client.execute_command(*command)
         assert client.pipeline().incr("a").incr("a").execute() == [1, 2]
+        block_until(lambda: re.search("warning.*no-lua.*install the Python package lupa", process.log.text()))

@@ -1,6 +1,5 @@
 """The fuzz target for Redis commands and scripts. Each line is a command, with tabs between its words."""
 
-from zephyr.installation import HAS_LUA
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.lua.scripts import Scripts
@@ -9,15 +8,13 @@ from zephyr.store.entry import pack_entry
 from zephyr.store.record import VERSION_ZERO, record_is_valid
 
 VALUE_MAX = 1000
-SCRIPTS = Scripts() if HAS_LUA else None
+SCRIPTS = Scripts()
 COMMAND_SEEDS = [
     b"set\tk\t1\tnx\tpx\t500\nincrby\tk\t-7\nsetrange\tk\t3\tx\nexpire\tk\t9\tgt\ngetex\tk\tpersist",
     b"hset\tk\ta\t1\nhincrby\tk\ta\t2\nhscan\tk\t0\tmatch\t*[^b-d]?\\*\tcount\t5\nhgetall\tk",
     b"hset\tk\ta\t1\neval\treturn redis.call('restore', 'k', 9, redis.call('dump', 'k'), 'replace')\t1\tk",
     b"eval\treturn {redis.call('set', KEYS[1], ARGV[1]:rep(2)), 1 / 3}\t1\tk\tv",
 ]
-if not HAS_LUA:
-    COMMAND_SEEDS = [seed for seed in COMMAND_SEEDS if b"eval" not in seed]
 
 
 def redis_commands(data: bytes) -> bool:

@@ -54,7 +54,7 @@ def test_each_declared_dependency_has_one_pinned_version_within_its_range(pins, 
         assert versions[name] in item.specifier, f"run make constraints ONLY={name}"
 
 
-@pytest.mark.parametrize(("python", "has_wheel"), [("3.14", True), ("3.15", False)])
-def test_the_tests_install_lupa_only_where_it_has_a_wheel(python, has_wheel):
-    installed = requirements(SETUP["options"]["install_requires"], SETUP["options.extras_require"]["dev"])
-    assert any(item.name == "lupa" for item in on_machine(installed, python)) == has_wheel
+@pytest.mark.parametrize("python", [*PYTHONS, "3.15"])
+def test_each_python_gets_lua_without_an_extra(python):
+    installed = requirements(SETUP["options"]["install_requires"])
+    assert "lupa" in {item.name for item in on_machine(installed, python)}

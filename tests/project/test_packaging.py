@@ -30,7 +30,7 @@ def test_every_imported_package_is_a_declared_dependency():
                 imported.update(alias.name.partition(".")[0] for alias in node.names)
             elif isinstance(node, ast.ImportFrom) and not node.level:
                 imported.add(node.module.partition(".")[0])
-    providers = {"lupa": ["lupa"], **packages_distributions()}  # Not every Python has it installed.
+    providers = packages_distributions()
     standard = sys.stdlib_module_names | {"annotationlib"}  # Only Python 3.14 and later import that.
     undeclared = {
         module

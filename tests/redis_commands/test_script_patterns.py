@@ -5,6 +5,7 @@ import random
 import re
 
 import pytest
+from lupa.lua51 import LuaRuntime
 
 from tests.support.resp.one_key import KEY, OneKey, run_without_key
 from zephyr.redis.lua.scripts import Scripts
@@ -37,7 +38,7 @@ TEMPLATES = [b"", b"x", b"%0", b"<%1>", b"%2%1", b"%%", b"%", b"%x", b"%\0", b"%
 
 @pytest.fixture(scope="module")
 def alike():
-    lua, scripts = pytest.importorskip("lupa.lua51").LuaRuntime(encoding=None), Scripts()
+    lua, scripts = LuaRuntime(encoding=None), Scripts()
 
     def check(*arguments, script=EVERY_USE):
         lua.globals()[b"ARGV"] = lua.table_from(arguments)
