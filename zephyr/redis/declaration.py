@@ -43,6 +43,8 @@ class Command:
         is_brief: bool,
         is_random: bool,
         is_listing: bool,
+        picks_members: bool,
+        returns_value: bool,
         counts_as: str,
         key_step: int,
         combine: Combine | None,
@@ -64,6 +66,10 @@ class Command:
         """Whether it uses `Draft.random`."""
         self.is_listing = is_listing
         """Whether its reply has an item or a pair for each member of its one `Draft.window`."""
+        self.picks_members = picks_members
+        """Whether its reply has a stored value for each argument, and so can far exceed the record if they repeat."""
+        self.returns_value = returns_value
+        """Whether it only reads, and its reply is the key's string."""
         self.counts_as = counts_as or ("get" if self.is_read else "put")
         """The nearest HTTP operation, for request metrics."""
         self.first_key = 1
@@ -100,6 +106,8 @@ class CommandGroup:
         is_brief: bool = False,
         is_random: bool = False,
         is_listing: bool = False,
+        picks_members: bool = False,
+        returns_value: bool = False,
         counts_as: str = "",
         key_step: int = 0,
         combine: Combine | None = None,
@@ -114,7 +122,8 @@ class CommandGroup:
             assert self.kind is None or version >= self.kind.version, name
             command = Command(
                 name, arity, flags, run, kind=self.kind, version=version, is_brief=is_brief, is_random=is_random,
-                is_listing=is_listing, counts_as=counts_as, key_step=key_step, combine=combine,
+                is_listing=is_listing, picks_members=picks_members, returns_value=returns_value, counts_as=counts_as,
+                key_step=key_step, combine=combine,
             )  # fmt: skip
             self.commands.append(command)
             return run

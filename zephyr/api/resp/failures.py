@@ -12,6 +12,7 @@ from typing import Final
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
+from zephyr.api.resp.spec import CommandSpec, Trait
 from zephyr.protocol.model import Outcome
 from zephyr.protocol.versions import UPGRADE_ADVICE
 from zephyr.redis.replies import INTERNAL_ERROR, CommandError, Error, error_of, one_line
@@ -58,14 +59,14 @@ def error_reply(error: Exception, *, may_repeat: bool = False) -> Error:
     return Error(f"{code} {problem.name.replace('-', ' ')}: {detail}", problem.name)
 
 
-def is_withheld(command: str, error: Error, status: int) -> bool:
+def is_withheld(spec: CommandSpec, error: Error, status: int) -> bool:
     """Return whether the node closes the connection instead of this reply, so that the client asks another node.
 
     Predis takes any error of CLUSTER SLOTS for a map without nodes, and then scans none of them in silence. Lettuce
     asks only the first sentinel that completes its HELLO. redis-py keeps a connection whose CLIENT TRACKING has
     failed, and caches what it reads there.
     """
-    if command not in ("cluster|slots", "hello", "client|tracking"):
+    if not spec.has(Trait.HANGS_UP):
         return False
     return status in _NOT_NOW_STATUSES or error.text.startswith(_NOT_NOW_CODES)
 

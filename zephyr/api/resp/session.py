@@ -20,7 +20,7 @@ from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.pace import ConnectionSlice
 from zephyr.api.resp.queued import CommandQueue, Transaction, WatchedKey
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
-from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.spec import NO_COMMAND, CommandSpec, Trait
 from zephyr.api.resp.statistics import Statistics
 from zephyr.api.resp.tracking import Tracking
 from zephyr.api.resp.wire.packed_keys import PackedKeys
@@ -120,7 +120,7 @@ class RedisSession:
         (`zephyr.api.resp.run.pipeline`)."""
         self.opened_s = monotonic_s()
         self.active_s = self.opened_s
-        self.last_command = "NULL"
+        self.command = NO_COMMAND
         self.local_address = ""
         self.labels = dict.fromkeys(("name", "lib-name", "lib-ver"), "")
         """Fields of CLIENT INFO."""
@@ -199,6 +199,11 @@ class RedisSession:
     def is_monitor(self) -> bool:
         """Whether the client gets a line for each request of the node."""
         return self.caller in self.commands.monitors.watchers
+
+    @property
+    def is_in_exec(self) -> bool:
+        """Whether the command that runs now was queued in a transaction."""
+        return self.command.has(Trait.RUNS_TRANSACTION)
 
     @property
     def is_only_subscriber(self) -> bool:

@@ -103,7 +103,7 @@ def hget(key: Draft, field: bytes) -> Reply:
     return _fields(key).get(field)
 
 
-@HASHES.command("hmget", -3, FAST_READ, version=2)
+@HASHES.command("hmget", -3, FAST_READ, version=2, picks_members=True)
 def hmget(key: Draft, *names: bytes) -> Work[list[Any]]:
     """HMGET key field [field ...]."""
     return picked(key, names, _fields(key).get)

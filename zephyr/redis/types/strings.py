@@ -34,7 +34,7 @@ def _options(argv: tuple[bytes, ...], groups: dict[bytes, str]) -> tuple[dict[st
     return chosen, time
 
 
-@STRINGS.command("get", 2, FAST_READ, version=2)
+@STRINGS.command("get", 2, FAST_READ, version=2, returns_value=True)
 def get(key: Draft) -> Reply:
     """GET key."""
     return key.string()
@@ -111,7 +111,7 @@ def getex(key: Draft, *argv: bytes) -> Reply:
     return value
 
 
-@STRINGS.command("mget", -2, FAST_READ, version=2, key_step=1, combine=joined)
+@STRINGS.command("mget", -2, FAST_READ, version=2, returns_value=True, key_step=1, combine=joined)
 def mget(key: Draft) -> Reply:
     """MGET key. Unlike GET, it reports a value of another type as absent."""
     return [key.string() if key.type_name == "string" else None]

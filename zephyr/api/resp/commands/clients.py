@@ -121,7 +121,7 @@ def _described(session: RedisSession) -> str:
         "psub": len(session.subscriptions[PATTERN]),
         "ssub": len(session.subscriptions[SHARD_CHANNEL]),
         "multi": -1 if transaction is None else len(transaction.commands),
-        "cmd": session.last_command,
+        "cmd": session.command.name,
         "user": _user(session),
         "redir": -1 if tracking is None else tracking.redirect,
         "resp": session.protocol,

@@ -11,7 +11,7 @@ from typing import Final
 from zephyr.api.access import audit
 from zephyr.api.monitors import WORDS_MAX, MonitorClient
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.spec import CommandSpec, Trait
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.protocol.pubsub import Publication
 from zephyr.redis.replies import OK, CommandError
@@ -39,7 +39,7 @@ def show(session: RedisSession, spec: CommandSpec, command: list[bytes] | Packed
         return
     if isinstance(command, PackedKeys):
         argv, count = [command.name, *next(command.parts())], 1 + command.count
-    elif spec.name in ("auth", "hello"):
+    elif spec.has(Trait.HAS_SECRETS):
         argv, count = [command[0], *[b"(redacted)" for _ in command[1:WORDS_MAX]]], len(command)
     else:
         argv, count = command, len(command)

@@ -22,15 +22,10 @@ from zephyr.api.resp.cluster.masters import MasterCandidate, Masters
 from zephyr.api.resp.cluster.sentinel_balancer import SentinelBalancer, chosen
 from zephyr.api.resp.cluster.slot_map import hex_id
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.spec import CommandSpec, Trait
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.redis.replies import CommandError
 
-_SERVED: Final = frozenset((
-    "acl", "auth", "client", "command", "echo", "hello", "info", "ping", "psubscribe", "punsubscribe", "quit", "reset",
-    "role", "sentinel", "subscribe", "unsubscribe",
-))  # fmt: skip
-"""The commands of the Sentinel port."""
 _STARTING: Final = "IDONTKNOW this node is starting"
 _NO_MASTER: Final = "IDONTKNOW this node is not ready, and knows no other that is"
 """After this code, unlike after a null, all clients but Lettuce ask the next node."""
@@ -38,8 +33,8 @@ _NO_MASTER: Final = "IDONTKNOW this node is not ready, and knows no other that i
 
 def check_served(_session: RedisSession, spec: CommandSpec, _command: list[bytes] | PackedKeys) -> None:
     """Refuse a command that the Sentinel port does not serve. Clients know the beginning of the error from Redis."""
-    name = spec.name.partition("|")[0]
-    if name not in _SERVED:
+    if not spec.has(Trait.AT_SENTINEL_PORT):
+        name = spec.name.partition("|")[0]
         raise CommandError(
             f"ERR unknown command '{name}' at a Sentinel port: connect as a Sentinel client, or to the port of --redis"
         )

@@ -19,7 +19,7 @@ from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import RedisServerState, RedisSession
-from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.spec import CommandSpec, Trait
 from zephyr.api.resp.tracking import CHANNEL_NAME as INVALIDATIONS
 from zephyr.api.resp.wire.encoding import EncodedReply, encode
 from zephyr.protocol.events import DropSubscribers, PushMessage
@@ -53,15 +53,13 @@ _KEYSPACE_EVENT: Final = re.compile(rb"\*?__key(?:space@|event@|(?:space|event)?
 """The start of the channels on which Redis announces changes of keys, and of the patterns for them."""
 _NO_KEYSPACE_EVENTS: Final = "ZephyrCache sends no keyspace events, so this subscriber hears of no change or expiry"
 _PREFIXES: Final = {CHANNEL: b"", SHARD_CHANNEL: b"s", PATTERN: b"p"}
-_WHILE_SUBSCRIBED: Final = ("subscribe", "ping", "quit", "reset")
-"""Suffixes of the commands that a RESP2 subscriber may send."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 def check_while_subscribed(spec: CommandSpec) -> None:
     """Refuse a command whose reply a client of RESP2 could not tell from a message."""
-    if not spec.name.endswith(_WHILE_SUBSCRIBED):
+    if not spec.has(Trait.WHILE_SUBSCRIBED):
         raise CommandError(
             f"ERR Can't execute '{spec.name}': "
             "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"

@@ -132,7 +132,7 @@ async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object
     state.reader.configure(skips_own=b"noloop" in options.flags, is_broadcast=mode == "bcast")
     if earlier is None:
         session.window.ticket = state.ticket()
-    if session.last_command == "exec":  # Reads of the same transaction may have run already.
+    if session.is_in_exec:  # Reads of the same transaction may have run already.
         state.reader.tell_all_after(session.window.ticket)
     return OK
 
@@ -155,7 +155,7 @@ def caching(session: RedisSession, choice: bytes) -> object:
     if state.mode != (wanted := "optin" if word == b"yes" else "optout"):
         title = f"CLIENT CACHING {word.decode().upper()}"
         raise CommandError(f"ERR {title} is only valid when tracking is enabled in {wanted.upper()} mode.")
-    if session.last_command != "exec":
+    if not session.is_in_exec:
         state.is_chosen = True
     return OK
 

@@ -73,7 +73,7 @@ def pipeline_fill(session: RedisSession, argv: list[bytes], later: deque[Parsed]
 def _pipeline_caching(session: RedisSession, argv: list[bytes], now: Instant) -> int:
     if len(argv) != 3 or argv[1].lower() != b"caching":
         return 0
-    session.last_command = _CACHING.name
+    session.command = _CACHING
     try:
         caching(session, argv[2])
     except CommandError:
@@ -98,7 +98,7 @@ def _pipeline_transaction(session: RedisSession, multi: list[bytes], later: dequ
     for _ in range(3):
         later.popleft()
     window, share = session.window, KeyShare(session.key(read[1]), spec, [ttl, read])
-    session.last_command = _EXEC.name
+    session.command = _EXEC
     window.add(CommandBlock(window, _MULTI, multi, _NO_REQUEST, _QUEUED), now)
     _ReadWithTtl(session, share, [_PTTL, spec]).pipeline_share(
         CommandBlock(window, _EXEC, last, ReadRequest(b"")), share, now

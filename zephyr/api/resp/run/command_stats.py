@@ -12,7 +12,7 @@ from zephyr.api.resp.reasons import UNREADABLE, unknown_name
 from zephyr.api.resp.run.table import TABLE
 from zephyr.api.resp.run.window import CommandBlock, sent_bytes
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.spec import CommandSpec, Trait
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.keys import Key
@@ -87,7 +87,7 @@ class CommandStats:
         now_s, argv = monotonic_s(), self._argv
         took_s = now_s - self._began_s
         self._count(spec, status, took_s, count)
-        request_bytes = self._transaction_bytes if spec.name == "exec" else _size_bytes(argv)
+        request_bytes = self._transaction_bytes if spec.has(Trait.RUNS_TRANSACTION) else _size_bytes(argv)
         if self._slow_log.admits(took_s + self._queued_s, request_bytes + reply_bytes, now_s):
             session, listed = self._session, argv if isinstance(argv, list) else []
             names = spec.key_names(listed)

@@ -22,10 +22,11 @@ from zephyr.api.resp.run.results import KeyShare, PendingReply, ReplyBudget
 from zephyr.api.resp.run.window import BlockGroup, CommandBlock, SlidingWindow
 from zephyr.api.resp.run.work import CommandTask, MassDeletion, PerKeyCommand, settled
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import CommandKind
+from zephyr.api.resp.spec import CommandKind, Trait
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
+from zephyr.redis.commands import COMMANDS
 from zephyr.redis.listings import compacted
 from zephyr.redis.replies import OK, CommandError, Error, Reply, TooLargeError, growth_bytes, reply_bytes
 from zephyr.redis.requests import command_reply, command_request, replying, request_for, watch_condition
@@ -48,8 +49,7 @@ SHORT_BLOCK_MAX: Final = 8
 """More reads of one key run in slices, after all keys have been read."""
 SETS_BYTES_MAX: Final = 32 << 20
 """Limit of the sets that one command combines outside a transaction."""
-_SETS: Final = ("sunion", "sinter", "sdiff")
-_VALUE_READS: Final = (b"get", b"mget")
+_VALUE_READS: Final = frozenset([name for name, command in COMMANDS.items() if command.returns_value])
 
 
 class FanOut(BlockGroup):
@@ -74,7 +74,7 @@ class FanOut(BlockGroup):
         self._alone = alone
         self._value_max = session.commands.settings.value_max
         self._bytes_max = VALUES_BYTES_MAX + self._value_max
-        others_bytes_max = max(self._bytes_max, SETS_BYTES_MAX if alone and alone.spec.name in _SETS else 0)
+        others_bytes_max = max(self._bytes_max, SETS_BYTES_MAX if alone and alone.spec.has(Trait.COMBINES_SETS) else 0)
         self.budget = ReplyBudget(others_bytes_max, session.api.bulk.values_bytes_max)
         self._largest: KeyShare | None = None
         self._largest_bytes = 0
@@ -87,7 +87,7 @@ class FanOut(BlockGroup):
         self._ended: asyncio.Future[None] | None = None
 
     def _new_reply(self, command: PerKeyCommand) -> PendingReply:
-        is_bulk = command.spec.word in _VALUE_READS
+        is_bulk = command.spec.has(Trait.RETURNS_VALUES)
         return PendingReply(command, self._session.api.bulk.values_bytes_max if is_bulk else self._bytes_max)
 
     # --- a pipelined read ---------------------------------------------------------------------------
@@ -345,7 +345,7 @@ def _join_share(shares: dict[Key, KeyShare], key: Key, argv: list[bytes], pendin
     pending.places.append(len(share.commands))
     share.commands.append(argv)
     share.has_script |= command.spec.kind is CommandKind.SCRIPT
-    share.value_reads += int(command.spec.word in _VALUE_READS)
+    share.value_reads += int(command.spec.has(Trait.RETURNS_VALUES))
 
 
 def _as_one_set(share: KeyShare) -> list[bytes] | None:

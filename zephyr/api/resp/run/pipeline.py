@@ -26,7 +26,7 @@ from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
 from zephyr.api.resp.run.window import CommandBlock, SlidingWindow
 from zephyr.api.resp.run.work import CommandTask, PartialReply, PerKeyCommand, UnfinishedReply
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec
+from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec, Trait
 from zephyr.api.resp.tracking import Tracking
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.api.resp.wire.packed_keys import PackedKeys
@@ -148,7 +148,7 @@ class Pipeline:
                 pass
             elif prepared:
                 call = prepared.pop()
-                session.last_command = call.spec.name
+                session.command = call.spec
                 if watchers and call.outcome is None:
                     monitor.show(session, call.spec, call.argv)
                 if refusal is not None and call.outcome is None:
@@ -167,7 +167,7 @@ class Pipeline:
         session, window = self._session, self.window
         if self._unfinished is not None:
             return False
-        if session.transaction is None and not session.last_command.startswith("client|"):
+        if session.transaction is None and not session.command.has(Trait.KEEPS_CACHING_CHOICE):
             tracking.is_chosen = False
         window.ticket = tracking.ticket()
         if self._prepared or refusal is not None or not isinstance(argv, list):
@@ -223,7 +223,7 @@ class Pipeline:
         else:
             argv = unpacked(command, session.api.command_bytes_max)
         spec = find(argv)
-        session.last_command = spec.name
+        session.command = spec
         self._commands.access.require(session.caller, spec.role)
         if session.is_only_subscriber:
             subscriptions.check_while_subscribed(spec)
@@ -284,7 +284,7 @@ class Pipeline:
         if self._pushes.waiting:  # No message may follow the reply that ends its subscription.
             replies.add_pushes(self._pushes.take_all())
         if isinstance(command, Error):  # The parser has skipped it.
-            transactions.rejected(session, b"", CommandError(command.text))
+            transactions.rejected(session, spec, CommandError(command.text))
             replies.add_rejection(spec, PartialReply(command, 400))
             return
         try:
@@ -294,15 +294,17 @@ class Pipeline:
                 replies.ready.append(encode(queued, session.protocol))
                 replies.accounts.end_barrier()
                 return
-            if spec.kind is not CommandKind.LOCAL and not spec.name.endswith("subscribe"):
+            if spec.kind is not CommandKind.LOCAL and not spec.has(Trait.NEVER_SHED):
                 self._commands.begin(session.caller, self._began)
                 if refusal is not None:
                     raise refusal
-            if spec.may_write or (spec.name == "exec" and session.transaction and session.transaction.may_write):
+            transaction = session.transaction if spec.has(Trait.RUNS_TRANSACTION) else None
+            if spec.may_write or (transaction is not None and transaction.may_write):
                 self._commands.begin_write(session.caller, self.window.arrival_s, self._began)
         except (CommandError, RefusedError) as error:
-            name, failure = command[0].lower() if isinstance(command, list) else b"", replies.failure(error)
-            reply = transactions.rejected(session, name, error) or failure.reply
+            named = TABLE.get(command[0].lower(), UNKNOWN) if isinstance(command, list) else UNKNOWN
+            failure = replies.failure(error)
+            reply = transactions.rejected(session, named, error) or failure.reply
             replies.add_rejection(spec, PartialReply(reply, failure.status))
             return
         try:

@@ -33,7 +33,6 @@ from zephyr.redis.replies import AcrossKeysError, ArityError, CommandError, Publ
 from zephyr.resources.slices import Work
 
 NOT_ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
-_HMGET: Final = "hmget"
 
 assert SHARING_MAX < WORDS_PER_STEP, "a read that can be pipelined is planned at once"
 
@@ -117,7 +116,7 @@ def is_plain(spec: CommandSpec, argv: list[bytes]) -> bool:
         return False
     if spec.is_random:
         return len(argv) <= 2 or not argv[2].startswith(b"-")
-    return spec.name != _HMGET or len(set(argv[2:])) == len(argv) - 2
+    return not spec.picks_members or len(set(argv[2:])) == len(argv) - 2
 
 
 def can_pipeline(session: RedisSession, spec: CommandSpec, argv: list[bytes], keys_max: int) -> bool:

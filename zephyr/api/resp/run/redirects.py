@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap
 from zephyr.api.resp.cluster.topology import CUT_OFF, HOLD_S
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.spec import CommandSpec, Trait
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import SLOTS
 from zephyr.redis.replies import CommandError
@@ -95,6 +95,6 @@ def _moved_to(shard: Shard, slot: int) -> str:
 
 
 def _may_move(session: RedisSession, spec: CommandSpec, slots: list[int]) -> bool:
-    if session.transaction is not None or session.watch is not None or spec.name == "watch":
+    if session.transaction is not None or session.watch is not None or spec.has(Trait.BEGINS_WATCH):
         return False
     return slots.count(slots[0]) == len(slots) and monotonic_s() >= session.redirects_from_s

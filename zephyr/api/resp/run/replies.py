@@ -173,7 +173,7 @@ class ReplyWriter:
 
     def _hangs_up(self, spec: CommandSpec, reply: object, status: int) -> bool:
         """End the connection after the earlier replies, if this one `is_withheld`. No later command runs then."""
-        if type(reply) is not Error or not is_withheld(spec.name, reply, status):
+        if type(reply) is not Error or not is_withheld(spec, reply, status):
             return False
         self._session.has_quit = True
         self._session.leave("ask-another-node")

@@ -8,6 +8,7 @@ to `_ROWS`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final
@@ -30,7 +31,7 @@ from zephyr.api.resp.commands import (
 )
 from zephyr.api.resp.run import plan, transactions
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import CommandKind, CommandSpec
+from zephyr.api.resp.spec import CommandKind, CommandSpec, Trait
 from zephyr.api.resp.wire.parser import WORDS_MAX
 from zephyr.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer, wrong_arity
@@ -43,12 +44,8 @@ from zephyr.telemetry.request_counts import BATCH, DELETE, GET, OPERATIONS, PUT,
 QUOTED_BYTES_MAX: Final = 128
 """Limit of a client's text in an error."""
 _ALL_SHARDS: Final = b"request_policy:all_shards"
-_TIPS: Final = {
-    "dbsize": (_ALL_SHARDS, b"response_policy:agg_sum"),
-    "keys": (_ALL_SHARDS,),
-    "scan": (b"request_policy:special", b"response_policy:special"),
-}
-"""Command tips, which tell cluster clients which commands need every node."""
+_AT_SENTINEL: Final[tuple[Trait, ...]] = (Trait.AT_SENTINEL_PORT,)
+_ANYWHERE: Final[tuple[Trait, ...]] = (Trait.AT_SENTINEL_PORT, Trait.WHILE_SUBSCRIBED)
 
 
 def find(argv: list[bytes]) -> CommandSpec:
@@ -92,8 +89,8 @@ def _categories(spec: CommandSpec) -> tuple[str, ...]:
 def _described(spec: CommandSpec) -> object:
     categories = _categories(spec)
     subcommands = [*map(_described, spec.subcommands.values())]
-    tips = _TIPS.get(spec.name, ())
-    return [spec.name.encode(), spec.arity, spec.flags, *spec.keys, categories, tips, _key_specs(spec), subcommands]
+    name = spec.name.encode()
+    return [name, spec.arity, spec.flags, *spec.keys, categories, spec.tips, _key_specs(spec), subcommands]
 
 
 def _key_specs(spec: CommandSpec) -> tuple[object, ...]:
@@ -153,6 +150,10 @@ def _on_keys(command: Command) -> CommandSpec:
     most = WORDS_MAX if command.arity < 0 < command.last_key else fewest
     operation = OPERATIONS.index(command.counts_as)
     keys = command.first_key, command.last_key, command.key_step
+    traits = {
+        Trait.RETURNS_VALUES: command.returns_value,
+        Trait.COMBINES_SETS: command.is_listing and command.combine is not None,
+    }
     return CommandSpec(
         command.name,
         command.arity,
@@ -166,6 +167,8 @@ def _on_keys(command: Command) -> CommandSpec:
         command.is_random,
         command.combine,
         word=command.name.encode(),
+        picks_members=command.picks_members,
+        traits=tuple([trait for trait, applies in traits.items() if applies]),
     )
 
 
@@ -187,22 +190,31 @@ def _script(name: str, handler: Callable[..., Any], *flags: str) -> CommandSpec:
     )
 
 
-def _group(name: str, *rows: CommandSpec, handler: Callable[..., Any] | None = None) -> CommandSpec:
+def _group(
+    name: str, *rows: CommandSpec, handler: Callable[..., Any] | None = None, traits: tuple[Trait, ...] = ()
+) -> CommandSpec:
+    """The `traits` hold for all subcommands."""
     subcommands = {row.name.partition("|")[2].encode(): row for row in rows}
     lines = [f"{name.upper()} has these subcommands:", *(word.decode().upper() for word in subcommands)]
     subcommands[b"help"] = _row(f"{name}|help", 2, lambda _session: lines)
-    return _row(name, -1 if handler else -2, handler, subcommands=subcommands)
+    subcommands = {word: replace(row, traits=(*row.traits, *traits)) for word, row in subcommands.items()}
+    return _row(name, -1 if handler else -2, handler, subcommands=subcommands, traits=traits)
 
 
-def _subscribing(prefix: str, kind: int, keys: tuple[int, int, int] = (0, 0, 0)) -> tuple[CommandSpec, CommandSpec]:
+def _subscribing(
+    prefix: str, kind: int, traits: tuple[Trait, ...], keys: tuple[int, int, int] = (0, 0, 0)
+) -> tuple[CommandSpec, CommandSpec]:
     """Sentinel's events need only `monitor`, so the handler checks for `read`."""
     add, remove = partial(subscriptions.subscribe, kind), partial(subscriptions.unsubscribe, kind)
+    fields: dict[str, Any] = {"keys": keys, "is_queued": False, "traits": (*traits, Trait.NEVER_SHED)}
     return (
-        CommandSpec(f"{prefix}subscribe", -2, CommandKind.TASK, add, Role.MONITOR, ("pubsub",), keys, is_queued=False),
-        CommandSpec(
-            f"{prefix}unsubscribe", -1, CommandKind.LOCAL, remove, Role.MONITOR, ("pubsub",), keys, is_queued=False
-        ),
+        CommandSpec(f"{prefix}subscribe", -2, CommandKind.TASK, add, Role.MONITOR, ("pubsub",), **fields),
+        CommandSpec(f"{prefix}unsubscribe", -1, CommandKind.LOCAL, remove, Role.MONITOR, ("pubsub",), **fields),
     )
+
+
+def _scanning(name: str, arity: int, handler: Callable[..., Any], *tips: bytes) -> CommandSpec:
+    return _row(name, arity, handler, "readonly", operation=SCAN, splits=True, tips=tips)
 
 
 def _asking(name: str, arity: int, handler: Callable[..., Any]) -> CommandSpec:
@@ -222,9 +234,19 @@ _ROWS: Final = (
     ),
     # Transactions and scripts
     _row("multi", 1, transactions.multi, "fast", is_queued=False),
-    _row("exec", 1, transactions.exec_, is_queued=False, operation=BATCH),
+    _row("exec", 1, transactions.exec_, is_queued=False, operation=BATCH, traits=(Trait.RUNS_TRANSACTION,)),
     _row("discard", 1, transactions.discard, "fast", is_queued=False),
-    _row("watch", -2, transactions.watch, "fast", keys=(1, -1, 1), is_queued=False, operation=GET, role=Role.READ),
+    _row(
+        "watch",
+        -2,
+        transactions.watch,
+        "fast",
+        keys=(1, -1, 1),
+        is_queued=False,
+        operation=GET,
+        role=Role.READ,
+        traits=(Trait.BEGINS_WATCH,),
+    ),
     _row("unwatch", 1, transactions.unwatch, "fast"),
     _script("eval", partial(scripts.eval_, EVAL)),
     _script("evalsha", partial(scripts.evalsha, EVAL)),
@@ -232,25 +254,27 @@ _ROWS: Final = (
     _script("evalsha_ro", partial(scripts.evalsha, EVAL_RO), "readonly"),
     _group(
         "script",
-        _row("script|load", 3, scripts.load, role=Role.WRITE),
+        _row("script|load", 3, scripts.load, role=Role.WRITE, traits=(Trait.SHAPES_BLOCKS,)),
         _row("script|exists", -3, scripts.exists, role=Role.WRITE),
         _row("script|flush", -2, scripts.flush, role=Role.WRITE),
     ),
     # Databases
-    _row("select", 2, databases.select, "fast"),
-    _row("scan", -2, databases.scan, "readonly", operation=SCAN, splits=True),
-    _row("keys", 2, databases.keys, "readonly", operation=SCAN, splits=True),
-    _row("randomkey", 1, databases.randomkey, "readonly", operation=SCAN, splits=True),
-    _row("dbsize", 1, databases.dbsize, "readonly", operation=SCAN, splits=True),
+    _row("select", 2, databases.select, "fast", traits=(Trait.SHAPES_BLOCKS,)),
+    _scanning("scan", -2, databases.scan, b"request_policy:special", b"response_policy:special"),
+    _scanning("keys", 2, databases.keys, _ALL_SHARDS),
+    _scanning("randomkey", 1, databases.randomkey),
+    _scanning("dbsize", 1, databases.dbsize, _ALL_SHARDS, b"response_policy:agg_sum"),
     _row("flushdb", -1, databases.flushdb, "write", operation=DELETE, splits=True),
     _row("flushall", -1, databases.flushall, "write", operation=DELETE, splits=True),
     # The connection
-    _row("auth", -2, handshake.auth, "fast no_auth"),
-    _row("hello", -1, handshake.hello, "fast no_auth"),
-    _row("quit", -1, handshake.quit_, "fast no_auth", is_queued=False),
-    _row("reset", 1, handshake.reset, "fast no_auth", is_queued=False),
-    _row("ping", -1, handshake.ping, "fast"),
-    _row("echo", 2, lambda _session, text: text, "fast"),
+    _row("auth", -2, handshake.auth, "fast no_auth", traits=(Trait.AT_SENTINEL_PORT, Trait.HAS_SECRETS)),
+    _row(
+        "hello", -1, handshake.hello, "fast no_auth", traits=(Trait.AT_SENTINEL_PORT, Trait.HAS_SECRETS, Trait.HANGS_UP)
+    ),
+    _row("quit", -1, handshake.quit_, "fast no_auth", is_queued=False, traits=_ANYWHERE),
+    _row("reset", 1, handshake.reset, "fast no_auth", is_queued=False, traits=_ANYWHERE),
+    _row("ping", -1, handshake.ping, "fast", traits=_ANYWHERE),
+    _row("echo", 2, lambda _session, text: text, "fast", traits=_AT_SENTINEL),
     _group(
         "client",
         _row("client|id", 2, lambda session: session.id),
@@ -260,12 +284,13 @@ _ROWS: Final = (
         _row("client|info", 2, clients.info),
         _row("client|list", -2, clients.list_),
         _row("client|kill", -3, clients.kill, "admin"),
-        _row("client|tracking", -3, tracking.tracking, role=Role.READ),
+        _row("client|tracking", -3, tracking.tracking, role=Role.READ, traits=(Trait.HANGS_UP,)),
         _row("client|caching", 3, tracking.caching),
         _row("client|getredir", 2, tracking.getredir),
         _row("client|trackinginfo", 2, tracking.trackinginfo),
+        traits=(Trait.AT_SENTINEL_PORT, Trait.KEEPS_CACHING_CHOICE),
     ),
-    _group("acl", _row("acl|whoami", 2, clients.whoami)),
+    _group("acl", _row("acl|whoami", 2, clients.whoami), traits=_AT_SENTINEL),
     # The server
     _row("monitor", 1, monitor.monitor, "admin", is_queued=False),
     _group(  # Like a Redis whose latency monitor is off. Exporters ask at each scrape.
@@ -273,11 +298,11 @@ _ROWS: Final = (
         _row("latency|latest", 2, lambda _session: []),
         _row("latency|history", 3, lambda _session, _event: []),
         _row("latency|histogram", -2, lambda _session, *_names: {}),
-        _row("latency|reset", -2, lambda _session, *_events: 0),
+        _row("latency|reset", -2, lambda _session, *_events: 0, traits=(Trait.WHILE_SUBSCRIBED,)),
     ),
     _row("time", 1, info.time_, "fast"),
-    _row("info", -1, info.info),
-    _row("role", 1, sentinel.role, "fast"),
+    _row("info", -1, info.info, traits=_AT_SENTINEL),
+    _row("role", 1, sentinel.role, "fast", traits=_AT_SENTINEL),
     _group(
         "config",
         _row("config|get", -3, info.config_get),
@@ -287,7 +312,7 @@ _ROWS: Final = (
         "slowlog",
         _row("slowlog|get", -2, slowlog.get, role=Role.READ),
         _row("slowlog|len", 2, slowlog.length),
-        _row("slowlog|reset", 2, slowlog.reset, role=Role.ADMIN),
+        _row("slowlog|reset", 2, slowlog.reset, role=Role.ADMIN, traits=(Trait.WHILE_SUBSCRIBED,)),
     ),
     _group(
         "command",
@@ -296,10 +321,11 @@ _ROWS: Final = (
         _row("command|info", -2, _command_info),
         _row("command|getkeys", -4, _command_getkeys),
         handler=_command_info,
+        traits=_AT_SENTINEL,
     ),
     _group(
         "cluster",
-        _row("cluster|slots", 2, cluster.slots),
+        _row("cluster|slots", 2, cluster.slots, traits=(Trait.HANGS_UP,)),
         _row("cluster|shards", 2, cluster.shards),
         _row("cluster|nodes", 2, cluster.nodes),
         _row("cluster|info", 2, cluster.info),
@@ -315,11 +341,12 @@ _ROWS: Final = (
         _row("sentinel|sentinels", 3, sentinel.sentinels),
         _row("sentinel|replicas", 3, sentinel.replicas),
         _row("sentinel|slaves", 3, sentinel.replicas),
+        traits=_AT_SENTINEL,
     ),
     # Publish and subscribe
-    *_subscribing("", CHANNEL),
-    *_subscribing("p", PATTERN),
-    *_subscribing("s", SHARD_CHANNEL, (1, -1, 1)),
+    *_subscribing("", CHANNEL, _ANYWHERE),
+    *_subscribing("p", PATTERN, _ANYWHERE),
+    *_subscribing("s", SHARD_CHANNEL, (Trait.WHILE_SUBSCRIBED,), (1, -1, 1)),
     CommandSpec("publish", 3, CommandKind.PUBLISH, None, Role.WRITE, ("pubsub", "fast")),
     CommandSpec("spublish", 3, CommandKind.PUBLISH, None, Role.WRITE, ("pubsub", "fast"), (1, 1, 1)),
     _group(

@@ -22,11 +22,11 @@ from zephyr.api.resp.queued import CommandQueue, QueuedCommand, Transaction, Wat
 from zephyr.api.resp.run.deferred_publish import DeferredPublish
 from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX, SHARE_BYTES, FanOut
 from zephyr.api.resp.run.parts import PART_BYTES_USUAL, TransactionPart, part_bytes, reused_names, split
-from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan, refuse
+from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan
 from zephyr.api.resp.run.results import KeyShare, PendingReply, fate_of
 from zephyr.api.resp.run.work import RECEIVERS, CommandTask, PartialReply, PerKeyCommand, UnfinishedReply, settled
 from zephyr.api.resp.session import RedisSession
-from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec
+from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec, Trait
 from zephyr.api.resp.tracking import encode_invalidations
 from zephyr.api.resp.wire.encoding import COPIED_BYTES_MAX, NULL_ARRAY, PIECE_ITEMS_MAX, ChunkedReply, encode_into
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
@@ -49,8 +49,6 @@ _NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key;
 
 def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, argv: list[bytes]) -> str:
     """Queue a command for EXEC. Raises `CommandError`."""
-    if spec.handler is refuse:
-        refuse(session)
     transaction.add(spec, argv, argv_bytes(argv))
     transaction.may_write |= spec.may_write
     transaction.may_publish |= spec.kind is CommandKind.PUBLISH
@@ -65,16 +63,16 @@ def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, 
     return "QUEUED"
 
 
-def rejected(session: RedisSession, name: bytes, error: Exception) -> Error | None:
+def rejected(session: RedisSession, spec: CommandSpec, error: Exception) -> Error | None:
     """Note that a command was rejected before it ran. Return the reply if it is not the error itself."""
     if session.tracking is not None and session.transaction is None:
         session.tracking.is_chosen = False
-    if name == b"exec":
+    if spec.has(Trait.RUNS_TRANSACTION):
         session.discard_transaction()
         return Error(aborted(error_reply(error).text))
     if session.transaction is not None:
         session.transaction.abort()
-    elif name == b"watch" and isinstance(error, RefusedError):  # An EXEC may follow in the same pipeline.
+    elif spec.has(Trait.BEGINS_WATCH) and isinstance(error, RefusedError):  # An EXEC may follow in the same pipeline.
         session.watch = WatchedKey(b"", None)
     return None
 
@@ -207,7 +205,7 @@ async def _run_part(
 
 
 def _shapes_blocks(spec: CommandSpec) -> bool:
-    return spec.kind not in (CommandKind.LOCAL, CommandKind.TASK) or spec.name in ("select", "script|load")
+    return spec.kind not in (CommandKind.LOCAL, CommandKind.TASK) or spec.has(Trait.SHAPES_BLOCKS)
 
 
 class _ExecRun:
