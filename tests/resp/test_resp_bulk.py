@@ -38,7 +38,7 @@ def short_steps(monkeypatch):
         "run.transactions.KEYS_AT_ONCE_MAX": 4,
         "run.transactions.PIECE_ITEMS_MAX": 4,
         "run.transactions.SHORT_BYTES_MAX": 0,
-        "run.window.SHARING_MAX": 2,
+        "window.SHARING_MAX": 2,
     }.items():
         monkeypatch.setattr(f"zephyr.api.resp.{name}", value)
 

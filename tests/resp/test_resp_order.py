@@ -6,7 +6,7 @@ import random
 import pytest
 
 from tests.support.waiting import NEVER_S, until
-from zephyr.api.resp.run.window import CALLS_MAX
+from zephyr.api.resp.window import CALLS_MAX
 from zephyr.redis.replies import CommandError
 from zephyr.system.clock import monotonic_s
 

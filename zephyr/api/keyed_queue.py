@@ -1,6 +1,6 @@
 """Serializes work by key: one item at a time for each key, and different keys at the same time.
 
-It orders the command blocks of Redis clients (`zephyr.api.resp.run.window`), and the batches of HTTP
+It orders the command blocks of Redis clients (`zephyr.api.resp.window`), and the batches of HTTP
 (`zephyr.api.batch`).
 """
 

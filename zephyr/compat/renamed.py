@@ -48,12 +48,12 @@ RENAMED: dict[str, dict[str, str]] = {
     "api.resp.run.publishing": {"take_posts": "take_publications"},
     "api.resp.run.replies": {"Replies": "ReplyWriter"},
     "api.resp.run.results": {"Pending": "PendingReply", "Share": "KeyShare"},
-    "api.resp.run.window": {"Block": "CommandBlock", "Group": "BlockGroup"},
     "api.resp.run.work": {
         "OnKeys": "PerKeyCommand", "Partial": "PartialReply", "Task": "CommandTask", "Unfinished": "UnfinishedReply",
     },
     "api.resp.session": {"Session": "RedisSession", "Shared": "RedisServerState"},
     "api.resp.spec": {"Kind": "CommandKind", "Spec": "CommandSpec"},
+    "api.resp.window": {"Block": "CommandBlock", "Group": "BlockGroup"},
     "api.resp.wire.encoding": {"Encoded": "EncodedReply", "Pieces": "ChunkedReply"},
     "api.resp.wire.parser": {"Parser": "RespParser", "ProtocolError": "RespProtocolError", "words_bytes": "argv_bytes"},
     "api.resp.wire.pushes": {"Backlogs": "PushBuffers", "Pushes": "PushBuffer"},

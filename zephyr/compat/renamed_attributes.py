@@ -15,8 +15,8 @@ RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
     "api.resp.connection.RedisConnection": {"last_words": "closing_error", "runs_remains": "runs_unread"},
     "api.resp.queued.QueuedCommand": {"words": "argv"},
     "api.resp.run.fan_out.FanOut": {"slide_share": "pipeline_share"},
-    "api.resp.run.window.CommandBlock": {"words": "argv"},
     "api.resp.run.work.PerKeyCommand": {"words": "argv"},
+    "api.resp.window.CommandBlock": {"words": "argv"},
     "etcd.session.EtcdSession": {"renew": "renew_now", "silent_lives": "silent_generations"},
     "gossip.exits.ExitDetector": {"on_testimony": "on_exit_report"},
     "gossip.id_conflicts.IdConflicts": {

@@ -23,6 +23,7 @@ from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import NO_COMMAND, CommandSpec, Trait
 from zephyr.api.resp.statistics import Statistics
 from zephyr.api.resp.tracking import Tracking
+from zephyr.api.resp.window import SlidingWindow
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import RespParser
 from zephyr.api.resp.wire.pushes import PushBuffers
@@ -85,10 +86,10 @@ class RedisServerState:
         value_max = self.commands.settings.value_max
         return RespParser(self.command_bytes_max, self.key_list_bytes_max, value_max, self.bulk.step)
 
-    def new_session(self, caller: Caller) -> RedisSession:
+    def new_session(self, caller: Caller, notify: Callable[[], object]) -> RedisSession:
         """Return the state of a new connection."""
         self.session_count += 1
-        return RedisSession(self, caller, self.id_base + self.session_count)
+        return RedisSession(self, caller, self.id_base + self.session_count, notify)
 
     def _metrics(self) -> dict[str, Value]:
         node = self.commands.node
@@ -109,15 +110,14 @@ def no_connection(_argument: object) -> None:
 class RedisSession:
     """The state of one Redis client, such as its database, transaction and subscriptions. Each handler receives it."""
 
-    def __init__(self, api: RedisServerState, caller: Caller, client_id: int) -> None:
+    def __init__(self, api: RedisServerState, caller: Caller, client_id: int, notify: Callable[[], object]) -> None:
         self.api = api
         self.commands = api.commands
         self.caller = caller
         self.id = client_id
         self.pace = ConnectionSlice(api.long_work)
-        self.window: Any = None
-        """The connection's `SlidingWindow`. It also runs the command blocks of barriers
-        (`zephyr.api.resp.run.pipeline`)."""
+        self.window = SlidingWindow(api.commands, caller, notify)
+        """It also runs the command blocks of barriers (`zephyr.api.resp.run.pipeline`)."""
         self.opened_s = monotonic_s()
         self.active_s = self.opened_s
         self.command = NO_COMMAND

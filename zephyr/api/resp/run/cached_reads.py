@@ -18,10 +18,10 @@ from zephyr.api.resp.run.fan_out import FanOut
 from zephyr.api.resp.run.plan import is_plain
 from zephyr.api.resp.run.results import KeyShare
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE
-from zephyr.api.resp.run.window import SHARING_BYTES_MAX, CommandBlock, sent_bytes
 from zephyr.api.resp.run.work import PartialReply
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import UNKNOWN, CommandSpec
+from zephyr.api.resp.window import SHARING_BYTES_MAX, CommandBlock, sent_bytes
 from zephyr.api.resp.wire.encoding import EncodedReply
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.model import Instant, ReadRequest

@@ -10,9 +10,9 @@ from typing import Final
 from zephyr.api.access import Role
 from zephyr.api.resp.reasons import UNREADABLE, unknown_name
 from zephyr.api.resp.run.table import TABLE
-from zephyr.api.resp.run.window import CommandBlock, sent_bytes
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandSpec, Trait
+from zephyr.api.resp.window import CommandBlock, sent_bytes
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.keys import Key

@@ -19,10 +19,10 @@ from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.api.resp.failures import refusal_of
 from zephyr.api.resp.run.deferred_publish import DeferredPublish
 from zephyr.api.resp.run.results import KeyShare, PendingReply, ReplyBudget
-from zephyr.api.resp.run.window import BlockGroup, CommandBlock, SlidingWindow
 from zephyr.api.resp.run.work import CommandTask, MassDeletion, PerKeyCommand, settled
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind, Trait
+from zephyr.api.resp.window import BlockGroup, CommandBlock
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
@@ -69,7 +69,7 @@ class FanOut(BlockGroup):
         self._complete: list[Key] | None = []
         """The keys in `shares` that have all their commands. None if these are to wait for `run`."""
         self._session = session
-        self._window: SlidingWindow = session.window
+        self._window = session.window
         self._stage = stage
         self._alone = alone
         self._value_max = session.commands.settings.value_max

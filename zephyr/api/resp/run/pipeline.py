@@ -2,7 +2,7 @@
 
 Redis runs one command at a time. Here a command may wait for peers, so commands overlap. Commands on one key, scripts
 on a key, reads of a few keys, and the reads that fill client-side caches enter the sliding window
-(`zephyr.api.resp.run.window`). Any other command is a *barrier*: it waits until the window is empty, and all later
+(`zephyr.api.resp.window`). Any other command is a *barrier*: it waits until the window is empty, and all later
 commands wait for it.
 """
 
@@ -23,11 +23,11 @@ from zephyr.api.resp.run.fan_out import FanOut, run_alone
 from zephyr.api.resp.run.plan import can_pipeline, is_plain, plan, plan_deletion
 from zephyr.api.resp.run.replies import ReplyWriter
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
-from zephyr.api.resp.run.window import CommandBlock, SlidingWindow
 from zephyr.api.resp.run.work import CommandTask, PartialReply, PerKeyCommand, UnfinishedReply
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec, Trait
 from zephyr.api.resp.tracking import Tracking
+from zephyr.api.resp.window import CommandBlock
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed, unpacked
@@ -55,7 +55,7 @@ class Pipeline:
         has_input: Callable[[], bool],
     ) -> None:
         """`notify` is called when something ends that had to wait. `has_input` tells of data beyond the queue."""
-        self.window = session.window = SlidingWindow(session.commands, session.caller, notify)
+        self.window = session.window
         self.replies = ReplyWriter(session, self.window, self._is_lone)
         """The encoded replies. They precede those of the commands that are still in the window."""
         self.taken = 0

@@ -20,10 +20,10 @@ from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
 from zephyr.api.resp.queued import WORDS_PER_STEP
 from zephyr.api.resp.run.split_scripts import SplitScript, atomic_plan
-from zephyr.api.resp.run.window import SHARING_MAX
 from zephyr.api.resp.run.work import RECEIVERS, CommandTask, MassDeletion, PerKeyCommand
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind, CommandSpec
+from zephyr.api.resp.window import SHARING_MAX
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO

@@ -14,10 +14,10 @@ from zephyr.api.callbacks import never
 from zephyr.api.errors import UNSERVED_STATUSES, RefusedError
 from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
 from zephyr.api.resp.run.command_stats import CommandStats
-from zephyr.api.resp.run.window import CommandBlock, SlidingWindow, sent_bytes
 from zephyr.api.resp.run.work import PartialReply
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandSpec
+from zephyr.api.resp.window import CommandBlock, SlidingWindow, sent_bytes
 from zephyr.api.resp.wire.encoding import ChunkedReply, encode, encode_into, is_long
 from zephyr.protocol.model import Outcome
 from zephyr.redis.replies import Error
