@@ -220,7 +220,7 @@ async def test_a_long_transaction_that_does_not_run_is_freed_over_several_turns(
     served.api.bulk.step.bytes_max = 1
     await redis("MULTI", *(f"INCR {name}" for name in range(400)))
     [session] = served.api.sessions.values()
-    commands, lengths = session.transaction.commands, set()
+    commands, lengths = session.multi.transaction.commands, set()
     redis.send(end)
     redis.writer.write_eof()
     async with asyncio.timeout(WAIT_MAX_S):
@@ -234,10 +234,10 @@ async def test_a_long_transaction_that_does_not_run_is_freed_over_several_turns(
 async def test_so_are_the_later_parts_of_a_transaction_whose_connection_ends(served, redis):
     await redis("MULTI", *(f"INCR {name}" for name in range(600)))
     [session], served.holding = served.api.sessions.values(), {b"0"}
-    commands, lengths = session.transaction.commands, set()
+    commands, lengths = session.multi.transaction.commands, set()
     redis.send("EXEC")
     await until(served.held)
-    session.abort("killed")
+    session.link.abort("killed")
     async with asyncio.timeout(WAIT_MAX_S):
         while len(commands):
             lengths.add(len(commands))

@@ -18,7 +18,7 @@ async def test_the_list_has_each_clients_last_command_and_idle_time(served, redi
     other = await served.connect()
     await other("PING", "GET a")
     for session in served.api.sessions.values():
-        session.active_s -= 1000
+        session.info.note_active(session.info.active_s - 1000)
     own, idle = await listed(redis)
     assert (own["cmd"], int(own["idle"]) // 1000, own["laddr"]) == ("client|list", 0, served.api.bound_address)
     assert (idle["cmd"], int(idle["idle"]) // 1000) == ("get", 1)

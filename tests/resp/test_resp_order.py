@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -161,7 +162,7 @@ async def test_a_pushed_message_falls_between_two_replies(served, redis, monkeyp
     redis.send("EXEC")
     await until(served.held)
     [session] = served.api.sessions.values()
-    session.push(b"+news\r\n")
+    session.link.push(b"+news\r\n")
     await settled(served)
     served.release()
     assert await redis.read(2) == [[1, 1], "+news"]
@@ -170,12 +171,12 @@ async def test_a_pushed_message_falls_between_two_replies(served, redis, monkeyp
 async def test_a_redirection_can_be_the_last_reply(served, redis):
     def redirect(session, _spec, words):
         if words[1] == b"far":
-            session.has_quit = True
+            session.link.quit()
             raise CommandError("MOVED")
 
     await redis("PING")
-    [session] = served.api.sessions.values()
-    session.redirect = redirect
+    [connection] = served.api.listener.open
+    connection._pipeline._redirects = SimpleNamespace(check=redirect, end_burst=lambda: None)
     redis.send("INCR a", "INCR far", "INCR b")
     assert (await redis.ended(), served.asked) == (b":1\r\n-MOVED\r\n", [b"a"])
 

@@ -121,7 +121,7 @@ async def test_the_message_of_a_script_outlives_its_client(served, redis, listen
     served.holding.add(b"a")
     redis.send(["EVAL", ANNOUNCING, 1, "a"])
     await until(served.held)
-    next(item for item in served.http.listener.open if not item.session.subscription_count).transport.abort()
+    next(item for item in served.http.listener.open if not item.session.subscriber.count).transport.abort()
     await until(lambda: len(served.api.sessions) == 1)
     served.release()
     assert await listener.read() == [b"message", b"news", b"1"]
@@ -131,7 +131,7 @@ async def test_the_message_of_a_transaction_outlives_its_client(served, redis, l
     served.holding.add(b"k0")
     redis.send("MULTI", *(f"SET k{number} 1" for number in range(300)), "PUBLISH news 1", "EXEC")
     await until(served.held)
-    next(item for item in served.http.listener.open if not item.session.subscription_count).transport.abort()
+    next(item for item in served.http.listener.open if not item.session.subscriber.count).transport.abort()
     await until(lambda: len(served.api.sessions) == 1)
     served.release()
     assert await listener.read() == [b"message", b"news", b"1"]
@@ -351,8 +351,8 @@ async def test_a_node_that_stops_waits_for_a_write_that_publishes(served, redis,
     redis.send(*commands)
     await until(served.held)
     if not is_connected:
-        [session] = [item for item in served.api.sessions.values() if item.owes_messages]
-        session.abort("killed")
+        [session] = [item for item in served.api.sessions.values() if item.barrier.owes_messages]
+        session.link.abort("killed")
         await redis.ended()
     assert not has_parted(served)
     served.release()

@@ -9,8 +9,11 @@ import pytest
 
 from zephyr.api.access import Role
 from zephyr.api.resp.cluster.topology import HOLD_S, REPEAT_S, TRUST_S, Topology
+from zephyr.api.resp.link import Link
+from zephyr.api.resp.queued import MultiState
 from zephyr.api.resp.run.redirects import STICKY_S, Redirects
 from zephyr.api.resp.run.table import find
+from zephyr.api.resp.server_port import ServerPort
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant, Member
@@ -80,7 +83,8 @@ class RedirectingNodes:
 
 class Connection(SimpleNamespace):
     def __init__(self, world, name):
-        super().__init__(transaction=None, watch=None, burst=0, has_quit=False, redirects_from_s=0.0)
+        super().__init__(multi=MultiState(), link=Link(print, print, print, print))
+        self.server_port = ServerPort("redis_cluster_port", world.nodes[name].settings)
         self.api = SimpleNamespace(topology=world.topologies[name])
         self.caller = SimpleNamespace(token=SimpleNamespace(role=Role.WRITE))
         self.commands, self.redirects = world.nodes[name], Redirects()
@@ -146,7 +150,7 @@ def test_no_client_is_sent_back_however_the_views_change(world):
                 for first in PORTS:
                     path = [first]
                     while target := connections[path[-1]]("GET k"):
-                        connections[path[-1]].burst += 1
+                        connections[path[-1]].redirects.end_burst()
                         assert target not in path
                         path.append(target)
                     hops += len(path) - 1
@@ -159,21 +163,21 @@ def test_commands_behind_a_redirected_one_follow_it_although_the_slot_has_come_b
     assert connection("SET k 1") == "a"
     world.see("b", "bac")
     assert [connection(text) for text in ("SET k 2", "MGET j k", "GET j")] == ["a", "a", None]
-    connection.burst += 1
-    connection.transaction = object()
+    connection.redirects.end_burst()
+    connection.multi.open()
     assert connection("SET k 3") == "a", "it may have crossed the MOVED on its way"
-    connection.burst += 1
+    connection.redirects.end_burst()
     world.wait(STICKY_S + 0.01)
-    assert (connection("SET k 4"), connection.has_quit) == (None, False)
+    assert (connection("SET k 4"), connection.link.has_quit) == (None, False)
 
 
 def test_a_pipeline_that_outlasts_the_hold_ends_its_connection(world):
     connection = world.connect("b")
     connection("SET k 1")
     world.wait(HOLD_S)
-    assert (connection("SET k 2"), connection.has_quit) == ("a", False)
+    assert (connection("SET k 2"), connection.link.has_quit) == ("a", False)
     world.agree("bac")
-    assert (connection("SET k 3"), connection.has_quit) == ("a", True)
+    assert (connection("SET k 3"), connection.link.has_quit) == ("a", True)
 
 
 def test_a_node_that_is_cut_off_sends_cluster_clients_away(world):
@@ -181,7 +185,7 @@ def test_a_node_that_is_cut_off_sends_cluster_clients_away(world):
     world.see("a", "abc", lost="bc")
     connection = world.connect("a")
     assert connection("GET k").startswith("CLUSTERDOWN")
-    assert connection.has_quit
+    assert connection.link.has_quit
     world.wait(TRUST_S, is_lost=True)
     target = world.connect("a")("GET k")
     assert (target in "bc", world.connect(target)("GET k")) == (True, None), "it does not send the client back"
@@ -190,9 +194,29 @@ def test_a_node_that_is_cut_off_sends_cluster_clients_away(world):
     assert world.connect("a")("GET k") is None
 
 
+def test_asking_whether_a_queued_read_would_be_refused_changes_nothing(world):
+    def would_refuse(connection):
+        return connection.redirects.would_refuse_queued(connection, find([b"get", b"k"]), [b"get", b"k"])
+
+    connection = world.connect("b")
+    assert not would_refuse(connection), "a transaction is served here"
+    assert (connection("GET k"), would_refuse(connection)) == ("a", True)
+    connection.redirects.end_burst()
+    assert would_refuse(connection)
+    world.wait(STICKY_S + 0.01)
+    assert not would_refuse(connection), "the question has not kept the slot redirected"
+
+    world.nodes["a"].readiness = lambda: ("too few owners",)
+    world.see("a", "abc", lost="bc")
+    world.wait(TRUST_S, is_lost=True)
+    connection = world.connect("a")
+    assert (would_refuse(connection), connection.link.has_quit) == (True, False)
+    assert connection("GET k") in ("b", "c"), "the question has not used up the one redirection of its slot"
+
+
 def test_a_connection_that_has_listed_the_keys_of_other_nodes_may_use_them_for_a_while(world):
     connection = world.connect("b")
-    connection.redirects_from_s = world.now_s + 1
+    connection.server_port.suspend_redirects(world.now_s + 1)
     assert connection("DEL k") is None
     world.wait(1)
     assert connection("DEL k") == "a"

@@ -79,6 +79,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "api.resp.run.window": ("api.resp.window",),
     "api.resp.scripts": ("api.resp.commands.scripts",),
     "api.resp.sentinel": ("api.resp.commands.sentinel",),
+    "api.resp.session": ("api.resp.link",),
     "api.resp.slot_map": ("api.resp.cluster.slot_map",),
     "api.resp.slowlog": ("api.resp.commands.slowlog",),
     "api.resp.subscriptions": ("api.resp.commands.subscriptions",),

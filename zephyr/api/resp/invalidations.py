@@ -14,37 +14,34 @@ from zephyr.api.resp.tracking import Tracking, encode_broken_redirect, encode_in
 
 def direct(sender: RedisSession, state: Tracking, redirect: int) -> None:
     """Choose the receiver. If the REDIRECT target is gone, the sender takes its place, to learn of the loss."""
-    if sender.receiver is not None:
-        del sender.receiver.senders[state]
-    state.redirect = redirect
-    receiver = sender.receiver = sender.api.sessions.get(redirect, sender)
-    receiver.senders[state] = sender
-    state.reader.set_wake(receiver.wake)
+    receiver = sender.api.sessions.get(redirect, sender)
+    sender.tracker.direct(sender, receiver.tracker, redirect)
+    state.reader.set_wake(receiver.link.wake)
     if state.reader.has_due():
-        receiver.wake()
+        receiver.link.wake()
 
 
 def take(receiver: RedisSession) -> bytes:
     """Return what a connection must write now."""
     pieces: list[bytes] = []
-    for state, sender in [*receiver.senders.items()]:
-        reader, has_ended = state.reader, sender.tracking is not state
+    for state, sender in [*receiver.tracker.senders.items()]:
+        reader, has_ended = state.reader, sender.tracker.tracking is not state
         if has_ended:
             reader.replied(None)
         while reader.has_due():
             pieces.append(_encoded(receiver, sender, state, reader.take()))
         if has_ended and not reader.awaits_names():
-            receiver.stop_receiving(state)
+            receiver.tracker.stop_receiving(state)
     return b"".join(pieces)
 
 
 def _encoded(receiver: RedisSession, sender: RedisSession, state: Tracking, names: list[bytes] | None) -> bytes:
     if state.redirect not in (0, receiver.id):
         if sender.protocol == 2:  # RESP2 has no other way to tell the client.
-            sender.leave("broken-redirect")
-        state.is_broken = True
+            sender.link.leave("broken-redirect")
+        state.note_broken()
         return encode_broken_redirect(state.redirect) if sender.protocol == 3 else b""
-    can_receive = receiver.protocol == 3 or (state.redirect > 0 and receiver.subscription_count > 0)
+    can_receive = receiver.protocol == 3 or (state.redirect > 0 and receiver.subscriber.count > 0)
     if _ends_revoked(receiver, sender, state) or not can_receive:
         return b""
     return encode_invalidations(names, receiver.protocol)
@@ -54,17 +51,17 @@ def _ends_revoked(receiver: RedisSession, sender: RedisSession, state: Tracking)
     """End both connections if either has lost the role for the names of keys. Return whether it has."""
     if min(sender.caller.token.role, receiver.caller.token.role) >= Role.READ:
         return False
-    sender.stop_tracking()
-    receiver.stop_receiving(state)
-    sender.leave("revoked-subscriber")
-    receiver.leave("revoked-subscriber")
+    sender.tracker.stop()
+    receiver.tracker.stop_receiving(state)
+    sender.link.leave("revoked-subscriber")
+    receiver.link.leave("revoked-subscriber")
     return True
 
 
 def end_revoked(api: RedisServerState) -> None:
     """Check the roles of all tracking clients, after the tokens have changed."""
     for receiver in [*api.sessions.values()]:
-        for state, sender in [*receiver.senders.items()]:
+        for state, sender in [*receiver.tracker.senders.items()]:
             _ends_revoked(receiver, sender, state)
 
 
@@ -74,8 +71,8 @@ def end_revoked(api: RedisServerState) -> None:
 def on_leaving(session: RedisSession) -> None:
     """Invalidate the cached keys that depend on a connection which the node is about to close."""
     _hand_over(session)
-    for state, sender in session.senders.items():
-        if sender.tracking is state:
+    for state, sender in session.tracker.senders.items():
+        if sender.tracker.tracking is state:
             state.reader.dismiss()
 
 
@@ -85,26 +82,26 @@ def awaits_names(receiver: RedisSession) -> bool:
     During a shutdown, its senders are about to end too.
     """
     is_stop = receiver.api.listener.is_draining
-    return any(is_stop or state.reader.awaits_names() or state.reader.has_due() for state in receiver.senders)
+    return any(is_stop or state.reader.awaits_names() or state.reader.has_due() for state in receiver.tracker.senders)
 
 
 def on_closed(session: RedisSession) -> None:
     """Detach a connection that has left `RedisServerState.sessions` from its receiver and its senders."""
     _hand_over(session)
-    for state, sender in [*session.senders.items()]:
-        if sender.tracking is state:
+    for state, sender in [*session.tracker.senders.items()]:
+        if sender.tracker.tracking is state:
             direct(sender, state, state.redirect)
         else:
-            session.stop_receiving(state)
+            session.tracker.stop_receiving(state)
 
 
 def _hand_over(session: RedisSession) -> None:
     """Leave the tracking of a connection that replies no more to its receiver."""
-    state = session.tracking
+    state = session.tracker.tracking
     if state is None:
         return
-    if session.receiver is session and state.redirect not in (0, session.id):
-        session.stop_tracking()
+    if session.tracker.receiver is session.tracker and state.redirect not in (0, session.id):
+        session.tracker.stop()
         return
-    session.tracking = session.receiver = session.window.ticket = None
+    session.tracker.hand_over()
     state.reader.dismiss()

@@ -130,6 +130,17 @@ class Transaction:
             self.commands.add(spec, argv, size_bytes)
             self.size_bytes += size_bytes
             self.word_count += len(argv)
+        self.may_write |= spec.may_write
+        self.may_publish |= spec.kind is CommandKind.PUBLISH
+
+    def note_script(self, *, may_publish: bool) -> None:
+        """Note that one of the commands is a script."""
+        self.has_script = True
+        self.may_publish |= may_publish
+
+    def note_caching(self) -> None:
+        """Note that one of the commands is CLIENT CACHING YES."""
+        self.is_cached = True
 
     def abort(self, cause: str = "") -> None:
         """Free the commands, and let EXEC fail."""
@@ -137,6 +148,50 @@ class Transaction:
         self.commands.free()
         self.commands = CommandQueue()
         self.size_bytes = self.word_count = 0
+
+
+class MultiState:
+    """Holds a connection's WATCH and its transaction, from the first of these commands to the last part of EXEC."""
+
+    def __init__(self) -> None:
+        self.transaction: Transaction | None = None
+        """The transaction that is open, between MULTI and EXEC."""
+        self.watch: WatchedKey | None = None
+        self.later_parts: CommandQueue | None = None
+        """The commands of an EXEC whose last part has not begun."""
+
+    def is_begun(self) -> bool:
+        """Return whether the client has sent WATCH or MULTI, and not yet what ends them."""
+        return self.transaction is not None or self.watch is not None
+
+    def open(self) -> None:
+        """Queue the following commands."""
+        self.transaction = Transaction()
+
+    def set_watch(self, watched: WatchedKey | None) -> None:
+        """Replace the watched key."""
+        self.watch = watched
+
+    def end(self) -> None:
+        """End MULTI and WATCH. The queued commands now belong to the caller."""
+        self.transaction = None
+        self.watch = None
+
+    def discard(self) -> None:
+        """End MULTI and WATCH without running anything."""
+        if self.transaction is not None:
+            self.transaction.commands.free()
+        self.end()
+
+    def keep_later_parts(self, commands: CommandQueue | None) -> None:
+        """Note the commands that `close` has to free."""
+        self.later_parts = commands
+
+    def close(self) -> None:
+        """Drop all commands that have not begun, because the connection has ended."""
+        self.discard()
+        if self.later_parts is not None:
+            self.later_parts.free()
 
 
 def aborted(cause: str) -> str:

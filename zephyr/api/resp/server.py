@@ -16,10 +16,10 @@ from zephyr.api.listener import Listener
 from zephyr.api.resp.cluster.masters import Masters
 from zephyr.api.resp.cluster.sentinel_balancer import LOOK_S, SentinelBalancer
 from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
-from zephyr.api.resp.commands import sentinel, subscriptions
+from zephyr.api.resp.commands import subscriptions
 from zephyr.api.resp.connection import RedisConnection
 from zephyr.api.resp.invalidations import end_revoked
-from zephyr.api.resp.run.redirects import Redirects
+from zephyr.api.resp.server_port import PortSetting
 from zephyr.api.resp.session import RedisServerState
 from zephyr.config import format_address
 from zephyr.node.view import NodeView
@@ -62,24 +62,15 @@ class RedisApi(RedisServerState):
         if settings.redis_cluster_port:
             bound = await open_listener(settings, "redis_cluster_port")
             self.cluster_address = format_address(*bound.getsockname()[:2])
-            self.listen(bound, is_cluster_port=True)
+            self.listen(bound, "redis_cluster_port")
         if settings.redis_sentinel_port:
             bound = await open_listener(settings, "redis_sentinel_port")
             self.sentinel_address = format_address(*bound.getsockname()[:2])
-            self.listen(bound, is_sentinel_port=True)
+            self.listen(bound, "redis_sentinel_port")
 
-    def listen(self, bound: socket.socket, *, is_cluster_port: bool = False, is_sentinel_port: bool = False) -> None:
+    def listen(self, bound: socket.socket, port: PortSetting = "redis") -> None:
         """Accept Redis clients at a bound socket."""
-
-        def connection(accept_reading_s: float) -> RedisConnection:
-            made = RedisConnection(self, accept_reading_s)
-            if is_cluster_port:
-                made.session.is_cluster_port, made.session.redirect = True, Redirects().check
-            elif is_sentinel_port:
-                made.session.is_sentinel_port, made.session.redirect = True, sentinel.check_served
-            return made
-
-        self.listener.listen(bound, connection)
+        self.listener.listen(bound, partial(RedisConnection, self, port=port))
 
     def connect(self, node: NodeView, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
         """Begin to talk to a node's peers. `tell` sends them a request that gets no reply."""
@@ -131,7 +122,7 @@ class RedisApi(RedisServerState):
 
     def _dismiss_followers(self, cause: str) -> None:
         for session in [item for item in self.sessions.values() if item.follows_master]:
-            session.leave(cause)
+            session.link.leave(cause)
 
     def adapters(self) -> dict[type, Callable[[Any], None]]:
         """Return what executes the node's effects on subscribers."""

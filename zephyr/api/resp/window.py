@@ -173,6 +173,32 @@ class SlidingWindow:
                 call.group = None
             self.calls.clear()
 
+    def note_input(self, unfinished_bytes: int, parsed_bytes: int, arrival_s: float) -> None:
+        """Note that more data was parsed, whose first command began `unfinished_bytes` earlier."""
+        self.input_at = self.input_end - unfinished_bytes
+        self.input_end += parsed_bytes
+        self.arrival_s = arrival_s
+
+    def note_admitted(self, queued_s: float) -> None:
+        """Note how long the commands that enter next have waited at the gate."""
+        self.queued_s = queued_s
+
+    def use_ticket(self, ticket: Ticket | None) -> None:
+        """Give the commands that enter next a tracking ticket, or none."""
+        self.ticket = ticket
+
+    def cache_reads(self) -> None:
+        """Let the client cache what the barrier reads, if CLIENT TRACKING is on."""
+        if self.ticket is not None:
+            self.ticket.is_cached = True
+
+    def remove_first(self, count: int) -> None:
+        """Let go of the commands whose replies have been taken."""
+        if count == len(self.calls):
+            self.calls = []
+        elif count:
+            del self.calls[:count]
+
     def input_bytes(self) -> int:
         """Return at least the size of the commands in the window."""
         return self.input_end - self.calls[0].input_at if self.calls else 0

@@ -77,11 +77,11 @@ def _filter(name: bytes, value: bytes) -> Callable[[RedisSession], bool]:
         kind = value.lower()
         if kind not in _TYPES:
             raise CommandError(f"ERR Unknown client type '{one_line(value[:TYPE_BYTES_MAX])}'")
-        return lambda other: kind == (b"pubsub" if other.subscription_count else b"normal")
+        return lambda other: kind == (b"pubsub" if other.subscriber.count else b"normal")
     if name == b"addr":
         return lambda other: other.caller.address.encode() == value
     if name == b"laddr":
-        return lambda other: other.local_address.encode() == value
+        return lambda other: other.info.local_address.encode() == value
     if name == b"user":
         return lambda other: _user(other).encode() == value
     raise CommandError(SYNTAX_ERROR)
@@ -92,9 +92,9 @@ def _kill_all(session: RedisSession, tests: list[Callable[[RedisSession], bool]]
     audit(session.caller, "client-kill", count=len(victims))
     for victim in victims:
         if victim is session:
-            session.has_quit = True  # It still gets the reply.
+            session.link.quit()  # It still gets the reply.
         else:
-            victim.abort("killed")
+            victim.link.abort("killed")
     return len(victims)
 
 
@@ -104,24 +104,24 @@ def _user(session: RedisSession) -> str:
 
 
 def _described(session: RedisSession) -> str:
-    transaction, now_s = session.transaction, monotonic_s()
-    flags = {"O": session.is_monitor, "P": session.subscription_count > 0, "x": transaction is not None}
-    if (tracking := session.tracking) is not None:
+    transaction, now_s = session.multi.transaction, monotonic_s()
+    flags = {"O": session.is_monitor, "P": session.subscriber.count > 0, "x": transaction is not None}
+    if (tracking := session.tracker.tracking) is not None:
         flags |= {"t": True, "R": tracking.is_broken, "B": tracking.mode == "bcast"}
     fields = {
         "id": session.id,
         "addr": session.caller.address,
-        "laddr": session.local_address,
-        **session.labels,
-        "age": int(now_s - session.opened_s),
-        "idle": int(now_s - session.active_s),
+        "laddr": session.info.local_address,
+        **session.info.labels,
+        "age": int(now_s - session.info.opened_s),
+        "idle": int(now_s - session.info.active_s),
         "flags": "".join([letter for letter, is_set in flags.items() if is_set]) or "N",
         "db": session.database,
-        "sub": len(session.subscriptions[CHANNEL]),
-        "psub": len(session.subscriptions[PATTERN]),
-        "ssub": len(session.subscriptions[SHARD_CHANNEL]),
+        "sub": len(session.subscriber.of(CHANNEL)),
+        "psub": len(session.subscriber.of(PATTERN)),
+        "ssub": len(session.subscriber.of(SHARD_CHANNEL)),
         "multi": -1 if transaction is None else len(transaction.commands),
-        "cmd": session.command.name,
+        "cmd": session.info.command.name,
         "user": _user(session),
         "redir": -1 if tracking is None else tracking.redirect,
         "resp": session.protocol,

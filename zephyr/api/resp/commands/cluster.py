@@ -32,7 +32,7 @@ their DEL to the same node, and do not follow one."""
 def accept(session: RedisSession) -> object:
     """READONLY, READWRITE and ASKING, which change nothing here."""
     settings = session.commands.settings
-    if not session.is_cluster and (not settings.cluster_listener or settings.redis_standalone == "on"):
+    if not session.server_port.is_cluster and (not settings.cluster_listener or settings.redis_standalone == "on"):
         raise CommandError("ERR This instance has cluster support disabled")
     return OK
 
@@ -71,19 +71,19 @@ def own_share(session: RedisSession, selection: Selection, began_s: float | None
     Without a beginning, those are the slots of the current map alone.
     """
     topology, now_s = session.api.topology, monotonic_s()
-    if topology is None or not session.is_cluster:
+    if topology is None or not session.server_port.is_cluster:
         return selection
     topology.poll(now_s)
     slots = topology.map.own_slots if began_s is None else topology.maps.covered(began_s, now_s)
     if slots != topology.map.own_slots:
-        session.redirects_from_s = now_s + LISTED_S
+        session.server_port.suspend_redirects(now_s + LISTED_S)
     return selection._replace(slots=slots)
 
 
 def stamped(session: RedisSession, stamp: int) -> tuple[int, float]:
     """Return the stamp for a scan's next cursor, given that of the last one or 0, and when the scan began."""
     now = session.commands.now()
-    if not session.is_cluster or not session.commands.served_node().has(features.MAPS_IN_USE):
+    if not session.server_port.is_cluster or not session.commands.served_node().has(features.MAPS_IN_USE):
         return 0, now.monotonic_s - OLD_MAP_S  # An older node would end the scan at a stamp.
     if not stamp:
         return stamp_of(now.unix_ms), now.monotonic_s

@@ -44,7 +44,7 @@ def database_index(text: bytes) -> int:
 
 def select(session: RedisSession, index: bytes) -> object:
     """SELECT index."""
-    session.database = database_index(index)
+    session.select(database_index(index))
     return OK
 
 

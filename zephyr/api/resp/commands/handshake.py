@@ -24,7 +24,7 @@ def auth(session: RedisSession, *credentials: bytes) -> object:
     if len(credentials) > 2:
         raise CommandError(SYNTAX_ERROR)
     try:
-        session.caller.token = session.commands.access.find(credentials[-1], session.caller.address)
+        session.log_in(credentials[-1])
     except RefusedError:
         raise CommandError("WRONGPASS invalid username-password pair or user is disabled.") from None
     end_if_promoted(session)
@@ -46,14 +46,14 @@ def hello(session: RedisSession, version: bytes | None = None, *options: bytes) 
     check_welcome(session)
     if b"setname" in given:
         client_setname(session, *given[b"setname"])
-    session.protocol = protocol
+    session.use_protocol(protocol)
     return {
         b"server": b"redis",
         b"version": _VERSIONS[session.commands.settings.redis_hello_version].encode(),
         b"proto": protocol,
         b"id": session.id,
-        b"mode": session.mode.encode(),
-        **({} if session.is_sentinel_port else {b"role": b"master"}),
+        b"mode": session.server_port.mode.encode(),
+        **({} if session.server_port.is_sentinel else {b"role": b"master"}),
         b"modules": [],
     }
 
@@ -72,7 +72,7 @@ def _hello_options(argv: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
 
 def quit_(session: RedisSession, *_ignored: bytes) -> object:
     """QUIT."""
-    session.has_quit = True
+    session.link.quit()
     return OK
 
 
@@ -93,7 +93,7 @@ def ping(session: RedisSession, *text: bytes) -> object:
 
 def client_setname(session: RedisSession, name: bytes) -> object:
     """CLIENT SETNAME name."""
-    session.labels["name"] = _label(name, "Client names")
+    session.info.set_label("name", _label(name, "Client names"))
     return OK
 
 
@@ -102,7 +102,7 @@ def client_setinfo(session: RedisSession, option: bytes, value: bytes) -> object
     label = one_line(option[:LABEL_BYTES_MAX])
     if option.lower() not in (b"lib-name", b"lib-ver"):
         raise CommandError(f"ERR Unrecognized option '{label}'")
-    session.labels[label.lower()] = _label(value, label)
+    session.info.set_label(label.lower(), _label(value, label))
     return OK
 
 

@@ -44,7 +44,7 @@ def config_get(session: RedisSession, *patterns: bytes) -> object:
     entry_bytes_max = int(memory_shares(settings).store * VALUE_SHARE_MAX)
     values = {
         b"appendonly": "no",
-        b"cluster-enabled": "yes" if session.is_cluster else "no",
+        b"cluster-enabled": "yes" if session.server_port.is_cluster else "no",
         b"cluster-require-full-coverage": "no",
         b"databases": DATABASES,
         b"latency-monitor-threshold": 0,
@@ -74,7 +74,7 @@ def config_resetstat(session: RedisSession) -> object:
 
 def info(session: RedisSession, *names: bytes) -> object:
     """INFO [section ...]."""
-    readers = _SENTINEL_SECTIONS if session.is_sentinel_port else _SECTIONS
+    readers = _SENTINEL_SECTIONS if session.server_port.is_sentinel else _SECTIONS
     known = {b"all", b"everything", b"default", *[title.lower().encode() for title in readers]}
     wanted = known.intersection(map(bytes.lower, names or (b"default",)))
     is_all = not wanted.isdisjoint((b"all", b"everything"))
@@ -96,7 +96,7 @@ def _server(session: RedisSession, _store: StoreStatus) -> Fields:
         "zephyr_version": __version__,
         "zephyr_node": session.commands.settings.id,
         "zephyr_cluster_id": session.commands.served_node().cluster_id() or None,
-        "redis_mode": session.mode,
+        "redis_mode": session.server_port.mode,
         "os": os.uname().sysname,
         "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
@@ -136,7 +136,7 @@ def _persistence(session: RedisSession, _store: StoreStatus) -> Fields:
     """
     is_loading = not session.commands.served_node().view.owners
     if is_loading and session.commands.is_cut_off():
-        session.has_quit = True
+        session.link.quit()
     return {"loading": int(is_loading), "aof_enabled": 0}
 
 
@@ -206,7 +206,7 @@ _SECTIONS: Final[dict[str, Callable[[RedisSession, StoreStatus], Fields]]] = {
     "CPU": lambda *_: {"used_cpu_sys": os.times().system, "used_cpu_user": os.times().user},
     "Commandstats": _commandstats,
     "Errorstats": _errorstats,
-    "Cluster": lambda session, _: {"cluster_enabled": int(session.is_cluster)},
+    "Cluster": lambda session, _: {"cluster_enabled": int(session.server_port.is_cluster)},
     "Keyspace": _keyspace,
 }
 _SENTINEL_SECTIONS: Final[dict[str, Callable[[RedisSession, StoreStatus], Fields]]] = {

@@ -22,14 +22,14 @@ MONITORS_MAX: Final = 16
 
 def monitor(session: RedisSession) -> object:
     """MONITOR."""
-    if session.transaction is not None:
+    if session.multi.transaction is not None:
         raise CommandError("ERR Command not allowed inside a transaction")
     if not session.is_monitor:
         watchers = session.commands.monitors.watchers
         if len(watchers) >= MONITORS_MAX:
             raise CommandError(f"ERR a node has at most {MONITORS_MAX} monitors; CLIENT LIST shows them with flags=O")
         audit(session.caller, "monitor")
-        watchers[session.caller] = MonitorClient(session.push, session.leave)
+        watchers[session.caller] = MonitorClient(session.link.push, session.link.leave)
     return OK
 
 

@@ -23,7 +23,6 @@ from zephyr.api.resp.cluster.sentinel_balancer import SentinelBalancer, chosen
 from zephyr.api.resp.cluster.slot_map import hex_id
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandSpec, Trait
-from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.redis.replies import CommandError
 
 _STARTING: Final = "IDONTKNOW this node is starting"
@@ -31,7 +30,7 @@ _NO_MASTER: Final = "IDONTKNOW this node is not ready, and knows no other that i
 """After this code, unlike after a null, all clients but Lettuce ask the next node."""
 
 
-def check_served(_session: RedisSession, spec: CommandSpec, _command: list[bytes] | PackedKeys) -> None:
+def check_served(spec: CommandSpec) -> None:
     """Refuse a command that the Sentinel port does not serve. Clients know the beginning of the error from Redis."""
     if not spec.has(Trait.AT_SENTINEL_PORT):
         name = spec.name.partition("|")[0]
@@ -46,13 +45,13 @@ def check_welcome(session: RedisSession) -> None:
     `--redis` has other clients too, so it refuses only the hosts that have asked in vain.
     """
     known = session.api.masters
-    is_asking = session.is_sentinel_port or (known is not None and session.host in known.unanswered_hosts)
-    if is_asking and not session.is_cluster and _found(session) is None:
+    is_asking = session.server_port.is_sentinel or (known is not None and session.host in known.unanswered_hosts)
+    if is_asking and not session.server_port.is_cluster and _found(session) is None:
         raise CommandError(_NO_MASTER)
 
 
 def _masters(session: RedisSession) -> Masters:
-    if session.is_cluster:
+    if session.server_port.is_cluster:
         raise CommandError(
             "ERR this port is for cluster clients: use --redis for Sentinel, and --redis-cluster-port for a cluster"
         )
@@ -68,28 +67,32 @@ def _balancer(session: RedisSession) -> SentinelBalancer:
 
 
 def _names(session: RedisSession) -> list[bytes]:
-    return _balancer(session).names if session.is_sentinel_port else _masters(session).listed_names
+    return _balancer(session).names if session.server_port.is_sentinel else _masters(session).listed_names
 
 
 def _others(session: RedisSession) -> list[MasterCandidate]:
-    return _balancer(session).sentinels() if session.is_sentinel_port else _masters(session).peers()
+    return _balancer(session).sentinels() if session.server_port.is_sentinel else _masters(session).peers()
 
 
 def _found(session: RedisSession) -> MasterCandidate | None:
-    return chosen(session.host, _balancer(session).masters) if session.is_sentinel_port else _masters(session).master()
+    return (
+        chosen(session.host, _balancer(session).masters)
+        if session.server_port.is_sentinel
+        else _masters(session).master()
+    )
 
 
 def _check_name(session: RedisSession, name: bytes) -> None:
-    if name not in _names(session) and session.is_sentinel_port:
+    if name not in _names(session) and session.server_port.is_sentinel:
         raise CommandError("ERR No such master with that name; see --redis-sentinel-names")
 
 
 def _master(session: RedisSession, name: bytes) -> MasterCandidate:
     _check_name(session, name)
-    if not session.is_sentinel_port:
+    if not session.server_port.is_sentinel:
         _masters(session).remember(name)
     if (found := _found(session)) is None:
-        if not session.is_sentinel_port:
+        if not session.server_port.is_sentinel:
             _masters(session).note_unanswered(session.host)
         raise CommandError(_NO_MASTER)
     return found
@@ -109,7 +112,7 @@ def _described_master(session: RedisSession, name: bytes, peer: MasterCandidate)
 
 def master_address(session: RedisSession, name: bytes) -> object:
     """SENTINEL GET-MASTER-ADDR-BY-NAME name."""
-    if session.is_sentinel_port and name not in _names(session):
+    if session.server_port.is_sentinel and name not in _names(session):
         return None
     found = _master(session, name)
     return [found.host.encode(), b"%d" % found.port]
@@ -140,7 +143,7 @@ def replicas(session: RedisSession, name: bytes) -> object:
 
 def role(session: RedisSession) -> object:
     """ROLE."""
-    if session.is_sentinel_port:
+    if session.server_port.is_sentinel:
         return [b"sentinel", _names(session)]
     return [b"master", 0, []]
 

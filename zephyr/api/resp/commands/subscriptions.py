@@ -8,7 +8,7 @@ the events without the role `read`. The Sentinel port has only events, whatever 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Final
 
@@ -71,7 +71,7 @@ async def subscribe(kind: int, session: RedisSession, *names: bytes) -> object:
     if not all(_is_event(session, kind, name) for name in names[:SUBSCRIPTIONS_MAX]):
         session.commands.access.require(session.caller, Role.READ)
     _check_request(session, names)
-    held, new = session.subscriptions[kind], _admitted(session, kind, names)
+    held, new = session.subscriber.of(kind), _admitted(session, kind, names)
     replies: list[bytes] = []
     for start in range(0, len(names), SLICE_NAMES_MAX):
         if len(names) > SLICE_NAMES_MAX:
@@ -80,12 +80,11 @@ async def subscribe(kind: int, session: RedisSession, *names: bytes) -> object:
         shared = tuple([name for name in some if name not in held and new[name]])
         if shared and not await _join(session, SubscribeRequest(session.id, kind, shared), may_refuse=not start):
             # After an error, ioredis forgets the subscriptions that it was restoring. Without a reply, it tries again.
-            session.leave("unserved-subscriber")
+            session.link.leave("unserved-subscriber")
             return EncodedReply(b"", b"")
         for name in some:
             if name not in held:
-                held[name] = new[name]
-                session.subscription_count += 1
+                session.subscriber.add(kind, name, is_shared=new[name])
             replies.append(_confirmation(session, kind, b"subscribe", name))
     if len(names) > SLICE_NAMES_MAX:  # The tokens may have changed between two slices.
         end_if_promoted(session)
@@ -98,14 +97,14 @@ async def subscribe(kind: int, session: RedisSession, *names: bytes) -> object:
 
 def _admitted(session: RedisSession, kind: int, names: tuple[bytes, ...]) -> dict[bytes, bool]:
     """Return the new names, and whether each is for the core. Raises `CommandError` unless all of them fit."""
-    held, node = session.subscriptions[kind], session.commands.node
+    held, node = session.subscriber.of(kind), session.commands.node
     new = {checked_name(name): not _is_event(session, kind, name) for name in names if name not in held}
-    if session.subscription_count + len(new) > SUBSCRIPTIONS_MAX:
+    if session.subscriber.count + len(new) > SUBSCRIPTIONS_MAX:
         raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
-    if session.is_sentinel_port and kind == PATTERN and any(len(name) > EVENT_PATTERN_BYTES_MAX for name in new):
+    if session.server_port.is_sentinel and kind == PATTERN and any(len(name) > EVENT_PATTERN_BYTES_MAX for name in new):
         raise CommandError(f"ERR a pattern for Sentinel's events has at most {EVENT_PATTERN_BYTES_MAX} bytes")
     if events := _event_count(session, kind, new):
-        events += sum([_event_count(session, other, known) for other, known in enumerate(session.subscriptions)])
+        events += sum([_event_count(session, other, session.subscriber.of(other)) for other in _PREFIXES])
     if events > EVENTS_MAX:
         raise CommandError(f"ERR a connection has at most {EVENTS_MAX} subscriptions to Sentinel's events")
     shared = [name for name, is_shared in new.items() if is_shared]
@@ -116,9 +115,9 @@ def _admitted(session: RedisSession, kind: int, names: tuple[bytes, ...]) -> dic
 
 def _is_event(session: RedisSession, kind: int, name: bytes) -> bool:
     """Return whether a subscription is only for Sentinel's events."""
-    if session.is_sentinel_port:
+    if session.server_port.is_sentinel:
         return True
-    if not name or name[0] not in _EVENT_STARTS or session.is_cluster or kind == SHARD_CHANNEL:
+    if not name or name[0] not in _EVENT_STARTS or session.server_port.is_cluster or kind == SHARD_CHANNEL:
         return False
     if kind == CHANNEL:
         return _EVENT_CHANNEL.fullmatch(name) is not None
@@ -131,17 +130,17 @@ def _is_open(session: RedisSession, kind: int, name: bytes) -> bool:
     """Return whether a subscription gets Sentinel's events although messages may match it too."""
     if kind != PATTERN or not name or name[0] not in _EVENT_STARTS:
         return False
-    return not session.is_cluster and _OPEN_PATTERN.fullmatch(name) is not None
+    return not session.server_port.is_cluster and _OPEN_PATTERN.fullmatch(name) is not None
 
 
 def end_if_promoted(session: RedisSession) -> None:
     """Disconnect a client whose pattern gets only events, although its role now entitles it to the messages too."""
-    patterns = session.subscriptions[PATTERN]
+    patterns = session.subscriber.of(PATTERN)
     if any(not (is_shared or _is_event(session, PATTERN, name)) for name, is_shared in patterns.items()):
-        session.leave("missed-message")
+        session.link.leave("missed-message")
 
 
-def _event_count(session: RedisSession, kind: int, names: dict[bytes, bool]) -> int:
+def _event_count(session: RedisSession, kind: int, names: Mapping[bytes, bool]) -> int:
     """Return how many of these subscriptions get Sentinel's events."""
     return sum([not is_shared or _is_open(session, kind, name) for name, is_shared in names.items()])
 
@@ -181,15 +180,15 @@ def unsubscribe(kind: int, session: RedisSession, *names: bytes) -> object:
     """UNSUBSCRIBE [channel ...], SUNSUBSCRIBE and PUNSUBSCRIBE."""
     _check_request(session, names)
     replies: list[bytes] = []
-    for name in names or tuple(session.subscriptions[kind]):
-        session.unsubscribe(kind, name)
+    for name in names or tuple(session.subscriber.of(kind)):
+        session.subscriber.remove(kind, name)
         replies.append(_confirmation(session, kind, b"unsubscribe", name))
     data = b"".join(replies) or _confirmation(session, kind, b"unsubscribe", None)
     return EncodedReply(data, data)
 
 
 def _check_request(session: RedisSession, names: tuple[bytes, ...]) -> None:
-    if session.transaction is not None:
+    if session.multi.transaction is not None:
         raise CommandError("ERR Command not allowed inside a transaction")
     if len(names) > SUBSCRIPTIONS_MAX:
         raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
@@ -197,8 +196,8 @@ def _check_request(session: RedisSession, names: tuple[bytes, ...]) -> None:
 
 def _confirmation(session: RedisSession, kind: int, word: bytes, name: bytes | None) -> bytes:
     word = _PREFIXES[kind] + word
-    shards = len(session.subscriptions[SHARD_CHANNEL])
-    count = shards if kind == SHARD_CHANNEL else session.subscription_count - shards
+    shards = len(session.subscriber.of(SHARD_CHANNEL))
+    count = shards if kind == SHARD_CHANNEL else session.subscriber.count - shards
     if name is None:
         return _encoded([word, None, count], session.protocol)
     mark = b"*" if session.protocol == 2 else b">"
@@ -225,8 +224,8 @@ async def _subscriber_counts(
     nodes count none. That holds only at the cluster port: `--redis-cluster` also has standalone clients, which ask
     their own node.
     """
-    topology = session.api.topology if session.is_cluster_port and kind == SHARD_CHANNEL else None
-    request = SubscriberCountRequest(kind, pattern, names, is_local=session.is_cluster and topology is None)
+    topology = session.api.topology if session.server_port.is_cluster_port and kind == SHARD_CHANNEL else None
+    request = SubscriberCountRequest(kind, pattern, names, is_local=session.server_port.is_cluster and topology is None)
     counts: dict[bytes, int] = _result(await session.commands.ask(session.caller, Role.READ, request)).replies
     if topology is None:
         return counts
@@ -278,14 +277,14 @@ def push(api: RedisServerState, effect: PushMessage) -> None:
     by_protocol: dict[int, bytes] = {}
     for subscriber in effect.subscribers:
         session = api.sessions.get(subscriber)
-        if session is None or name not in session.subscriptions[kind]:
+        if session is None or not session.subscriber.has(kind, name):
             continue  # It has unsubscribed in this turn of the event loop.
         if session.caller.token.role < Role.READ:
-            session.leave("revoked-subscriber")
+            session.link.leave("revoked-subscriber")
             continue
         if session.protocol not in by_protocol:
             by_protocol[session.protocol] = _message(kind, name, effect.channel, effect.text, session.protocol)
-        session.push(by_protocol[session.protocol])
+        session.link.push(by_protocol[session.protocol])
         api.delivered_count += 1
 
 
@@ -296,24 +295,23 @@ def drop(api: RedisServerState, effect: DropSubscribers) -> None:
         session = api.sessions.get(subscriber)
         if session is None:
             continue
-        channels = session.subscriptions[CHANNEL]
-        is_receiver = any(state.redirect == subscriber for state in session.senders)
-        if is_receiver and session.subscription_count == 1 and INVALIDATIONS in channels:
-            channels[INVALIDATIONS] = False  # Invalidations are no messages of the cluster, so it has missed none.
+        is_receiver = any(state.redirect == subscriber for state in session.tracker.senders)
+        if is_receiver and session.subscriber.count == 1 and session.subscriber.has(CHANNEL, INVALIDATIONS):
+            session.subscriber.unshare(CHANNEL, INVALIDATIONS)  # It has missed none: they are not the cluster's.
         else:
-            session.leave("missed-message")
+            session.link.leave("missed-message")
 
 
 def push_events(api: RedisServerState, mode: str, events_for: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
     """Send Sentinel's events at the ports of one mode. `events_for` gives (channel, message) for a client's host."""
     events_at, matches = cache(events_for), cache(_matches)
-    for session in [item for item in api.sessions.values() if item.subscription_count and item.mode == mode]:
+    for session in [item for item in api.sessions.values() if item.subscriber.count and item.server_port.mode == mode]:
         for channel, text in events_at(session.host):
-            if channel in session.subscriptions[CHANNEL]:
-                session.push(_message(CHANNEL, channel, channel, text, session.protocol))
-            for pattern, is_shared in session.subscriptions[PATTERN].items():
+            if session.subscriber.has(CHANNEL, channel):
+                session.link.push(_message(CHANNEL, channel, channel, text, session.protocol))
+            for pattern, is_shared in session.subscriber.of(PATTERN).items():
                 if (not is_shared or _is_open(session, PATTERN, pattern)) and matches(pattern, channel):
-                    session.push(_message(PATTERN, pattern, channel, text, session.protocol))
+                    session.link.push(_message(PATTERN, pattern, channel, text, session.protocol))
 
 
 def _matches(pattern: bytes, channel: bytes) -> bool:

@@ -106,9 +106,9 @@ async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object
     """CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     _check_version(session, "TRACKING")
     options = _TrackingOptions(session, argv)
-    earlier = session.tracking
+    earlier = session.tracker.tracking
     if switch.lower() == b"off":
-        session.stop_tracking()
+        session.tracker.stop()
         return OK
     if switch.lower() != b"on":
         raise CommandError(SYNTAX_ERROR)
@@ -117,23 +117,24 @@ async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object
     prefixes = _new_prefixes(held, options.prefixes) if mode == "bcast" else []
     if session.caller.is_closed:  # Its transaction may still be running.
         return OK
-    state = session.tracking = earlier or Tracking(session.commands.backend.open_reader(session.wake))
+    state = earlier or Tracking(session.commands.backend.open_reader(session.link.wake))
+    session.tracker.start(state)
     direct(session, state, state.redirect)
     try:
         await _follow(session, state, prefixes)
     except (CommandError, RefusedError):
         if earlier is None:
-            session.stop_tracking()
+            session.tracker.stop()
         raise
-    if session.tracking is not state:  # The connection has ended, or has lost its role.
+    if session.tracker.tracking is not state:  # The connection has ended, or has lost its role.
         return OK
     direct(session, state, options.redirect)
-    state.mode, state.is_broken = mode, False
-    state.reader.configure(skips_own=b"noloop" in options.flags, is_broadcast=mode == "bcast")
+    state.configure(mode, skips_own=b"noloop" in options.flags)
     if earlier is None:
-        session.window.ticket = state.ticket()
-    if session.is_in_exec:  # Reads of the same transaction may have run already.
-        state.reader.tell_all_after(session.window.ticket)
+        session.window.use_ticket(state.ticket())
+    ticket = session.window.ticket
+    if session.info.is_in_exec and ticket is not None:  # Reads of the same transaction may have run already.
+        state.reader.tell_all_after(ticket)
     return OK
 
 
@@ -146,7 +147,7 @@ async def _follow(session: RedisSession, state: Tracking, prefixes: list[bytes])
 def caching(session: RedisSession, choice: bytes) -> object:
     """CLIENT CACHING YES | NO. Within a transaction, YES covers all its reads, and NO none."""
     _check_version(session, "CACHING")
-    state, word = session.tracking, choice.lower()
+    state, word = session.tracker.tracking, choice.lower()
     if state is None:
         modes = "OPTIN or OPTOUT mode enabled"
         raise CommandError(f"ERR CLIENT CACHING can be called only when the client is in tracking mode with {modes}")
@@ -155,21 +156,21 @@ def caching(session: RedisSession, choice: bytes) -> object:
     if state.mode != (wanted := "optin" if word == b"yes" else "optout"):
         title = f"CLIENT CACHING {word.decode().upper()}"
         raise CommandError(f"ERR {title} is only valid when tracking is enabled in {wanted.upper()} mode.")
-    if not session.is_in_exec:
-        state.is_chosen = True
+    if not session.info.is_in_exec:
+        state.choose_next()
     return OK
 
 
 def getredir(session: RedisSession) -> object:
     """CLIENT GETREDIR."""
     _check_version(session, "GETREDIR")
-    return -1 if session.tracking is None else session.tracking.redirect
+    return -1 if session.tracker.tracking is None else session.tracker.tracking.redirect
 
 
 def trackinginfo(session: RedisSession) -> object:
     """CLIENT TRACKINGINFO."""
     _check_version(session, "TRACKINGINFO")
-    state = session.tracking
+    state = session.tracker.tracking
     if state is None:
         return {b"flags": (b"off",), b"redirect": -1, b"prefixes": []}
     flags = {

@@ -13,9 +13,9 @@ from typing import Final
 from zephyr.api.access import Role
 from zephyr.api.resp.commands.tracking import caching
 from zephyr.api.resp.failures import error_reply, status_of
-from zephyr.api.resp.queued import Transaction
 from zephyr.api.resp.run.fan_out import FanOut
 from zephyr.api.resp.run.plan import is_plain
+from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.run.results import KeyShare
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE
 from zephyr.api.resp.run.work import PartialReply
@@ -58,22 +58,26 @@ class _ReadWithTtl(FanOut):
         return PartialReply(replies, status_of(result) if isinstance(result, Exception) else 200)
 
 
-def pipeline_fill(session: RedisSession, argv: list[bytes], later: deque[Parsed], now: Instant) -> int:
+def pipeline_fill(
+    session: RedisSession, redirects: Redirects | None, argv: list[bytes], later: deque[Parsed], now: Instant
+) -> int:
     """Pipeline a CLIENT CACHING or a whole cache fill. Return the number of commands taken, or 0 if neither matches."""
     spec = BY_SPELLING.get(argv[0])
-    if (spec is not _CLIENT and spec is not _MULTI) or session.transaction is not None or session.is_only_subscriber:
+    if spec is not _CLIENT and spec is not _MULTI:
+        return 0
+    if session.multi.transaction is not None or session.is_only_subscriber:
         return 0
     if session.caller.token.role < Role.READ or session.commands.monitors.watchers:
         return 0
-    return (
-        _pipeline_caching(session, argv, now) if spec is _CLIENT else _pipeline_transaction(session, argv, later, now)
-    )
+    if spec is _CLIENT:
+        return _pipeline_caching(session, argv, now)
+    return _pipeline_transaction(session, redirects, argv, later, now)
 
 
 def _pipeline_caching(session: RedisSession, argv: list[bytes], now: Instant) -> int:
     if len(argv) != 3 or argv[1].lower() != b"caching":
         return 0
-    session.command = _CACHING
+    session.info.note_command(_CACHING)
     try:
         caching(session, argv[2])
     except CommandError:
@@ -82,8 +86,10 @@ def _pipeline_caching(session: RedisSession, argv: list[bytes], now: Instant) ->
     return 1
 
 
-def _pipeline_transaction(session: RedisSession, multi: list[bytes], later: deque[Parsed], now: Instant) -> int:
-    if len(multi) != 1 or len(later) < 3 or session.watch is not None:
+def _pipeline_transaction(
+    session: RedisSession, redirects: Redirects | None, multi: list[bytes], later: deque[Parsed], now: Instant
+) -> int:
+    if len(multi) != 1 or len(later) < 3 or session.multi.watch is not None:
         return 0
     ttl, read, last = later[0], later[1], later[2]
     if not (isinstance(ttl, list) and isinstance(read, list) and isinstance(last, list)):
@@ -93,29 +99,16 @@ def _pipeline_transaction(session: RedisSession, multi: list[bytes], later: dequ
     spec = BY_SPELLING.get(read[0], UNKNOWN)
     if "readonly" not in spec.flags or not is_plain(spec, read) or read[1] != ttl[1]:
         return 0
-    if sent_bytes(read) > SHARING_BYTES_MAX or not _is_served(session, spec, read):
+    if sent_bytes(read) > SHARING_BYTES_MAX or session.server_port.is_sentinel:
+        return 0
+    if redirects is not None and redirects.would_refuse_queued(session, spec, read):
         return 0
     for _ in range(3):
         later.popleft()
     window, share = session.window, KeyShare(session.key(read[1]), spec, [ttl, read])
-    session.command = _EXEC
+    session.info.note_command(_EXEC)
     window.add(CommandBlock(window, _MULTI, multi, _NO_REQUEST, _QUEUED), now)
     _ReadWithTtl(session, share, [_PTTL, spec]).pipeline_share(
         CommandBlock(window, _EXEC, last, ReadRequest(b"")), share, now
     )
     return 4
-
-
-def _is_served(session: RedisSession, spec: CommandSpec, read: list[bytes]) -> bool:
-    """Return whether the connection's port would queue the read."""
-    if session.redirect is None:
-        return True
-    session.transaction, has_quit = Transaction(), session.has_quit
-    try:
-        session.redirect(session, spec, read)
-    except CommandError:
-        session.has_quit = has_quit  # The usual way meets the same error.
-        return False
-    finally:
-        session.transaction = None
-    return True

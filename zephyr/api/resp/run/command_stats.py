@@ -75,8 +75,8 @@ class CommandStats:
         """Note a command that runs outside the window. `queued_s` is its wait at the gate."""
         session = self._session
         self._argv, self._began_s, self._queued_s = argv, began_s, queued_s
-        self._transaction_bytes = 0 if session.transaction is None else session.transaction.size_bytes
-        session.largest_key, session.largest_bytes = None, 0
+        self._transaction_bytes = 0 if session.multi.transaction is None else session.multi.transaction.size_bytes
+        session.barrier.begin()
 
     def end_barrier(self) -> None:
         """Free the barrier's arguments."""
@@ -91,7 +91,7 @@ class CommandStats:
         if self._slow_log.admits(took_s + self._queued_s, request_bytes + reply_bytes, now_s):
             session, listed = self._session, argv if isinstance(argv, list) else []
             names = spec.key_names(listed)
-            key = session.largest_key or (session.key(names[0]) if names else None)
+            key = session.barrier.largest_key or (session.key(names[0]) if names else None)
             entry = self._entry(spec, listed, key, now_s)
             entry.request_bytes, entry.reply_bytes = request_bytes, reply_bytes
             entry.wait_s, entry.run_s = self._queued_s, took_s

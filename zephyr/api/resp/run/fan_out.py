@@ -195,8 +195,8 @@ class FanOut(BlockGroup):
                 if share.result is None or share.more_bytes:
                     share.result = refused.with_traceback(None)
         self._long = []
-        if self._largest is not None and self._largest_bytes > session.largest_bytes:
-            session.largest_key, session.largest_bytes = self._largest.key, self._largest_bytes
+        if self._largest is not None:
+            session.barrier.note_replies(self._largest.key, self._largest_bytes)
 
     async def _run_waves(self, shares: list[KeyShare]) -> None:
         session, deadline_s, done = self._session, monotonic_s() + TIMEOUT_S_MAX, 0
@@ -383,7 +383,7 @@ async def run_alone(session: RedisSession, planned: object) -> object:
         return await planned.start()
     if isinstance(planned, PerKeyCommand):
         if planned.may_publish:
-            session.owe_messages()
+            session.barrier.owe_messages()
         spec = planned.spec
         planned, steps = await run_on_keys(session, planned)
         if steps > 1 and spec.may_write:

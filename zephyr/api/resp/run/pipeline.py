@@ -17,10 +17,11 @@ from typing import Any, Final
 from zephyr.api.admission.controller import HEAVY_TURN
 from zephyr.api.callbacks import never
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp.commands import monitor, subscriptions
+from zephyr.api.resp.commands import monitor, sentinel, subscriptions
 from zephyr.api.resp.run import cached_reads, publishing, transactions
 from zephyr.api.resp.run.fan_out import FanOut, run_alone
 from zephyr.api.resp.run.plan import can_pipeline, is_plain, plan, plan_deletion
+from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.run.replies import ReplyWriter
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
 from zephyr.api.resp.run.work import CommandTask, PartialReply, PerKeyCommand, UnfinishedReply
@@ -60,6 +61,7 @@ class Pipeline:
         """The encoded replies. They precede those of the commands that are still in the window."""
         self.taken = 0
         """The number of commands since the connection last had nothing to do."""
+        self._redirects = Redirects() if session.server_port.is_cluster_port else None
         self._pushes = pushes
         self._session = session
         self._commands = session.commands
@@ -85,7 +87,7 @@ class Pipeline:
         self._prepared.clear()
         self.window.close()
         self.replies.close()
-        if self._task is not None and not self._session.owes_messages:
+        if self._task is not None and not self._session.barrier.owes_messages:
             self._task.cancel()
             return None
         return self._task
@@ -101,6 +103,12 @@ class Pipeline:
         """Return whether the next command continues an EXEC whose reply has begun."""
         return self._unfinished is not None
 
+    def end_burst(self) -> None:
+        """Note that the connection has answered all commands that it has received."""
+        self.taken = 0
+        if self._redirects is not None:
+            self._redirects.end_burst()
+
     def _is_lone(self) -> bool:
         return self.taken == 1 and not self._queue and not self._has_input()
 
@@ -113,9 +121,9 @@ class Pipeline:
     def prepare(self) -> None:
         """Build the requests for the plain commands that pass the gate next. `take` starts them."""
         session, prepared, queue = self._session, self._prepared, self._queue
-        if prepared or session.transaction is not None or self._unfinished is not None:
+        if prepared or session.multi.transaction is not None or self._unfinished is not None:
             return
-        if session.subscription_count and session.is_only_subscriber:
+        if session.is_only_subscriber:
             return
         for argv in queue:
             if type(argv) is not list:
@@ -124,10 +132,10 @@ class Pipeline:
             if not is_plain(spec, argv):
                 break
             prepared.append(self._call_for(spec, argv[1], argv, is_checked=False))
-            if session.has_quit or len(prepared) == TAKEN_AT_ONCE_MAX:
+            if session.link.has_quit or len(prepared) == TAKEN_AT_ONCE_MAX:
                 break
         prepared.reverse()
-        while session.has_quit and len(queue) > len(prepared):
+        while session.link.has_quit and len(queue) > len(prepared):
             queue.pop()
 
     def take(self, now: Instant, refusal: RefusedError | None, queued_s: float) -> bool:
@@ -137,18 +145,20 @@ class Pipeline:
         """
         queue, prepared, window = self._queue, self._prepared, self.window
         session, watchers = self._session, self._commands.monitors.watchers
-        self._began, self._is_at_barrier, session.active_s = now, False, now.monotonic_s
-        window.queued_s = queued_s
+        self._began, self._is_at_barrier = now, False
+        session.info.note_active(now.monotonic_s)
+        window.note_admitted(queued_s)
         for _ in range(TAKEN_AT_ONCE_MAX):
             if not prepared:
                 self.prepare()
             argv = queue.popleft()
             self.taken += 1
-            if session.tracking is not None and self._take_tracked(session.tracking, argv, refusal):
+            tracking = session.tracker.tracking
+            if tracking is not None and self._take_tracked(tracking, argv, refusal):
                 pass
             elif prepared:
                 call = prepared.pop()
-                session.command = call.spec
+                session.info.note_command(call.spec)
                 if watchers and call.outcome is None:
                     monitor.show(session, call.spec, call.argv)
                 if refusal is not None and call.outcome is None:
@@ -167,12 +177,12 @@ class Pipeline:
         session, window = self._session, self.window
         if self._unfinished is not None:
             return False
-        if session.transaction is None and not session.command.has(Trait.KEEPS_CACHING_CHOICE):
-            tracking.is_chosen = False
-        window.ticket = tracking.ticket()
+        if session.multi.transaction is None and not session.info.command.has(Trait.KEEPS_CACHING_CHOICE):
+            tracking.end_choice()
+        window.use_ticket(tracking.ticket())
         if self._prepared or refusal is not None or not isinstance(argv, list):
             return False
-        count = cached_reads.pipeline_fill(session, argv, self._queue, self._began)
+        count = cached_reads.pipeline_fill(session, self._redirects, argv, self._queue, self._began)
         self.taken += max(0, count - 1)
         return count > 0
 
@@ -196,7 +206,7 @@ class Pipeline:
         spec = TABLE.get(argv[0].lower(), UNKNOWN) if isinstance(argv, list) else UNKNOWN
         if (
             isinstance(argv, list)
-            and not session.transaction
+            and not session.multi.transaction
             and can_pipeline(session, spec, argv, window.open_ended_max)
         ):
             self._take_pipelined(spec, argv, refusal)
@@ -208,7 +218,7 @@ class Pipeline:
                 self._is_at_barrier = True
                 return False
             self._run_barrier(argv, refusal)
-        if session.has_quit:
+        if session.link.has_quit:
             self._queue.clear()
         is_free = self._task is None and replies.task is None
         return is_free and monotonic_s() - self._began.monotonic_s <= HEAVY_TURN.slice_s
@@ -218,20 +228,26 @@ class Pipeline:
         session = self._session
         if not isinstance(command, PackedKeys):
             argv = command
-        elif session.transaction is None:
+        elif session.multi.transaction is None:
             argv = [command.name, *command.extremes]
         else:
             argv = unpacked(command, session.api.command_bytes_max)
         spec = find(argv)
-        session.command = spec
+        session.info.note_command(spec)
         self._commands.access.require(session.caller, spec.role)
         if session.is_only_subscriber:
             subscriptions.check_while_subscribed(spec)
-        if session.redirect is not None:
-            session.redirect(session, spec, command)
+        self._check_port(spec, command)
         if self._commands.monitors.watchers:
             monitor.show(session, spec, command)
         return spec, argv
+
+    def _check_port(self, spec: CommandSpec, command: list[bytes] | PackedKeys) -> None:
+        """Raise `CommandError` if a command must go elsewhere. This sees each valid one in order, before it waits."""
+        if self._redirects is not None:
+            self._redirects.check(self._session, spec, command)
+        elif self._session.server_port.is_sentinel:
+            sentinel.check_served(spec)
 
     # --- the window ---------------------------------------------------------------------------------
 
@@ -239,8 +255,8 @@ class Pipeline:
         session = self._session
         key = in_database(session.database, name) if session.database else name
         try:
-            if session.redirect is not None and not is_checked:
-                session.redirect(session, spec, argv)
+            if not is_checked:
+                self._check_port(spec, argv)
             seed = session.api.next_seed() if spec.is_random else 0
             request = command_request(key, argv, self._value_max, seed, session.protocol, spec.word)
             return CommandBlock(self.window, spec, argv, request)
@@ -289,8 +305,8 @@ class Pipeline:
             return
         try:
             spec, argv = self._checked(command)
-            if session.transaction is not None and spec.is_queued:
-                queued = transactions.enqueue(session, session.transaction, spec, argv)
+            if session.multi.transaction is not None and spec.is_queued:
+                queued = transactions.enqueue(session, session.multi.transaction, spec, argv)
                 replies.ready.append(encode(queued, session.protocol))
                 replies.accounts.end_barrier()
                 return
@@ -298,7 +314,7 @@ class Pipeline:
                 self._commands.begin(session.caller, self._began)
                 if refusal is not None:
                     raise refusal
-            transaction = session.transaction if spec.has(Trait.RUNS_TRANSACTION) else None
+            transaction = session.multi.transaction if spec.has(Trait.RUNS_TRANSACTION) else None
             if spec.may_write or (transaction is not None and transaction.may_write):
                 self._commands.begin_write(session.caller, self.window.arrival_s, self._began)
         except (CommandError, RefusedError) as error:
@@ -331,8 +347,8 @@ class Pipeline:
 
     def _on_task_done(self, spec: CommandSpec, task: asyncio.Task[Any]) -> None:
         self._task = None
-        self._session.settle_messages()
-        if self._session.has_quit:  # A command in a transaction has ended the connection.
+        self._session.barrier.settle_messages()
+        if self._session.link.has_quit:  # A command in a transaction has ended the connection.
             self._queue.clear()
         try:
             reply = task.result()

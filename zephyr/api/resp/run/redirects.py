@@ -9,7 +9,8 @@ Transactions and commands on several slots are served here, unless that rule for
 
 from __future__ import annotations
 
-from typing import Final, NoReturn
+import enum
+from typing import Final
 
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap
 from zephyr.api.resp.cluster.topology import CUT_OFF, HOLD_S
@@ -40,54 +41,100 @@ class _Moved:
         self.burst = 0
 
 
+class _Cause(enum.Enum):
+    """Why a command does not run here."""
+
+    CUT_OFF = enum.auto()
+    ELSEWHERE = enum.auto()
+    """Another node has its slot."""
+    BEHIND_MOVED = enum.auto()
+    """It must not pass an earlier command on its slot, which has been redirected."""
+
+
+class _Verdict:
+    """The decision to send a command away."""
+
+    def __init__(self, cause: _Cause, slot: int) -> None:
+        self.cause = cause
+        self.slot = slot
+
+
 class Redirects:
     """Decides which commands of one connection get a MOVED."""
 
     def __init__(self) -> None:
         self._moved: _Moved | None = None
+        self._burst = 0
+
+    def end_burst(self) -> None:
+        """Note that the connection has answered all commands that it has received."""
+        self._burst += 1
+
+    def would_refuse_queued(self, session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> bool:
+        """Return whether `check` would raise for a command after a MULTI. This changes nothing."""
+        return _verdict(session, spec, argv, self._sticky(), is_in_transaction=True) is not None
 
     def check(self, session: RedisSession, spec: CommandSpec, command: list[bytes] | PackedKeys) -> None:
         """Raise `CommandError` if the client must send a command to another node."""
-        topology, moved = session.api.topology, self._moved
-        if moved is not None and moved.burst != session.burst and monotonic_s() > moved.until_s:
-            moved = self._moved = None
-        is_long = False
-        if isinstance(command, list):
-            is_long = len(command) > MOVED_WORDS_MAX and spec.keys[1] < 0
-            slots = [key_slot(name) for name in spec.key_names(command[:4] if is_long and moved is None else command)]
-        else:
-            slots = command.slots()
-        if topology is None or not slots or session.caller.token.role < spec.role:
-            return
-        slot = slots[0]
-        if topology.is_cut_off and ("readonly" not in spec.flags or session.commands.settings.read_quorum != "1"):
-            session.has_quit = True
+        self._moved = self._sticky()
+        verdict = _verdict(session, spec, command, self._moved, is_in_transaction=session.multi.is_begun())
+        if verdict is not None:
+            raise CommandError(self._send_away(session, verdict))
+
+    def _sticky(self) -> _Moved | None:
+        moved = self._moved
+        return None if moved is None or (moved.burst != self._burst and monotonic_s() > moved.until_s) else moved
+
+    def _send_away(self, session: RedisSession, verdict: _Verdict) -> str:
+        """Act on a verdict, and return the error for the client."""
+        topology, slot = session.api.topology, verdict.slot
+        assert topology is not None
+        if verdict.cause is _Cause.CUT_OFF:
+            session.link.quit()
             other = topology.way_out(slot, monotonic_s())
-            raise CommandError(CUT_OFF if other is None else _moved_to(other, slot))
-        shard = topology.map.by_slot[slot]
-        if (
-            shard is not topology.map.own
-            and not is_long
-            and _may_move(session, spec, slots)
-            and topology.is_agreed(shard, monotonic_s())
-        ):
-            self._move(session, topology.map, slot)
-        if moved is not None:
-            for slot in slots:
-                if moved.slots[slot]:
-                    # A pipeline that outlasts the peer's hold could go in circles. Its client has to connect anew.
-                    session.has_quit |= monotonic_s() > moved.until_s
-                    _send(session, moved, slot)
-
-    def _move(self, session: RedisSession, slot_map: SlotMap, slot: int) -> NoReturn:
-        moved = self._moved = self._moved or _Moved(slot_map)
-        moved.slots[slot], moved.map, moved.until_s = 1, slot_map, monotonic_s() + STICKY_S
-        _send(session, moved, slot)
+            return CUT_OFF if other is None else _moved_to(other, slot)
+        moved = self._moved = self._moved or _Moved(topology.map)
+        moved.burst = self._burst
+        if verdict.cause is _Cause.ELSEWHERE:
+            moved.slots[slot], moved.map, moved.until_s = 1, topology.map, monotonic_s() + STICKY_S
+        elif monotonic_s() > moved.until_s:
+            # A pipeline that outlasts the peer's hold could go in circles. Its client has to connect anew.
+            session.link.quit()
+        return _moved_to(moved.map.by_slot[slot], slot)
 
 
-def _send(session: RedisSession, moved: _Moved, slot: int) -> NoReturn:
-    moved.burst = session.burst
-    raise CommandError(_moved_to(moved.map.by_slot[slot], slot))
+def _verdict(
+    session: RedisSession,
+    spec: CommandSpec,
+    command: list[bytes] | PackedKeys,
+    moved: _Moved | None,
+    *,
+    is_in_transaction: bool,
+) -> _Verdict | None:
+    """Return why a command must go to another node, or None if it runs here."""
+    topology, is_long = session.api.topology, False
+    if isinstance(command, list):
+        is_long = len(command) > MOVED_WORDS_MAX and spec.keys[1] < 0
+        slots = [key_slot(name) for name in spec.key_names(command[:4] if is_long and moved is None else command)]
+    else:
+        slots = command.slots()
+    if topology is None or not slots or session.caller.token.role < spec.role:
+        return None
+    if topology.is_cut_off and ("readonly" not in spec.flags or session.commands.settings.read_quorum != "1"):
+        return _Verdict(_Cause.CUT_OFF, slots[0])
+    shard = topology.map.by_slot[slots[0]]
+    if (
+        shard is not topology.map.own
+        and not (is_long or is_in_transaction)
+        and _may_move(session, spec, slots)
+        and topology.is_agreed(shard, monotonic_s())
+    ):
+        return _Verdict(_Cause.ELSEWHERE, slots[0])
+    if moved is not None:
+        for slot in slots:
+            if moved.slots[slot]:
+                return _Verdict(_Cause.BEHIND_MOVED, slot)
+    return None
 
 
 def _moved_to(shard: Shard, slot: int) -> str:
@@ -95,6 +142,6 @@ def _moved_to(shard: Shard, slot: int) -> str:
 
 
 def _may_move(session: RedisSession, spec: CommandSpec, slots: list[int]) -> bool:
-    if session.transaction is not None or session.watch is not None or spec.has(Trait.BEGINS_WATCH):
+    if spec.has(Trait.BEGINS_WATCH):
         return False
-    return slots.count(slots[0]) == len(slots) and monotonic_s() >= session.redirects_from_s
+    return slots.count(slots[0]) == len(slots) and monotonic_s() >= session.server_port.redirects_from_s

@@ -85,10 +85,10 @@ class ReplyWriter:
         if first is not None:
             accounts.count_calls(first, count, 200, sent, first_bytes, encoding_s)
         if done == len(calls):
-            self._window.calls, self.freed_bytes = [], 0
+            self.freed_bytes = 0
         elif done:
             self.freed_bytes += sum([_room_bytes(call) for call in calls[:done]])
-            del calls[:done]
+        self._window.remove_first(done)
 
     def _result(self, call: CommandBlock) -> object:
         """Return the reply of a command, or its failure. A `BlockGroup` builds its reply later."""
@@ -175,8 +175,8 @@ class ReplyWriter:
         """End the connection after the earlier replies, if this one `is_withheld`. No later command runs then."""
         if type(reply) is not Error or not is_withheld(spec, reply, status):
             return False
-        self._session.has_quit = True
-        self._session.leave("ask-another-node")
+        self._session.link.quit()
+        self._session.link.leave("ask-another-node")
         return True
 
     def _finishes(self, steps: Generator[None, None, None], began_s: float) -> None:

@@ -237,14 +237,7 @@ _ROWS: Final = (
     _row("exec", 1, transactions.exec_, is_queued=False, operation=BATCH, traits=(Trait.RUNS_TRANSACTION,)),
     _row("discard", 1, transactions.discard, "fast", is_queued=False),
     _row(
-        "watch",
-        -2,
-        transactions.watch,
-        "fast",
-        keys=(1, -1, 1),
-        is_queued=False,
-        operation=GET,
-        role=Role.READ,
+        "watch", -2, transactions.watch, "fast", keys=(1, -1, 1), is_queued=False, operation=GET, role=Role.READ,
         traits=(Trait.BEGINS_WATCH,),
     ),
     _row("unwatch", 1, transactions.unwatch, "fast"),
@@ -278,7 +271,7 @@ _ROWS: Final = (
     _group(
         "client",
         _row("client|id", 2, lambda session: session.id),
-        _row("client|getname", 2, lambda session: session.labels["name"].encode() or None),
+        _row("client|getname", 2, lambda session: session.info.labels["name"].encode() or None),
         _row("client|setname", 3, handshake.client_setname),
         _row("client|setinfo", 4, handshake.client_setinfo),
         _row("client|info", 2, clients.info),
@@ -357,7 +350,7 @@ _ROWS: Final = (
         _asking("shardchannels", -2, partial(subscriptions.channels, SHARD_CHANNEL)),
         _asking("shardnumsub", -2, partial(subscriptions.numsub, SHARD_CHANNEL)),
     ),
-)
+)  # fmt: skip
 TABLE: Final[dict[bytes, CommandSpec]] = {spec.name.encode(): spec for spec in _ROWS}
 """By lower-case name."""
 BY_SPELLING: Final[dict[bytes, CommandSpec]] = TABLE | {name.upper(): spec for name, spec in TABLE.items()}

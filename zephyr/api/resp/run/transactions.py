@@ -50,12 +50,10 @@ _NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key;
 def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, argv: list[bytes]) -> str:
     """Queue a command for EXEC. Raises `CommandError`."""
     transaction.add(spec, argv, argv_bytes(argv))
-    transaction.may_write |= spec.may_write
-    transaction.may_publish |= spec.kind is CommandKind.PUBLISH
-    transaction.is_cached |= spec.handler is caching and argv[2].lower() == b"yes"
+    if spec.handler is caching and argv[2].lower() == b"yes":
+        transaction.note_caching()
     if spec.kind is CommandKind.SCRIPT:  # An unknown script may be loaded before it runs.
-        transaction.may_publish |= session.api.scripts.may_publish(argv, if_unknown=True)
-        transaction.has_script = True
+        transaction.note_script(may_publish=session.api.scripts.may_publish(argv, if_unknown=True))
     if limit := session.api.bulk.transaction.exceeded_by(transaction.size_bytes, transaction.word_count):
         error = f"ERR the transaction is larger than {limit}; {_ADVICE}"
         transaction.abort(error)
@@ -65,64 +63,66 @@ def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, 
 
 def rejected(session: RedisSession, spec: CommandSpec, error: Exception) -> Error | None:
     """Note that a command was rejected before it ran. Return the reply if it is not the error itself."""
-    if session.tracking is not None and session.transaction is None:
-        session.tracking.is_chosen = False
+    if session.tracker.tracking is not None and session.multi.transaction is None:
+        session.tracker.tracking.end_choice()
     if spec.has(Trait.RUNS_TRANSACTION):
-        session.discard_transaction()
+        session.multi.discard()
         return Error(aborted(error_reply(error).text))
-    if session.transaction is not None:
-        session.transaction.abort()
+    if session.multi.transaction is not None:
+        session.multi.transaction.abort()
     elif spec.has(Trait.BEGINS_WATCH) and isinstance(error, RefusedError):  # An EXEC may follow in the same pipeline.
-        session.watch = WatchedKey(b"", None)
+        session.multi.set_watch(WatchedKey(b"", None))
     return None
 
 
 def multi(session: RedisSession) -> object:
     """MULTI."""
-    if session.transaction is not None:
+    if session.multi.transaction is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    session.transaction = Transaction()
+    session.multi.open()
     return OK
 
 
 def discard(session: RedisSession) -> object:
     """DISCARD."""
-    if session.transaction is None:
+    if session.multi.transaction is None:
         raise CommandError("ERR DISCARD without MULTI")
-    session.discard_transaction()
+    session.multi.discard()
     return OK
 
 
 async def watch(session: RedisSession, name: bytes, *other_names: bytes) -> object:
     """WATCH key [key ...]. Further keys are refused by EXEC, whose error no client can overlook."""
-    if session.transaction is not None:
+    if session.multi.transaction is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     key = session.key(name)
-    if session.watch is None:
-        session.watch = WatchedKey(key, None)
+    watched = session.multi.watch
+    if watched is None:
+        session.multi.set_watch(WatchedKey(key, None))
         outcome = succeeded(await session.commands.outcome(session.caller, ReadRequest(key)))
-        session.watch = WatchedKey(key, watch_condition(outcome.record))
-    if session.watch.key != key or {*other_names} - {name}:
-        session.watch = session.watch._replace(has_other_keys=True)
+        watched = WatchedKey(key, watch_condition(outcome.record))
+    if watched.key != key or {*other_names} - {name}:
+        watched = WatchedKey(watched.key, watched.condition, has_other_keys=True)
+    session.multi.set_watch(watched)
     return OK
 
 
 def unwatch(session: RedisSession) -> object:
     """UNWATCH."""
-    session.watch = None
+    session.multi.set_watch(None)
     return OK
 
 
 async def exec_(session: RedisSession) -> object:
     """EXEC."""
-    transaction, watched = session.transaction, session.watch
+    transaction, watched = session.multi.transaction, session.multi.watch
     if transaction is None:
         raise CommandError("ERR EXEC without MULTI")
-    session.transaction = session.watch = None
+    session.multi.end()
     if transaction.error:
         raise CommandError(transaction.error)
-    if transaction.is_cached and session.window.ticket is not None:
-        session.window.ticket.is_cached = True
+    if transaction.is_cached:
+        session.window.cache_reads()
     announces = transaction.may_write and transaction.may_publish
     commands = transaction.commands
     parts: list[TransactionPart] = await session.pace.run(split(transaction, is_whole=watched is not None or announces))
@@ -135,7 +135,7 @@ async def exec_(session: RedisSession) -> object:
     if transaction.size_bytes > SHORT_BYTES_MAX:
         await run.reserve(is_watched=watched is not None)
     if announces:
-        session.owe_messages()
+        session.barrier.owe_messages()
     if watched is None:
         await run.add_all()
     elif not await run.passes(watched):
@@ -178,7 +178,7 @@ def _encoding(head: bytes, replies: list[object], protocol: int) -> Work[Chunked
 
 def _before_parts(session: RedisSession) -> bytes:
     """Invalidate the client's whole cache, because no invalidation can be written until a reply in parts has ended."""
-    return encode_invalidations(None, session.protocol) if session.senders and session.protocol == 3 else b""
+    return encode_invalidations(None, session.protocol) if session.tracker.senders and session.protocol == 3 else b""
 
 
 async def _run_part(
@@ -186,7 +186,7 @@ async def _run_part(
 ) -> UnfinishedReply | PartialReply:
     """Run the next part. Only the first has a `head`, which announces the replies of all."""
     places = parts.popleft()
-    session.later_parts = commands if parts else None
+    session.multi.keep_later_parts(commands if parts else None)
     part: list[QueuedCommand] = await session.pace.run(commands.taking(places.start, places.end))
     freed_bytes = part_bytes(part) if parts else 0
     run = _ExecRun(session, part, RequestStage.NEW if head else RequestStage.RUNNING)
@@ -311,7 +311,8 @@ class _ExecRun:
         shares[share.key], share.watched, database = share, watched.condition, session.database
         self._is_watched = True
         await self.add_all(_shapes_blocks)
-        selected, session.database = session.database, database  # A SELECT counts only if the block runs.
+        selected = session.database
+        session.select(database)  # A SELECT counts only if the block runs.
         if len(shares) > 1 or self._is_unwatchable:
             raise CommandError(_NOT_WATCHABLE)
         await self.fan_out.run()
@@ -319,7 +320,7 @@ class _ExecRun:
             return False
         if isinstance(share.result, Exception) and len(share.commands) == 1:  # No command's reply would show it.
             raise CommandError(aborted(error_reply(share.result).text))
-        session.database = selected
+        session.select(selected)
         await self.add_all(lambda spec: not _shapes_blocks(spec))
         return True
 
