@@ -19,9 +19,9 @@ def requirements(*texts):
     return [Requirement(line) for text in texts for line in text.splitlines() if line and not line.startswith("#")]
 
 
-def on_machine(items, python, system="Linux"):
+def on_machine(items, python, system="Linux", processor="x86_64"):
     machine = {"python_version": python, "python_full_version": f"{python}.0"}
-    machine |= {"platform_system": system, "sys_platform": system.lower()}
+    machine |= {"platform_system": system, "sys_platform": system.lower(), "platform_machine": processor}
     return [item for item in items if item.marker is None or item.marker.evaluate(machine)]
 
 
@@ -35,9 +35,9 @@ def test_the_file_has_only_exact_versions_and_names_no_server(pins):
     assert [pin for pin in pins if pin.extras or [item.operator for item in pin.specifier] != ["=="]] == []
 
 
-@pytest.mark.parametrize("system", ["Linux", "Darwin"])
+@pytest.mark.parametrize(("system", "processor"), [("Linux", "x86_64"), ("Darwin", "arm64"), ("Darwin", "x86_64")])
 @pytest.mark.parametrize("python", PYTHONS)
-def test_each_declared_dependency_has_one_pinned_version_within_its_range(pins, python, system):
+def test_each_declared_dependency_has_one_pinned_version_within_its_range(pins, python, system, processor):
     declared = requirements(
         SETUP["options"]["install_requires"],
         *SETUP["options.extras_require"].values(),
@@ -45,10 +45,10 @@ def test_each_declared_dependency_has_one_pinned_version_within_its_range(pins, 
         (ROOT / "tests/redis_clients/requirements.txt").read_text(),
         (ROOT / "tools/requirements.txt").read_text(),
     )
-    pinned = on_machine(pins, python, system)
+    pinned = on_machine(pins, python, system, processor)
     versions = {pin.name: str(pin.specifier).removeprefix("==") for pin in pinned}
     assert len(versions) == len(pinned)
-    for item in on_machine(declared, python, system):
+    for item in on_machine(declared, python, system, processor):
         name = canonicalize_name(item.name)
         assert name in versions, f"run make constraints ONLY={name}"
         assert versions[name] in item.specifier, f"run make constraints ONLY={name}"
