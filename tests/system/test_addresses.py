@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from types import SimpleNamespace
 
 import pytest
 
@@ -287,3 +288,29 @@ def test_an_address_is_here_even_when_no_socket_can_be_opened(monkeypatch):
 
     monkeypatch.setattr(addresses, "open_socket", refuse)
     assert addresses.is_here("203.0.113.1")
+
+
+@pytest.fixture
+def like_macos(monkeypatch):
+    """Let each bind succeed, as it does on macOS beside a listener at a wider or a narrower address."""
+
+    def pretend():
+        bind = socket.socket.bind
+        monkeypatch.setattr(addresses, "sys", SimpleNamespace(platform="darwin"))
+        monkeypatch.setattr(socket.socket, "bind", lambda sock, address: bind(sock, (address[0], 0)))
+
+    return pretend
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::"])
+def test_outside_linux_a_port_is_taken_exactly_while_a_program_answers_there(host, like_macos):
+    with socket.socket() as other:
+        other.bind(("127.0.0.1", 0))
+        port = other.getsockname()[1]
+        like_macos()
+        open_socket(socket.SOCK_STREAM, host, port).close()
+        other.listen()
+        with pytest.raises(OSError, match="in use") as refused:
+            open_socket(socket.SOCK_STREAM, host, port)
+        assert refused.value.errno == errno.EADDRINUSE
+        open_socket(socket.SOCK_STREAM, host, port, is_shared=True).close()

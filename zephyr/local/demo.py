@@ -33,6 +33,7 @@ from zephyr.local.etcd import EmbeddedEtcd, find_etcd, free_port
 from zephyr.local.increments import IncrementCheck, Reply, increment
 from zephyr.local.polling import NotReachedError
 from zephyr.local.process import NodeProcess
+from zephyr.system.addresses import open_socket
 from zephyr.system.cgroup import default_memory_bytes
 from zephyr.text.address_settings import DEFAULT_PORTS, REDIS_LISTENERS, REDIS_PORT
 
@@ -142,7 +143,7 @@ def addresses(plan: DemoOptions, number: int) -> tuple[str, str, str]:
 def redis_address(plan: DemoOptions, number: int, usual_port: int = REDIS_PORT) -> str:
     """Return a node's Redis address: the usual port if it is free and the HTTP ports are the default, or else any."""
     if plan.base_port == DEFAULT_PORTS["http"]:
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", usual_port + number - 1)):
+        with contextlib.suppress(OSError), open_socket(socket.SOCK_STREAM, "127.0.0.1", usual_port + number - 1):
             return f"127.0.0.1:{usual_port + number - 1}"
     planned = {address for other in range(1, plan.nodes + 1) for address in addresses(plan, other)}
     while (address := f"127.0.0.1:{free_port()}") in planned:
@@ -157,16 +158,13 @@ def check_ports(plan: DemoOptions) -> None:
         for address, kind in zip(
             addresses(plan, number), (socket.SOCK_STREAM, socket.SOCK_STREAM, socket.SOCK_DGRAM), strict=True
         ):
-            with socket.socket(socket.AF_INET, kind) as probe:
-                if kind is socket.SOCK_STREAM:  # As in a server: ports of connections that just ended are free.
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                host, _, port = address.rpartition(":")
-                try:
-                    probe.bind((host, int(port)))
-                except OSError as error:
-                    if error.errno != errno.EADDRINUSE:
-                        raise ZephyrError(f"{address} cannot be used: {error.strerror}") from None
-                    taken.append(address)
+            host, _, port = address.rpartition(":")
+            try:
+                open_socket(kind, host, int(port)).close()
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise ZephyrError(f"{address} cannot be used: {error.strerror}") from None
+                taken.append(address)
     if taken:
         raise ZephyrError(f"ports are taken: {', '.join(taken)}; choose another --base-port")
 

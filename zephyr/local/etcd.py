@@ -22,6 +22,7 @@ import tempfile
 from pathlib import Path
 
 from zephyr.errors import EtcdError, ZephyrError
+from zephyr.system.addresses import open_socket
 from zephyr.system.children import die_with_parent
 
 START_MAX_S = 60.0
@@ -76,12 +77,10 @@ def free_port() -> int:
     """
     base = _port_block(os.getpid())
     for offset in itertools.islice(_port_offsets, PORTS_PER_BLOCK):
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", base + offset))
-            except OSError:
-                continue
+        try:
+            open_socket(socket.SOCK_STREAM, "127.0.0.1", base + offset).close()
+        except OSError:
+            continue
         return base + offset
     raise ZephyrError(f"no free port from {base} to {base + PORTS_PER_BLOCK - 1}")
 

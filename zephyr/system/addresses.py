@@ -16,7 +16,9 @@ import asyncio
 import contextlib
 import errno
 import ipaddress
+import os
 import socket
+import sys
 from collections.abc import Container, Iterable, Mapping, Sequence
 
 from zephyr.config import ALL_ADDRESSES, Settings, flag, format_address, is_loopback, is_unspecified, parse_address
@@ -29,6 +31,10 @@ LOOKUP_MAX_S = 1.0
 """Longest wait for the addresses of etcd's and the seeds' names. A start without DNS takes this much longer."""
 OUTSIDE = ("192.0.2.1", "2001:db8::1")
 """Addresses reserved for documentation (RFC 5737, RFC 3849). The system routes them like any address outside."""
+ANSWER_MAX_S = 0.2
+"""Longest wait for a program on this machine to accept a connection, which shows that it has the port."""
+_DIALLED = {"0.0.0.0": ("127.0.0.1",), ALL_ADDRESSES: ("127.0.0.1", "::1")}
+"""Where to look for such a program before listening at all addresses."""
 CHECK_PERIOD_S = 1.0
 CHECKS_FAILED = 3
 """Failed checks in a row after which an address has left this machine. Fewer may be a link that flaps."""
@@ -44,6 +50,24 @@ def open_socket(kind: socket.SocketKind, host: str, port: int, *, is_shared: boo
     """
     if is_unspecified(host) and not socket.has_dualstack_ipv6():
         host = "0.0.0.0"
+    if sys.platform != "linux" and kind == socket.SOCK_STREAM and port and not is_shared:
+        # With SO_REUSEADDR, macOS refuses only the very same address. A socket at 127.0.0.1 would silently take the
+        # connections of a program that listens at all addresses.
+        _bound(kind, host, port, is_shared=False).close()  # First, so that no other machine's address is dialled.
+        if any(_is_answered(own, port) for own in _DIALLED.get(host, (host,))):
+            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+    return _bound(kind, host, port, is_shared=is_shared)
+
+
+def _is_answered(host: str, port: int) -> bool:
+    try:
+        with socket.create_connection((host, port), ANSWER_MAX_S) as probe:
+            return bool(probe.getsockname() != probe.getpeername())  # At a free port, a socket may reach itself.
+    except OSError:
+        return False
+
+
+def _bound(kind: socket.SocketKind, host: str, port: int, *, is_shared: bool) -> socket.socket:
     sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind)
     try:
         sock.setblocking(False)
