@@ -14,7 +14,7 @@ from zephyr.api.callbacks import do_nothing, never
 from zephyr.config import Settings
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import MIB
-from zephyr.resources.policy import may_track, reserves_work, resize, taken_from_store_bytes
+from zephyr.resources.policy import limit_bodies, may_track, reserves_work, resize, taken_from_store_bytes
 from zephyr.resources.request_policy import saturation, take
 
 SETTINGS = Settings(id="n1", memory=192 * MIB)
@@ -129,6 +129,53 @@ def test_a_request_waits_behind_progress_up_to_the_bound_or_its_own_deadline(is_
         world.ledger.responses.has_moved = is_moving
         world.tick(1)
     assert (request.state, ClockedQueues.now_s - began_s) == ("overloaded", waited_s)
+
+
+def short_of_room(mebibytes):
+    world = ClockedQueues()
+    limit_bodies(world.ledger, mebibytes * MIB)
+    return world
+
+
+@pytest.mark.parametrize(("is_defragmenting", "waited_s"), [(False, 1), (True, BEHIND_TRANSFERS_S_MAX)])
+def test_a_request_for_which_the_process_has_no_room_waits_and_is_then_refused(is_defragmenting, waited_s):
+    world, began_s = short_of_room(20), ClockedQueues.now_s
+    world.ledger.total.is_defragmenting = is_defragmenting
+    request = Request(world, ("bodies", 20), ("bodies", 1)).step().step()
+    while request.state == "waiting":
+        assert Request(world, ("bodies", 0.5)).step().step().state == "done"
+        world.tick(0.5)
+    assert ClockedQueues.now_s - began_s == waited_s
+    assert request.state == ("too-many-bodies" if is_defragmenting else "overloaded")
+
+
+def test_a_request_goes_on_when_the_process_has_made_room():
+    world = short_of_room(20)
+    request = Request(world, ("bodies", 20), ("bodies", 1)).step().step()
+    world.tick(0.5)
+    limit_bodies(world.ledger, MIB)
+    world.tick()
+    assert request.state == "running"
+
+
+def test_a_request_waits_for_the_room_that_a_slow_reader_will_free():
+    world = short_of_room(20)
+    Request(world, ("responses", 10), SLOW).step().step()
+    request = Request(world, ("bodies", 20), ("bodies", 1)).step().step()
+    world.tick(1.5)
+    assert request.state == "waiting"
+
+
+def test_of_three_uploads_that_share_too_little_room_one_that_fits_alone_succeeds():
+    plans = [(2,) * 10, (2,) * 5, (4, 16), (18,), (2,) * 15]
+    for chosen in itertools.product(plans, repeat=3):
+        world = short_of_room(20)
+        requests = [Request(world, *[("bodies", size) for size in plan]) for plan in chosen]
+        while (states := {request.step().state for request in requests}) & {"running", "waiting"}:
+            world.tick(0 if "running" in states else 0.25)
+        assert states <= {"done", "overloaded"}, chosen
+        assert "done" in states or plans[-1] in chosen, chosen
+        assert (world.ledger.in_use(), world.ledger.total.peak_bytes <= 20 * MIB) == ({}, True), chosen
 
 
 def lend_to_tracking(ledger):

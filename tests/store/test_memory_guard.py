@@ -1,6 +1,7 @@
 """The guard that lowers the store's limit when the process nears that of its container."""
 
 import asyncio
+import itertools
 import sys
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -10,6 +11,7 @@ import pytest
 from tests.support.store.small_cache import Cache
 from zephyr.config import Settings
 from zephyr.node.view import NodeView
+from zephyr.protocol.limits import memory_shares
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import least_total_bytes
 from zephyr.resources.policy import reserves_work
@@ -118,9 +120,102 @@ def test_the_store_of_a_fragmented_process_makes_room_for_a_transaction_at_once(
         freed_mib = 180 * (1 - store.items / full_items) * frees_pages
         private_mib = resting_mib + bodies.used_bytes / MIB - freed_mib
         process.is_lowered_at(private_mib)
-    assert bodies.used_bytes == 35 * MIB
-    assert not frees_pages or private_mib + 20 < 353, "the kernel takes 3 of the 356 MiB, and the copies up to 20"
-    assert store.items >= full_items * (1 if resting_mib <= 280 else 0.8 if resting_mib <= 300 else 0.45)
+    assert (bodies.used_bytes == 35 * MIB) == (resting_mib <= (310 if frees_pages else 290))
+    assert private_mib + 20 < 353, "the kernel takes 3 of the 356 MiB, and the copies up to 20"
+    assert store.items >= full_items * (1 if resting_mib <= 280 else 0.87)
+
+
+class UploadTarget(Process):
+    """A process whose evictions free no page. Its heap reuses what earlier uploads have left, if it keeps that."""
+
+    def __init__(self, monkeypatch, memory_mib, gaps_mib, *, keeps_uploads=False):
+        settings = Settings(memory=memory_mib * MIB)
+        super().__init__(monkeypatch, settings, memory=memory_shares(settings).store)
+        monkeypatch.setattr(memory_guard.heap, "trim", bool)
+        self.needed_bytes = memory_guard.needed_bytes(settings)
+        self._resting_bytes = memory_guard.PRIVATE_BYTES + self.store.bytes_max + gaps_mib * MIB
+        self._keeps_uploads = keeps_uploads
+        self._keys = (b"%d" % number for number in itertools.count())
+        self._record = pack_record(HybridLogicalClock("n1").stamp(1000), bytes(self.store.bytes_max // 200))
+
+    def write(self, count):
+        for key in itertools.islice(self._keys, count):
+            self.store.apply(key_slot(key), key, self._record, 1000)
+
+    def step(self, writes):
+        """Return the share of the store that is in use after a measurement and some writes."""
+        size_bytes = self._resting_bytes + self.ledger.bodies.used_bytes * 9 // 8
+        self.private_bytes = max(size_bytes, self.private_bytes * self._keeps_uploads)
+        self.adjust()
+        assert self.private_bytes < self.needed_bytes
+        self.write(writes)
+        self.store.expire(1000, 100)
+        return self.store.bytes_used / self.store.bytes_max
+
+    def upload_in_vain(self, clients, writes=0):
+        """Let clients send what they may of 32 MiB each, and leave. Return the store's lowest share."""
+        bodies, shares = self.ledger.bodies, []
+        for _ in range(32):
+            for client in range(clients):
+                take(bodies, client, MIB)
+            shares.append(self.step(writes))
+        for client in range(clients):
+            bodies.release(client)
+        return min(*shares, *[self.step(writes) for _ in range(6)])
+
+
+@pytest.mark.parametrize(("memory_mib", "gaps_mib"), [(16, 8), (32, 4), (32, 25), (64, 20), (256, 60)])
+def test_no_repetition_of_uploads_takes_the_store_below_its_floor_or_the_process_beyond_its_limit(
+    monkeypatch, memory_mib, gaps_mib
+):
+    for clients, writes, refill in itertools.product((1, 4), (0, 1), (0, 30)):
+        process = UploadTarget(monkeypatch, memory_mib, gaps_mib)
+        process.write(200)
+        for _ in range(3):
+            assert process.upload_in_vain(clients, writes) > 0.86, (clients, writes, refill)
+            process.write(refill)
+
+
+@pytest.mark.parametrize("memory_mib", [16, 32, 64, 128, 256])
+def test_the_gaps_that_uploads_leave_do_not_take_the_store_below_its_floor(monkeypatch, memory_mib):
+    process = UploadTarget(monkeypatch, memory_mib, 6, keeps_uploads=True)
+    process.write(200)
+    assert min(process.upload_in_vain(clients, writes=1) for clients in (1, 4, 1)) > 0.86
+
+
+def test_once_the_gaps_of_an_upload_are_gone_other_gaps_shrink_the_store_as_before(monkeypatch):
+    process = UploadTarget(monkeypatch, 32, 0)
+    process.write(200)
+    process.upload_in_vain(1)
+    assert process.is_lowered_at(125)
+    assert process.store.memory.limit_bytes < process.store.bytes_max / 2
+
+
+@pytest.mark.parametrize("count", [40, 170])
+def test_a_store_below_the_floor_gives_up_nothing_for_uploads(monkeypatch, count):
+    process = UploadTarget(monkeypatch, 32, 25)
+    process.write(count)
+    process.upload_in_vain(4)
+    assert process.store.items == count
+
+
+def test_a_small_request_evicts_no_more_than_its_size(monkeypatch):
+    process = UploadTarget(monkeypatch, 256, 0)
+    process.write(200)
+    full_bytes = process.store.bytes_used
+    process.guard._make_room(process.guard._node.store_usage(), 100 * MIB)
+    assert process.store.bytes_used == full_bytes
+    process.ledger.bodies.charge("client", 6 * MIB)
+    process.guard._make_room(process.guard._node.store_usage(), 100 * MIB)
+    assert 4 * MIB < full_bytes - process.store.bytes_used < 8 * MIB
+
+
+def test_bodies_that_are_only_announced_get_no_more_than_the_process_has_left(monkeypatch):
+    process = UploadTarget(monkeypatch, 32, 0)
+    for client in range(10):
+        process.is_lowered_at(115)
+        take(process.ledger.bodies, client, 4 * MIB, is_last=True)
+    assert process.ledger.bodies.used_bytes == 16 * MIB
 
 
 @pytest.mark.parametrize("gaps_mib", [0, 40, 110, 180])
@@ -197,10 +292,11 @@ async def test_only_a_process_at_rest_is_measured_less_often_than_at_each_tick(
 
 
 @pytest.mark.parametrize("memory_mib", [16, 1536, 4096])
-def test_a_process_at_its_limit_still_has_memory_for_a_transaction(monkeypatch, memory_mib):
+def test_a_process_at_its_limit_still_has_memory_for_a_large_command_and_a_long_reply(monkeypatch, memory_mib):
     process = Process(monkeypatch, Settings(memory=memory_mib * MIB))
     assert process.is_lowered_at(1024)
     assert request_bytes_max(process.ledger) >= 32 * MIB
+    assert take(process.ledger.bodies, "client", 9 * MIB)
 
 
 @pytest.mark.parametrize(("private_mib", "evicts"), [(315, False), (335, True)])
@@ -235,6 +331,7 @@ async def test_defragmentation_evicts_nothing_from_a_full_store(monkeypatch):
     while not compacting.done():
         await asyncio.sleep(0)
         store.expire(1000, 100)
+        assert process.ledger.total.is_defragmenting != compacting.done()
     await compacting
     assert (store.items, store.memory.grace_bytes) == (400, 0)
 

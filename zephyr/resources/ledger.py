@@ -6,16 +6,20 @@ The ledger only counts. `zephyr.resources.policy` decides who may have more.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from zephyr.config import Settings
 from zephyr.resources.limits import (
     MEDIUM_HOLDERS,
     SMALL_HOLDER_BYTES_MAX,
     ceilings,
+    least_room_bytes,
     least_total_bytes,
     reserve_bytes_of,
     total_bytes_of,
 )
+
+_UNLIMITED_BYTES: Final = 1 << 60
 
 
 class MemoryTotal:
@@ -27,6 +31,9 @@ class MemoryTotal:
         self.bytes_max = self.planned_bytes
         """The memory guard adds what the store does not use, and takes what the allocator holds back."""
         self.reserve_bytes = reserve_bytes_of(settings)
+        self.room_bytes_min = least_room_bytes(settings)
+        self.is_defragmenting = False
+        """Whether the memory guard is taking back what the allocator holds."""
         self.used_bytes = 0
         self.peak_bytes = 0
         """The highest use since the guard has last looked."""
@@ -90,6 +97,8 @@ class ClientAccount(MemoryAccount):
 
     def __init__(self, total: MemoryTotal, bytes_max: int) -> None:
         super().__init__(total, bytes_max)
+        self.room_bytes = _UNLIMITED_BYTES
+        """The most that the process can hold in this account. The memory guard measures it for `bodies`."""
         self.held: dict[object, int] = {}
         self.small_bytes = 0
         """The sum of the small holders."""

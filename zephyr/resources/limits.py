@@ -90,7 +90,7 @@ def ceilings(settings: Settings) -> dict[str, int]:
     usual_bytes, total_bytes = buffer_bytes(settings), total_bytes_of(settings)
     incoming_bytes = max(usual_bytes, CLIENT_BATCH_BYTES_MAX)
     outgoing_bytes = max(usual_bytes, CLIENT_BATCH_VALUES_BYTES_MAX)
-    peer_bytes = max(usual_bytes, command_bytes_max(settings.value_max) + SHARED_BYTES_MAX)  # Any one request fits.
+    peer_bytes = least_room_bytes(settings)
     return {
         "bodies": incoming_bytes,
         "responses": outgoing_bytes,
@@ -126,6 +126,11 @@ def least_total_bytes(settings: Settings) -> int:
     """Return the total that requests within the fixed limits need."""
     usual_bytes = TOTAL_BYTES_MIN + max(0, int(settings.memory * BUFFER_SHARE) - RESERVE_BYTES_MIN)
     return max(usual_bytes, LARGEST_VALUES_IN_TOTAL * frame_bytes_max(settings.value_max))
+
+
+def least_room_bytes(settings: Settings) -> int:
+    """Return the usual ceiling of a buffer, or more, so that any one request but bulk work and transactions fits."""
+    return max(buffer_bytes(settings), command_bytes_max(settings.value_max) + SHARED_BYTES_MAX)
 
 
 def excess_bytes(settings: Settings) -> int:

@@ -37,6 +37,15 @@ def resize(ledger: MemoryLedger, store_unused_bytes: int, process_left_bytes: in
     recall(ledger, 0)
 
 
+def limit_bodies(ledger: MemoryLedger, process_free_bytes: int) -> None:
+    """Let `bodies` grow by what the process has free. A transfer may not have arrived yet, so it comes out of that."""
+    bodies = ledger.bodies
+    arrived_bytes = bodies.used_bytes - bodies.medium_transfer_bytes - bodies.large_transfer_bytes
+    bodies.room_bytes = max(ledger.total.room_bytes_min, arrived_bytes + process_free_bytes)
+    if bodies.waiting:
+        bodies.on_freed()
+
+
 def taken_from_store_bytes(total: MemoryTotal) -> int:
     """Return the memory that the store cannot grow into, because buffers have it."""
     return max(0, total.used_bytes - total.planned_bytes)

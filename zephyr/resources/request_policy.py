@@ -12,6 +12,9 @@ served, and deadlock. So the holders that may still grow share a limit, which le
 finish. A *transfer* needs no more memory: it is a response that is being read, or a body whose whole size is reserved.
 A transfer does not count towards that limit, and an overcommitted request that has become a transfer makes way for the
 next one.
+
+The total has a minimum that a small or fragmented process may not have left. So all but small holders also stay within
+their account's *room*, which the memory guard measures.
 """
 
 from __future__ import annotations
@@ -78,7 +81,8 @@ def fits_small(account: ClientAccount, size_bytes: int) -> bool:
 def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn: bool, is_last: bool) -> bool:
     total, held_bytes = account.total, account.held.get(holder, 0)
     tier = _LARGE if not account.is_medium(held_bytes + size_bytes) else _MEDIUM_SO_FAR if held_bytes else _MEDIUM
-    free_bytes = total.unreserved_bytes() + total.reserve_bytes * tier.reserve // 4
+    free_bytes = min(total.unreserved_bytes(), account.room_bytes - account.used_bytes)
+    free_bytes += total.reserve_bytes * tier.reserve // 4
     if size_bytes > free_bytes:
         return False
     if holder == account.overcommitted:
@@ -153,6 +157,16 @@ def request_bytes_max(ledger: MemoryLedger) -> int:
     return ledger.total.bytes_max - ledger.total.reserve_bytes - lasting_bytes
 
 
+def _coming_bytes_max(ledger: MemoryLedger, account: ClientAccount) -> int:
+    """Like `request_bytes_max`, within the room of an account. Responses make room as they are read."""
+    return min(request_bytes_max(ledger), account.room_bytes + ledger.responses.used_bytes)
+
+
+def lacks_room(ledger: MemoryLedger) -> bool:
+    """Return whether the process has less memory for bodies than the total would allow."""
+    return _coming_bytes_max(ledger, ledger.bodies) < request_bytes_max(ledger)
+
+
 def value_claim_bytes(ledger: MemoryLedger, size_bytes: int) -> int:
     """Return what to reserve for a value. One that was written under a higher `--value-max` stays readable."""
     return min(size_bytes, ledger.total.planned_bytes // 2)
@@ -184,7 +198,7 @@ def grant(ledger: MemoryLedger, claims: list[MemoryClaim], waiting_holders: set[
     that only waits for running requests to end.
     """
     granted: set[MemoryClaim] = set()
-    coming_bytes = request_bytes_max(ledger) - sum([ledger.held_bytes(holder) for holder in waiting_holders])
+    stuck_bytes = sum([ledger.held_bytes(holder) for holder in waiting_holders])
     is_first = may_pass = True
     for claim in claims:
         account, holder = claim.account, claim.holder
@@ -193,7 +207,7 @@ def grant(ledger: MemoryLedger, claims: list[MemoryClaim], waiting_holders: set[
             granted.add(claim)
             continue
         is_first = False
-        if is_next and claim.size_bytes <= coming_bytes:
+        if is_next and stuck_bytes + claim.size_bytes <= _coming_bytes_max(ledger, account):
             may_pass = holder != account.overcommitted and _is_overcommit_growing(account)
     return granted
 
@@ -225,10 +239,11 @@ def may_fit_later(ledger: MemoryLedger, claim: MemoryClaim) -> bool:
 def deadlock_victim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> object:
     """Return the holder that has least, if these claims can only be met with each other's memory. Otherwise None."""
     stuck = {claim.holder: ledger.held_bytes(claim.holder) for claim in claims}
-    left_bytes = request_bytes_max(ledger) - sum(stuck.values())
+    stuck_bytes = sum(stuck.values())
     half_served = [claim for claim in claims if stuck[claim.holder]]
     for claim in half_served:
         overcommitted = claim.account.overcommitted
-        if claim.size_bytes <= left_bytes and (overcommitted is claim.holder or overcommitted not in stuck):
+        fits = stuck_bytes + claim.size_bytes <= _coming_bytes_max(ledger, claim.account)
+        if fits and (overcommitted is claim.holder or overcommitted not in stuck):
             return None
     return min([claim.holder for claim in half_served], key=ledger.held_bytes, default=None)

@@ -16,11 +16,12 @@ size:
 
 - The total of the ledger stays within what the process has left. Buffers may borrow what the store does not use, and
   the store then cannot grow into that.
-- When no more than the ledger's reserve is left, the store's limit falls too. That also lets only writes evict.
-- The ledger's smallest total is granted even if the process has less left. So when large requests leave no room for
-  their copies, the store evicts while they arrive.
-- Bulk work needs more than that total, which it gets only if the process has it left. The store makes up for the gaps,
-  by at most the size of the request.
+- When the process has nearly reached its limit, the store's limit falls too. That also lets only writes evict.
+- The ledger's smallest total is granted even if the process has less left. Large bodies are not: they wait while the
+  process has no room for them, and are refused in the end.
+
+A request that is still arriving may never run, so the data pays only a bounded price for it. The store evicts what
+requests lack, by at most their size, and never below its *floor*, which is `FLOOR_SHARE` of the full store.
 
 The guard also frees the pages of a state file as they are checked, because small entries do not reuse that memory.
 """
@@ -39,7 +40,7 @@ from zephyr.node.view import NodeView, StoreUsage
 from zephyr.resources.bulk import BULK_SHARE
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.limits import excess_bytes
-from zephyr.resources.policy import resize, taken_from_store_bytes
+from zephyr.resources.policy import limit_bodies, resize, taken_from_store_bytes
 from zephyr.runtime.driver import NodeDriver
 from zephyr.system import heap
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
@@ -63,8 +64,13 @@ leaves this margin for the smallest total of the buffers at `PEAK_FACTOR`, and f
 COPIES_BYTES_MAX = 24 << 20
 """The copies of requests' values can take this much between two measurements: half in the queues to peers, and half in
 freed pages that have yet to be trimmed."""
-EVICTED_PER_BYTE = 3
-"""The store gives up more than requests lack, because only whole pages return to the system."""
+COPIES_SHARE = 1 / 20
+"""Bodies wait rather than take this last share of the usable memory, or `COPIES_BYTES_MAX` if that is less."""
+PEAK_SHARE = 1 / 30
+"""The store's limit falls within this last share of the usable memory, or within the reserve if that is less."""
+assert PEAK_SHARE < COPIES_SHARE, "bodies alone must not lower the store's limit"
+FLOOR_SHARE = 7 / 8
+"""Requests evict nothing below this share of the full store."""
 SLICES_PER_TRIM = 8
 """With fewer, the eviction of entries of 1 KB would fall behind a bulk request that arrives."""
 STORE_SHARE_MIN = 1 / 4
@@ -108,7 +114,12 @@ class ResidentLimits(NamedTuple):
 
     def store_share_in_peak(self, private_bytes: int, reserve_bytes: int) -> float:
         """Return the store's share for the size with all buffers. Large requests alone stop before this share falls."""
-        return _falling_share(private_bytes, max(self.soft_bytes, self.usable_bytes - reserve_bytes), self.usable_bytes)
+        last_bytes = min(reserve_bytes, int(self.usable_bytes * PEAK_SHARE))
+        return _falling_share(private_bytes, self.usable_bytes - last_bytes, self.usable_bytes)
+
+    def receiving_bytes(self) -> int:
+        """Return the size up to which the process takes in large bodies. The rest is for their copies."""
+        return self.usable_bytes - min(COPIES_BYTES_MAX, int(self.usable_bytes * COPIES_SHARE))
 
     def shortfall_bytes(self, unbuffered_bytes: int, bodies_bytes: int) -> int:
         """Return what the process lacks for the received requests and their copies. Replies do not count."""
@@ -161,8 +172,8 @@ class MemoryGuard:
         self._private_bytes = self._lasting_bytes = self._passing_bytes = self._trimmed_bytes = 0
         self._occupied_bytes = 0
         """The highest lasting size that no measurement has refuted since. A mere reservation does not lower it."""
-        self._before_shortfall_bytes = 0
-        """The store's size when requests last lacked nothing. One shortfall counts from it, and not from each slice."""
+        self._received_bytes = 0
+        """The most that bodies have held, as far as the heap may still have their gaps."""
         self._moving_bytes = 0
         """The temporary growth of the store's tables while defragmentation moves their keys."""
         self._due = asyncio.Event()
@@ -215,30 +226,54 @@ class MemoryGuard:
             self._private_bytes = private_bytes
             self._lasting_bytes = max(PRIVATE_BYTES + store.bytes_used, private_bytes - self._passing_bytes)
             self._occupied_bytes = max(self._lasting_bytes, min(self._occupied_bytes, private_bytes))
+        self._note_bodies(store)
         peak_share = limits.store_share_in_peak(self._private_bytes, total.reserve_bytes)
         unbuffered_bytes = self._private_bytes - total.used_bytes
         left_bytes = limits.usable_bytes - max(self._occupied_bytes, unbuffered_bytes)
-        limit_bytes = int(store.bytes_max * min(limits.store_share(self._lasting_bytes), peak_share))
-        limit_bytes = min(limit_bytes, self._make_room_for_bodies(store, unbuffered_bytes, left_bytes))
+        limit_bytes = int(store.bytes_max * min(self._store_share(store, self._lasting_bytes), peak_share))
+        limit_bytes = min(limit_bytes, self._make_room(store, self._lacking_bytes(unbuffered_bytes, left_bytes)))
         unused_bytes = max(0, limit_bytes - store.bytes_used)
         borrowed_bytes = min(unused_bytes, taken_from_store_bytes(total))
         limit_bytes -= borrowed_bytes
-        idle_share = limits.store_share(self._lasting_bytes - (limits.hard_bytes - limits.soft_bytes))
+        idle_share = self._store_share(store, self._lasting_bytes - (limits.hard_bytes - limits.soft_bytes))
         self._driver.limit_store(limit_bytes, int(store.bytes_max * idle_share) + self._moving_bytes - limit_bytes)
         resize(self._ledger, unused_bytes, left_bytes)
+        limit_bodies(self._ledger, limits.receiving_bytes() - self._private_bytes)
         return self._lasting_bytes > limits.soft_bytes
 
-    def _make_room_for_bulk(self, store: StoreUsage, left_bytes: int) -> int:
-        """Evict some slices unless the largest request can get as much again to run. Return what the store may keep.
+    def _note_bodies(self, store: StoreUsage) -> None:
+        total, gaps_bytes = self._ledger.total, self._private_bytes - PRIVATE_BYTES - store.bytes_used
+        held_bytes = min(self._ledger.bodies.used_bytes, total.bytes_min - total.reserve_bytes)
+        self._received_bytes = max(held_bytes, min(self._received_bytes, gaps_bytes))
 
-        The floor counts from the full store, so a client that retries in vain evicts no more.
+    def _store_share(self, store: StoreUsage, lasting_bytes: int) -> float:
+        """Return the store's share at a lasting size. The gaps that bodies have left do not take it below the floor.
+
+        That concerns small nodes, where a full store and the gaps of one transaction together exceed the soft limit.
         """
-        total = self._ledger.total
-        body_bytes = min(max(self._ledger.bodies.held.values(), default=0), self._bulk_bytes_max)
-        wanted_bytes = 2 * body_bytes + total.reserve_bytes
-        if wanted_bytes <= total.bytes_min:
+        limits, gaps_bytes = self._limits, int(PEAK_FACTOR * self._received_bytes)
+        explained_bytes = min(PRIVATE_BYTES + store.bytes_max + gaps_bytes, limits.receiving_bytes())
+        excused_bytes = min(gaps_bytes, explained_bytes - limits.soft_bytes)
+        return max(
+            limits.store_share(lasting_bytes), min(FLOOR_SHARE, limits.store_share(lasting_bytes - excused_bytes))
+        )
+
+    def _lacking_bytes(self, unbuffered_bytes: int, left_bytes: int) -> int:
+        """Return what the process lacks for all bodies and their copies, or for the largest to get as much again."""
+        total, bodies = self._ledger.total, self._ledger.bodies
+        bulk_bytes = 2 * min(max(bodies.held.values(), default=0), self._bulk_bytes_max) + total.reserve_bytes
+        bulk_lacks_bytes = bulk_bytes - left_bytes if bulk_bytes > total.bytes_min else 0
+        return max(self._limits.shortfall_bytes(unbuffered_bytes, bodies.used_bytes), bulk_lacks_bytes)
+
+    def _make_room(self, store: StoreUsage, lacking_bytes: int) -> int:
+        """Evict some slices for what requests lack, by at most their size. Return what the store may keep.
+
+        The floor counts from the full store, so no repetition lowers it, and a store below it gives up nothing.
+        """
+        if not lacking_bytes:
             return store.bytes_max
-        kept_bytes = max(store.bytes_used + left_bytes - wanted_bytes, store.bytes_max - body_bytes)
+        floor_bytes = max(int(store.bytes_max * FLOOR_SHARE), store.bytes_max - self._ledger.bodies.used_bytes)
+        kept_bytes = max(floor_bytes, store.bytes_used - lacking_bytes)
         if store.bytes_used > kept_bytes:
             for _ in range(SLICES_PER_TRIM):
                 self._driver.evict_towards(kept_bytes)
@@ -247,21 +282,6 @@ class MemoryGuard:
             freed_bytes = self._private_bytes - (heap.private_bytes() or self._private_bytes)
             self._occupied_bytes -= max(0, min(freed_bytes, store.bytes_used - self._used_bytes()))
         return kept_bytes
-
-    def _make_room_for_bodies(self, store: StoreUsage, unbuffered_bytes: int, left_bytes: int) -> int:
-        """Evict a slice if requests lack memory. Return what the store may keep beside them."""
-        shortfall_bytes = self._limits.shortfall_bytes(unbuffered_bytes, self._ledger.bodies.used_bytes)
-        beside_bulk_bytes = self._make_room_for_bulk(store, left_bytes)
-        if not shortfall_bytes:
-            if store.bytes_used > self._before_shortfall_bytes or beside_bulk_bytes >= store.bytes_max:
-                self._before_shortfall_bytes = store.bytes_used
-            return beside_bulk_bytes
-        kept_bytes = self._before_shortfall_bytes - EVICTED_PER_BYTE * shortfall_bytes
-        kept_bytes = max(kept_bytes, int(store.bytes_max * STORE_SHARE_MIN))
-        if store.bytes_used > kept_bytes:
-            self._driver.evict_towards(kept_bytes)
-            self._trim_at_s = 0.0  # The next measurement must see what that has freed.
-        return min(kept_bytes, beside_bulk_bytes)
 
     def _measure(self) -> int | None:
         """Return the private size. Trim the heap first if another peak of the buffers would exceed the soft limit."""
@@ -285,6 +305,7 @@ class MemoryGuard:
     async def _compact(self, gaps_bytes: int) -> None:
         before_bytes = heap.resident_bytes()
         pause_at_s = 0.0
+        self._ledger.total.is_defragmenting = True
         used_bytes = self._used_bytes()
         for _ in self._driver.compact_store(gaps_bytes // 2):
             if (paused_s := monotonic_s()) >= pause_at_s:
@@ -297,6 +318,7 @@ class MemoryGuard:
         for compact in self._others:
             compact()
         heap.clear_interpreter_caches()
+        self._ledger.total.is_defragmenting = False
         log.info("compacted", resident_bytes_before=before_bytes, resident_bytes=heap.resident_bytes())
 
     def _allow_for_moving(self, size_bytes: int) -> None:

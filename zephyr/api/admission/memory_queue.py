@@ -3,7 +3,8 @@
 Large requests get their memory in order, and smaller ones pass them. A request may wait while it holds memory, because
 the size of a transaction or of a list of keys shows only piece by piece. If such requests deadlock, because each needs
 memory that another holds, the one that holds least is refused. If a single request needs more than the node has, its
-error says so.
+error says so. Where it is the process that lacks the memory, the refusal is put off, so that the memory guard can make
+room.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from zephyr.api import errors
-from zephyr.api.admission.queues import QueuedWork, RequestStage, SheddingQueue
+from zephyr.api.admission.queues import STALE_SHARE, QueuedWork, RequestStage, SheddingQueue
 from zephyr.api.admission.reservation import Reservation
 from zephyr.api.errors import Problem, RefusedError
 from zephyr.resources.ledger import ClientAccount, MemoryLedger
@@ -23,6 +24,7 @@ from zephyr.resources.request_policy import (
     grant,
     holders_beyond_ceiling,
     is_short,
+    lacks_room,
     may_fit_later,
     oversized_claim,
     request_bytes_max,
@@ -60,6 +62,13 @@ class MemoryQueue(SheddingQueue):
         self._ledger.bodies.end_transfer(holder)  # The holder needs more memory after all.
         self.account.count_waiting(1)
         self.wait(stage, waiter)
+
+    def has_just_asked(self, holder: object, now_s: float) -> bool:
+        """Return whether a holder has waited for less than `STALE_SHARE` of its timeout, whatever others have done."""
+        return any(
+            claim.holder is holder and now_s - waiter.since_s < waiter.timeout_s * STALE_SHARE
+            for waiter, claim in self.claims.items()
+        )
 
     def refuse_all(self, holder: object, refused: RefusedError) -> None:
         """End the claims of a holder."""
@@ -146,19 +155,21 @@ class MemoryQueues:
     def _review(self) -> None:
         ledger, now_s = self._ledger, monotonic_s()
         is_repaying = recall(ledger, sum([claim.size_bytes for claim in self._claims()]))
-        if ledger.bodies.has_moved or ledger.responses.has_moved or is_repaying or self._is_working():
+        is_room_coming = ledger.total.is_defragmenting and lacks_room(ledger)
+        has_moved = ledger.bodies.has_moved or ledger.responses.has_moved
+        if has_moved or is_repaying or is_room_coming or self._is_working():
             ledger.bodies.has_moved = ledger.responses.has_moved = False
             self._on_progress(now_s)
             for queue in self._both:
                 queue.note_progress(now_s)
-        self._end_deadlock()
+        self._end_deadlock(now_s)
 
     def _is_working(self) -> bool:
         """Return whether the node works on an overcommitted request, which then has deadlines of its own."""
         holders = [queue.account.overcommitted for queue in self._both]
         return any(isinstance(holder, Reservation) and holder.operations > 0 for holder in holders)
 
-    def _end_deadlock(self) -> None:
+    def _end_deadlock(self, now_s: float) -> None:
         ledger, claims = self._ledger, [claim for claim in self._claims() if _is_stuck(claim.holder)]
         if (oversized := oversized_claim(ledger, claims)) is not None:
             bytes_max = request_bytes_max(ledger)
@@ -166,8 +177,13 @@ class MemoryQueues:
             detail = f"the request needs more than the {bytes_max} bytes that this node has for one (see --memory)"
             self._refuse(oversized.holder, RefusedError(problem, detail))
         elif (victim := deadlock_victim(ledger, claims)) is not None:
-            detail = "other large requests need the memory that this one holds; nothing was applied, try again later"
-            self._refuse(victim, RefusedError(errors.OVERLOADED, detail))
+            if not lacks_room(ledger):
+                cause = "other large requests need the memory that this one holds"
+            elif ledger.total.is_defragmenting or self.bodies.has_just_asked(victim, now_s):
+                return
+            else:
+                cause = "this node has no memory left for so large a request (see --memory)"
+            self._refuse(victim, RefusedError(errors.OVERLOADED, f"{cause}; nothing was applied, try again later"))
 
     def _refuse(self, holder: object, refused: RefusedError) -> None:
         for queue in self._both:
