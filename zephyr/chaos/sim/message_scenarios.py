@@ -7,6 +7,9 @@
 
 Each run draws its own rate of messages: after a rare one, no later message reveals its loss. Some are published by a
 script that writes a key of its own. `zephyr.chaos.checks.messages` judges the run.
+
+Faults can overlap so that no majority ever runs, above all with two nodes. If too little was served by their end, the
+clients go on for as long again, and the cluster must serve them then.
 """
 
 from __future__ import annotations
@@ -88,14 +91,15 @@ class MessagesRun(RandomFaults):
         self._used: set[str] = set()
         """The addresses of the processes that have been ready."""
         self._next_number = count(1).__next__
+        self._clients_end_s = end_s
         self._pause_s = self._rng.choice(PAUSES_S)
         self._share_of_scripts = self._rng.choice((0.0, 0.3)) if settings.runs_scripts else 0.0
         self.simulation.tell_subscribers = self._tell
 
     def run(self) -> Report:
         """Play the whole run, and judge it."""
-        simulation, end_s = self.simulation, self.faults_end_s + NOTICED_WITHIN_S + 1
-        simulation.tick_etcd(0.5, end_s)
+        simulation = self.simulation
+        simulation.tick_etcd(0.5, self.faults_end_s + FAULTY_S + NOTICED_WITHIN_S + 1)
         for node_id in self.ids:
             simulation.clock_offsets_ms[node_id] = 0
             if not self.is_healthy or node_id != self.ids[-1]:
@@ -108,6 +112,10 @@ class MessagesRun(RandomFaults):
         else:
             simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
             self._begin_faults(WARM_S + 1)
+        simulation.run_until(self.faults_end_s)
+        if not self.is_healthy and self._served < self._served_least:
+            self._clients_end_s += FAULTY_S
+        end_s = self._clients_end_s + NOTICED_WITHIN_S + 1
         simulation.run_until(end_s)
         for key in self._scripted:
             self.messages[key].is_owed |= self._holders(key) > 0
@@ -116,9 +124,16 @@ class MessagesRun(RandomFaults):
             subscription.ended_s = min(subscription.ended_s, end_s)
         verdicts = check_messages(messages, subscriptions, simulation.history.faults, is_healthy=self.is_healthy)
         simulation.check_buffers()
-        planned = len(self.ids) * (self.faults_end_s - WARM_S) / self._pause_s
-        served_least = min(SERVED_LEAST, ceil(SERVED_SHARE_LEAST * planned))
-        return Report(verdicts, len(messages), sum(sent.outcome == "ok" for sent in messages), served_least)
+        return Report(verdicts, len(messages), self._served, self._served_least)
+
+    @property
+    def _served(self) -> int:
+        return sum(sent.outcome == "ok" for sent in self.messages.values())
+
+    @property
+    def _served_least(self) -> int:
+        planned = len(self.ids) * (self._clients_end_s - WARM_S) / self._pause_s
+        return min(SERVED_LEAST, ceil(SERVED_SHARE_LEAST * planned))
 
     def _holders(self, key: bytes) -> int:
         return sum(bool(item.node.store.stored(key_slot(key), key)) for item in self.simulation.nodes.values())
@@ -141,7 +156,7 @@ class MessagesRun(RandomFaults):
         def go_on() -> None:
             self._after(rng.expovariate(1 / self._pause_s), lambda: self._publish(node_id))
 
-        if simulation.now_s > self.faults_end_s:
+        if simulation.now_s > self._clients_end_s:
             return
         if simulated is None:
             self._after(0.01, lambda: self._publish(node_id))  # It is the first to publish at a new process.
@@ -210,7 +225,7 @@ class MessagesRun(RandomFaults):
 
     def _subscribe(self, simulated: SimulatedNode | None = None) -> None:
         simulation, rng = self.simulation, self._rng
-        if simulation.now_s > self.faults_end_s:
+        if simulation.now_s > self._clients_end_s:
             return
         target = simulated or self._serving(rng.choice(self.ids))
         if target is None or target.stopped:
