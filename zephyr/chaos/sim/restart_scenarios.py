@@ -5,6 +5,7 @@
                       an older one; etcd is wiped; it comes too late; it crashes while it checks
     all nodes stop    the same, with staggered signals and ordered starts. The others go on without a late node, or
                       serve while one stays away. A node has died just before, so that the ring is changing
+    during either     some nodes cannot reach etcd; a node is paused, for a moment or until the others have exited
     after either      some or all nodes stop once more, at any time after their start
 
 Nodes have so little memory that a mass deletion makes them forget all earlier ones. Two checks judge a run:
@@ -45,6 +46,9 @@ CHECK_DELAYS_S = (0.0, 0.0, 0.1, 0.3)
 """Time that a page needs, so that things can happen during a check."""
 AGAIN_SHARE = 0.3
 """Share of the episodes with a second restart."""
+HINDERED_SHARE = 0.3
+"""Share of the stops in which nodes cannot reach etcd, and of those in which a node is paused."""
+PAUSES_S = (0.3, 1.5, 6.0, 15.0)
 
 
 def node_count(seed: int) -> int:
@@ -65,6 +69,7 @@ class RestartsRun(FaultyCluster):
     def __init__(self, seed: int, nodes: int = 0) -> None:
         """`nodes` 0 selects `node_count` of the seed."""
         self._rng = rng = random.Random(f"restarts/{seed}")
+        self._hindering_rng = random.Random(f"restarts/{seed}/hindering")
         ids = [f"n{number}" for number in range(1, (nodes or node_count(seed)) + 1)]
         settings = replace(
             SETTINGS, redis="6379", replicas=SHAPES[seed % len(SHAPES)][1], memory=MEMORY_BYTES, state_dir="state",
@@ -235,11 +240,32 @@ class RestartsRun(FaultyCluster):
 
     def _stop(self, node_ids: list[NodeId]) -> None:
         """Signal these nodes within the shutdown delay, and wait for their ends."""
-        simulation = self.simulation
+        simulation, began_s = self.simulation, self.simulation.now_s
+        self._hinder_stop()
         for node_id in node_ids:
             simulation.leave(node_id)
             self.simulation.wait(self._rng.uniform(0, 0.7 * simulation.settings.shutdown_delay / len(node_ids)))
-        self._wait_until(lambda: not any(map(simulation.is_running, node_ids)), "a node did not stop")
+        self._wait_until(lambda: all(simulation.nodes[item].stopped for item in node_ids), "a node did not stop")
+        processes = simulation.nodes.values()
+        self._wait_until(lambda: all(item.resumes_s <= simulation.now_s for item in processes), "a pause did not end")
+        if simulation.cut_from_etcd:
+            simulation.fault("etcd", tuple(simulation.cut_from_etcd), began_s, simulation.now_s)
+            simulation.cut_etcd()
+
+    def _hinder_stop(self) -> None:
+        """Perhaps cut some nodes off from etcd, and perhaps pause one, within the shutdown delay."""
+        simulation, rng = self.simulation, self._hindering_rng
+        running = list(filter(simulation.is_running, self.ids))
+        if self._is_rough and rng.random() < HINDERED_SHARE:
+            simulation.cut_etcd(*rng.sample(running, rng.choice((1, rng.randint(1, len(running))))))
+            simulation.record("etcd", f"unreachable for {', '.join(simulation.cut_from_etcd)}")
+        if self._is_rough and rng.random() < HINDERED_SHARE:
+            at_s = simulation.now_s + rng.uniform(0, 1.5 * simulation.settings.shutdown_delay)
+            simulation.at(at_s, self._pause_for, rng.choice(running), rng.choice(PAUSES_S))
+
+    def _pause_for(self, node_id: NodeId, lasts_s: float) -> None:
+        if self.simulation.is_running(node_id):
+            self.simulation.pause(node_id, lasts_s)
 
     def _start(self, node_id: NodeId) -> None:
         if node_id in self.simulation.nodes:

@@ -41,7 +41,10 @@ _LARGE: Final = b"large"
 
 
 class Excuse(enum.Enum):
-    """The reasons that docs/guarantees.md gives for a lost or a stale value."""
+    """The reasons that docs/guarantees.md gives for a lost or a stale value.
+
+    A node that loses its place while it is paused counts as killed.
+    """
 
     OWNERS_KILLED = "lost: two owners of the key were killed, or the only one that had it"
     KILL_AND_RESTART = "lost: an owner was killed, and too few of the others kept running or saved the key"
@@ -215,8 +218,8 @@ class Keys:
 
     def follow(self) -> None:
         """Note which nodes have each write. A node that has not checked its file, or has left, keeps what it had."""
-        for node_id, simulated in self._world.nodes.items():
-            node = simulated.node
+        for node_id in self._world.nodes.keys() - self._world.paused:
+            node = self._world.node(node_id)
             for key in self._keys.values():
                 slot = key_slot(key.name)
                 record = node.store.stored(slot, key.name)
@@ -268,7 +271,8 @@ class Keys:
                 key.has_late_loss = key.has_restarted_since = False
 
     def _stale_values(self, key: _Key) -> set[bytes]:
-        records = [node.store.stored(key_slot(key.name), key.name) for node in self._world.running().values()]
+        hosts = (*self._world.running(), *self._world.paused)
+        records = [self._world.node(host).store.stored(key_slot(key.name), key.name) for host in hosts]
         older = [item for item in records if item and record_version(item) < key.version]
         return {record_value(item) for item in older if not record_is_tombstone(item)}
 
@@ -277,7 +281,7 @@ class Keys:
         if record is None:
             return ()
         places = record.former.places if record.step == "copy" and record.former is not None else record.places
-        return ring_of(tuple(place.id for place in places)).owners(key_slot(key.name))
+        return ring_of(tuple(place.id for place in places), self._world.settings.replicas).owners(key_slot(key.name))
 
     # --- reads ------------------------------------------------------------------------------------------
 
@@ -349,10 +353,14 @@ def _hget(key: _Key) -> list[bytes]:
 
 
 def _tags(world: World) -> list[tuple[str, NodeId]]:
-    """Return the hash tag of each group, and the owner that misses writes. Each of four nodes lacks one group."""
+    """Return the hash tag of each group, and the owner that misses writes.
+
+    Each of four nodes lacks one group or, with one replica, has one.
+    """
     ids = [f"n{number + 1}" for number in range(GROUPS)]
-    ring, tags = ring_of(tuple(ids)), []
+    ring, tags, is_sole = ring_of(tuple(ids), world.settings.replicas), [], world.settings.replicas == 1
     for number, node_id in enumerate(ids):
-        tag = next(it for it in map("{{{}}}".format, count()) if node_id not in ring.owners(key_slot(it.encode())))
+        names = map("{{{}}}".format, count())
+        tag = next(it for it in names if (node_id in ring.owners(key_slot(it.encode()))) == is_sole)
         tags.append((tag, ids[(number + 1) % len(world.ids)]))
     return tags

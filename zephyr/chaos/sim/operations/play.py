@@ -134,8 +134,8 @@ class Play:
         world = self.world
         self.stay(SETTLED)
         world.record("operator", "starts everything")
-        if not world.etcd_up:
-            world.switch_etcd(is_up=True)
+        world.restore_etcd()
+        world.thaw()
         for node_id in world.down():
             world.launch(node_id)
         world.missing.clear()
@@ -170,12 +170,21 @@ class Play:
         world, cluster, record = self.world, self.sequence.cluster, self.record
         down, running = world.down(), list(world.running())
         alive = [node_id for node_id in world.ids if node_id not in down]
-        serving = [node_id for node_id in alive if node_id not in world.signalled]
+        serving = [node_id for node_id in alive if node_id not in world.signalled and node_id not in world.paused]
         owning = (
             [item for item in record.ids if item not in record.admin_commands.drained] if record and running else []
         )
+        has_etcd = cluster.has_etcd and world.etcd_up
+        targets = {
+            "term": serving,
+            "kill": alive,
+            "start": down,
+            "drain": owning,
+            "cut-etcd": [item for item in running if has_etcd and item not in world.cut_from_etcd],
+            "pause": [item for item in running if not world.paused and item in serving],
+        }
         steps = []
-        for action, node_ids in (("term", serving), ("kill", alive), ("start", down), ("drain", owning)):
+        for action, node_ids in targets.items():
             kinds = {self._describe(item) if is_symmetric else item: item for item in reversed(node_ids)}
             steps += [Step(action, node_id) for node_id in sorted(kinds.values())]
         possible = {
@@ -183,8 +192,9 @@ class Play:
             "stop": not set(running) <= set(world.signalled),
             "start-all": len(down) > 1,
             "add": len(world.ids) == cluster.nodes,
-            "etcd-stop": cluster.has_etcd and world.etcd_up,
-            "etcd-start": not world.etcd_up,
+            "etcd-stop": has_etcd,
+            "etcd-start": not world.all_reach_etcd,
+            "resume": bool(world.paused),
         }
         steps += [Step(action) for action, is_possible in possible.items() if is_possible]
         steps += [
@@ -214,7 +224,7 @@ class Play:
         node_ids, down = {step.node_id} if step.node_id else set(world.ids), set(world.down())
         match step.action:
             case "term" | "term-all":
-                for node_id in sorted(node_ids - down):
+                for node_id in sorted(node_ids - down - world.paused):
                     world.terminate(node_id)
             case "start" | "start-all":
                 for node_id in sorted(node_ids & down):
@@ -230,8 +240,23 @@ class Play:
                 world.order(self._asked(), StopRequested())
             case "drain":
                 world.order(self._asked(), DrainRequested(step.node_id, is_drained=True))
-            case "etcd-stop" | "etcd-start":
-                world.switch_etcd(is_up=step.action == "etcd-start")
+            case _:
+                self._switch_fault(step)
+
+    def _switch_fault(self, step: Step) -> None:
+        world = self.world
+        match step.action:
+            case "etcd-stop":
+                world.switch_etcd(is_up=False)
+            case "cut-etcd":
+                world.cut_etcd(*world.cut_from_etcd, step.node_id)
+            case "etcd-start":
+                world.restore_etcd()
+            case "pause":
+                self.keys.follow()
+                world.freeze(step.node_id)
+            case "resume":
+                world.thaw()
 
     def objection(self, step: Step) -> str:
         """Return why the cluster refuses an admin command. Empty for any other action."""
@@ -273,6 +298,9 @@ class Play:
                 node = self.world.running().get(node_id)
                 if node is None or has_unchecked(node):  # It was already away, so its file counts as lost.
                     self.keys.note_loss(node_id, self.record, is_kill=False)
+        for node_id in self.world.paused if self.record is not None else ():
+            if self.record.owner_place(node_id) is not None and record.owner_place(node_id) is None:
+                self.keys.note_loss(node_id, self.record, is_kill=True)
         self.record = record
 
     def _note_exit(self, node_id: NodeId, reason: str) -> None:
@@ -309,7 +337,7 @@ class Play:
         record, running = self.record, self.world.running()
         if not running:
             return True
-        if record is None or record.step != "settled" or not self.world.etcd_up:
+        if record is None or record.step != "settled" or not self.world.all_reach_etcd:
             return False
         if any(node.record is None or node.record.version != record.version for node in running.values()):
             return False
@@ -322,7 +350,7 @@ class Play:
     def _can_confirm(self) -> bool:
         """Return whether the nodes that run can confirm their ring: by etcd, or by a majority."""
         if self.sequence.cluster.has_etcd:
-            return self.world.etcd_up
+            return self.world.all_reach_etcd
         members = () if self.record is None else self.record.ids
         return 2 * len(set(members) & set(self.world.running())) > len(members)
 
@@ -356,6 +384,8 @@ class Play:
             LOADING: node_id in world.loading,
             STOPPING: node_id in world.signalled,
             "file": node_id in world.files,
+            "paused": node_id in world.paused,
+            "no-etcd": node_id in world.cut_from_etcd,
         }
         if record is not None:
             words["member"] = record.place(node_id) is not None

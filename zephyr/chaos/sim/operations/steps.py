@@ -2,6 +2,9 @@
 
 A sequence is the name of a cluster and its steps, as in `4 kill:n4 term-all@copy+`. A step is `ACTION[:NODE][@MOMENT]`.
 Without a moment, the cluster settles first. With `+`, the phase lasts until the nodes that stop have exited.
+
+Two actions are faults of one node. After `cut-etcd`, it does not reach etcd until `etcd-start`. After `pause`, it does
+not run until `resume`, and `term-all` passes it over, as on a machine that the operator cannot reach.
 """
 
 from __future__ import annotations
@@ -10,8 +13,8 @@ from typing import Final, NamedTuple
 
 from zephyr.protocol.model import NodeId
 
-ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain")
-ACTIONS_ON_ALL: Final = ("term-all", "stop", "start-all", "add", "etcd-stop", "etcd-start", "nothing")
+ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain", "cut-etcd", "pause")
+ACTIONS_ON_ALL: Final = ("term-all", "stop", "start-all", "add", "etcd-stop", "etcd-start", "resume", "nothing")
 PATIENT_ACTIONS: Final = ("term", "term-all", "stop")
 """The actions after which a node may wait for the end of a phase."""
 
@@ -34,13 +37,15 @@ class Cluster(NamedTuple):
 
     nodes: int
     has_etcd: bool
+    replicas: int = 3
 
     def __str__(self) -> str:
         """Return its name."""
-        return str(self.nodes) if self.has_etcd else f"{self.nodes}-no-etcd"
+        return str(self.nodes) + "-no-etcd" * (not self.has_etcd) + "-one-copy" * (self.replicas == 1)
 
 
-CLUSTERS: Final = {str(item): item for item in (Cluster(count, etcd) for etcd in (True, False) for count in (3, 4))}
+_REPLICATED: Final = [Cluster(count, has_etcd) for has_etcd in (True, False) for count in (3, 4)]
+CLUSTERS: Final = {str(item): item for item in (*_REPLICATED, Cluster(3, has_etcd=True, replicas=1))}
 
 
 class Step(NamedTuple):

@@ -48,16 +48,16 @@ def settings_for(cluster: Cluster) -> Settings:
     settings = replace(
         SETTINGS, redis="6379", memory=MEMORY_BYTES, packed_max=1, state_dir="state", restart_grace=FOREVER_S,
         shutdown_delay=0.3, drain_timeout=6.0, lease_ttl=3.0, evict_after=1.0, unknown_timeout=4.0, etcd_timeout=1.0,
-        virtual_nodes=VIRTUAL_NODES,
+        virtual_nodes=VIRTUAL_NODES, replicas=cluster.replicas,
     )  # fmt: skip
     seeds = tuple(f"n{number}:79" for number in range(1, cluster.nodes + 2))
     return settings if cluster.has_etcd else replace(settings, etcd=(), join=seeds)
 
 
 @cache
-def ring_of(ids: tuple[NodeId, ...]) -> Ring:
+def ring_of(ids: tuple[NodeId, ...], replicas: int = SETTINGS.replicas) -> Ring:
     """Return the ring of these members. Nodes share its table, and take it over in one event instead of 128."""
-    ring = build_ring(map(RingMember, ids), SETTINGS.replicas, VIRTUAL_NODES)
+    ring = build_ring(map(RingMember, ids), replicas, VIRTUAL_NODES)
     ring._table.slice_slots = SLOTS  # noqa: SLF001 - those events would be most of all
     return ring
 
@@ -73,7 +73,8 @@ class World(Simulation):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(1, settings=settings_for(cluster))
         ids = [f"n{number + 1}" for number in range(cluster.nodes + 1)]
-        self.rings = [ring_of(members) for count in range(len(ids)) for members in combinations(ids, count + 1)]
+        memberships = [members for count in range(len(ids)) for members in combinations(ids, count + 1)]
+        self.rings = [ring_of(members, cluster.replicas) for members in memberships]
         """All that a sequence can have."""
         self.copy_s = PAGE_S
         self.ids: list[NodeId] = []
@@ -81,6 +82,7 @@ class World(Simulation):
         self.loading: list[NodeId] = []
         self.signalled: dict[NodeId, float] = {}
         """Running nodes that were told to stop -> the virtual second of that."""
+        self.paused: set[NodeId] = set()
         self.missing: set[NodeId] = set()
         self.dropped: set[Key] = set()
         """The keys whose hints have only removed older values (`zephyr.replication.repair.hints`)."""
@@ -97,8 +99,13 @@ class World(Simulation):
     # --- what an operator sees ------------------------------------------------------------------------
 
     def running(self) -> dict[NodeId, Node]:
-        """Return the nodes that have loaded and not exited, by id."""
-        return {host: self.node(host) for host in self.ids if host in self.nodes and not self.nodes[host].stopped}
+        """Return the nodes that have loaded, and have neither exited nor been paused, by id."""
+        return {host: self.node(host) for host in self.ids if self.is_running(host)}
+
+    @property
+    def all_reach_etcd(self) -> bool:
+        """Whether etcd is up, and no node is cut off from it."""
+        return self.etcd_up and not self.cut_from_etcd
 
     def down(self) -> list[NodeId]:
         """Return the nodes without a process."""
@@ -144,11 +151,29 @@ class World(Simulation):
     def end(self, node_id: NodeId) -> None:
         """Remove a process that is killed or has exited."""
         self.signalled.pop(node_id, None)
+        self.paused.discard(node_id)
         self._pages_asked.pop(node_id, None)
         if node_id in self.loading:
             self.loading.remove(node_id)
         else:
             self.crash(node_id)
+
+    def freeze(self, node_id: NodeId) -> None:
+        """Pause a node until `thaw`."""
+        self.paused.add(node_id)
+        self.stop(node_id)
+
+    def thaw(self) -> None:
+        """Resume the paused nodes."""
+        for node_id in sorted(self.paused):
+            self.resume(node_id)
+        self.paused.clear()
+
+    def restore_etcd(self) -> None:
+        """Start etcd if it is down, and let all nodes reach it."""
+        self.cut_etcd()
+        if not self.etcd_up:
+            self.switch_etcd(is_up=True)
 
     # --- holding a phase ------------------------------------------------------------------------------
 
