@@ -1,18 +1,8 @@
-"""Decides whether a stopping node keeps its place in the ring for a warm restart, or hands its data off.
+"""Plans a stop: collects the facts for `zephyr.membership.stop_policy`, and builds the record that its rule names.
 
-A node with a state folder announces the state `stopping` at its signal, and decides when its shutdown delay is over. It
-looks at all members that are going by then, because they stop, leave or are away:
-
-    the going members are                       and                                      the node
-    all members that have not exited                                                     proposes a full stop
-    some members                                others are away since a full stop        joins that stop
-    most members                                the others are silent                    proposes a full stop at last
-    of one machine                              the others are alive and hold their      proposes their absence
-                                                data, and each slot keeps its quorums
-    anything else                                                                        hands its data off
-
-The node waits while the middle column may still come true. etcd accepts only one next record, so two machines cannot
-both go away.
+A node with a state folder announces the state `stopping` at its signal, and decides when its shutdown delay is over, so
+that it sees which other members have got a signal too. etcd accepts only one next record, so two machines cannot both
+go away.
 """
 
 from __future__ import annotations
@@ -23,6 +13,18 @@ from typing import Final, NamedTuple
 
 from zephyr.config import SLOTS, Settings
 from zephyr.membership.reconciler import Reconciler
+from zephyr.membership.stop_policy import (
+    DataFact,
+    GoingFact,
+    LastStopFact,
+    OwnFact,
+    Patience,
+    RingFact,
+    StayingFact,
+    StopFacts,
+    StopRecord,
+    plan_rule_for,
+)
 from zephyr.membership.warm_restart import majority
 from zephyr.protocol import features
 from zephyr.protocol.model import ClusterView, Member, MemberView, NodeId
@@ -35,6 +37,9 @@ PATIENCE_SHARE: Final = 0.25
 """Share of the time after the shutdown delay in which a node waits for a better way to stop."""
 LAST_CHANCE_SHARE: Final = 0.6
 """The same if data is at stake. The rest of the time is for saving."""
+_SHARES: Final[dict[Patience, float]] = {
+    "none": 0.0, "short": PATIENCE_SHARE, "long": LAST_CHANCE_SHARE, "to the end": 1.0,
+}  # fmt: skip
 
 
 class StopPlan(NamedTuple):
@@ -77,61 +82,107 @@ def has_handoff_target(reconciler: Reconciler, view: ClusterView) -> bool:
 
 def plan_stop(reconciler: Reconciler, view: ClusterView, ring: Ring, since_s: float) -> StopPlan:
     """Decide for this node, whose signal came at the monotonic second `since_s`. `ring` is that of the view."""
-    record, settings, away = reconciler.record, reconciler.settings, reconciler.absences.away
+    record = reconciler.record
     if record is None or not record.places:
-        return StopPlan(obstacle="it knows no ring")
-    patience = PATIENCE_SHARE if has_handoff_target(reconciler, view) else LAST_CHANCE_SHARE
-    if record.version != view.version:
-        return StopPlan(obstacle="the ring is changing", patience=1.0)
-    if obstacle := no_place(record, settings.id):
-        return StopPlan(obstacle=obstacle)
-    if obstacle := _why_stop_stands(reconciler):
-        return StopPlan(obstacle=obstacle)
-    rows = _members(record, view)
-    going = [row for row in rows if row.member.state != "serving" and _is_running(row)]
-    staying = [row for row in rows if row not in going and not row.is_restarting]
-    living = [row for row in staying if not reconciler.proposer.admin_commands.has_exited(row.member.id)]
-    if not living:
-        stop = full_stop(reconciler, view, going, "every member got its signal")
-        if obstacle := _data_at_stake(record, going):
-            return StopPlan(stop, obstacle, LAST_CHANCE_SHARE, needs_etcd=False)
-        return StopPlan(stop, _unsettled(reconciler, view, going), PATIENCE_SHARE, needs_etcd=False)
-    if record.full_stop is not None and away:
-        return StopPlan(full_stop(reconciler, view, going, f"{_ids(going)} stopped again"))
-    if all(row.gossip == "dead" for row in living) and 2 * len(living) < len(rows):
-        stop = full_stop(reconciler, view, going, f"{_ids(living)} silent, and the others got their signal")
-        return StopPlan(stop, _unhealthy(living), LAST_CHANCE_SHARE, needs_etcd=False)
-    return _plan_absence(reconciler, view, ring, going, staying, since_s=since_s, patience=patience)
+        return StopPlan(obstacle=plan_rule_for(StopFacts(ring="no ring")).obstacle)
+    situation = _Situation(reconciler, record, view)
+    facts, sentences = situation.facts(ring, since_s)
+    rule = plan_rule_for(facts)
+    patience = rule.patience
+    if patience == "short if it can hand off":
+        patience = "short" if has_handoff_target(reconciler, view) else "long"
+    obstacle = rule.obstacle.format_map(sentences)
+    return StopPlan(situation.next_record(rule.record), obstacle, _SHARES[patience], rule.needs_etcd)
 
 
-def _plan_absence(
-    reconciler: Reconciler, view: ClusterView, ring: Ring, going: list[MemberView], staying: list[MemberView], *,
-    since_s: float, patience: float,
-) -> StopPlan:  # fmt: skip
-    """Decide for a node while other members stay."""
-    record, settings, away = reconciler.record, reconciler.settings, reconciler.absences.away
-    assert record is not None
-    if reconciler.swim.member.state == "leaving":
-        return StopPlan(obstacle="it hands its data off", patience=patience)
-    if record.full_stop is not None:
-        return StopPlan(obstacle="the last full stop is not over", patience=patience)
-    if record.step != "settled":
-        return StopPlan(obstacle="the ring is changing", patience=patience)
-    if obstacle := _unhealthy([*staying, *[row for row in going if row.member.state == "leaving"]]):
-        return StopPlan(obstacle=obstacle, patience=patience)
-    if all(reconciler.progress.report(row.member.id).asked_s < since_s for row in staying):
-        return StopPlan(obstacle="no member that stays has answered", patience=patience)  # This may yet be a full stop.
-    machine, ids = machine_of(reconciler.swim.member), away.union(row.member.id for row in going)
-    others = [row.member.id for row in going if machine_of(row.member) != machine]
-    others += sorted(away) if record.absence is not None and record.absence.machine != machine else []
-    if others:
-        return StopPlan(obstacle=f"{others[0]} stops too, on another machine")
-    if not _keeps_quorums(ring, ids, settings):
-        return StopPlan(obstacle="some keys would lack a quorum")
-    if obstacle := reconciler.objection() or _copying(reconciler, view, staying, since_s):
-        return StopPlan(obstacle=obstacle, patience=patience)
-    absence = Absence(_generations(reconciler, view, sorted(ids), going), settings.restart_grace, machine)
-    return StopPlan(record.with_absence(settings.id, f"restart of {', '.join(absence.ids)}", absence))
+class _Situation:
+    """The members as a stopping node sees them at one moment."""
+
+    def __init__(self, reconciler: Reconciler, record: RingRecord, view: ClusterView) -> None:
+        self._reconciler = reconciler
+        self._record = record
+        self._view = view
+        self._away = reconciler.absences.away
+        self._rows = _members(record, view)
+        self._going = [row for row in self._rows if row.member.state != "serving" and _is_running(row)]
+        self._others = [row for row in self._rows if row not in self._going and not row.is_restarting]
+        has_exited = reconciler.proposer.admin_commands.has_exited
+        self._staying = [row for row in self._others if not has_exited(row.member.id)]
+
+    def facts(self, ring: Ring, since_s: float) -> tuple[StopFacts, dict[str, str]]:
+        """Return the facts, and the sentences that describe them for operators."""
+        own, last_stop, data = self._own_fact(), self._last_stop_fact(), self._data_fact()
+        staying, going = self._staying_fact(since_s), self._going_fact(ring)
+        copies, etcd = _copying(self._reconciler, self._view, self._others, since_s), self._reconciler.objection()
+        facts = StopFacts(
+            self._ring_fact(), own[0], last_stop[0], staying[0], going[0], data[0],
+            "copies unconfirmed" if copies else "copies confirmed", "etcd unusable" if etcd else "etcd usable",
+        )  # fmt: skip
+        sentences = {"own": own[1], "last_stop": last_stop[1], "staying": staying[1], "going": going[1]}
+        return facts, sentences | {"data": data[1], "copies": copies, "etcd": etcd}
+
+    def next_record(self, kind: StopRecord) -> RingRecord | None:
+        """Return the record that a rule names."""
+        reconciler, view, going, settings = self._reconciler, self._view, self._going, self._reconciler.settings
+        match kind:
+            case "full stop":
+                return full_stop(reconciler, view, going, "every member got its signal")
+            case "last stop again":
+                return full_stop(reconciler, view, going, f"{_ids(going)} stopped again")
+            case "full stop without the silent":
+                why = f"{_ids(self._staying)} silent, and the others got their signal"
+                return full_stop(reconciler, view, going, why)
+            case "absence":
+                lives = _generations(reconciler, view, sorted(self._absent_ids), going)
+                absence = Absence(lives, settings.restart_grace, machine_of(reconciler.swim.member))
+                return self._record.with_absence(settings.id, f"restart of {', '.join(absence.ids)}", absence)
+        return None
+
+    @property
+    def _absent_ids(self) -> frozenset[NodeId]:
+        return self._away.union(row.member.id for row in self._going)
+
+    def _ring_fact(self) -> RingFact:
+        if self._record.version != self._view.version:
+            return "ring not in use yet"
+        return "ring settled" if self._record.step == "settled" else "ring changes"
+
+    def _own_fact(self) -> tuple[OwnFact, str]:
+        if why := no_place(self._record, self._reconciler.settings.id):
+            return "no place", why
+        return "hands off" if self._reconciler.swim.member.state == "leaving" else "has a place", ""
+
+    def _last_stop_fact(self) -> tuple[LastStopFact, str]:
+        if self._record.full_stop is None:
+            return "no stop", ""
+        if why := _why_stop_stands(self._reconciler):
+            return "last stop must stand", why
+        return "some are away since a stop" if self._away else "last stop ends", ""
+
+    def _staying_fact(self, since_s: float) -> tuple[StayingFact, str]:
+        if not self._staying:
+            return "nobody stays", ""
+        if all(row.gossip == "dead" for row in self._staying) and 2 * len(self._staying) < len(self._rows):
+            return "a silent minority stays", _unhealthy(self._staying)
+        if why := _unhealthy([*self._others, *[row for row in self._going if row.member.state == "leaving"]]):
+            return "an unreliable member stays", why
+        has_answer = any(self._reconciler.progress.report(row.member.id).asked_s >= since_s for row in self._others)
+        return "reliable members stay" if has_answer else "no answer yet", ""
+
+    def _going_fact(self, ring: Ring) -> tuple[GoingFact, str]:
+        machine, absence = machine_of(self._reconciler.swim.member), self._record.absence
+        elsewhere = [row.member.id for row in self._going if machine_of(row.member) != machine]
+        elsewhere += sorted(self._away) if absence is not None and absence.machine != machine else []
+        if elsewhere:
+            return "several machines go", f"{elsewhere[0]} stops too, on another machine"
+        keeps_quorums = _keeps_quorums(ring, self._absent_ids, self._reconciler.settings)
+        return "one machine goes" if keeps_quorums else "too many owners go", ""
+
+    def _data_fact(self) -> tuple[DataFact, str]:
+        if why := _data_at_stake(self._record, self._going):
+            return "data at stake", why
+        why = _unsettled(self._reconciler, self._view, self._going)
+        return "data moves" if why else "data rests", why
 
 
 def full_stop(

@@ -1,8 +1,8 @@
 """Graceful shutdown: the node hands its data off, or saves it and keeps its place for a warm restart.
 
-`zephyr.membership.restarts` has the table of states. This module says which of its events hold for the process, and
-executes the decisions. Before a node broadcasts its leave, it delivers its pending pub/sub messages
-(`zephyr.pubsub.shutdown`).
+`zephyr.membership.restarts` has the table of states. This module says which of its events hold for the process, by the
+tables of `zephyr.membership.stop_policy`, and executes the decisions. Before a node broadcasts its leave, it delivers
+its pending pub/sub messages (`zephyr.pubsub.shutdown`).
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from zephyr.config import Settings
 from zephyr.membership.restarts import Decision, Event, State, rows_of
+from zephyr.membership.stop_policy import HandoffFact, WayOutFacts, way_out_rule_for
 from zephyr.membership.stopping import (
     LAST_CHANCE_SHARE,
     StopPlan,
@@ -261,23 +262,28 @@ class Shutdown:
 
     def _way_out(self, plan: StopPlan, times: _Times, now: Instant) -> Event | None:
         """Return how a node that has received its signal can stop. None while it waits."""
-        reconciler, is_over = self._reconciler, times.is_past(1.0, now)
+        record = self._reconciler.record
         saving_s = 0.0 if plan.record is None else self._store.bytes_used / SAVED_BYTES_PER_S
+        has_record = plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now))
         is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now, saving_s)
-        if plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now)):
-            return None if is_patient else "may keep place"
-        is_holder = self._can_save() and not no_place(reconciler.record, self._settings.id)
-        is_stranded = is_holder and (
-            not has_handoff_target(reconciler, self._rings.view) or bool(reconciler.objection())
+        has_place = record is not None and record.place(self._settings.id) is not None
+        facts = WayOutFacts(
+            "deciding" if self.state == "deciding" else "handing off",
+            "has a record" if has_record else "no record",
+            "patient" if is_patient else "impatient",
+            self._handoff_fact(),
+            "being copied" if self._is_being_copied() else "not being copied",
+            "in the ring" if has_place else "out of the ring",
+            "out of time" if times.is_past(1.0, now) else "late" if times.is_past(LAST_CHANCE_SHARE, now) else "early",
         )
-        if self.state == "deciding":
-            return None if is_patient else "nobody to hand off to" if is_stranded else "must hand off"
-        if not is_holder:
-            return "handed off" if is_over or not self._is_being_copied() else None
-        if is_stranded and not is_patient and (times.is_past(LAST_CHANCE_SHARE, now) or not self._is_being_copied()):
-            return "nobody to hand off to"
-        has_place = reconciler.record is not None and reconciler.record.place(self._settings.id) is not None
-        return None if not is_over else "nobody to hand off to" if has_place else "handed off"
+        return way_out_rule_for(facts).event
+
+    def _handoff_fact(self) -> HandoffFact:
+        reconciler = self._reconciler
+        if not self._can_save() or no_place(reconciler.record, self._settings.id):
+            return "cannot save"
+        is_possible = has_handoff_target(reconciler, self._rings.view) and not reconciler.objection()
+        return "can hand off" if is_possible else "stranded"
 
     def _can_save(self) -> bool:
         return bool(self._settings.state_dir)
