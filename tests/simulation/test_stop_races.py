@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from tests.support.simulation.restarts import KEY, read, saving_cluster, write
+from tests.support.simulation.restarts import KEY, assert_losses_are_reported, read, saving_cluster, write
 from zephyr.protocol.events import LeaveRequested, TransactKey
 from zephyr.protocol.operations import RingText
 
@@ -24,7 +24,7 @@ def wait_for_exit(cluster, hosts):
     cluster.until(lambda: all(cluster.nodes[host].stopped for host in hosts))
 
 
-def assert_restart_keeps_all(cluster, order):
+def restart(cluster, order):
     wait_for_exit(cluster, cluster.nodes)
     for host in list(cluster.nodes):
         cluster.crash(host)
@@ -34,6 +34,10 @@ def assert_restart_keeps_all(cluster, order):
         cluster.start(host)
         cluster.wait(0.5)
     cluster.until(lambda: cluster.is_serving(order))
+
+
+def assert_restart_keeps_all(cluster, order):
+    restart(cluster, order)
     assert [read(cluster, key) for key in KEYS] == KEYS
 
 
@@ -105,15 +109,19 @@ def before_switch(cluster):
     return cluster, lambda record, by: record.advance(by)
 
 
-def before_end_of_join(**options):
+def before_end_of_join(*joining, **options):
     cluster = filled_cluster(3, **options)
     cluster.copy_s = 0.2
-    cluster.start_nodes("n4")
+    cluster.start_nodes("n4", *joining)
     return before_switch(cluster)
 
 
 def before_end_of_join_with_one_copy():
     return before_end_of_join(replicas=1)
+
+
+def before_end_of_three_joins():
+    return before_end_of_join("n5", "n6")
 
 
 def before_end_of_healing():
@@ -134,14 +142,31 @@ def races():
     moments = "instead of the stop", "before the stop", "before saving", "while saving", "never"
     for case in itertools.product([*quick, before_end_of_join, before_end_of_healing], moments, [True, False]):
         marks = [] if case[0] in quick and case[1] == "never" else [pytest.mark.nightly]
-        if case == (before_end_of_join_with_one_copy, "instead of the stop", True):
-            reason = "n1 stops the new ring, whose new member has saved nothing (docs/restarts.md)"
-            marks.append(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
-        yield pytest.param(*case, marks=marks)
+        if case != (before_end_of_join_with_one_copy, "instead of the stop", True):  # The exception has its own test.
+            yield pytest.param(*case, marks=marks)
 
 
 @pytest.mark.parametrize(("prepare", "learned", "rival_wins"), list(races()))
 def test_a_stop_outlasts_a_rival_that_changes_whose_data_is_read(prepare, learned, rival_wins):
+    cluster = stop_with_rival(prepare, learned, rival_wins)
+    assert_restart_keeps_all(cluster, cluster.hosts)
+    assert read(cluster, KEY) is None
+
+
+@pytest.mark.nightly(but=["one copy"])
+@pytest.mark.parametrize(
+    "prepare", [before_end_of_join_with_one_copy, before_end_of_three_joins], ids=["one copy", "three joins"]
+)
+def test_a_member_that_misses_the_stop_and_completes_a_join_revives_nothing_and_the_loss_is_reported(prepare):
+    """This is the exception of guarantee 10: n1 stops the new ring, whose new members have saved nothing."""
+    cluster = stop_with_rival(prepare, "instead of the stop", rival_wins=True)
+    restart(cluster, cluster.hosts)
+    assert read(cluster, KEY) is None
+    assert_losses_are_reported(cluster, KEYS)
+
+
+def stop_with_rival(prepare, learned, rival_wins):
+    """Delete `KEY`, and stop all nodes without etcd, while a rival record gets there."""
     cluster, propose = prepare()
     cluster.cut_etcd(*cluster.hosts)
     cluster.copy_s = 0
@@ -166,8 +191,7 @@ def test_a_stop_outlasts_a_rival_that_changes_whose_data_is_read(prepare, learne
     if learned == "before the stop":
         tell_n1(cluster, stop)
     cluster.tcp_stalled = {}
-    assert_restart_keeps_all(cluster, cluster.hosts)
-    assert read(cluster, KEY) is None
+    return cluster
 
 
 @pytest.mark.nightly

@@ -46,6 +46,18 @@ def of_absences(survey: Survey) -> Iterator[Cause]:
     yield from _of_deaths(survey, "node-silent", {item for item in silent if _is_dead(survey.rows[item])}, lost)
 
 
+def of_startup_waits(survey: Survey) -> Iterator[Cause]:
+    """Yield the cause for the members that nodes have been waiting for since their start."""
+    waits = {node_id: wait for node_id, info in survey.infos.items() if (wait := info["startup_wait"])["members"]}
+    if awaited := {member for wait in waits.values() for member in wait["members"]} - survey.views.keys():
+        evidence = [
+            f"{survey.names(waits)} started without hearing {survey.names(awaited)}, and etcd knows of no stop",
+            f"The wait ends in {min(wait['left_s'] or 0 for wait in waits.values()):.0f} s, with --restart-grace",
+        ]
+        found = finding(survey, "members-awaited", awaited, evidence)
+        yield Cause(_with_quorum(survey, found, awaited), awaited | waits.keys())
+
+
 # --- the state of one member ------------------------------------------------------------------------------
 
 

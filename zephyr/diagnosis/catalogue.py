@@ -33,6 +33,10 @@ KINDS = {
         "Requests through {nodes} fail. Send clients to the other nodes.",
         f"Repair the network of {{nodes}} ({_PORTS}). Leave the other nodes running: they hold the data.",
         "ZephyrPartition"),
+    "members-awaited": Kind(
+        "warning", "Waiting for {nodes}, which may have saved data",
+        "Some keys may have too few live copies, so that their requests fail.",
+        "Start {nodes}. To go on without [its/their] data instead, run `zephyr evict {id}`."),
     "partition": Kind(
         "warning", "Network partition: {nodes} [is/are] running, but unreachable",
         "This side serves. Requests through {nodes} fail.",

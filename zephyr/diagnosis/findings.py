@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, get_args
 
-from zephyr.diagnosis.absences import of_absences
+from zephyr.diagnosis.absences import of_absences, of_startup_waits
 from zephyr.diagnosis.catalogue import KINDS, Cause, finding
 from zephyr.diagnosis.load import of_thrashing
 from zephyr.diagnosis.losses import of_losses
@@ -17,7 +17,7 @@ from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.symptoms import Symptom, Symptoms
 from zephyr.documents.cluster import Finding, Severity
 
-_ABSENCES = {"cut-off", "partition", "crash-loop", "node-exited", "node-silent"}
+_ABSENCES = {"cut-off", "partition", "crash-loop", "node-exited", "node-silent", "members-awaited"}
 _NETWORK = {"tcp-blocked", "broken-link", "udp-blocked", "unreliable-node"}
 _OF_A_MEMBER = {"views-disagree", "no-status", "rings-differ", "not-ready", "rebalancing", "member-flapped"}
 """The symptoms that any fault of their member explains."""
@@ -35,7 +35,7 @@ _EXPLAINED_BY = {
 """The symptoms that these faults explain on every member."""
 _BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy", "etcd-address-silent"}
 """The symptoms that healthy members show too, when the fault is elsewhere."""
-_NOTICED = (_ABSENCES | _NETWORK | {"wrong-clock", "value-too-large"}) - {"node-exited"}
+_NOTICED = (_ABSENCES | _NETWORK | {"wrong-clock", "value-too-large"}) - {"node-exited", "members-awaited"}
 """The faults that may show no symptom, and so get a notice of their own."""
 
 
@@ -65,7 +65,7 @@ def diagnose(survey: Survey) -> Diagnosis:
 
 
 def _causes(survey: Survey) -> list[Cause]:
-    causes = list(of_absences(survey))
+    causes = [*of_absences(survey), *of_startup_waits(survey)]
     current = [cause.finding for cause in causes if not cause.finding["past"]]
     absent = {member for found in current for member in (found["sides"][1] if found["sides"] else found["nodes"])}
     causes += of_network(survey, absent)

@@ -60,6 +60,8 @@ class Symptoms:
         for text, ids in self._reporters(lambda info: info["problems"]):
             yield Symptom("etcd-unusable", ids, f"{self._all(ids)}: {text}")
         for node_id, info in survey.infos.items():
+            if awaited := self._some(info["startup_wait"]["members"]):
+                yield self._about("", node_id, f" waits for {awaited}, which may have saved while etcd was unavailable")
             file = info["state_file"]
             yield from (self._about("state-file", node_id, f": {problem}") for problem in file["problems"])
             if count := file["waiting_values"]:

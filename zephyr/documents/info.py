@@ -103,6 +103,13 @@ class StateFile(TypedDict):
     notices: list[str]
 
 
+class StartupWait(TypedDict):
+    """The members that a node has been waiting for since its start, because they may have saved."""
+
+    members: list[Id]
+    left_s: float | None
+
+
 class Tracking(TypedDict):
     """What the node's clients cache."""
 
@@ -178,6 +185,7 @@ class CoreInfo(TypedDict):
     copies_left_out: Reported[int]
     copied_in_s: float | None
     state_file: StateFile
+    startup_wait: StartupWait
     hints: NotRequired[dict[str, int]]
     requests_in_flight: Reported[int]
     requests: dict[str, int]

@@ -6,6 +6,7 @@
   members.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The present
   nodes then take over. A drained node waits for the end of a full stop, which may last longer than any grace time.
+  An operator's eviction of any member makes the takeover happen at once.
 """
 
 from __future__ import annotations
@@ -132,17 +133,23 @@ class RingFounder:
             return None
         return self.saved
 
-    def take_over(self, record: RingRecord, present: Mapping[NodeId, Member], now: Instant) -> RingRecord | None:
-        """Replace a ring that has no members left. This node is not in that ring."""
+    def may_take_over(self, record: RingRecord) -> bool:
+        """Return whether no member of the ring is registered or heard, and this node need not wait for a full stop."""
         registrations = self._etcd.registrations if self._etcd is not None else {}
         is_deserted = not any(item in registrations or self._liveness.is_heard(item) for item in record.ids)
-        is_waiting = record.full_stop is not None and self._settings.id in record.admin_commands.drained
-        if not is_deserted or is_waiting or self._settings.id not in present:
+        return is_deserted and not (record.full_stop is not None and self._settings.id in record.admin_commands.drained)
+
+    def take_over(
+        self, record: RingRecord, present: Mapping[NodeId, Member], now: Instant, *, is_ordered: bool = False
+    ) -> RingRecord | None:
+        """Replace a ring that has no members left. This node is not in it. An operator's order ends the wait."""
+        if not self.may_take_over(record) or self._settings.id not in present:
             self._deserted_s = inf
             return None
         self._deserted_s = min(self._deserted_s, now.monotonic_s)
         wait_s = max(absent_max_s(self._settings), 0 if record.absence is None else record.absence.grace)
-        if self._turns.wait_until(self._deserted_s + wait_s, now) or not self._turns.try_take(present, now):
+        is_early = not is_ordered and self._turns.wait_until(self._deserted_s + wait_s, now)
+        if is_early or not self._turns.try_take(present, now):
             return None
         places = _first_places(present)
         why = "no member of the ring is left; the present nodes take over"

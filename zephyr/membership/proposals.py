@@ -101,8 +101,12 @@ class RingProposer:
         """Return whether an operator wants to remove this member."""
         return node_id in self._removals.evictions
 
+    def may_take_over(self, record: RingRecord) -> bool:
+        """Return whether this node could replace the ring, because no member of it is left."""
+        return self._founder.may_take_over(record)
+
     def rest(self) -> None:
-        """Propose nothing, because this node cannot reach etcd."""
+        """Propose nothing, because this node cannot reach etcd, or must wait."""
         self._turns.clear_deadline()
         self._turns.withdraw()
         self._progress.unwatch("step")
@@ -149,7 +153,7 @@ class RingProposer:
         if amended is not None and self._turns.try_take((), now):  # No other member has this admin command.
             return amended, []
         if record.place(self._own_id) is None:
-            return self._founder.take_over(record, present, now), []
+            return self._founder.take_over(record, present, now, is_ordered=bool(self._removals.evictions)), []
         self._founder.cancel_takeover()
         hears_half = self._liveness.hears_half(record)
         if record.absence is not None:

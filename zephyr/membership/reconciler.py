@@ -32,6 +32,7 @@ from zephyr.membership.policy import EtcdFact, GossipFact, MemberFacts, Rule, ru
 from zephyr.membership.progress import RingProgress
 from zephyr.membership.proposals import RingProposer
 from zephyr.membership.replication_config import difference
+from zephyr.membership.startup_wait import StartupWait
 from zephyr.membership.turns import ANSWER_S
 from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
 from zephyr.protocol.events import Effect, Note, Stop
@@ -81,6 +82,7 @@ class Reconciler:
         self.absences = AbsenceTracker(settings.id, self.progress)
         self.proposer = RingProposer(settings, etcd, swim, self.progress, rng, absences=self.absences)
         self.witness = PlannedStopWitness(swim)
+        self.startup = StartupWait(settings, etcd, swim)
         self.upgrade = Upgrade(settings.id)
         self._due_s = inf
         """Time at which something changes without an event. Each `reconcile` computes it again."""
@@ -92,25 +94,15 @@ class Reconciler:
         self._etcd_states: dict[NodeId, tuple[EtcdMemberState, float]] = {}
         self._drained: frozenset[NodeId] = frozenset()
         """Members that must own nothing at present."""
-        self._saved_unix_ms = 0
-        self._expected_until_s = -inf
-        """When this node saved its state file, and until when it waits for members that may have saved since."""
+        self._has_noted_wait = False
 
     def deadline(self) -> float:
         """Return the time of the next change without an event, or of the next proposal, in monotonic seconds."""
-        return min(self._due_s, self.proposer.deadline(), self.witness.due_s)
-
-    def expect_others(self, saved_unix_ms: int, now: Instant) -> None:
-        """Give the members that this node has not heard `restart_grace` to start, until it hears one that stayed up.
-
-        Those members kept running when this node saved. They may have made a full stop since, of which etcd knows
-        nothing.
-        """
-        self._saved_unix_ms, self._expected_until_s = saved_unix_ms, now.monotonic_s + self.settings.restart_grace
+        return min(self._due_s, self.proposer.deadline(), self.witness.due_s, self.startup.due_s)
 
     def request_removal(self, node_id: NodeId) -> None:
         """Handle an operator's eviction. It also ends the wait for other members that may have saved."""
-        self._expected_until_s = -inf
+        self.startup.end()
         self.proposer.request_removal(node_id)
 
     def learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
@@ -149,12 +141,13 @@ class Reconciler:
         listed = self._listed()
         self.witness.observe(self.record, now)
         self._follow_absence(listed, now)
+        self.startup.observe(self.record, now)
         self._track_unheard(listed, connected, now)
         self._drained = self._drained_of(listed)
         rules = {node_id: self._rule(node_id, member, now) for node_id, member in listed.items()}
-        proposed, effects = None, self._check_isolation(now)
+        proposed, effects = None, self._check_isolation(now) + self._note_wait(now)
         rows = tuple(self._row(member, rules[node_id], connected, now) for node_id, member in listed.items())
-        if not self.objection() and self.settings.id not in self.absences.away:
+        if not self.objection() and self.settings.id not in self.absences.away and not self.startup.blocks_proposals:
             self.absences.on_members_judged(is_cut_short=self._is_absence_cut_short(rows, rules))
             proposals = {node_id: rule.proposal for node_id, rule in rules.items() if rule.proposal}
             proposed, pings = self.proposer.poll(
@@ -180,6 +173,12 @@ class Reconciler:
             return False
         self._due_s = min(self._due_s, at_s)
         return True
+
+    def _note_wait(self, now: Instant) -> list[Effect]:
+        if self.startup.announced is None or self._has_noted_wait:
+            return []
+        self._has_noted_wait = True
+        return [_note(now, "waiting-for-members", self.settings.id, "ring", str(self.startup.announced))]
 
     # --- members ----------------------------------------------------------------------------------------
 
@@ -361,11 +360,6 @@ class Reconciler:
 
     def _track_unheard(self, listed: dict[NodeId, Member], connected: dict[NodeId, bool], now: Instant) -> None:
         """Record the time since which each member has not been heard, by UDP or TCP."""
-        if now.monotonic_s < self._expected_until_s and any(
-            item.state == "alive" and item.heard_s > -inf and item.member.epoch <= self._saved_unix_ms
-            for item in self.swim.statuses().values()
-        ):
-            self._expected_until_s = -inf
         self._unknown_s = {
             node_id: self._unknown_s.get(node_id, now.monotonic_s)
             for node_id, member in listed.items()
@@ -379,8 +373,8 @@ class Reconciler:
         if state == "unknown" and node_id in self._unknown_s:
             is_absent = self.etcd is not None and node_id not in self.etcd.registrations
             wait_s = absent_max_s(self.settings) if is_absent else self.settings.unknown_timeout
-            is_early = self._before(max(self._unknown_s[node_id] + wait_s, self._expected_until_s), now)
-            return "unknown" if is_early else "overdue"
+            is_early = self._before(max(self._unknown_s[node_id], self.startup.heard_half_s) + wait_s, now)
+            return "unknown" if is_early or not self.startup.is_over else "overdue"
         if state == "dead" and (record := self.swim.status(node_id)) is not None:
             is_copying = self.record is not None and node_id not in self.record.voters  # Nobody reads from it yet.
             is_urgent = is_copying or (record.is_exit_seen and self._is_quorum_lost())
@@ -449,6 +443,8 @@ class Reconciler:
         """Return the reason why this node cannot propose an operator's eviction; empty if it can."""
         if self.record is None or self.record.place(node_id) is None:
             return f"{node_id} is not in the ring"
+        if self.record.place(self.settings.id) is None and self.proposer.may_take_over(self.record):
+            return self.objection()
         if len(self.record.places) == 1:
             return f"{node_id} is the only member of the ring"
         if objection := self.objection():
@@ -465,13 +461,18 @@ class Reconciler:
             return f"{node_id} is the only member that owns data: add another node first"
         if is_drained and len(drained) >= DRAINED_MAX:
             return f"{DRAINED_MAX} members are drained, which is the limit: end the drain of members that are gone"
-        return self.objection()
+        return self._command_objection()
+
+    def _command_objection(self) -> str:
+        """Return why the record cannot take an admin command."""
+        wait = self.startup.announced
+        return self.objection() or (str(wait) if wait is not None and wait.is_blocking else "")
 
     def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
         """Return the reason why a flush cannot start at this node; None if it can."""
         if self.record is None or not self.record.places:
             return Outcome(Failure.UNAVAILABLE, self.no_ring_detail())
-        if objection := self.objection():
+        if objection := self._command_objection():
             return Outcome(Failure.UNAVAILABLE, objection)
         if not self.proposer.admin_commands.has_room_for(prefix, self.record.admin_commands, now):
             first_end_ms = min((mark.ends_unix_ms for mark in self.record.admin_commands.flushes), default=now.unix_ms)
@@ -504,9 +505,7 @@ class Reconciler:
         verdict = rule.verdict
         reason = rule.sentence.replace("{gossip}", gossip)
         reason = reason.replace("{evict_after}", f"{self.settings.evict_after:g} s")
-        wait_s = (
-            self.settings.restart_grace if now.monotonic_s < self._expected_until_s else absent_max_s(self.settings)
-        )
+        wait_s = absent_max_s(self.settings) if self.startup.is_over else self.settings.restart_grace
         reason = reason.replace("{absent_max}", f"{wait_s:g} s")
         if rule.proposal == "add" and self.record is not None and len(self.record.places) >= MEMBERS_MAX:
             reason = f"alive; the ring has reached its limit of {MEMBERS_MAX} members, so it joins when one leaves"

@@ -124,9 +124,9 @@ class MemberRemovals:
         if node_id == self._settings.id:
             return self._swim.is_leaving
         record = self._swim.status(node_id)
-        if record is None or record.is_live:
-            return False
-        return record.has_ended or node_id in self.evictions
+        if record is None:
+            return node_id in self.evictions
+        return not record.is_live and (record.has_ended or node_id in self.evictions)
 
     def _is_silent(self, node_id: NodeId, now: Instant) -> bool:
         """Return whether a member that leaves has been dead for `evict_after`. It may still serve others."""

@@ -207,7 +207,7 @@ class ControlPlane:
             self.warm_restart.full_stop, expects_others=self.warm_restart.expects_others
         )
         if self.warm_restart.expects_others:
-            self.reconciler.expect_others(event.departure.saved_unix_ms, now)
+            self.reconciler.startup.expect_others(event.departure.saved_unix_ms)
         return []
 
     def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:

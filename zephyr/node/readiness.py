@@ -12,7 +12,8 @@ drained.
 
 A node that is back from a restart also waits until the ring record shows no absence, so that the next machine may stop.
 After a full stop, nodes count as ready while others are still away. The first node can serve nothing, but an
-orchestrator that starts one node after the other would otherwise never start the rest.
+orchestrator that starts one node after the other would otherwise never start the rest. The same holds for a node that
+waits because etcd may have missed such a stop (`zephyr.membership.startup_wait`).
 """
 
 from __future__ import annotations
@@ -141,8 +142,10 @@ class Readiness:
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"
 
     def _awaits_starts(self) -> bool:
-        """Return whether members are still away after a full stop."""
+        """Return whether members are still away after a full stop, or after one that etcd may have missed."""
         record = self._reconciler.record
+        if self._reconciler.startup.announced is not None:
+            return True
         return record is not None and record.full_stop is not None and bool(self._reconciler.absences.away)
 
     def _awaits_return(self, view: ClusterView) -> bool:

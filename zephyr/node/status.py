@@ -11,6 +11,7 @@ from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
 from zephyr.membership.progress import RingProgress
 from zephyr.membership.reconciler import Reconciler
+from zephyr.membership.startup_wait import AnnouncedWait
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node.repair import BackgroundRepair
 from zephyr.protocol import features
@@ -259,6 +260,7 @@ class NodeStatus(NamedTuple):
     lease: LeaseStatus | None
     """None with `--etcd none`."""
     state_file: StateFileStatus
+    startup_wait: AnnouncedWait | None
     tracking: TrackingStatus
     data_loss: DataLossStatus
     partitioned_members: int

@@ -5,7 +5,9 @@ from __future__ import annotations
 from zephyr.etcd.mirror import LEASE_ENDED
 from zephyr.protocol.model import ClusterView, TimelineEntry
 
-_FAILURES = frozenset({"member-dead", "lease-lost", "etcd-unreachable", "etcd-refuses", "etcd-wiped", "data-lost"})
+_FAILURES = frozenset(
+    {"member-dead", "lease-lost", "etcd-unreachable", "etcd-refuses", "etcd-wiped", "data-lost", "waiting-for-members"}
+)
 
 
 def is_warning(entry: TimelineEntry, view: ClusterView) -> bool:

@@ -2,6 +2,7 @@
 
 from tests.support.simulation.cluster import node_ids, start_cluster
 from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
 
 KEY, OTHER = b"key", b"other"
@@ -72,3 +73,18 @@ def state_losses(cluster, node_id):
 
 def restore_reports(cluster):
     return [line.split(" note restored ")[1].strip() for line in cluster.log if " note restored " in line]
+
+
+def assert_losses_are_reported(cluster, keys):
+    """Each key has its own name as its value, or is lost. Some are."""
+    values = {key: read(cluster, key) for key in keys}
+    lost = [key for key, value in values.items() if value != key]
+    assert lost
+    assert {values[key] for key in lost} == {None}
+    cluster.until(
+        lambda: all(cluster.node(host).status(cluster.instant()).data_loss.is_assessed for host in cluster.nodes)
+    )
+    cluster.wait(3)
+    for host in cluster.nodes:
+        reports = cluster.node(host).status(cluster.instant()).data_loss.reports
+        assert [key for key in lost if not any(report.state_of(key_slot(key)) for report in reports)] == []

@@ -46,7 +46,7 @@ DIGEST_BYTES = 6
 def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> CoreInfo:
     """Return the identity of this process, its data, and its request counts."""
     status = node.status(now)
-    store, repair, tracking = status.store, status.repair, status.tracking
+    store, repair, tracking, wait = status.store, status.repair, status.tracking, status.startup_wait
     return {
         "id": node.settings.id,
         "name": node.settings.id,
@@ -80,6 +80,10 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
             "waiting_for": list(status.state_file.waiting_for),
             "problems": [],
             "notices": [],
+        },
+        "startup_wait": {
+            "members": [] if wait is None else list(wait.members),
+            "left_s": None if wait is None else round(max(0.0, wait.until_s - now.monotonic_s), 1),
         },
         "hints": {**repair.hints, "pending": repair.hints_pending},
         "requests_in_flight": status.requests.in_flight,

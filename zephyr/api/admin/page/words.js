@@ -68,6 +68,7 @@ const EVENTS = {
   authority: ["a", "membership sources changed"],
   "saving-unrecorded": ["H", "saving, although the ring record lacks its stop"],
   "handing-off": ["H", "cannot keep its place"],
+  "waiting-for-members": ["W", "waiting for members that may have saved"],
   "state-saved": ["↓", "state saved"],
   "in-sync": ["=", "slots fetched"],
   restored: ["=", "state file checked"],
@@ -97,6 +98,7 @@ const WATCHED = new Set([
   "name-conflict",
   "settings-differ",
   "unusable-key",
+  "waiting-for-members",
 ]);
 
 /** A kind of event: its letter, what it means, how grave it is. Kinds of a later version have a letter of their own. */

@@ -52,6 +52,7 @@ class Excuse(enum.Enum):
     ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed"
     LATE_HAND_OFF = "lost or stale: the drain timeout ended the hand-off of the last owner that had the write"
     LATE_HAND_OFF_AND_RESTART = "lost: the drain timeout ended a hand-off, and too few of the others saved the key"
+    MISSED_STOP = "lost: a member that had not heard of a full stop kept running, and removed the owners that saved"
     UNKNOWN_WRITE = "lost: a later write with an unknown outcome has removed the value without leaving its own"
 
 
@@ -89,6 +90,8 @@ class _Key:
     has_restarted_since: bool = False
     """Whether any holder ran out of time since all owners had it, and whether another has stopped after that,
     or all others had yet to check the files of an earlier stop."""
+    is_stop_missed: bool = False
+    """Whether a member that missed a full stop has removed a holder since all owners had it."""
     is_read: bool = True
 
     @property
@@ -252,6 +255,12 @@ class Keys:
                     key.is_gone, key.is_late = True, is_late and not key.kills
                     key.stale |= self._stale_values(key) | (key.missed if has_hints else set())
 
+    def note_missed_stop(self, node_id: NodeId, record: RingRecord | None) -> None:
+        """Take note of a node that has saved in a full stop, and that a member which kept running takes for dead."""
+        for key in self._keys.values():
+            key.is_stop_missed |= node_id in key.holders
+        self.note_loss(node_id, record, is_kill=True)
+
     def _only_in_file(self, key: _Key) -> set[NodeId]:
         """Return the running nodes that can have a write only in the unchecked part of their files."""
         return {
@@ -268,7 +277,7 @@ class Keys:
             owners = self._owners(key, record)
             if owners and key.holders.intersection(in_sync).issuperset(owners):
                 key.kills, key.is_weak, key.is_gone, key.has_restarted = 0, False, False, False
-                key.has_late_loss = key.has_restarted_since = False
+                key.has_late_loss = key.has_restarted_since = key.is_stop_missed = False
 
     def _stale_values(self, key: _Key) -> set[bytes]:
         hosts = (*self._world.running(), *self._world.paused)
@@ -324,7 +333,7 @@ class Keys:
         elif value is not None:
             raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
         elif key.is_gone or (key.is_weak and key.kills > 1):
-            self.excuses.add(Excuse.OWNERS_KILLED)
+            self.excuses.add(Excuse.MISSED_STOP if key.is_stop_missed else Excuse.OWNERS_KILLED)
         elif key.is_weak and key.kills and key.has_restarted:
             self.excuses.add(Excuse.KILL_AND_RESTART)
         elif key.is_weak and key.has_restarted_since:

@@ -9,7 +9,8 @@ Beside the rules for keys, there are these:
     restless   the cluster does not settle
     unready    all nodes run, and they do not all become ready, in sync and confirmed members of one ring
     silent     a key was lost with its nodes, and no report of lost data has its slot, although the ring has survived
-    alarmist   there is such a report, although no node was killed, ran out of time or missed a full stop
+    alarmist   there is such a report, although no node was killed, ran out of time, missed a full stop, or lost its
+               place after it had saved
 """
 
 from __future__ import annotations
@@ -72,6 +73,9 @@ class Play:
         """The nodes whose last start found a file."""
         self._saved: dict[NodeId, Hashable] = {}
         """What each node knew when it last exited."""
+        self._started_s: dict[NodeId, float] = {}
+        self._stop_saved_s: dict[NodeId, float] = {}
+        """The nodes that are down since a full stop -> the virtual second of their exit."""
         self._clusters: set[int] = set()
         world.on_start = self._on_start
         for number in range(1, cluster.nodes + 1):
@@ -298,10 +302,18 @@ class Play:
                 node = self.world.running().get(node_id)
                 if node is None or has_unchecked(node):  # It was already away, so its file counts as lost.
                     self.keys.note_loss(node_id, self.record, is_kill=False)
-        for node_id in self.world.paused if self.record is not None else ():
-            if self.record.owner_place(node_id) is not None and record.owner_place(node_id) is None:
-                self.keys.note_loss(node_id, self.record, is_kill=True)
+        for node_id in () if self.record is None else self.record.holder_ids:
+            if record.owner_place(node_id) is None:
+                self._note_removal(node_id, record.by)
         self.record = record
+
+    def _note_removal(self, node_id: NodeId, by: NodeId) -> None:
+        if node_id in self.world.paused:
+            self.keys.note_loss(node_id, self.record, is_kill=True)
+        elif self._stop_saved_s.get(node_id, -inf) > self._started_s[by]:
+            self.keys.note_missed_stop(node_id, self.record)
+        elif node_id in self.world.down() and node_id in self.world.files:  # It has saved, and its place was not kept.
+            self.keys.note_loss(node_id, self.record, is_kill=False)
 
     def _note_exit(self, node_id: NodeId, reason: str) -> None:
         world = self.world
@@ -311,6 +323,8 @@ class Play:
         self._saved[node_id] = (node.record, has_unchecked(node), node.rebalancing.is_done)
         self.keys.follow()
         self.keys.note_exit(node_id)
+        if node.record is not None and node.record.full_stop is not None:
+            self._stop_saved_s[node_id] = world.now_s
         has_waited = world.now_s > world.signalled[node_id] + world.settings.drain_timeout - GOODBYE_S
         absence = None if node.record is None else node.record.absence
         if has_waited and (absence is None or not absence.stops(node.member)):  # Its hand-off has run out of time.
@@ -321,6 +335,8 @@ class Play:
             self._release_s = world.now_s
 
     def _on_start(self, node_id: NodeId) -> None:
+        self._started_s[node_id] = self.world.now_s
+        self._stop_saved_s.pop(node_id, None)
         self._with_file.discard(node_id)
         if node_id in self.world.files:
             self._with_file.add(node_id)

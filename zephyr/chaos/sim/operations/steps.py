@@ -109,6 +109,8 @@ NAMED: Final = {
     "stop-while-fetching": "3-no-etcd kill:n1 start:n1@copy term-all@copy+",
     "stop-by-a-drained-node": "3 drain:n1 stop",
     "missed-stop-starts-first": "3 term:n1 etcd-stop term-all etcd-start start:n1",
+    "crashed-node-starts-first": "3 etcd-stop kill:n3 term-all etcd-start start:n3",
+    "new-node-starts-first": "3 etcd-stop term-all etcd-start add",
     "stop-while-handing-off": "3 kill:n1 term:n2@copy stop@copy",
     "one-stays-away": "3 stop start:n1 start:n2",
 }
