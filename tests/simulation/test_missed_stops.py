@@ -12,7 +12,7 @@ from tests.support.simulation.restarts import (
 )
 from zephyr.chaos.sim.admin import cluster_health
 from zephyr.chaos.sim.machines import MachineSimulation
-from zephyr.protocol.events import EvictionRequested
+from zephyr.protocol.events import EvictionRequested, StopRequested
 from zephyr.protocol.model import FlushRequest, WriteRequest
 
 KEYS = [b"key-%d" % number for number in range(30)]
@@ -194,3 +194,12 @@ def test_a_member_that_misses_the_stop_and_goes_on_revives_nothing_and_the_loss_
     cluster.until(lambda: cluster.is_serving(cluster.hosts))
     assert [read(cluster, key) for key in (*deleted, KEYS[-1])] == [None] * len(deleted) + [b"later"]
     assert_losses_are_reported(cluster, KEYS[10:-1])
+
+
+def test_an_operators_stop_reaches_a_member_that_cannot_reach_etcd():
+    cluster = filled_cluster()
+    cluster.cut_etcd("n3")
+    cluster.until(lambda: cluster.node("n3").reconciler.objection())
+    cluster.order("n1", StopRequested())
+    cluster.until(lambda: not any(map(cluster.is_running, cluster.hosts)), 3)
+    assert sorted(cluster.files) == cluster.hosts

@@ -257,7 +257,7 @@ class ControlPlane:
         self._has_new_reports, self._polled_count = False, self.swim.change_count
         if (stop := self._reason_to_exit()) is not None:
             return [stop]
-        effects = self._learn(self.etcd.record, now) if self.etcd is not None else []
+        effects = self._learn_from_etcd(self.etcd.record, now) if self.etcd is not None else []
         for received in self._received_records:
             effects += self._learn_from_peer(received, now)
         self._received_records.clear()
@@ -299,6 +299,15 @@ class ControlPlane:
             return Stop(1, str(newer))
         return self.trust.contradiction(record)
 
+    def _learn_from_etcd(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+        """Also send this node's own full stop to its peers. One without etcd would have no time to ask for it."""
+        previous = self.reconciler.record
+        effects = self._learn(record, now)
+        if record is None or previous is None or record is previous or record is not self.reconciler.record:
+            return effects
+        is_own_stop = record.by == self.swim.member.id and record.full_stop not in (None, previous.full_stop)
+        return effects + self._tell_peers(record, now) if is_own_stop else effects
+
     def _learn_from_peer(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         if record is None:
             return []
@@ -339,8 +348,11 @@ class ControlPlane:
 
     def impose(self, record: RingRecord, now: Instant) -> list[Effect]:
         """Use a ring record that etcd has not accepted, and send it to the peers."""
+        return [*self._learn(record, now), *self._tell_peers(record, now)]
+
+    def _tell_peers(self, record: RingRecord, now: Instant) -> list[Effect]:
         peers = [node_id for node_id, is_up in self.links.connected.items() if is_up]
-        return [*self._learn(record, now), *self.exchange.tell(record, peers, now)]
+        return self.exchange.tell(record, peers, now)
 
     def _trust(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         identity = self.trust.identity(record, now)

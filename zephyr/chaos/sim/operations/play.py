@@ -377,11 +377,13 @@ class Play:
 
     def _become_whole(self) -> None:
         world, until_s = self.world, self.world.now_s + SETTLE_MAX_S
-        while world.loading or not self._is_calm() or self._has_unconfirmed():
+        while world.loading or world.signalled or not self._is_calm() or self._has_unconfirmed():
             if world.now_s > until_s:
                 reasons = [f"{node_id}: {why}" for node_id, node in world.running().items() for why in node.readiness()]
                 raise ViolationError(f"unready: {'; '.join(reasons) or self.record}")
             self._wait(5 * LOOK_S)
+            for node_id in world.down():  # It was paused, and has only now learned of `zephyr stop`.
+                world.launch(node_id)
 
     # --- symmetry ---------------------------------------------------------------------------------------
 

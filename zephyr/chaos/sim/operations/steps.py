@@ -111,6 +111,7 @@ NAMED: Final = {
     "missed-stop-starts-first": "3 term:n1 etcd-stop term-all etcd-start start:n1",
     "crashed-node-starts-first": "3 etcd-stop kill:n3 term-all etcd-start start:n3",
     "new-node-starts-first": "3 etcd-stop term-all etcd-start add",
+    "stop-without-etcd-at-one": "3-one-copy cut-etcd:n3 stop",
     "stop-while-handing-off": "3 kill:n1 term:n2@copy stop@copy",
     "one-stays-away": "3 stop start:n1 start:n2",
 }
