@@ -93,6 +93,12 @@ def test_a_node_that_can_save_never_exits_unsaved_from_the_ring(ways):
             assert (facts.place, facts.time) == ("out of the ring", "out of time"), facts
 
 
+def test_a_node_with_the_only_copies_saves_only_when_no_handoff_has_begun_in_time(ways):
+    saving = [facts for facts, event in ways.items() if event == "nobody to hand off to"]
+    moments = {(facts.time, facts.copying) for facts in saving if facts.handoff == "must try to hand off"}
+    assert {moment for moment in moments if moment[0] != "out of time"} == {("late", "not being copied")}
+
+
 def test_a_node_begins_no_handoff_that_nobody_can_receive(ways):
     assert "must hand off" not in {event for facts, event in ways.items() if facts.handoff == "stranded"}
 

@@ -184,6 +184,9 @@ def test_a_member_that_misses_the_stop_and_goes_on_revives_nothing_and_the_loss_
     forget_deletions(cluster)
     cluster.switch_etcd(is_up=False)
     cluster.split("n5")
+    missed = {**dict.fromkeys(KEYS[10:15]), **dict.fromkeys(KEYS[15:20], b"newer")}
+    for key, value in missed.items():
+        write(cluster, key, value)
     cluster.wait(8)
     stop_and_save(cluster, "n1", "n2", "n3", "n4")
     cluster.heal()
@@ -193,13 +196,33 @@ def test_a_member_that_misses_the_stop_and_goes_on_revives_nothing_and_the_loss_
     cluster.start_nodes("n1", "n2", "n3", "n4")
     cluster.until(lambda: cluster.is_serving(cluster.hosts))
     assert [read(cluster, key) for key in (*deleted, KEYS[-1])] == [None] * len(deleted) + [b"later"]
-    assert_losses_are_reported(cluster, KEYS[10:-1])
+    assert [key for key, value in missed.items() if read(cluster, key) not in (value, None)] == []
+    assert_losses_are_reported(cluster, KEYS[20:-1])
 
 
 def test_an_operators_stop_reaches_a_member_that_cannot_reach_etcd():
     cluster = filled_cluster()
     cluster.cut_etcd("n3")
-    cluster.until(lambda: cluster.node("n3").reconciler.objection())
+    cluster.until(cluster.node("n3").reconciler.objection)
     cluster.order("n1", StopRequested())
     cluster.until(lambda: not any(map(cluster.is_running, cluster.hosts)), 3)
     assert sorted(cluster.files) == cluster.hosts
+
+
+def test_a_node_without_etcd_hands_off_the_only_copies_if_the_others_can_take_them():
+    cluster = filled_cluster(replicas=1)
+    cluster.cut_etcd("n3")
+    cluster.until(cluster.node("n3").reconciler.objection)
+    cluster.leave("n3")
+    cluster.until(lambda: not cluster.is_running("n3") and cluster.is_serving(["n1", "n2"]))
+    assert [read(cluster, key) for key in KEYS] == KEYS
+
+
+def test_it_saves_them_if_no_node_reaches_etcd():
+    cluster = filled_cluster(replicas=1)
+    cluster.switch_etcd(is_up=False)
+    stop_and_save(cluster, "n3")
+    cluster.start("n3")
+    cluster.wait(1)
+    cluster.switch_etcd(is_up=True)
+    assert_keeps_all(cluster)

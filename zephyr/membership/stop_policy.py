@@ -112,8 +112,9 @@ RecordFact: TypeAlias = Literal["has a record", "no record"]
 """A plan that needs etcd counts as one without a record once etcd has failed."""
 PatienceFact: TypeAlias = Literal["patient", "impatient"]
 """Whether the node still waits for the obstacle of its plan to pass."""
-HandoffFact: TypeAlias = Literal["cannot save", "stranded", "can hand off"]
-"""Only a node with a state folder and data can save. It is stranded if nobody can take its data, or etcd fails."""
+HandoffFact: TypeAlias = Literal["cannot save", "stranded", "must try to hand off", "can hand off"]
+"""Only a node with a state folder and data can save. It is stranded if nobody can take its data, or etcd fails. If etcd
+fails and it has the only copies, it must try anyway: the others may reach etcd, and would then remove it."""
 CopyingFact: TypeAlias = Literal["being copied", "not being copied"]
 PlaceFact: TypeAlias = Literal["in the ring", "out of the ring"]
 TimeFact: TypeAlias = Literal["early", "late", "out of time"]
@@ -154,6 +155,7 @@ WAYS_OUT = (
     WayOutRule(("stranded", "impatient", "not being copied"), "nobody to hand off to"),
     WayOutRule(("stranded", "impatient", "late"), "nobody to hand off to"),
     WayOutRule(("stranded", "impatient", "out of time"), "nobody to hand off to"),
+    WayOutRule(("must try to hand off", "not being copied", "late"), "nobody to hand off to"),
     WayOutRule(("out of time", "in the ring"), "nobody to hand off to"),
     WayOutRule(("out of time",), "handed off"),
     WayOutRule((), None),

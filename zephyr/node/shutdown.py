@@ -282,8 +282,11 @@ class Shutdown:
         reconciler = self._reconciler
         if not self._can_save() or no_place(reconciler.record, self._settings.id):
             return "cannot save"
-        is_possible = has_handoff_target(reconciler, self._rings.view) and not reconciler.objection()
-        return "can hand off" if is_possible else "stranded"
+        if not has_handoff_target(reconciler, self._rings.view):
+            return "stranded"
+        if not reconciler.objection():
+            return "can hand off"
+        return "must try to hand off" if self._rings.ring.owners_per_slot == 1 else "stranded"
 
     def _can_save(self) -> bool:
         return bool(self._settings.state_dir)

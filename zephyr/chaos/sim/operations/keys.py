@@ -52,7 +52,7 @@ class Excuse(enum.Enum):
     ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed"
     LATE_HAND_OFF = "lost or stale: the drain timeout ended the hand-off of the last owner that had the write"
     LATE_HAND_OFF_AND_RESTART = "lost: the drain timeout ended a hand-off, and too few of the others saved the key"
-    MISSED_STOP = "lost: a member that had not heard of a full stop kept running, and removed the owners that saved"
+    MISSED_STOP = "lost: a member that had not heard of a stop kept running, and removed the owners that saved"
     UNKNOWN_WRITE = "lost: a later write with an unknown outcome has removed the value without leaving its own"
 
 
@@ -91,7 +91,7 @@ class _Key:
     """Whether any holder ran out of time since all owners had it, and whether another has stopped after that,
     or all others had yet to check the files of an earlier stop."""
     is_stop_missed: bool = False
-    """Whether a member that missed a full stop has removed a holder since all owners had it."""
+    """Whether a member that missed a stop has removed a holder since all owners had it."""
     is_read: bool = True
 
     @property
@@ -115,6 +115,8 @@ class Keys:
         self._world = world
         self._wait = wait
         self._keys: dict[bytes, _Key] = {}
+        self._written: dict[Version, bytes | None] = {}
+        """What each acknowledged version has written. The record of a large hash does not show it."""
         self._tags = _tags(world)
         self._round = self._values = self._turn = 0
 
@@ -176,6 +178,7 @@ class Keys:
                 key.missed |= {value}
             if outcome.failure is None:
                 self._world.dropped.discard(key.name)
+                self._written[outcome.version] = value
                 self._keys[key.name] = _Key(key.name, value, outcome.version, missed=key.missed)
             elif outcome.failure is Failure.UNKNOWN:
                 key.unknown.add(value)
@@ -256,7 +259,7 @@ class Keys:
                     key.stale |= self._stale_values(key) | (key.missed if has_hints else set())
 
     def note_missed_stop(self, node_id: NodeId, record: RingRecord | None) -> None:
-        """Take note of a node that has saved in a full stop, and that a member which kept running takes for dead."""
+        """Take note of a node that has saved, and that a member which kept running takes for dead."""
         for key in self._keys.values():
             key.is_stop_missed |= node_id in key.holders
         self.note_loss(node_id, record, is_kill=True)
@@ -283,7 +286,9 @@ class Keys:
         hosts = (*self._world.running(), *self._world.paused)
         records = [self._world.node(host).store.stored(key_slot(key.name), key.name) for host in hosts]
         older = [item for item in records if item and record_version(item) < key.version]
-        return {record_value(item) for item in older if not record_is_tombstone(item)}
+        return {
+            self._written.get(record_version(it)) or record_value(it) for it in older if not record_is_tombstone(it)
+        }
 
     def _owners(self, key: _Key, record: RingRecord | None) -> tuple[NodeId, ...]:
         """Return the owners whose data is read."""

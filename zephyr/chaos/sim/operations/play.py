@@ -75,7 +75,9 @@ class Play:
         """What each node knew when it last exited."""
         self._started_s: dict[NodeId, float] = {}
         self._stop_saved_s: dict[NodeId, float] = {}
-        """The nodes that are down since a full stop -> the virtual second of their exit."""
+        """The nodes that are down since a full stop, or one that no record could show -> the second of their exit."""
+        self._unrecordable: set[NodeId] = set()
+        """The stopping nodes for which, at some time, no node that stays could change the record."""
         self._clusters: set[int] = set()
         world.on_start = self._on_start
         for number in range(1, cluster.nodes + 1):
@@ -280,6 +282,8 @@ class Play:
         world.wait(lasts_s)
         if records := [item.node.record for item in world.nodes.values() if item.node.record is not None]:
             self._note_record(max(records, key=lambda record: record.version))
+        if world.signalled and not any(map(world.can_record, world.running().keys() - world.signalled)):
+            self._unrecordable.update(world.signalled)
         for node_id, simulated in list(world.nodes.items()):
             node = simulated.node
             if self._has_order and node_id not in world.signalled and node._shutdown.has_begun:  # noqa: SLF001
@@ -323,7 +327,8 @@ class Play:
         self._saved[node_id] = (node.record, has_unchecked(node), node.rebalancing.is_done)
         self.keys.follow()
         self.keys.note_exit(node_id)
-        if node.record is not None and node.record.full_stop is not None:
+        is_full_stop = node.record is not None and node.record.full_stop is not None
+        if is_full_stop or (node_id in self._unrecordable and node_id in world.files):
             self._stop_saved_s[node_id] = world.now_s
         has_waited = world.now_s > world.signalled[node_id] + world.settings.drain_timeout - GOODBYE_S
         absence = None if node.record is None else node.record.absence
@@ -337,6 +342,7 @@ class Play:
     def _on_start(self, node_id: NodeId) -> None:
         self._started_s[node_id] = self.world.now_s
         self._stop_saved_s.pop(node_id, None)
+        self._unrecordable.discard(node_id)
         self._with_file.discard(node_id)
         if node_id in self.world.files:
             self._with_file.add(node_id)

@@ -107,6 +107,10 @@ class World(Simulation):
         """Whether etcd is up, and no node is cut off from it."""
         return self.etcd_up and not self.cut_from_etcd
 
+    def can_record(self, node_id: NodeId) -> bool:
+        """Return whether a node reaches etcd, or needs none."""
+        return not self.settings.etcd or self.etcd_reachable(node_id)
+
     def down(self) -> list[NodeId]:
         """Return the nodes without a process."""
         return [node_id for node_id in self.ids if node_id not in self.nodes and node_id not in self.loading]
