@@ -1,6 +1,6 @@
 """The program of the pytest fixture's node: `zephyr node`, but solitary like that of `zephyr dev`.
 
-The fixture does not run `zephyr dev` itself, which has other defaults and refuses a quorum above 1.
+The fixture does not run `zephyr dev` itself, because tests may rely on the defaults of a real node, such as its memory.
 """
 
 from __future__ import annotations
