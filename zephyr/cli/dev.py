@@ -36,6 +36,7 @@ _FIXED = frozenset((
 ))  # fmt: skip
 _NOT_INHERITED = _FIXED | {"advertise"}
 """Mapped ports may need `--advertise`, but an inherited one would send clients to a real node."""
+_AUTHORITIES_VARIABLE = "SSL_CERT_FILE"
 
 
 def _refuse_flag(context: click.Context, option: click.Parameter, text: str | None) -> str | None:
@@ -82,6 +83,7 @@ def run_solitary(settings: Settings) -> int:
     assert not any((settings.etcd, settings.join, settings.state_dir)), "the founding wait protects such a ring"
     gc.disable()  # As for `zephyr node`.
     _import_structlog_without_rich()
+    _import_aiohttp_without_authorities()
     from zephyr.runtime.development import run_alone  # noqa: PLC0415  # slow: it imports the whole program
 
     return run_alone(settings)
@@ -95,6 +97,22 @@ def _import_structlog_without_rich() -> None:
             import_module("structlog")
         finally:
             del sys.modules["rich"]
+
+
+def _import_aiohttp_without_authorities() -> None:
+    """Save a tenth of the start. aiohttp parses all of the system's root certificates when it is imported.
+
+    Only its client needs them, which a node uses only for its peers. That client then trusts no server.
+    """
+    inherited = os.environ.get(_AUTHORITIES_VARIABLE)
+    os.environ[_AUTHORITIES_VARIABLE] = os.devnull
+    try:
+        import_module("aiohttp")
+    finally:
+        if inherited is None:
+            del os.environ[_AUTHORITIES_VARIABLE]
+        else:
+            os.environ[_AUTHORITIES_VARIABLE] = inherited
 
 
 def dev_settings(context: click.Context) -> Settings:
