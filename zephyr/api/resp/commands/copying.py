@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from math import inf
 
+from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.databases import database_index
 from zephyr.api.resp.failures import refusal_of
@@ -16,19 +19,58 @@ from zephyr.redis.moves import KeyMove, MoveError, Steps, advance
 from zephyr.redis.replies import CommandError, Reply
 
 
-async def rename(session: RedisSession, old_name: bytes, new_name: bytes) -> Reply:
-    """RENAME key newkey. It outlives its connection, because it may hold updates that are in neither key."""
-    move = _move(session, old_name, session.key(new_name))
-    return await _run_to_end(session, "rename", move, move.rename())
+class MoveCommand:
+    """One RENAME, RENAMENX or COPY, with the keys that its names had when its turn came."""
+
+    def __init__(
+        self,
+        session: RedisSession,
+        name: str,
+        old: Key,
+        new: Key,
+        steps: Callable[[KeyMove], Steps],
+        *,
+        removes_old: bool,
+    ) -> None:
+        self.old = old
+        self.new = new
+        self.removes_old = removes_old
+        self.move: KeyMove | None = None
+        """The progress of the last `run`."""
+        self._session = session
+        self._name = name
+        self._steps = steps
+
+    async def run(self) -> object:
+        """Return the reply. A command that removes its old key outlives its connection.
+
+        RENAME may hold updates that are in neither key. A repetition of RENAMENX would find the new key and leave both.
+        """
+        session, commands = self._session, self._session.commands
+        version = commands.served_node().cluster_version()
+        move = self.move = KeyMove(self.old, self.new, commands.settings, version, partial(_now_unix_ms, commands))
+        work = _run(session, self._name, move, self._steps(move))
+        if not self.removes_old:
+            return await work
+        task = asyncio.get_running_loop().create_task(work)
+        session.api.listener.tasks.add(task)
+        task.add_done_callback(session.api.listener.tasks.discard)
+        return await asyncio.shield(task)
 
 
-async def renamenx(session: RedisSession, old_name: bytes, new_name: bytes) -> Reply:
-    """RENAMENX key newkey. It outlives its connection, because a repetition would find the new key and leave both."""
-    move = _move(session, old_name, session.key(new_name))
-    return await _run_to_end(session, "renamenx", move, move.rename_if_absent())
+def rename(session: RedisSession, old_name: bytes, new_name: bytes) -> MoveCommand:
+    """RENAME key newkey."""
+    old, new = session.key(old_name), session.key(new_name)
+    return MoveCommand(session, "rename", old, new, KeyMove.rename, removes_old=True)
 
 
-async def copy(session: RedisSession, old_name: bytes, new_name: bytes, *options: bytes) -> Reply:
+def renamenx(session: RedisSession, old_name: bytes, new_name: bytes) -> MoveCommand:
+    """RENAMENX key newkey."""
+    old, new = session.key(old_name), session.key(new_name)
+    return MoveCommand(session, "renamenx", old, new, KeyMove.rename_if_absent, removes_old=True)
+
+
+def copy(session: RedisSession, old_name: bytes, new_name: bytes, *options: bytes) -> MoveCommand:
     """COPY key newkey [DB index] [REPLACE]."""
     database, may_replace, at = session.database, False, 0
     while at < len(options):
@@ -39,21 +81,12 @@ async def copy(session: RedisSession, old_name: bytes, new_name: bytes, *options
             database, at = database_index(options[at]), at + 1
         else:
             raise CommandError(SYNTAX_ERROR)
-    move = _move(session, old_name, in_database(database, new_name))
-    return await _run(session, "copy", move, move.copy(may_replace=may_replace))
+    old, new = session.key(old_name), in_database(database, new_name)
+    return MoveCommand(session, "copy", old, new, partial(KeyMove.copy, may_replace=may_replace), removes_old=False)
 
 
-def _move(session: RedisSession, old_name: bytes, new: Key) -> KeyMove:
-    commands = session.commands
-    version = commands.served_node().cluster_version()
-    return KeyMove(session.key(old_name), new, commands.settings, version, lambda: commands.now().unix_ms)
-
-
-async def _run_to_end(session: RedisSession, name: str, move: KeyMove, steps: Steps) -> Reply:
-    task = asyncio.get_running_loop().create_task(_run(session, name, move, steps))
-    session.api.listener.tasks.add(task)
-    task.add_done_callback(session.api.listener.tasks.discard)
-    return await asyncio.shield(task)
+def _now_unix_ms(commands: CommandLayer) -> int:
+    return commands.now().unix_ms
 
 
 async def _run(session: RedisSession, name: str, move: KeyMove, steps: Steps) -> Reply:

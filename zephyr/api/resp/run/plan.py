@@ -18,6 +18,7 @@ from typing import Final, NoReturn
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
+from zephyr.api.resp.commands.copying import MoveCommand
 from zephyr.api.resp.queued import WORDS_PER_STEP
 from zephyr.api.resp.run.split_scripts import SplitScript, atomic_plan
 from zephyr.api.resp.run.work import RECEIVERS, CommandTask, MassDeletion, PerKeyCommand
@@ -50,6 +51,9 @@ def plan(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
             return Publishing([publication_of(argv, session.commands.settings.value_max)], RECEIVERS)
         case CommandKind.TASK:
             return CommandTask(partial(spec.call, session, argv), splits=spec.splits)
+        case CommandKind.MOVE:
+            move: MoveCommand = spec.call(session, argv)
+            return CommandTask(move.run, splits=spec.splits, move=move)
         case CommandKind.LOCAL:
             return spec.call(session, argv)
 

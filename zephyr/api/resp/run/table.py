@@ -213,6 +213,10 @@ def _subscribing(
     )
 
 
+def _moving(name: str, arity: int, handler: Callable[..., Any], *flags: str) -> CommandSpec:
+    return CommandSpec(name, arity, CommandKind.MOVE, handler, Role.WRITE, flags, (1, 2, 1), BATCH, splits=True)
+
+
 def _scanning(name: str, arity: int, handler: Callable[..., Any], *tips: bytes) -> CommandSpec:
     return _row(name, arity, handler, "readonly", operation=SCAN, splits=True, tips=tips)
 
@@ -223,9 +227,9 @@ def _asking(name: str, arity: int, handler: Callable[..., Any]) -> CommandSpec:
 
 _ROWS: Final = (
     *map(_on_keys, COMMANDS.values()),
-    _row("rename", 3, copying.rename, "write", keys=(1, 2, 1), operation=BATCH, splits=True),
-    _row("copy", -3, copying.copy, "write denyoom", keys=(1, 2, 1), operation=BATCH, splits=True),
-    _row("renamenx", 3, copying.renamenx, "write fast", keys=(1, 2, 1), operation=BATCH, splits=True),
+    _moving("rename", 3, copying.rename, "write"),
+    _moving("copy", -3, copying.copy, "write", "denyoom"),
+    _moving("renamenx", 3, copying.renamenx, "write", "fast"),
     _group("memory", _describing("memory|usage", -3, objects.memory_usage)),
     _group(
         "object",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from zephyr.api.resp.commands.copying import MoveCommand
 from zephyr.api.resp.spec import CommandSpec
 
 RECEIVERS: Final = object()
@@ -53,10 +54,14 @@ class MassDeletion(PerKeyCommand):
 class CommandTask:
     """A command of several steps. Its result is a reply, or a further plan."""
 
-    def __init__(self, start: Callable[[], Coroutine[Any, Any, object]], *, splits: bool = False) -> None:
+    def __init__(
+        self, start: Callable[[], Coroutine[Any, Any, object]], *, splits: bool = False, move: MoveCommand | None = None
+    ) -> None:
         self.start = start
         self.splits = splits
         """See `CommandSpec.splits`."""
+        self.move = move
+        """The command, if it is a RENAME, RENAMENX or COPY."""
 
 
 async def settled(planned: object) -> object:
