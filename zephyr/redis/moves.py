@@ -56,6 +56,8 @@ from zephyr.store.removals import DELETED, EXPIRED, FLUSHED, removal_cause
 
 ATTEMPTS_MAX: Final = 8
 """How often a command reads the old key, while that changes too fast to be copied or deleted."""
+EARLY_EXPIRY_MS_MAX: Final = 500
+"""An owner may see a TTL end this much earlier than the coordinator, if their clocks are off in opposite directions."""
 NO_SUCH_KEY: Final = "ERR no such key"
 _IF_PRESENT: Final = (Condition(is_match=True, versions=()),)
 _IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
@@ -99,6 +101,8 @@ class KeyMove:
         self.is_split = False
         """Whether the command has found something to write."""
         self.has_written = False
+        self.has_found_new = False
+        """Whether the command has written nothing, because the new key has a value."""
         self.has_copied_large = False
         """Whether a large collection was copied. Further requests move what other clients have written meanwhile."""
         self._old = old
@@ -119,6 +123,10 @@ class KeyMove:
         """The outcome of the last write that has succeeded."""
         self._has_replaced = False
         """Whether that write may have replaced another client's value."""
+        self._stored: Content | None = None
+        """The content of that write."""
+        self._was_stored_late = False
+        """Whether it had expired when that write ended."""
 
     def rename(self) -> Steps:
         """Move the old key's value and expiry to the new key."""
@@ -132,6 +140,7 @@ class KeyMove:
     def _move(self, conditions: tuple[Condition, ...], remove_old: Callable[[], Steps]) -> Steps:
         if self._is_in_place:
             yield from self._read()
+            self.has_found_new = self._content is not None
         else:
             yield from self._copy(conditions)
         if self._content is None:
@@ -152,6 +161,25 @@ class KeyMove:
             raise CommandError("ERR source and destination objects are the same")
         yield from self._copy(() if may_replace else _IF_ABSENT)
         self.reply = int(self.has_written)
+
+    # --- for the rest of a transaction ----------------------------------------------------------------
+
+    def may_restore(self) -> bool:
+        """Return whether the new key was written with a TTL, and with content that is small enough to write again."""
+        stored = self._stored
+        return self.has_written and stored is not None and stored.expires_unix_ms > 0 and not stored.size_bytes
+
+    def restoring(self, absent: Outcome) -> list[bytes] | None:
+        """Return the command that gives the new key its content for one more block, if that has only expired.
+
+        `absent` is the outcome of a read that has missed the key.
+        """
+        stored = self._stored
+        assert stored is not None
+        is_removed = removal_cause(absent.removal) in (DELETED, FLUSHED) and not self._was_stored_late
+        if is_removed or stored.expires_unix_ms > self._now_unix_ms() + EARLY_EXPIRY_MS_MAX:
+            return None
+        return [b"restore", key_name(self._new), b"1", stored.payload]
 
     # --- copying --------------------------------------------------------------------------------------
 
@@ -202,6 +230,7 @@ class KeyMove:
             # The new key's owner would evict for the body before it looks at the condition.
             found = yield ReadRequest(self._new)
             if _succeeded(found).record is not None:
+                self.has_found_new = not self.has_written
                 return
         if content.string is not None:
             request = UpdateRequest(self._new, "put", conditions, content.string)
@@ -212,11 +241,13 @@ class KeyMove:
                 request.timeout_s = self._settings.request_timeout + copy_s(content.size_bytes)
         outcome = yield request
         if outcome.failure is Failure.PRECONDITION:
+            self.has_found_new = not self.has_written
             return
         _succeeded(outcome)
         if content.string is None and isinstance(reply := _replies(outcome)[0], Error):
             raise CommandError(reply.text)
         self._written, self.has_written = outcome, True
+        self._stored, self._was_stored_late = content, self._has_expired(content)
         self._has_replaced = outcome.existed and not conditions
         self.has_copied_large |= content.size_bytes > 0
 

@@ -3,7 +3,8 @@
 table      all commands, and how to add one
 pipeline   takes the commands of a connection in order; `transactions` takes those of an EXEC
 plan       decides for both how a command runs
-fan_out    makes one command block for each key of a transaction, or of a command on several keys
+fan_out    makes one command block for each key of a transaction, or of a command on several keys. `moved_keys` runs
+           those that change the new key of a RENAME or a COPY
 replies    encodes the replies in order; `command_stats` counts them
 
 A *command block* is the commands on one key that apply atomically. The connection's `zephyr.api.resp.window` runs each

@@ -176,6 +176,12 @@ class FanOut(BlockGroup):
         shares, self.shares = [*self.shares.values()], {}
         return self._run(shares)
 
+    def run_ahead(self, shares: list[KeyShare]) -> Coroutine[Any, Any, None]:
+        """Run some shares before the others. One whose `watched` has not held may run again."""
+        for share in shares:
+            self.shares.pop(share.key, None)
+        return self._run(shares)
+
     async def _run(self, shares: list[KeyShare]) -> None:
         session = self._session
         self.steps += len(shares)

@@ -43,6 +43,11 @@ class KeyShare:
         self.has_lost_replies = False
         """Whether the block has run, but its replies exceeded the size limit."""
 
+    def has_failed_watch(self) -> bool:
+        """Return whether the block has not run, because `watched` does not hold."""
+        result = self.result
+        return isinstance(result, RefusedError) and result.problem is errors.PRECONDITION_FAILED
+
 
 class ReplyBudget:
     """Limits the replies of one command, or of one part of a transaction.

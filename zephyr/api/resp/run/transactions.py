@@ -13,7 +13,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from zephyr.api import errors
 from zephyr.api.admission.queues import RequestStage
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.tracking import caching
@@ -21,6 +20,7 @@ from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.queued import CommandQueue, QueuedCommand, Transaction, WatchedKey, aborted
 from zephyr.api.resp.run.deferred_publish import DeferredPublish
 from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX, SHARE_BYTES, FanOut
+from zephyr.api.resp.run.moved_keys import MovedKeys
 from zephyr.api.resp.run.parts import PART_BYTES_USUAL, TransactionPart, part_bytes, reused_names, split
 from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan
 from zephyr.api.resp.run.results import KeyShare, PendingReply, fate_of
@@ -218,6 +218,7 @@ class _ExecRun:
         self._session = session
         self._commands = commands
         self._replies: list[object] = [None] * len(commands)
+        self._moved_keys = MovedKeys(session, self.fan_out, self._replies, self._deferred_publish.fates)
         self._is_watched = self._is_unwatchable = False
 
     async def reserve(self, *, is_watched: bool) -> None:
@@ -245,7 +246,7 @@ class _ExecRun:
             try:
                 reply = plan(session, spec, argv)
                 if type(reply) is CommandTask:
-                    reply = await self._run_task(spec, reply)
+                    reply = await self._run_task(spec, reply, place)
                 if type(reply) is PerKeyCommand:
                     reply = await (self._run_apart(reply) if self._stays_apart(reply) else self.fan_out.add(reply))
             except (CommandError, RefusedError) as error:
@@ -256,19 +257,29 @@ class _ExecRun:
             if session.pace.is_over():
                 await session.pace.turn()
 
-    async def _run_task(self, spec: CommandSpec, task: CommandTask) -> object:
+    async def _run_task(self, spec: CommandSpec, task: CommandTask, place: int) -> object:
         planned = await settled(task)
         if type(planned) is not CommandTask:
             return planned
         if self._is_watched:
             self._is_unwatchable = True
             return None
-        await self.fan_out.run()
+        await self._run_blocks()
         self.fan_out.steps += 1
-        reply = await planned.start()
+        if spec.may_write and planned.move is None:
+            self._moved_keys.clear()
+        try:
+            reply = await planned.start()
+        finally:
+            if planned.move is not None:
+                self._moved_keys.add(planned.move, place)
         if spec.may_write:
             self._deferred_publish.fates.add("ran")
         return reply
+
+    async def _run_blocks(self) -> None:
+        await self._moved_keys.run_blocks()
+        await self.fan_out.run()
 
     def _stays_apart(self, command: PerKeyCommand) -> bool:
         """Return whether some owners could not run a command within an update."""
@@ -280,9 +291,9 @@ class _ExecRun:
         if self._is_watched:
             self._is_unwatchable = True
             return None
-        await self.fan_out.run()
+        await self._run_blocks()
         pending = await self.fan_out.add(command)
-        await self.fan_out.run()
+        await self._run_blocks()
         return pending
 
     async def _kept(self, reply: object) -> object:
@@ -315,8 +326,8 @@ class _ExecRun:
         session.select(database)  # A SELECT counts only if the block runs.
         if len(shares) > 1 or self._is_unwatchable:
             raise CommandError(_NOT_WATCHABLE)
-        await self.fan_out.run()
-        if isinstance(share.result, RefusedError) and share.result.problem is errors.PRECONDITION_FAILED:
+        await self._run_blocks()
+        if share.has_failed_watch():
             return False
         if isinstance(share.result, Exception) and len(share.commands) == 1:  # No command's reply would show it.
             raise CommandError(aborted(error_reply(share.result).text))
@@ -326,7 +337,7 @@ class _ExecRun:
 
     async def replies(self) -> list[object]:
         """Run the blocks that are left, and return the reply to each command."""
-        await self.fan_out.run()
+        await self._run_blocks()
         await self._deferred_publish.finish(self._replies)
         return await self.counted(self._replies)
 
