@@ -367,3 +367,9 @@ async def test_a_node_that_has_said_farewell_begins_no_write_that_publishes(serv
     redis.send(*commands)
     assert "this node is stopping" in str(await redis.read(len(commands)))
     assert await redis("EXISTS a") == 0
+
+
+async def test_a_subscriber_may_reset_its_connection_but_nothing_else(redis):
+    await redis("SUBSCRIBE news")
+    *refusals, reset = await redis("SLOWLOG RESET", "LATENCY RESET", "RESET")
+    assert ([text.startswith("-ERR Can't execute") for text in refusals], reset) == ([True, True], "+RESET")

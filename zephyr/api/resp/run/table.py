@@ -295,7 +295,7 @@ _ROWS: Final = (
         _row("latency|latest", 2, lambda _session: []),
         _row("latency|history", 3, lambda _session, _event: []),
         _row("latency|histogram", -2, lambda _session, *_names: {}),
-        _row("latency|reset", -2, lambda _session, *_events: 0, traits=(Trait.WHILE_SUBSCRIBED,)),
+        _row("latency|reset", -2, lambda _session, *_events: 0),
     ),
     _row("time", 1, info.time_, "fast"),
     _row("info", -1, info.info, traits=_AT_SENTINEL),
@@ -309,7 +309,7 @@ _ROWS: Final = (
         "slowlog",
         _row("slowlog|get", -2, slowlog.get, role=Role.READ),
         _row("slowlog|len", 2, slowlog.length),
-        _row("slowlog|reset", 2, slowlog.reset, role=Role.ADMIN, traits=(Trait.WHILE_SUBSCRIBED,)),
+        _row("slowlog|reset", 2, slowlog.reset, role=Role.ADMIN),
     ),
     _group(
         "command",
