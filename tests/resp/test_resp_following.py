@@ -160,6 +160,7 @@ async def test_a_node_without_a_ring_is_loading_and_in_the_end_sends_away_a_clie
                     return True
                 return False
 
+            assert (await redis("PING")).startswith("-LOADING ")
             assert not await is_sent_away()
             await until(is_sent_away)
     async with serving() as served:

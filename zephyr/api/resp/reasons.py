@@ -10,8 +10,8 @@ from zephyr.redis.missing import MISSING_WORDS, is_of_module
 from zephyr.redis.replies import Error
 from zephyr.telemetry.error_stats import UNKNOWN_COMMAND
 
-ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT"))
-"""Errors that client libraries handle by themselves, as a part of the protocol. `ErrorStats` leaves them out."""
+ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT", "LOADING"))
+"""Errors that clients handle by themselves, as a part of the protocol. `ErrorStats` leaves them out."""
 ROUTINE_PROBES: Final = frozenset(("CLIENT MAINT_NOTIFICATIONS", "COMMAND DOCS"))
 """Commands that redis-py, go-redis or redis-cli try on each connection, and do without. They are left out too."""
 REJECTIONS: Final = frozenset(
@@ -23,7 +23,7 @@ UNREADABLE: Final = "(unreadable)"
 _BY_CODE: Final = {
     "NOAUTH": "unauthorized", "WRONGPASS": "wrong-token", "NOPERM": "forbidden", "WRONGTYPE": "wrong-type",
     "EXECABORT": "transaction-aborted", "CLUSTERDOWN": "unavailable", "IDONTKNOW": "not-ready", "MOVED": "moved",
-    "NOSCRIPT": "no-script",
+    "NOSCRIPT": "no-script", "LOADING": "not-ready",
 }  # fmt: skip
 OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO", "CROSSSLOT"))
 """The error codes that the node itself uses. A script can return others."""

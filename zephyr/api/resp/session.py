@@ -78,6 +78,11 @@ class RedisServerState:
         """The queue of `ConnectionSlice`."""
         self.commands.metrics.sources.append(self._metrics)
 
+    def is_loading(self) -> bool:
+        """Return whether the node has no ring yet. To clients, it is then like a Redis that loads its data."""
+        node = self.commands.node
+        return node is None or not node.view.owners
+
     def next_seed(self) -> int:
         """Return the seed for the random choices of one request."""
         self._seed += 1

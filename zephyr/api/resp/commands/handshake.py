@@ -83,11 +83,16 @@ def reset(session: RedisSession) -> object:
 
 
 def ping(session: RedisSession, *text: bytes) -> object:
-    """PING [message]."""
+    """PING [message]. Start-up scripts wait for PONG, so a node that cannot serve yet does not say it.
+
+    Sentinels and subscribers need no ring, and their clients ping only to see that the connection works.
+    """
     if len(text) > 1:
         raise ArityError(wrong_arity("ping"))
     if session.is_only_subscriber:
         return [b"pong", text[0] if text else b""]
+    if session.api.is_loading() and not (session.server_port.is_sentinel or session.subscriber.count):
+        raise CommandError("LOADING this node has no ring yet; /readyz says why")
     return text[0] if text else "PONG"
 
 

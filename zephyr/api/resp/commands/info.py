@@ -134,7 +134,7 @@ def _persistence(session: RedisSession, _store: StoreStatus) -> Fields:
 
     ioredis holds its commands back while a server is loading, so no failed command would disconnect it.
     """
-    is_loading = not session.commands.served_node().view.owners
+    is_loading = session.api.is_loading()
     if is_loading and session.commands.is_cut_off():
         session.link.quit()
     return {"loading": int(is_loading), "aof_enabled": 0}
