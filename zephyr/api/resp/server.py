@@ -9,7 +9,6 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from math import inf
 from typing import Any, Final
 
 from zephyr.api.listener import Listener
@@ -87,20 +86,28 @@ class RedisApi(RedisServerState):
         backend.offer(ReportReadiness, self.spread.receive)
 
     async def follow(self) -> None:
-        """Keep the slot map current, and tell Sentinel's subscribers of failures."""
+        """Keep the slot map current, tell Sentinel's subscribers of failures, and take the samples of INFO."""
         while True:
             self.view_changed.clear()
             self.push_events()
             assert self.spread is not None
-            wait_s = self.spread.due_s - monotonic_s()
+            self.sample(monotonic_s())
+            wait_s = min(self.spread.due_s, self.samples.due_s) - monotonic_s()
             if self.masters is not None and self.masters.unannounced:
                 wait_s = min(wait_s, LOOK_S)
             if self.topology is not None:
                 self.topology.poll(monotonic_s())
                 wait_s = min(wait_s, self.topology.due_s - monotonic_s(), REPEAT_S)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s if wait_s < inf else None):
+                async with asyncio.timeout(wait_s):
                     await self.view_changed.wait()
+
+    def sample(self, now_s: float) -> None:
+        """Take a sample for INFO, if one is due."""
+        node = self.commands.node
+        if now_s >= self.samples.due_s:
+            used_bytes = 0 if node is None else node.store_usage().bytes_used
+            self.samples.add(now_s, sum(self.statistics.totals().values()), used_bytes)
 
     def push_events(self) -> None:
         """Tell Sentinel's subscribers what has changed."""

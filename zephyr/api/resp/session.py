@@ -20,6 +20,7 @@ from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.link import Link
 from zephyr.api.resp.pace import ConnectionSlice
 from zephyr.api.resp.queued import MultiState
+from zephyr.api.resp.samples import InfoSamples
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.server_port import PortSetting, ServerPort
 from zephyr.api.resp.spec import CommandSpec
@@ -67,6 +68,7 @@ class RedisServerState:
         self.id_base = 0
         """Client IDs count up from here."""
         self.statistics = Statistics(self.commands.counts.error_stats)
+        self.samples = InfoSamples(self.started.monotonic_s)
         self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "renamenx", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)

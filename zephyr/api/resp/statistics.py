@@ -53,6 +53,8 @@ class Statistics:
         """By command, since the start."""
         self.input_bytes = self.output_bytes = 0
         """Since the start, without the overhead of TLS."""
+        self.rejected_connections = 0
+        """Those that `--connections-max` has refused since the start."""
         self._error_stats = error_stats
 
     def of(self, name: str) -> CommandCounts:

@@ -27,6 +27,7 @@ REDIS_VERSION: Final = "7.0.15"
 EVICTION_POLICY: Final = "allkeys-lru"
 """The closest of Redis's policies: any key can be evicted."""
 PATTERNS_MAX: Final = 32
+_UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 
 Fields: TypeAlias = dict[str, object]
 
@@ -119,14 +120,28 @@ def _clients(session: RedisSession, _store: StoreStatus) -> Fields:
 
 
 def _memory(session: RedisSession, store: StoreStatus) -> Fields:
+    samples, used_bytes, rss_bytes = session.api.samples, store.bytes_used, resident_bytes()
+    samples.note_memory(used_bytes)
     return {
-        "used_memory": store.bytes_used,
-        "used_memory_human": f"{store.bytes_used / (1 << 20):.2f}M",
-        "used_memory_rss": resident_bytes(),
+        **_size("used_memory", used_bytes),
+        **_size("used_memory_rss", rss_bytes),
+        **_size("used_memory_peak", samples.peak_bytes),
         "number_of_cached_scripts": len(session.api.scripts.texts),
-        "maxmemory": session.commands.settings.memory,
+        **_size("maxmemory", session.commands.settings.memory),
         "maxmemory_policy": EVICTION_POLICY,
+        "mem_fragmentation_ratio": f"{rss_bytes / used_bytes:.2f}" if rss_bytes and used_bytes else None,
     }
+
+
+def _size(name: str, size_bytes: int | None) -> Fields:
+    """Return a field in bytes, and its twin in the largest unit that it reaches."""
+    if size_bytes is None:
+        return {}
+    human = f"{size_bytes}B"
+    for unit, unit_bytes in _UNITS.items():
+        if size_bytes >= unit_bytes:
+            human = f"{size_bytes / unit_bytes:.2f}{unit}"
+    return {name: size_bytes, f"{name}_human": human}
 
 
 def _persistence(session: RedisSession, _store: StoreStatus) -> Fields:
@@ -147,6 +162,7 @@ def _counters(session: RedisSession, store: StoreStatus) -> dict[str, int]:
         "total_commands_processed": sum(session.api.statistics.totals().values()),
         "total_net_input_bytes": session.api.statistics.input_bytes,
         "total_net_output_bytes": session.api.statistics.output_bytes,
+        "rejected_connections": session.api.statistics.rejected_connections,
         "expired_keys": store.expired,
         "evicted_keys": store.evictions,
         "keyspace_hits": session.commands.counts.hits,
@@ -162,6 +178,7 @@ def _stats(session: RedisSession, store: StoreStatus) -> Fields:
     tracking = node.tracking_status(session.commands.now())
     return {
         **{name: count - statistics.at_reset.get(name, 0) for name, count in _counters(session, store).items()},
+        "instantaneous_ops_per_sec": session.api.samples.commands_per_s,
         "total_error_replies": sum(statistics.errors.values()),
         "pubsub_channels": node.subscribed_name_count(CHANNEL),
         "pubsub_patterns": node.subscribed_name_count(PATTERN),
