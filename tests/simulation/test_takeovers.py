@@ -48,15 +48,6 @@ def test_there_is_no_takeover_in_an_older_cluster_or_without_majorities(changes)
 
 
 @pytest.mark.nightly
-def test_an_owner_that_has_announced_a_long_update_keeps_its_keys_through_a_stall():
-    client = KeyClient()
-    client.cluster.node(client.outsider).coordinator.routes.note_long_rounds(client.first, client.cluster.instant())
-    client.cluster.pause(client.first, 0.5)
-    assert seconds_of(client, increment()) > 0.5
-    assert takeovers(client) == {}
-
-
-@pytest.mark.nightly
 def test_a_miss_of_an_expired_key_does_not_wait_long_for_a_hung_owner():
     client = KeyClient()
     client.cluster.ask(client.outsider, WriteRequest(KEY, b"1", ttl_ms=50), wait_s=0.2)

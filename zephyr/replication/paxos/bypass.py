@@ -2,7 +2,8 @@
 
 Coordinators that disagree about an owner cause rival rounds. Those are harmless only with three owners, majority
 quorums and abstention, and only there does a silence suffice. Anywhere else, the owner must have failed a probe
-(`zephyr.replication.paxos.outliers`). So must one that has announced a long update, which a rival would undo.
+(`zephyr.replication.paxos.outliers`). The same holds for a key while its owner runs a long update, which a rival would
+undo. That ends with the update's reply, and does not concern the owner's other keys.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def is_bypassed(update: QueuedUpdate, owner: NodeId, now: Instant) -> bool:
     routes, writers = update.context.routes, update.placement.writers
     if owner in routes.unfit:
         return True
-    if owner not in routes.silent or routes.has_long_rounds(owner, now):
+    if owner not in routes.silent or routes.runs_long_update(owner, update.request.key, now):
         return False
     return len(writers) == QUICK_OWNERS and _has_spare_owner(update) and len(routes.silent.intersection(writers)) == 1
 

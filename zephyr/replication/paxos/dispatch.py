@@ -244,6 +244,8 @@ class Update(OfferedUpdate):
                 self.wake_at(self.deadline_s)
         else:
             self.waiting[owner] = _FORWARDED
+            if self.limit_s:
+                self.context.routes.add_long_update(self.request.key, self)
             self.open_offer(owner, now)
             self._trace(owner, now)
             has_signals = not self.request.room_bytes or self.context.cluster_version.has(features.SIGNALS)
@@ -282,6 +284,8 @@ class Update(OfferedUpdate):
         """Leave a delegation. Return the memory of a borrowed body, unless this node's replica has taken it over."""
         if self.updates.delegations.by_key:
             self.updates.delegations.leave(self)
+        if self.limit_s:
+            self.context.routes.remove_long_update(self.request.key, self)
         if self._loan is not None:
             self._close_loan()
         OfferedUpdate.retire(self, now)
@@ -383,7 +387,7 @@ class Update(OfferedUpdate):
             return
         self.close_offer(now)
         if outcome.signal is Signal.TAKES_LONG:
-            self.context.routes.note_long_rounds(owner, now)
+            self.context.routes.note_busy(owner, now)
         if (
             outcome.signal is Signal.TAKES_LONG
             and not self.limit_s
