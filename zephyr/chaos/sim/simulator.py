@@ -105,6 +105,12 @@ LOG_LINES_SHOWN = 20
 
 Ticket: TypeAlias = Outcome | tuple[str, int]
 """What `Simulation.submit` returns: an outcome, or the key under which the result will be kept."""
+QueueOf: TypeAlias = Callable[[str, str], object]
+"""(sender, receiver) -> the queue in which their messages wait for earlier ones, or None for a fast link."""
+
+
+def _uplink(sender: str, _receiver: str) -> object:
+    return sender
 
 
 @dataclass
@@ -169,6 +175,9 @@ class Simulation(Network):
         """Time between two looks at a condition, or for an outcome."""
         self.wait_max_s = 60.0
         """Time after which such a wait fails."""
+        self._link_bytes_per_s = math.inf
+        self._queue_of: QueueOf = _uplink
+        self._queues_free_s: dict[object, float] = {}
         self._lives = 0
         self._streams = 0
 
@@ -317,6 +326,11 @@ class Simulation(Network):
         for one in side:
             if one in self.nodes:
                 self.cut(one, *(other for other in self.nodes if other not in side))
+
+    def limit_links(self, bytes_per_s: float, queue_of: QueueOf = _uplink) -> None:
+        """Send the calls and replies of each queue one after the other, at this rate. Gossip does not wait."""
+        self._link_bytes_per_s = bytes_per_s
+        self._queue_of = queue_of
 
     def cut_etcd(self, *hosts: str) -> None:
         """Keep exactly these hosts from reaching etcd."""
@@ -642,7 +656,16 @@ class Simulation(Network):
     def _send(self, caller: SimulatedNode, effect: SendPeer) -> None:
         """Send a call, after the connections that the same effects ask for have been made."""
         delay_s = self.fetch_s if effect.operation == Operation.FETCH else 0.0
+        delay_s += self._link_delay_s(caller.host, _host_of(caller, effect.node_id), effect.arguments)
         self.at(self.now_s + delay_s, lambda: self._depart(caller, effect))
+
+    def _link_delay_s(self, sender: str, receiver: str, fields: tuple[object, ...]) -> float:
+        """Put a message into the queue of a slow link. Return the time until it has been sent."""
+        if self._link_bytes_per_s == math.inf or (queue := self._queue_of(sender, receiver)) is None:
+            return 0.0
+        free_s = max(self._queues_free_s.get(queue, 0.0), self.now_s)
+        self._queues_free_s[queue] = free_s + len(encode_reply(0, 0, fields)) / self._link_bytes_per_s
+        return self._queues_free_s[queue] - self.now_s
 
     def _depart(self, caller: SimulatedNode, effect: SendPeer) -> None:
         host = _host_of(caller, effect.node_id)
@@ -669,7 +692,8 @@ class Simulation(Network):
     def _answer(self, caller: SimulatedNode, effect: SendPeer, reply: Answer) -> None:
         if self._passes(_host_of(caller, effect.node_id), caller.host, effect.operation):
             copy_s = self.copy_s if effect.operation in _PAGES else 0.0
-            self.at(self.now_s + copy_s + self._latency_s(), lambda: self._return(caller, effect.call_id, reply))
+            delay_s = copy_s + self._link_delay_s(_host_of(caller, effect.node_id), caller.host, reply[1])
+            self.at(self.now_s + delay_s + self._latency_s(), lambda: self._return(caller, effect.call_id, reply))
 
     def _return(self, caller: SimulatedNode, call_id: int, reply: Answer) -> None:
         if caller.stopped or self._is_paused(caller, lambda: self._return(caller, call_id, reply)):
