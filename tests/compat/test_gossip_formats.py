@@ -20,6 +20,7 @@ from zephyr.protocol.gossip import (
     PAYLOAD_BYTES_MAX,
     Ack,
     Alive,
+    BacklogReport,
     Dead,
     Exit,
     Left,
@@ -81,6 +82,10 @@ def test_a_node_reads_the_bytes_of_all_versions(reader, version, member, payload
     assert envelope(reader, KEYRING).open(golden(version, "encrypted")).messages == one_of_each(member, payload)
     sync = Sync((SyncEntry(member, 1, "suspect"),), True, by_join=version > 1)
     assert envelope(reader).open_stream(golden(version, "stream")).messages == (sync,)
+
+
+def test_the_backlog_report_of_version_8_keeps_its_bytes():
+    assert encode_message(BacklogReport(2_000_000)) == bytes.fromhex("920cce001e8480")
 
 
 def test_the_hellos_of_all_versions_are_read():

@@ -7,7 +7,8 @@ import pytest
 from tests.support.simulation.updates import KEY, KeyClient, block
 from zephyr.chaos.sim.network import Constant, Path
 from zephyr.chaos.values import incompressible
-from zephyr.protocol.frames import encode_reply
+from zephyr.protocol import features
+from zephyr.protocol.model import WriteRequest
 
 QUEUES = {
     "all links": lambda _entry, *ends: ends,
@@ -16,27 +17,8 @@ QUEUES = {
 }
 
 
-def limit_links(cluster, bytes_per_s, queue_of):
-    """Make messages wait for the earlier ones in `queue_of(sender, receiver)`. None stands for a fast link."""
-    free_s, depart, answer = {}, cluster._depart, cluster._answer
-
-    def send(queue, fields, action):
-        if queue is None:
-            action()
-        else:
-            free_s[queue] = max(free_s.get(queue, 0), cluster.now_s) + len(encode_reply(0, 0, fields)) / bytes_per_s
-            cluster.at(free_s[queue], action)
-
-    cluster._depart = lambda node, call: send(
-        queue_of(node.host, call.node_id), call.arguments, lambda: depart(node, call)
-    )
-    cluster._answer = lambda node, call, reply: send(
-        queue_of(call.node_id, node.host), reply[1], lambda: answer(node, call, reply)
-    )
-
-
-def warm_client():
-    client = KeyClient()
+def warm_client(**changes):
+    client = KeyClient(**changes)
     client.cluster.poll_s = 0.005
     client.cluster.set_path(Path(Constant(0.0005)))
     for _ in range(5):
@@ -56,14 +38,46 @@ def store(client, size_bytes, count=1):
 @pytest.mark.parametrize(("bytes_per_s", "count"), [(5e6, 1), (5e6, 8), (12e6, 16)])
 def test_long_updates_are_not_taken_from_a_healthy_owner(links, bytes_per_s, count):
     client = warm_client()
-    limit_links(client.cluster, bytes_per_s, partial(QUEUES[links], client.outsider))
+    client.cluster.limit_links(bytes_per_s, partial(QUEUES[links], client.outsider))
     store(client, 1_000_000, count)
     assert not client.updates(client.outsider).offers.takeovers
 
 
-def test_on_an_even_slower_link_an_update_is_taken_over_only_once():
+@pytest.mark.nightly(but=["all uplinks"])
+@pytest.mark.parametrize("links", QUEUES)
+def test_an_update_that_needs_most_of_its_time_for_its_transfers_is_not_taken_over(links):
     client = warm_client()
-    limit_links(client.cluster, 3e5, lambda *ends: ends)
+    client.cluster.limit_links(2e6, partial(QUEUES[links], client.outsider))
+    assert store(client, 1_000_000) > 0.5
+    assert not client.updates(client.outsider).offers.takeovers
+
+
+@pytest.mark.nightly(but=["outsider"])
+@pytest.mark.parametrize("entry", ["outsider", "second"])
+def test_a_small_update_of_a_large_value_is_not_taken_over(entry):
+    client = warm_client()
+    store(client, 1_000_000)
+    client.cluster.wait(0.1)
+    client.cluster.limit_links(1.5e6)
+    assert client.cluster.ask(getattr(client, entry), block([b"expire", KEY, b"100"])).replies == [1]
+    assert not client.updates(getattr(client, entry)).offers.takeovers
+
+
+def test_an_update_behind_a_large_plain_write_is_not_taken_over():
+    client = warm_client()
+    client.cluster.limit_links(2e6)
+    client.cluster.submit(client.outsider, WriteRequest(b"other", incompressible(400_000)))
+    client.cluster.wait(0.001)
+    assert store(client, 10) > 0.3
+    assert not client.updates(client.outsider).offers.takeovers
+
+
+@pytest.mark.parametrize("cause", ["older cluster", "no datagrams"])
+def test_without_datagrams_an_update_on_a_slow_link_is_taken_over_only_once(cause):
+    client = warm_client(**({"version_max": features.TAKEOVER} if cause == "older cluster" else {}))
+    if cause == "no datagrams":
+        client.cluster.udp_blocked[client.first] = True
+    client.cluster.limit_links(3e5, lambda *ends: ends)
     store(client, 100_000)
     assert client.updates(client.outsider).offers.takeovers == {"withdrawn": 1}
 
@@ -72,6 +86,27 @@ def test_on_an_even_slower_link_an_update_is_taken_over_only_once():
 def test_a_hung_owner_is_still_left_and_earlier_long_updates_do_not_delay_that(size_bytes, limit_s):
     client = warm_client()
     store(client, 1_000_000)
-    client.cluster.ask(client.outsider, block([b"del", KEY]), wait_s=2.1)
+    client.cluster.ask(client.outsider, block([b"del", KEY]), wait_s=0.05)
     client.cluster.pause(client.first, 5)
     assert store(client, size_bytes) < limit_s
+
+
+@pytest.mark.parametrize(("size_bytes", "limit_s"), [(100, 0.2), (1_000_000, 1.0)])
+def test_an_owner_with_blocked_tcp_is_left_although_it_acks_and_has_large_values_to_send(size_bytes, limit_s):
+    client = warm_client()
+    client.cluster.tcp_stalled[client.first] = True
+    client.cluster.submit(client.first, WriteRequest(b"other", incompressible(1_000_000)))
+    assert store(client, size_bytes) < limit_s
+
+
+def test_an_owner_that_hangs_after_it_has_reported_its_backlog_is_soon_silent():
+    client = warm_client()
+    store(client, 1_000_000)
+    client.cluster.limit_links(1.5e6)
+    client.cluster.submit(client.outsider, block([b"expire", KEY, b"100"]))
+    client.cluster.wait(0.3)
+    silent = client.cluster.node(client.outsider).coordinator.routes.silent
+    assert not silent
+    client.cluster.stop(client.first)
+    client.cluster.wait(0.15)
+    assert silent == {client.first}

@@ -13,8 +13,10 @@ from zephyr.gossip.codec import encode_message
 from zephyr.gossip.id_conflicts import IdConflicts
 from zephyr.gossip.local import GossipContext
 from zephyr.gossip.table import MemberEntry
+from zephyr.protocol import features
 from zephyr.protocol.gossip import (
     Ack,
+    BacklogReport,
     Packet,
     Ping,
 )
@@ -35,6 +37,7 @@ class PingHandler:
 
     def __init__(self, context: GossipContext, id_conflicts: IdConflicts) -> None:
         self.payload = b""
+        self._backlog_bytes = 0
         self._pinged_all: dict[int, tuple[NodeId, float]] = {}
         """Open pings of `ping_all`: sequence -> (member, monotonic seconds of the ping)."""
         self._pace = context.pace
@@ -47,6 +50,10 @@ class PingHandler:
     def set_payload(self, payload: bytes) -> None:
         """Send this with each ack from now on."""
         self.payload = payload
+
+    def set_backlog(self, size_bytes: int) -> None:
+        """Report this with the direct acks from now on, unless it is 0."""
+        self._backlog_bytes = size_bytes
 
     def ping(self, target: MemberEntry) -> int:
         """Ping a member, and return the sequence of the ping."""
@@ -75,6 +82,8 @@ class PingHandler:
             self._outbox.answer(packet, source, answer)
             return
         answer = [self.ack(message.sequence)]
+        if self._backlog_bytes and self._own.identity.version >= features.BACKLOG_REPORTS:
+            answer.append(encode_message(BacklogReport(self._backlog_bytes)))
         answer += self._accusations(record)
         self._outbox.send(source, answer, with_broadcasts=source == record.member.gossip)
 

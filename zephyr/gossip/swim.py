@@ -90,6 +90,7 @@ from zephyr.protocol.gossip import (
     PAYLOAD_BYTES_MAX,
     Ack,
     Alive,
+    BacklogReport,
     Dead,
     Exit,
     Left,
@@ -217,6 +218,17 @@ class Swim:
         """Ping the live members, or those `among` them, and the dead ones in `silent`. Statuses show the replies."""
         self._pings.ping_all(now, silent=silent, among=among)
         return self._outbox.flush()
+
+    def ping(self, node_ids: Iterable[NodeId]) -> list[Effect]:
+        """Ping these members by UDP. Gossip does not wait for the acks."""
+        for node_id in node_ids:
+            if (record := self.table.members.get(node_id)) is not None:
+                self._pings.ping(record)
+        return self._outbox.flush()
+
+    def set_backlog(self, size_bytes: int) -> None:
+        """Tell those who ping behind how many bytes this node's replies over TCP wait."""
+        self._pings.set_backlog(size_bytes)
 
     def take_reporters(self) -> dict[NodeId, bool]:
         """Return the members whose payloads have arrived since the last call, each with whether it has changed."""
@@ -389,6 +401,7 @@ class Swim:
         return {
             Ping: self._pings.on_ping,
             Ack: self._on_ack,
+            BacklogReport: lambda *_: None,  # It is for `zephyr.replication.silence`.
             PingRequest: self._relays.on_request,
             Nack: self._prober.on_nack,
             Alive: lambda message, packet, source, now: self._alive_handler.on_alive(message, now, packet, source),

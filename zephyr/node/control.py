@@ -21,7 +21,6 @@ from zephyr.membership.turns import ASK_AGAIN_S
 from zephyr.membership.warm_restart import WarmRestart
 from zephyr.node.links import Links
 from zephyr.protocol.events import (
-    DatagramReceived,
     DrainRequested,
     Effect,
     EtcdCallFailed,
@@ -122,7 +121,6 @@ class ControlPlane:
         }
         handlers |= dict.fromkeys(
             (
-                DatagramReceived,
                 StreamReceived,
                 StreamReplied,
                 StreamFailed,

@@ -109,3 +109,5 @@ TAKEOVER: Final = 7
 
 LONG_KEYS: Final = 8
 """A key may have 16 KiB instead of 1 KiB."""
+BACKLOG_REPORTS: Final = 8
+"""A node tells by UDP that its replies wait behind large values."""

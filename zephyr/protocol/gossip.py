@@ -51,6 +51,12 @@ class Ack(NamedTuple):
     """Recent lag of the sender's event loop. The network did not cause this part of the round trip."""
 
 
+class BacklogReport(NamedTuple):
+    """Follows an `Ack` while the sender's replies over TCP wait behind large values. Needs cluster version 8."""
+
+    size_bytes: Count
+
+
 class PingRequest(NamedTuple):
     """SWIM's indirect probe: a helper pings the target, and relays its `Ack` or sends a `Nack` in time."""
 
@@ -123,7 +129,7 @@ class Sync(NamedTuple):
     """Whether this push-pull is with a seed of `--join`. Only such an exchange can merge clusters."""
 
 
-GossipMessage: TypeAlias = Ping | Ack | PingRequest | Nack | Alive | Suspect | Exit | Dead | Left | Sync
+GossipMessage: TypeAlias = Ping | Ack | BacklogReport | PingRequest | Nack | Alive | Suspect | Exit | Dead | Left | Sync
 
 MESSAGE_TYPES: Final[dict[int, tuple[type, str]]] = {
     1: (Ping, "ping"),
@@ -136,6 +142,7 @@ MESSAGE_TYPES: Final[dict[int, tuple[type, str]]] = {
     8: (Dead, "dead"),
     9: (Left, "left"),
     11: (Sync, "sync"),
+    12: (BacklogReport, "backlog"),
 }
 """Number on the wire -> (message, its name in metrics). Number 10 is retired."""
 

@@ -6,11 +6,20 @@
     silent        it has then left a ping unanswered for as long   reads hedge, and its updates are taken over
 
 The patience grows with the latency of the other peers, which shows the load of the cluster, and with the distance of
-this one. It also grows after a long update was sent, behind which a ping has to wait. A node whose own timer is late
-waits longer, because the reply may be in its socket.
+this one. It also grows while the peer has a large update of this node, whose takeover would send it again. A node whose
+own timer is late waits longer, because the reply may be in its socket.
+
+On a slow link, a ping or its reply waits behind large values (`zephyr.replication.backlog`). So an overdue peer is also
+pinged by UDP, which does not wait in that queue, and adds its own backlog to the ack:
+
+    its datagrams   a backlog is ahead of the ping or its reply   the peer    and is silent
+    have stopped    yes or no                                     hangs       after the patience
+    arrive          no                                            lacks TCP   after the patience
+    arrive          yes                                           is slow     once the slowest link would have sent it
 
 Silence is a local guess, and is often wrong. It changes no lease, suspicion or ring, and no safety rule depends on it.
-Only a peer for which a request waits is pinged, so a healthy cluster sends nothing. Pings need cluster version 7.
+Only a peer for which a request waits is pinged, so a healthy cluster sends nothing. Pings need cluster version 7,
+and those by UDP version 8.
 """
 
 from __future__ import annotations
@@ -23,8 +32,10 @@ from typing import Final
 from zephyr.context import NodeContext
 from zephyr.protocol import features
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.gossip import BacklogReport, Packet
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import AskBusy, BusyReport, reply_of
+from zephyr.replication.backlog import Backlog
 from zephyr.replication.requests import RequestTable
 from zephyr.replication.routes import Routes
 
@@ -33,9 +44,17 @@ PATIENCE_ROUND_TRIPS: Final = 3
 """The patience grows by so many usual latencies."""
 PATIENCE_SHARE_MAX: Final = 0.2
 """Its limit, as a share of `--request-timeout`. A takeover must fit into the rest."""
-LONG_UPDATE_BYTES: Final = 64 << 10
 SLOW_LINK_BYTES_PER_S: Final = 4e6
 """The patience grows by the time that a long update takes on such a link."""
+SLOWEST_LINK_BYTES_PER_S: Final = 2e5
+"""A backlog explains a missing reply for the time that it takes on such a link, within the two limits below."""
+OWN_BACKLOG_SHARE_MAX: Final = 0.45
+"""As a share of `--request-timeout`. An update whose first transfer takes longer has no time for the further ones."""
+BACKLOG_SHARE_MAX: Final = 1 - PATIENCE_SHARE_MAX
+"""The same for the backlogs of both nodes together."""
+DATAGRAMS_PER_PATIENCE: Final = 2
+DATAGRAMS_MISSED_MAX: Final = 3
+"""After so many periods without a datagram, no backlog explains the silence."""
 LAG_IGNORED_S: Final = 0.01
 LAG_MAX_S: Final = 0.5
 PING_PERIOD_S: Final = 0.5
@@ -50,17 +69,21 @@ class _Peer:
         self.patience_s = PATIENCE_MIN_S
         self.patience_until_s = -inf
         """The patience is computed again from then on."""
-        self.transfer_s = 0.0
-        self.transfer_until_s = -inf
-        """The time for the longest recent update on a slow link, and that update's timeout."""
 
 
 class _Watch:
     """The wait for any reply of a peer."""
 
-    def __init__(self, due_s: float) -> None:
+    def __init__(self, began_s: float, due_s: float) -> None:
+        self.began_s = began_s
         self.due_s = due_s
         self.pinged_s = inf
+        self.datagram_due_s = inf
+        self.datagram_heard_s = -inf
+        self.own_backlog_bytes = 0
+        """What was ahead of the ping."""
+        self.peer_backlog_bytes = 0
+        """The most that the peer has reported to be ahead of its reply."""
 
 
 class SilenceDetector:
@@ -68,6 +91,7 @@ class SilenceDetector:
 
     def __init__(self, node: NodeContext, routes: Routes, requests: RequestTable) -> None:
         self.silent = routes.silent
+        self.backlog = Backlog()
         self._calls = node.calls
         self._outbox = node.outbox
         self._cluster_version = node.cluster_version
@@ -78,6 +102,7 @@ class SilenceDetector:
         """As of the last `poll`."""
         self._peers: dict[NodeId, _Peer] = {}
         self._watches: dict[NodeId, _Watch] = {}
+        self._datagram_targets: dict[NodeId, None] = {}
 
     def _peer(self, node_id: NodeId) -> _Peer:
         peer = self._peers.get(node_id)
@@ -90,14 +115,10 @@ class SilenceDetector:
         peer = self._peer(node_id)
         peer.asked_s = min(peer.asked_s, now.monotonic_s)
 
-    def note_long_update(self, node_id: NodeId, size_bytes: int, now: Instant) -> None:
-        """Note an update that is sent to the peer. A takeover would send it again, over links that may be full."""
-        peer, transfer_s = self._peer(node_id), size_bytes / SLOW_LINK_BYTES_PER_S
-        earlier_s = peer.transfer_s if now.monotonic_s < peer.transfer_until_s else 0.0
-        if 2 * transfer_s >= earlier_s:  # Far shorter updates must not keep the patience high.
-            peer.transfer_s = max(transfer_s, earlier_s)
-            peer.transfer_until_s = now.monotonic_s + self._timeout_s
-            peer.patience_until_s = -inf
+    def note_long_update(self, node_id: NodeId, call_id: int, size_bytes: int, deadline_s: float, now: Instant) -> None:
+        """Note a call with large updates. A takeover would send them again, over links that may be full."""
+        self.backlog.add(call_id, size_bytes, deadline_s, now, node_id)
+        self._peer(node_id).patience_until_s = -inf
 
     def note_reply(self, node_id: NodeId, now: Instant) -> None:
         """Note any reply."""
@@ -127,7 +148,7 @@ class SilenceDetector:
             latencies = self._routes.latencies
             usual_s = max(latencies.usual_s(without=node_id), latencies.distance_s(node_id))
             limit_s = max(PATIENCE_MIN_S, PATIENCE_SHARE_MAX * self._timeout_s)
-            transfer_s = peer.transfer_s if now.monotonic_s < peer.transfer_until_s else 0.0
+            transfer_s = self.backlog.longest_update_bytes(node_id) / SLOW_LINK_BYTES_PER_S
             peer.patience_s = min(PATIENCE_MIN_S + PATIENCE_ROUND_TRIPS * usual_s + transfer_s, limit_s)
             peer.patience_until_s = now.monotonic_s + PATIENCE_MIN_S / 2
         return peer.patience_s
@@ -141,26 +162,51 @@ class SilenceDetector:
             if node_id not in self._watches and self._cluster_version.has(features.TAKEOVER):
                 peer = self._peer(node_id)
                 due_s = max(min(since_s, peer.asked_s), peer.heard_s) + self.patience_s(node_id, now)
-                self._watches[node_id] = _Watch(due_s)
+                self._watches[node_id] = _Watch(max(since_s, peer.heard_s), due_s)
                 self._outbox.wake_by(due_s)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return min([watch.due_s for watch in self._watches.values()]) if self._watches else inf
+        if not self._watches:
+            return inf
+        return min([min(watch.due_s, watch.datagram_due_s) for watch in self._watches.values()])
 
     def poll(self, now: Instant) -> None:
         """Ping the watched peers that are overdue or silent, and judge those that were pinged."""
         if self._unreachable is not self._routes.unreachable:
             self._follow_members()
+        self.backlog.sweep(now)
         for node_id, watch in list(self._watches.items()):
             if not self._cluster_version.has(features.TAKEOVER):
                 self._unwatch(node_id)
-            elif watch.due_s > now.monotonic_s:
                 continue
-            elif watch.pinged_s == inf or node_id in self.silent:
+            if watch.datagram_due_s <= now.monotonic_s:
+                watch.datagram_due_s = now.monotonic_s + self._datagram_period_s(node_id, now)
+                self._datagram_targets[node_id] = None
+            if watch.due_s > now.monotonic_s:
+                continue
+            if watch.pinged_s == inf or node_id in self.silent:
                 self._ping(node_id, watch, now)
             else:
                 self._judge(node_id, watch, now)
+
+    def _datagram_period_s(self, node_id: NodeId, now: Instant) -> float:
+        return self.patience_s(node_id, now) / DATAGRAMS_PER_PATIENCE
+
+    def take_datagram_targets(self) -> list[NodeId]:
+        """Return the peers that gossip must ping now, and forget them."""
+        node_ids = list(self._datagram_targets)
+        self._datagram_targets.clear()
+        return node_ids
+
+    def note_datagram(self, packet: Packet, now: Instant) -> None:
+        """Note any packet of gossip, which shows that its sender runs."""
+        watch = self._watches.get(packet.sender)
+        if watch is not None:
+            watch.datagram_heard_s = now.monotonic_s
+            for message in packet.messages:
+                if isinstance(message, BacklogReport):
+                    watch.peer_backlog_bytes = max(watch.peer_backlog_bytes, message.size_bytes)
 
     def _follow_members(self) -> None:
         """Forget the peers that are gone, and those that are back. All coordinators then agree on them at once."""
@@ -174,6 +220,9 @@ class SilenceDetector:
     def _ping(self, node_id: NodeId, watch: _Watch, now: Instant) -> None:
         watch.pinged_s = now.monotonic_s
         watch.due_s = now.monotonic_s + (PING_PERIOD_S if node_id in self.silent else self.patience_s(node_id, now))
+        if node_id not in self.silent and self._cluster_version.has(features.BACKLOG_REPORTS):
+            watch.datagram_due_s = now.monotonic_s + self._datagram_period_s(node_id, now)
+            watch.own_backlog_bytes = self.backlog.size_bytes()
         self.note_call(node_id, now)
         on_answered = partial(self._on_answered, node_id, now.monotonic_s)
         deadline_s = now.monotonic_s + self._timeout_s
@@ -191,9 +240,18 @@ class SilenceDetector:
         if lag_s > LAG_MAX_S:  # This node was paused, perhaps before the ping had left.
             self._ping(node_id, watch, now)
             return
-        watch.due_s = watch.pinged_s + self.patience_s(node_id, now) + (2 * lag_s if lag_s > LAG_IGNORED_S else 0.0)
+        running_until_s = watch.datagram_heard_s + DATAGRAMS_MISSED_MAX * self._datagram_period_s(node_id, now)
+        explained_until_s = min(running_until_s, watch.began_s + self._backlog_s(watch))
+        watch.due_s = max(watch.pinged_s + self.patience_s(node_id, now), explained_until_s)
+        watch.due_s += 2 * lag_s if lag_s > LAG_IGNORED_S else 0.0
         if watch.due_s <= now.monotonic_s:
             watch.due_s = now.monotonic_s + PING_PERIOD_S
+            watch.datagram_due_s = inf
             self.silent.add(node_id)
             self._routes.rank_again()
             self._requests.tell_of_silence(node_id, now)
+
+    def _backlog_s(self, watch: _Watch) -> float:
+        """Return for how long large values may delay the ping and its reply."""
+        own_s = min(watch.own_backlog_bytes / SLOWEST_LINK_BYTES_PER_S, OWN_BACKLOG_SHARE_MAX * self._timeout_s)
+        return min(own_s + watch.peer_backlog_bytes / SLOWEST_LINK_BYTES_PER_S, BACKLOG_SHARE_MAX * self._timeout_s)

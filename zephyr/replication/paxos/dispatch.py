@@ -137,7 +137,7 @@ class UpdateDispatcher:
     def end_turn(self, now: Instant) -> None:
         """Start the rounds, and forward the updates of this turn."""
         self.proposer.waits.end_turn(now)
-        self.forwarder.end_turn()
+        self.forwarder.end_turn(now)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""

@@ -23,10 +23,10 @@ from zephyr.protocol.operations import (
     UpdateOutcomes,
     reply_of,
 )
+from zephyr.replication.backlog import LARGE_BYTES
 from zephyr.replication.batches import SHARED_DEADLINE_S
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.paxos.queue import QueuedUpdate
-from zephyr.replication.silence import LONG_UPDATE_BYTES
 from zephyr.updates.codec import UPDATE_BYTES, encode_update, frame_bytes
 
 assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
@@ -55,8 +55,6 @@ class Forwarder:
         placement, deadline_s = update.placement, update.deadline_s
         message = encode_update(request, deadline_s - now.monotonic_s)
         size_bytes = frame_bytes(request, message)
-        if len(message.value) > LONG_UPDATE_BYTES:
-            self._context.silence.note_long_update(owner, len(message.value), now)
         if self._context.cluster_version.has(features.LATE_WRITES):
             message.signature = request.signature
             if request.late_s < inf:
@@ -78,7 +76,7 @@ class Forwarder:
         call.updates.append(update)
         call.messages.append(message)
 
-    def end_turn(self) -> None:
+    def end_turn(self, now: Instant) -> None:
         """Emit the calls of this turn."""
         calls, emit = self._context.calls, self._context.outbox.emit
         # The cluster version can fall during a turn.
@@ -93,13 +91,17 @@ class Forwarder:
             deadline_s, version = min([item.deadline_s for item in call.updates]), call.updates[0].placement.version
             offer_ids = [item.offer_id for item in call.messages]
             on_answered = partial(self._on_answered, call.owner, call.updates, offer_ids)
-            emit(calls.open(call.owner, message, deadline_s, on_answered, ring_version=version, is_control=False))
+            sent = calls.open(call.owner, message, deadline_s, on_answered, ring_version=version, is_control=False)
+            emit(sent)
+            if large_bytes := sum(len(item.value) for item in call.messages if len(item.value) > LARGE_BYTES):
+                self._context.silence.note_long_update(call.owner, sent.call_id, large_bytes, deadline_s, now)
         self._unsent.clear()
         self._with_room.clear()
 
     def _on_answered(
         self, owner: NodeId, updates: list[QueuedUpdate], offer_ids: list[bytes], event: PeerAnswered, now: Instant
     ) -> None:
+        self._context.silence.backlog.remove(event.call_id)
         if event.status <= UNSENT:
             self._context.latencies.count_unanswered(owner, len(updates))
         else:

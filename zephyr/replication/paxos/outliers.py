@@ -134,6 +134,7 @@ class OutlierDetector:
     def serve_busy(self, _question: AskBusy, _version: RingVersion, now: Instant) -> BusyReport:
         """Say whether this node has long work."""
         context = self._context
+        context.silence.backlog.note_answered_ping(now)
         is_busy = self._has_long_work() or now.monotonic_s < context.scheduler.busy_s + BUSY_AFTER_S
         return BusyReport(
             is_busy, is_busy and context.cluster_version.has(features.TAKEOVER) and self._has_long_rounds()
