@@ -254,7 +254,12 @@ VERSION_7 = {
     "fence": (op.Fence(OFFER_ID), op.Testimony(is_fenced=True)),
     "receipt": (op.Fence(OFFER_ID), op.Testimony(RECEIPT, VERSION, bytes(range(16)))),
 }
-VERSION_8 = {}
+VERSION_8 = {
+    "list with all copies": (
+        op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
+        op.KeyList((), SLOT + 1, b"", (), has_all_copies=True),
+    ),
+}
 BY_VERSION = dict(
     enumerate([VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, VERSION_8], 1)
 )

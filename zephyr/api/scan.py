@@ -35,14 +35,19 @@ class ClientScan:
             return None
         return replace(self.request, limit=missing, cursor=self.cursor, timeout_s=remaining_s)
 
-    def take(self, page: ScanPage) -> None:
-        """Add a page of the cluster. A failure ends the listing. Raises `RefusedError` if it is the first page."""
-        if page.failure is None:
+    def take(self, page: ScanPage, elapsed_s: float = 0.0) -> None:
+        """Add a page of the cluster. A failure ends the listing. Raises `RefusedError` if it is the first page.
+
+        A later page that has used up the rest of the time is left to the next request, which can wait longer for a
+        member with a last copy.
+        """
+        if page.failure is None and not (self._rounds and elapsed_s >= self.timeout_s):
             self._rounds += 1
             self.keys += page.keys
             self.cursor = page.cursor
         elif self._rounds:
             self._rounds = ROUNDS_MAX
         else:
+            assert page.failure is not None
             problem = errors.FAILURES[page.failure]
             raise RefusedError(problem, page.detail or problem.title)

@@ -109,5 +109,7 @@ TAKEOVER: Final = 7
 
 LONG_KEYS: Final = 8
 """A key may have 16 KiB instead of 1 KiB."""
+INTACT_LISTS: Final = 8
+"""A member's list of keys says whether it has kept every copy."""
 BACKLOG_REPORTS: Final = 8
 """A node tells by UDP that its replies wait behind large values."""

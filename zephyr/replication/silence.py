@@ -141,6 +141,11 @@ class SilenceDetector:
         owed_s = self.owed_s(node_id, now)
         return owed_s >= PATIENCE_MIN_S and (node_id in self.silent or owed_s >= self.patience_s(node_id, now))
 
+    def silent_since_s(self, node_id: NodeId) -> float:
+        """Return the monotonic second since which requests have waited for a silent peer. Infinite for any other."""
+        watch = self._watches.get(node_id)
+        return inf if watch is None or node_id not in self.silent else watch.began_s
+
     def patience_s(self, node_id: NodeId, now: Instant) -> float:
         """Return the time within which a peer should reply."""
         peer = self._peer(node_id)

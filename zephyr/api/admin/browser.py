@@ -69,7 +69,7 @@ class KeyBrowser:
         with self._admitted():
             began_s = self._now().monotonic_s
             while (request := scan.due(self._now().monotonic_s - began_s)) is not None:
-                scan.take(await ask(self._backend, request, self._now()))
+                scan.take(await ask(self._backend, request, self._now()), self._now().monotonic_s - began_s)
             is_detailed = self._node().has(features.BROWSING)
             if is_detailed and scan.keys:
                 rows = await self._inspected(InspectRequest(database, tuple(scan.keys)))
@@ -101,12 +101,20 @@ class KeyBrowser:
             until_s = self._now().monotonic_s + SAMPLING_S
             for first_slot in range(0, SLOTS, LIST_PAGE_SLOTS_MAX):
                 request.first_slot = first_slot
-                samples.append(await ask(self._backend, request, self._now()))
-                request.passed_over += samples[-1].silent  # The next owners take their slots.
+                samples.append(await self._sample(request))
                 if samples[-1].failure is not None or self._now().monotonic_s >= until_s:
                     break
         _check(samples[0])
         return _prefixes_page(request.prefix, samples)
+
+    async def _sample(self, request: SampleRequest) -> Sample:
+        """Take one sample. The next owners take the slots of the members that miss it, also in later samples."""
+        sample: Sample = await ask(self._backend, request, self._now())
+        if sample.silent and sample.failure is None:
+            request.passed_over += sample.silent
+            sample = await ask(self._backend, request, self._now())
+        request.passed_over += sample.silent
+        return sample
 
     @contextmanager
     def _admitted(self) -> Iterator[None]:

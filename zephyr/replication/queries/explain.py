@@ -13,6 +13,7 @@ from zephyr.protocol.operations import Explain, KeyState
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.miss_causes import OwnerCopy, agreed_removal
 from zephyr.replication.queries.coverage import CoverageQuery
+from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.head import value_bytes
 from zephyr.store.record import (
@@ -34,7 +35,7 @@ from zephyr.store.removals import (
 from zephyr.store.signatures import is_stamped_by
 
 TIMEOUT_S: Final = 1.0
-"""The result names the owners that did not answer within this time."""
+"""The result names the owners that did not answer within this time, or have been silent for `SEARCH_S`."""
 
 
 def explain(
@@ -42,7 +43,7 @@ def explain(
 ) -> CoverageQuery:
     """Return the coverage query that asks each member of the ring for its state of a key."""
     conclude = partial(_explanation, context, request.key)
-    return CoverageQuery(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living)
+    return CoverageQuery(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living, lambda _: SEARCH_S)
 
 
 def _explanation(context: JobContext, key: Key, replies: dict[NodeId, KeyState]) -> Explanation:

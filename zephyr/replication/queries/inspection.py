@@ -25,13 +25,14 @@ from zephyr.protocol.model import (
 from zephyr.protocol.operations import Inspect, Inspected, KeyFacts, Refusal, bad_request
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
+from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, revision_of, value_bytes
 from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_type, record_version
 
 TIMEOUT_S: Final = 1.0
-"""After this time, the query uses the replies that have arrived."""
+"""After this time, the query uses the replies that have arrived. It waits for a silent owner as long as a read does."""
 
 
 def inspect(
@@ -44,7 +45,8 @@ def inspect(
         return is_routable(node_id) and any(node_id in context.placements.of(slot).owners for slot in slots)
 
     message = Inspect(request.database, request.names, request.wants_preview)
-    return CoverageQuery(message, now.monotonic_s + TIMEOUT_S, partial(_inspection, context, slots), is_asked)
+    conclude = partial(_inspection, context, slots)
+    return CoverageQuery(message, now.monotonic_s + TIMEOUT_S, conclude, is_asked, lambda _: SEARCH_S)
 
 
 def _inspection(context: JobContext, slots: list[int], replies: dict[NodeId, Inspected]) -> Inspection:

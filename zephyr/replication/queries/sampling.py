@@ -43,7 +43,14 @@ def sample(
     members = [item for item in context.replica.member_ids() if is_routable(item) and item not in request.passed_over]
     limit = max(1, min(SAMPLE_KEYS_MAX, KEYS_OF_ALL // max(1, len(members))))
     message = SampleKeys(request.database, request.prefix, request.first_slot, tuple(members), limit)
-    return CoverageQuery(message, now.monotonic_s + TIMEOUT_S, partial(_sample, members), lambda item: item in members)
+    conclude = partial(_sample, members)
+    silence_max_s = partial(_silence_max_s, context)
+    return CoverageQuery(message, now.monotonic_s + TIMEOUT_S, conclude, lambda item: item in members, silence_max_s)
+
+
+def _silence_max_s(context: JobContext, replies: dict[NodeId, Sampled]) -> float:
+    """Do not wait for silent members if each slot has another owner. An estimate needs no last copy."""
+    return 0.0 if len(context.replica.member_ids()) - len(replies) < context.replica.ring.replicas else TIMEOUT_S
 
 
 def _sample(members: list[NodeId], replies: dict[NodeId, Sampled]) -> Sample:

@@ -8,6 +8,9 @@ Each slot of the page needs replies from as many owners in sync as a quorum read
 slot with fewer replies. A key that exists during the whole scan is therefore never left out. The newest version of a
 key decides whether it is listed.
 
+Eviction weakens that, because a key may be left at only one owner. So a page ends without a silent member at once only
+if all the others have kept every copy. Otherwise, it waits until that member has been silent for `--request-timeout`.
+
 A reply does not name the slots that it covers: they follow from the ring. So a member lists keys only for a caller with
 the same ring, and only while that ring is confirmed.
 
@@ -54,7 +57,12 @@ def scan(
     """Return the coverage query that asks each reachable member of the ring for its part of a page."""
     deadline_s = now.monotonic_s + (request.timeout_s or context.settings.request_timeout)
     listing = _list_request(request, context.cluster_version.number)
-    return CoverageQuery(listing, deadline_s, partial(_page, context, request, listing), is_routable)
+    conclude = partial(_page, context, request, listing)
+    return CoverageQuery(listing, deadline_s, conclude, is_routable, partial(_silence_max_s, context))
+
+
+def _silence_max_s(context: JobContext, replies: dict[NodeId, KeyList]) -> float:
+    return 0.0 if all(reply.has_all_copies for reply in replies.values()) else context.settings.request_timeout
 
 
 def _list_request(request: ScanRequest, cluster_version: int) -> ListKeys:

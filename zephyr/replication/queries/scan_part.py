@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 from typing import Final
 
+from zephyr.protocol import features
 from zephyr.protocol.keys import DatabaseKey, Key, in_database
 from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import Instant, RingVersion, Version
@@ -40,6 +41,7 @@ def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now
     if refusal := ring_refusal(context, version, now):
         return refusal
     part, wanted = _ScanPart(context.store, request, context.clock.now_unix_ms(now.unix_ms)), {*request.slots}
+    part.has_all_copies = context.cluster_version.has(features.INTACT_LISTS) and not context.store.may_lack_copies
     for slot in range(request.first, request.end):
         if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
             continue
@@ -55,6 +57,7 @@ class _ScanPart:
 
     def __init__(self, store: Store, request: ListKeys, unix_ms: int) -> None:
         self.out_of_sync: list[int] = []
+        self.has_all_copies = False
         self._store = store
         self._request = request
         self._first, self._database = request.first, request.database
@@ -67,6 +70,7 @@ class _ScanPart:
     def ending_at(self, slot: int, rank: int = 0, after_key: bytes = b"") -> KeyList:
         first = self._first
         part = KeyList(tuple(self._entries), slot, after_key, tuple(self.out_of_sync), (), rank)
+        part.has_all_copies = self.has_all_copies
         if self._request.rank:
             part.all_counts = tuple(self._counts[: slot - first])
         else:
