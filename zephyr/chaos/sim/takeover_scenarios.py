@@ -6,6 +6,9 @@ a large hash and the counter of a script that publishes. They also compete for a
 - No increment is lost or doubled, each script returns its own message, and the lock has one holder.
 - From cluster version 7 on, no request fails or takes `SLOWEST_MAX_S`. Only the counter that is reset may have
   unknown outcomes, because a plain write can replace a record before it is confirmed.
+- On a slow link, requests wait behind large values, but none fails, and none is taken over.
+- Another client lists a key. In some runs, only the failing owner has not evicted it. Only then may a page wait, until
+  that owner has failed for `--request-timeout`. Only after that may it lack the key.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Any
 
 from zephyr.chaos.sim.faults import SETTINGS
@@ -22,13 +26,24 @@ from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.chaos.sim.loss_scenarios import LossCluster
 from zephyr.chaos.sim.network import Path, Uniform
 from zephyr.chaos.sim.simulator import Ticket
+from zephyr.chaos.values import incompressible
 from zephyr.protocol import features
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, NodeId, Outcome, Request
+from zephyr.protocol.model import (
+    CLUSTER_VERSION_MAX,
+    Failure,
+    NodeId,
+    Outcome,
+    Request,
+    ScanCursor,
+    ScanPage,
+    ScanRequest,
+)
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.ring.slots import key_slot
 
-FAULTS = ("kill", "hang", "pause", "stutter", "flicker", "cut off")
-"""A flicker is a series of stalls that end about when the others notice them, and so causes the most rival rounds."""
+FAULTS = ("kill", "hang", "pause", "stutter", "flicker", "cut off", "blocked TCP", "hang after work", "slow link")
+"""A flicker is a series of stalls that end about when the others notice them, and so causes the most rival rounds.
+The work before a hang is a long update."""
 CASES = len(FAULTS) * SETTINGS.replicas
 PATH = Path(Uniform(0.0001, 0.001))
 STEP_S = 0.002
@@ -38,6 +53,9 @@ SLOWEST_MAX_S = 0.5
 COLD_KEYS = 20
 SCRIPT = b"local n = redis.call('incr', KEYS[1]) redis.call('publish', 'counted', n) return n"
 LARGE_FIELDS = 2000
+LONG_FIELDS = 20_000
+SLOW_LINK_BYTES_PER_S = 2e6
+LARGE_VALUE_BYTES = 600_000
 UNKNOWN = object()
 """Stands for the reply to a request with an unknown outcome."""
 
@@ -86,6 +104,10 @@ class TakeoverRun(LossCluster):
         self._keys: dict[str, bytes] = {}
         self._counters: dict[str, _Counter] = {}
         self._is_locked = False
+        self._failed_s = inf
+        self._has_last_copy = False
+        self._listing: tuple[Ticket, float] | None = None
+        """The page that is being listed, and when it began."""
         self._open: list[tuple[Ticket, Callable[[Outcome], None]]] = []
 
     def run(self) -> dict[str, float]:
@@ -95,7 +117,10 @@ class TakeoverRun(LossCluster):
         if self.simulation.version_max >= features.TAKEOVER:
             case = f"{self.fault} of owner {self.rank + 1}"
             assert not self.failures.keys() - {"reset"}, f"{case}: requests fail: {dict(self.failures)}"
-            assert failed_count or self.slowest_s < SLOWEST_MAX_S, f"{case}: a request takes {self.slowest_s:.2f} s"
+            if self.fault != "slow link":
+                assert failed_count or self.slowest_s < SLOWEST_MAX_S, f"{case}: a request takes {self.slowest_s:.2f} s"
+            elif self.simulation.version_max >= features.BACKLOG_REPORTS:
+                assert not self.takeovers(), f"{case}: updates are taken over: {dict(self.takeovers())}"
         return {
             "failed requests": failed_count,
             "slowest ms": 1000 * self.slowest_s,
@@ -124,7 +149,7 @@ class TakeoverRun(LossCluster):
     def _make_keys(self, owners: tuple[NodeId, ...]) -> None:
         ring, cold = self.nodes()[0].ring, [f"cold-{number}" for number in range(COLD_KEYS)]
         self._keys = {name: name.encode() for name in cold}
-        for name in ("hot", "script", "large", "lock", "reset"):
+        for name in ("hot", "script", "large", "lock", "reset", "listed", "bulk"):
             candidates = (f"{name}-{number}".encode() for number in count())
             self._keys[name] = next(key for key in candidates if ring.owners(key_slot(key)) == owners)
         for name in ("hot", *cold):
@@ -133,21 +158,36 @@ class TakeoverRun(LossCluster):
         self._counters["script"] = _Counter([b"eval", SCRIPT, b"1", script], [b"get", script])
         self._counters["large"] = _Counter([b"hincrby", large, b"sum", b"1"], [b"hget", large, b"sum"])
         self._send("large", [b"hset", large, *(b"%040d" % number for number in range(2 * LARGE_FIELDS))])
+        self._send("listed", [b"set", self._keys["listed"], b"value"])
         self._finish()
 
     def _break(self, victim: NodeId) -> None:
         simulation = self.simulation
+        if self.fault == "slow link":
+            self._send_large_values()
+            return
+        if self.fault == "hang after work":
+            self._send("bulk", [b"hset", self._keys["bulk"], *(b"%d" % number for number in range(2 * LONG_FIELDS))])
+            self._finish()
+        self._begin_listing(victim)
         if self.fault in ("stutter", "flicker"):
             for _ in range(4 if self.fault == "stutter" else 10):
                 stall_s = 0.4 if self.fault == "stutter" else self.rng.uniform(0.1, 0.16)
                 simulation.pause(victim, stall_s)
                 self.send_for(stall_s * self.rng.uniform(1.5, 2.5))
             return
-        faults: dict[str, Callable[[NodeId], None]] = {"kill": simulation.crash, "cut off": simulation.split}
+        faults: dict[str, Callable[[NodeId], None]] = {
+            "kill": simulation.crash,
+            "cut off": simulation.split,
+            "blocked TCP": lambda node_id: simulation.tcp_stalled.update({node_id: True}),
+        }
         faults.get(self.fault, simulation.stop)(victim)
         self.send_for(0.5)
         self.send_for(2.5, CALM_STEP_S)
-        if self.fault == "pause":
+        if self.fault == "blocked TCP":
+            simulation.tcp_stalled.clear()
+            self.send_for(2.5, CALM_STEP_S)
+        elif self.fault == "pause":
             simulation.resume(victim)
             self.send_for(2.5)
         else:
@@ -155,6 +195,43 @@ class TakeoverRun(LossCluster):
             while victim in simulation.node(self._healthy[0]).coordinator.replica.member_ids():
                 assert simulation.now_s < end_s, f"{victim} stays in the ring"
                 self.send_for(0.5, CALM_STEP_S)
+
+    def _send_large_values(self) -> None:
+        """Store a large value, and then update it by a small command."""
+        self.simulation.limit_links(SLOW_LINK_BYTES_PER_S)
+        key = self._keys["bulk"]
+        for command in ([b"setnx", key, incompressible(LARGE_VALUE_BYTES)], [b"expire", key, b"1000"]):
+            self._send("bulk", command)
+            self.send_for(SETTINGS.request_timeout, CALM_STEP_S)
+
+    # --- the listing ----------------------------------------------------------------------------------
+
+    def _begin_listing(self, victim: NodeId) -> None:
+        if self.simulation.version_max < features.INTACT_LISTS:
+            return
+        key = self._keys["listed"]
+        self._failed_s = self.simulation.now_s
+        self._has_last_copy = self.fault != "kill" and self.rng.random() < 0.5
+        for node_id in self.ids:
+            if self._has_last_copy and node_id != victim:
+                self.simulation.node(node_id).store.lose(key_slot(key), key)
+
+    def _list(self) -> None:
+        """Ask for the next page, once the last one has come. The wait for a last copy belongs to one coordinator."""
+        simulation, key = self.simulation, self._keys["listed"]
+        if self._listing is None:
+            request = ScanRequest(key, 1, ScanCursor(key_slot(key), b""), end_slot=key_slot(key) + 1)
+            self._listing = simulation.submit(self._healthy[0], request), simulation.now_s
+        ticket, began_s = self._listing
+        page = None if isinstance(ticket, Outcome) else simulation.surveys.pop(ticket, None)
+        timeout_end_s = self._failed_s + SETTINGS.request_timeout
+        if isinstance(page, ScanPage):
+            self._listing = None
+            assert page.failure is None, f"a page fails: {page.detail}"
+            assert page.keys or (self._has_last_copy and simulation.now_s >= timeout_end_s), "a page lacks a key"
+        elif simulation.now_s > began_s + SLOWEST_MAX_S:
+            assert self._has_last_copy, "a page waits although the others have all keys"
+            assert simulation.now_s < timeout_end_s + SLOWEST_MAX_S, "a page waits for a member once more"
 
     # --- the clients ----------------------------------------------------------------------------------
 
@@ -172,6 +249,8 @@ class TakeoverRun(LossCluster):
                 self._send(name, counter.read, partial(counter.check_read, max(counter.replies, default=0)))
             else:
                 self._send(name, counter.increment, counter.take)
+            if self._failed_s < inf:
+                self._list()
             self._step(step_s)
 
     def _on_locked(self, reply: Any) -> None:
