@@ -85,7 +85,7 @@ async def test_the_commands_of_the_readme_pass_on_the_image_that_up_builds(clone
     clone.variables |= {"ZEPHYRCACHE_IMAGE": clone.project, "ZEPHYRCACHE_COMPILED": compiled}
     try:
         said = await clone.shell(block_with("--scale node=10", "README.md"))
-        assert "ok\nbar" in said
+        assert "ready\nbar" in said
         assert "PASS" in said
         build = "(interpreted)" if compiled == "0" else "(compiled)"
         assert build in await clone.shell(f"docker run --rm {clone.project} --version")

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.containers, pytest.mark.timeout(600)]
 
 FIVE_COMMANDS = """
 docker-compose -f deploy/docker-compose.yml up -d
-curl localhost:8080/healthz
+curl localhost:8080/readyz
 curl -X PUT localhost:8080/kv/foo -d 'bar'
 curl localhost:8080/kv/foo
 docker-compose -f deploy/docker-compose.yml up -d --scale node=10
@@ -117,9 +117,9 @@ async def assert_requests_pass_unchanged(checkout: Checkout) -> None:
 @each_compose
 async def test_the_five_commands_work_on_every_up(new_checkout, version):
     checkout = new_checkout()
-    assert await checkout.shell(FIVE_COMMANDS) == "ok\nbar"
+    assert await checkout.shell(FIVE_COMMANDS) == "ready\nbar"
     await checkout.shell(f"{COMPOSE} down")
-    assert await checkout.shell(FIVE_COMMANDS) == "ok\nbar"
+    assert await checkout.shell(FIVE_COMMANDS) == "ready\nbar"
     await assert_all_nodes_serve_foo(checkout, 10)
     published = await checkout.published()
     assert published["proxy"] == {"127.0.0.1:8080"}
