@@ -69,6 +69,8 @@ class Play:
         """Virtual second at which the held phase goes on. It does so earlier when all signalled nodes have exited."""
         self._has_order = False
         """Whether `zephyr stop` was ever accepted."""
+        self._ever_paused: set[NodeId] = set()
+        """They may have missed their signal. A full stop in which they have no place then takes them along."""
         self._with_file: set[NodeId] = set()
         """The nodes whose last start found a file."""
         self._saved: dict[NodeId, Hashable] = {}
@@ -260,6 +262,7 @@ class Play:
                 world.restore_etcd()
             case "pause":
                 self.keys.follow()
+                self._ever_paused.add(step.node_id)
                 world.freeze(step.node_id)
             case "resume":
                 world.thaw()
@@ -286,7 +289,9 @@ class Play:
             self._unrecordable.update(world.signalled)
         for node_id, simulated in list(world.nodes.items()):
             node = simulated.node
-            if self._has_order and node_id not in world.signalled and node._shutdown.has_begun:  # noqa: SLF001
+            record = node.reconciler.record
+            is_told = self._has_order or (node_id in self._ever_paused and record is not None and record.full_stop)
+            if is_told and node_id not in world.signalled and node._shutdown.has_begun:  # noqa: SLF001
                 world.signalled[node_id] = world.now_s
             if simulated.stopped:
                 self._note_exit(node_id, simulated.stopped)
@@ -388,7 +393,7 @@ class Play:
                 reasons = [f"{node_id}: {why}" for node_id, node in world.running().items() for why in node.readiness()]
                 raise ViolationError(f"unready: {'; '.join(reasons) or self.record}")
             self._wait(5 * LOOK_S)
-            for node_id in world.down():  # It was paused, and has only now learned of `zephyr stop`.
+            for node_id in world.down():  # It was paused, and has only now learned of a full stop.
                 world.launch(node_id)
 
     # --- symmetry ---------------------------------------------------------------------------------------
