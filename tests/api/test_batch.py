@@ -134,7 +134,7 @@ def test_operations_become_requests():
         ({"op": "get", "key": True}, "key"),
         (get("%"), "key"),
         (get("%zz"), "key"),
-        (get("k" * 1025), "key"),
+        (get("k" * 16385), "key"),
         (get("\ud800"), "key"),
         ({**get("a"), "value": ""}, "value"),
         ({**get("a"), "KEY": "a"}, "KEY"),
@@ -397,7 +397,7 @@ def test_a_failure_is_a_row_with_its_problem(failure):
 
 
 def test_the_key_of_a_malformed_operation_is_shown_where_it_has_one():
-    items = [{"op": "x", "key": "a%"}, {"op": "x", "key": 1}, {"op": "x"}, 1, {"op": "x", "key": "k" * 4000}]
+    items = [{"op": "x", "key": "a%"}, {"op": "x", "key": 1}, {"op": "x"}, 1, {"op": "x", "key": "k" * 50_000}]
     assert [row["key"] for row in rows_of(read(items))] == ["a%", "1", None, None, None]
 
 

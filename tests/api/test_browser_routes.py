@@ -49,7 +49,7 @@ async def test_a_value_that_expires_on_its_way_is_not_shown():
 
 
 async def test_bad_parameters_are_refused_before_any_node_is_asked():
-    long = "x" * 1025
+    long = "x" * 16385
     queries = {
         "keys": ["limit=0", f"limit={INSPECTED_KEYS_MAX + 1}", "cursor=%FF", "cursor=x", f"prefix={long}", "prefix=%"],
         "value": ["", "key=", "key=%", "key=k&database=16", "key=a&key=b"],

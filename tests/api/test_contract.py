@@ -123,8 +123,8 @@ def test_the_raw_path_percent_decoded_once_is_the_key(path, key):
         (b"/kv/%zz", 400),
         (b"/kv/%+1", 400),
         (b"/kv/%%41", 400),
-        (b"/kv/" + b"k" * 1025, 414),
-        (b"/kv/" + b"%6B" * 1025, 414),
+        (b"/kv/" + b"k" * 16385, 414),
+        (b"/kv/" + b"%6B" * 16385, 414),
     ],
 )
 def test_a_key_that_is_none_is_refused(path, status):
@@ -134,7 +134,7 @@ def test_a_key_that_is_none_is_refused(path, status):
 
 
 def test_a_key_of_1024_bytes_is_taken_however_it_is_spelled():
-    assert parse_key(b"/kv/" + b"k" * 1024) == parse_key(b"/kv/" + b"%6b" * 1024) == b"k" * 1024
+    assert parse_key(b"/kv/" + b"k" * 16384) == parse_key(b"/kv/" + b"%6b" * 16384) == b"k" * 16384
 
 
 @given(keys)

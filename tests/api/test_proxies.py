@@ -17,7 +17,7 @@ from tests.support.api.http_server import DEADLINE_S, Client, Served, a_lonely_n
 from zephyr.local.etcd import free_port
 
 EXAMPLES = Path(__file__).parents[2] / "deploy" / "proxies"
-SPELLINGS = ("/", "a//b", "a%2Fb", "%2F%2F", "a/../b", "a%2f..%2fb/", "%25%ff", "a+b%20c", "http://h/x")
+SPELLINGS = ("/", "a//b", "a%2Fb", "%2F%2F", "a/../b", "a%2f..%2fb/", "%25%ff", "a+b%20c", "http://h/x", "%ff" * 16384)
 
 
 @contextlib.asynccontextmanager

@@ -136,7 +136,7 @@ def test_a_query_asks_for_a_page(query, expected):
         b"limit=0", b"limit=1001", b"limit=-1", b"limit=1.5", b"limit=", b"limit=all", b"limit=%C2%B2",
         b"limit=" + b"9" * 5000, b"limit=1&limit=1", b"prefix=a&prefix=a", b"database=16", b"database=-1",
         b"cursor=x", b"timeout=", b"timeout=0", b"timeout=61", b"prefix=%",
-        b"prefix=" + b"k" * 1025, b"match=a", b"r=1",
+        b"prefix=" + b"k" * 16385, b"match=a", b"r=1",
     ],
 )  # fmt: skip
 def test_a_query_that_cannot_be_obeyed_is_refused(query):

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from tests.support.clients.lone_client import TYPED_APPLICATION, assemble, run
 from zephyr.client import AsyncClient, Client
-from zephyr.config import KEY_BYTES_MAX
+from zephyr.config import SHORT_KEY_BYTES_MAX
 
 
 class Colour(enum.IntFlag):
@@ -78,7 +78,7 @@ def test_two_calls_share_a_key_only_if_they_are_the_same(calls):
     keys = [cached(function).key(*arguments) for function, arguments in calls]
     meanings = [(function, identity(function(*arguments))) for function, arguments in calls]
     assert len(set(keys)) == len(set(meanings)) == len(set(zip(keys, meanings, strict=True)))
-    assert all(len(key) <= KEY_BYTES_MAX and "{" not in key.decode() for key in keys)
+    assert all(len(key) <= SHORT_KEY_BYTES_MAX and "{" not in key.decode() for key in keys)
 
 
 def test_no_two_lookalikes_share_a_key_in_any_place():

@@ -254,7 +254,12 @@ VERSION_7 = {
     "fence": (op.Fence(OFFER_ID), op.Testimony(is_fenced=True)),
     "receipt": (op.Fence(OFFER_ID), op.Testimony(RECEIPT, VERSION, bytes(range(16)))),
 }
+LONG_LINE = VERSION + b"\x8f\xff\x08\x00" + b"k" * 2048
 VERSION_8 = {
+    "change of a long key": (
+        op.AskChanges(1_700_000_000_000, 7),
+        op.Changes(1_700_000_000_000, 8, LONG_LINE, False, True, bytes(range(16)), True, 3, False),
+    ),
     "list with all copies": (
         op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
         op.KeyList((), SLOT + 1, b"", (), has_all_copies=True),

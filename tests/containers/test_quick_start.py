@@ -98,7 +98,7 @@ async def assert_only_reads_are_repeated(checkout: Checkout) -> None:
 async def assert_requests_pass_unchanged(checkout: Checkout) -> None:
     (checkout.folder / "value").write_bytes(os.urandom(1 << 20))
     direct = (await checkout.nodes())[0].url
-    for key in ("a//b/../%2F%00+", "%FF" * 1024):
+    for key in ("a//b/../%2F%00+", "%FF" * 16384):
         await checkout.shell(f"""
             curl -fsS --path-as-is -X PUT -H 'Origin: {URL}' --data-binary @value '{URL}/kv/{key}'
             curl -fsS --path-as-is '{direct}/kv/{key}' | cmp - value

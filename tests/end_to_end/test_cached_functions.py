@@ -106,7 +106,7 @@ def test_a_result_that_cannot_be_encoded_raises_and_frees_the_key(serializer, me
 def test_the_longest_durations_are_accepted_and_an_overlong_key_is_not(cache):
     assert cache.get_or_set("k", lambda: "v", ttl="3650d", stale="3650d", lease="3650d") == cache.get("k") == b"v"
     with pytest.raises(RejectedError):
-        cache.get_or_set("k" * 2000, pytest.fail)
+        cache.get_or_set("k" * 16385, pytest.fail)
 
 
 @pytest.mark.parametrize("is_refresh", [False, True], ids=["fill", "refresh"])

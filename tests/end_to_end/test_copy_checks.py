@@ -95,7 +95,7 @@ def test_only_the_keys_of_the_prefix_and_the_named_databases_are_compared(old, o
 
 def test_what_one_side_cannot_hold_is_a_difference(ports, old, back, ours, copy):
     with client(old) as source, client(old, 17) as beyond, client(back) as other:
-        source.mset({"": 1, "k" * 2000: 1})
+        source.mset({"": 1, "k" * 16385: 1})
         beyond.set("a", 1)
         for server in (source, other):
             server.xadd("stream", {"a": 1})
@@ -237,7 +237,7 @@ def test_a_dry_run_predicts_the_copy_at_each_limit(old, copy, tmp_path):
     with redis_node(tmp_path, "--value-max", str(value_max), "--collection-max", str(collection_max)) as node:
         with client(old) as source, client(old, 16) as beyond:
             beyond.set("beyond", 1)
-            source.mset({"": 1, "k" * 1024: 1, "k" * 1025: 1})
+            source.mset({"": 1, "k" * 16384: 1, "k" * 16385: 1})
             for name, more in (("fits", 0), ("too large", 1)):
                 source.set(f"string {name}", bytes(value_max + more))
                 source.hset(f"field {name}", "f", bytes(value_max - 15 + more))

@@ -54,7 +54,7 @@ def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, 
 
 def test_what_stays_behind_is_counted(ports, old, ours, copy):
     with client(old) as source, client(old, 17) as beyond:
-        source.mset({"": 1, "k" * 1025: 1, "huge": bytes(2 << 20)})
+        source.mset({"": 1, "k" * 16385: 1, "huge": bytes(2 << 20)})
         source.sadd(redis_target._scratch_key(b"interrupted"), "part")
         source.set("century", 1, ex=100 * 365 * 86400)
         beyond.mset({"a": 1, "b": 2})

@@ -66,7 +66,7 @@ ROWS: dict[str, list[Step]] = {
         put(), ask("DELETE /kv/K", 204), ask("DELETE /kv/K", 204), ask("GET /kv/K", 404, "not-found"),
     ],
     "the largest value": [put(201, bytes(MIB)), put(413, bytes(MIB + 1)), found(bytes(MIB))],
-    "the longest key": [ask("PUT /kv/" + "%6b" * 1024, 201), ask("GET /kv/" + "k" * 1025, 414, "key-too-long")],
+    "the longest key": [ask("PUT /kv/" + "%6b" * 16384, 201), ask("GET /kv/" + "k" * 16385, 414, "key-too-long")],
     "two spellings are one key": [
         Step("PUT /kv/K%2F..%2f%00+", 201, b"one"), ask("GET /kv/K/../%00%2B", 200, answer=b"one"),
         ask("GET /kv/K/../%00%20", 404, "not-found"),

@@ -12,7 +12,7 @@ from tests.support.processes.forks import run_zephyr
 from tests.support.processes.full_nodes import FullNodes
 from tests.support.processes.settled_ring import settled_ring
 from tests.support.processes.upgrading import NEW, RedisData, Upgrade, old_program
-from tests.support.processes.upgrading_collections import Collections, HeavyCommands, Subscribers
+from tests.support.processes.upgrading_collections import Collections, HeavyCommands, NearCaches, Subscribers
 from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S, until
 from tools import releases
@@ -21,6 +21,7 @@ from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd
 from zephyr.chaos.drivers.processes import namespaced
 from zephyr.config import Settings
 from zephyr.local.cluster import LocalCluster
+from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 FENCED = {1: "run the same release"} | dict.fromkeys(range(2, CLUSTER_VERSION_MAX), "upgrade this node")
@@ -146,7 +147,8 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
     cluster = await start_cluster(3, *flags, etcd=etcd, program=old, redis=True)
     first, second, third = cluster.nodes
     heavy, stack = HeavyCommands(cluster), contextlib.AsyncExitStack()
-    parts = [Collections(), Subscribers(cluster.nodes, stack), heavy]
+    near_caches = NearCaches(cluster)
+    parts = [Collections(), Subscribers(cluster.nodes, stack), heavy, *[near_caches] * (version >= features.TRACKING)]
 
     async def running():
         return [(await cluster.json(node, "/info"))["version"] for node in cluster.nodes]
@@ -171,6 +173,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
             assert await running() == [release] * 3
         assert await identities(cluster) == {(version, cluster_id)}
 
+        near_caches.is_finished = True  # From the check that follows the finish on.
         await upgrade.finish()
         assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
         if has_new_version:

@@ -17,7 +17,7 @@ from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version
         (Operation.READ, (), Status.BAD_REQUEST),
         (Operation.READ, ("text",), Status.BAD_REQUEST),
         (Operation.READ, (b"",), Status.BAD_REQUEST),
-        (Operation.READ, (bytes(2000),), Status.BAD_REQUEST),
+        (Operation.READ, (bytes(16385),), Status.BAD_REQUEST),
         (Operation.READ, (b"key", b"more"), Status.BAD_REQUEST),
         (Operation.DIGEST, (b"key", bytes(16), False, b"a later field"), Status.OK),
         (Operation.WRITE, (b"key",), Status.BAD_REQUEST),

@@ -120,5 +120,5 @@ def test_the_answer_to_a_batch_of_reads_fits_into_a_frame_that_a_peer_reads(fill
 
 def test_a_page_of_the_longest_keys_fits_into_a_frame_that_a_peer_reads(filled):
     page = serve_list(filled.context, ListKeys(0, b"", 2048, b"", 1000), RING_ONE, at(1))
-    assert len(page.entries) > 100
+    assert len(page.entries) * KEY_BYTES_MAX >= 256 << 10
     assert len(encode_reply(1, Status.OK, page.encode())) <= SMALLEST

@@ -51,7 +51,6 @@ async def test_a_long_deletion_that_is_invalid_or_breaks_off_deletes_nothing(ser
     redis = await filled(served, NAMES[:1])
     for words, error in [
         ([*NAMES, b""], "at least one byte"),
-        ([*NAMES, bytes(1025)], "key too long"),
         ([*NAMES, bytes(100_000)], "the command is larger"),
         (NAMES * 4, "the keys exceed 100000 bytes"),
     ]:

@@ -100,11 +100,11 @@ async def test_the_script_cache_drops_the_least_recently_used(redis):
 async def test_what_is_too_large_gets_an_error_changes_nothing_and_keeps_the_connection(served, redis):
     for command, error in [
         (["SET", "", "v"], "at least one byte"),
-        (["GET", "k" * 1025], "the limit is 1024"),
+        (["SET", "k" * 16385, "v"], "the limit is 16384"),
         *((["SET", "a", bytes(size)], f"than {MIB} bytes (--value-max)") for size in (MIB + 1, 2 * MIB, 12 * MIB)),
         (["MSET", *["a", bytes(MIB)] * 32], "the command is larger"),
         (["MSET", "a", "1", "b", bytes(MIB + 1)], "value too large"),
-        (["MSET", "a", "1", "k" * 1025, "2"], "key too long"),
+        (["MSET", "a", "1", "k" * 16385, "2"], "key too long"),
     ]:
         assert error in await redis(command)
     assert await redis("DBSIZE") == 0

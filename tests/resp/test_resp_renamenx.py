@@ -14,7 +14,7 @@ async def test_it_moves_the_value_and_the_ttl_within_the_selected_database(serve
 
 
 async def test_an_invalid_new_name_leaves_the_old_key(redis):
-    _, refusal, value = await redis("SET a 1", ["RENAMENX", "a", "x" * 2000], "GET a")
+    _, refusal, value = await redis("SET a 1", ["RENAMENX", "a", "x" * 16385], "GET a")
     assert (refusal[:4], "unknown" in refusal, value) == ("-ERR", False, b"1")
 
 

@@ -15,7 +15,7 @@ from tests.support.resp.wire import connected, serving
 from tests.support.waiting import until
 from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.commands.tracking import PREFIXES_MAX
-from zephyr.config import KEY_BYTES_MAX, parse_address
+from zephyr.config import PREFIX_BYTES_MAX, parse_address
 from zephyr.protocol.model import Failure
 from zephyr.resources.policy import recall
 from zephyr.ring.slots import key_slot
@@ -185,7 +185,7 @@ async def test_prefixes_have_limits_and_a_refusal_changes_nothing(served):
     many = [word for number in range(PREFIXES_MAX) for word in ("PREFIX", f"{number:04}")]
     on = ["CLIENT", "TRACKING", "ON", "BCAST"]
     assert f"at most {PREFIXES_MAX} prefixes" in await client([*on, *many])
-    assert f"at most {KEY_BYTES_MAX} bytes" in await client([*on, "PREFIX", "k" * (KEY_BYTES_MAX + 1)])
+    assert f"at most {PREFIX_BYTES_MAX} bytes" in await client([*on, "PREFIX", "k" * (PREFIX_BYTES_MAX + 1)])
     served.node.ledger.accounts["tracking"].bytes_max = 10_000
     assert "no memory left" in await client([*on, *many[2:]])
     assert (await client("CLIENT TRACKINGINFO"))[b"prefixes"] == [b"held"]

@@ -12,6 +12,7 @@ VALUE_BYTES_MAX = MIB
 MEMBER_BYTES_MAX = VALUE_BYTES_MAX - 64
 """A member, or the only item of a list, shares `--value-max` with its headers."""
 KEY, OTHER = b"{sweep}key", b"other"
+LONG_KEYS = tuple(KEY.ljust(size_bytes, b"k") for size_bytes in (1024, 1025, 2048, 16_384))
 MANY = 100_000
 _FILL_BYTES = 512 * KIB
 _ADDING = {"hash": b"HSET", "set": b"SADD", "zset": b"ZADD", "list": b"RPUSH"}

@@ -10,7 +10,7 @@ from functools import partial
 from typing import NamedTuple
 
 from tools.sweep.case import Case, Expected, Form, Limit
-from tools.sweep.data import KEY, KIB, MANY, MEMBER_BYTES_MAX, MIB, VALUE_BYTES_MAX, Data, member
+from tools.sweep.data import KEY, KIB, LONG_KEYS, MANY, MEMBER_BYTES_MAX, MIB, VALUE_BYTES_MAX, Data, member
 from tools.sweep.shapes import FLAGS, KEYS, SHAPES, TYPES, Part, key_type
 from tools.sweep.small import FIRST, WORDS, payload
 from tools.sweep.wire import Words, words_of
@@ -69,8 +69,12 @@ def _draws(*counts: int) -> list[Extreme]:
     ]
 
 
-_LONG_KEY, _ABOVE = KEY.ljust(NAME_BYTES_MAX, b"k"), b"v" * (VALUE_BYTES_MAX + 1)
-_KEYS = [*_around(Limit.KEY, _LONG_KEY, _LONG_KEY + b"k"), Extreme("of 0 bytes", [b""], REFUSAL, Limit.KEY)]
+_ABOVE = b"v" * (VALUE_BYTES_MAX + 1)
+_KEYS = [
+    *[Extreme(f"of {len(key)} bytes", [key], SUCCESS, Limit.KEY) for key in LONG_KEYS],
+    Extreme("of one byte too many", [LONG_KEYS[-1] + b"k"], REFUSAL, Limit.KEY, only_to_store=True),
+    Extreme("of 0 bytes", [b""], REFUSAL, Limit.KEY),
+]
 _MEMBERS = _around(Limit.VALUE, member(9, MEMBER_BYTES_MAX - 128), _ABOVE, only_to_store=True)
 _TIMES = [Extreme("beyond the year 10889", words_of(1 << 50), SUCCESS, Limit.EXPIRY)]
 EXTREMES: dict[str, list[Extreme]] = {
@@ -154,6 +158,7 @@ def _argument_cases(name: str) -> Iterator[Case]:
 _NEED_NO_VALUE = ("append", "setnx", "msetnx")
 _NO_PROMISE = {
     ("renamenx", "key"), ("msetnx", "other"), ("msetnx", "value"), ("rename", "key"),
+    ("lpushx", "list"), ("rpushx", "list"), ("linsert", "list"), ("copy", "key"),
     ("lset", "list"), ("linsert", "member"), ("hsetnx", "value"),
 }  # fmt: skip
 """These fail for another reason, such as an absent key, or do not get to the argument."""

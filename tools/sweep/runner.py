@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from tools.sweep import verdicts
 from tools.sweep.case import Case, Form
-from tools.sweep.data import KEY, OTHER, SMALL, Data, member
+from tools.sweep.data import KEY, LONG_KEYS, OTHER, SMALL, Data, member
 from tools.sweep.nodes import Nodes
 from tools.sweep.shapes import FLAGS, OF_THE_CONNECTION, SHAPES, key_type
 from tools.sweep.small import SCRIPT
@@ -179,7 +179,7 @@ class Runner:
         """Give `KEY` the data, and return the state of the keys."""
         if self._held is None or self._held[0] != data:
             began_s = time.monotonic()
-            _must(wire, [[b"DEL", KEY, OTHER, KEY.ljust(1024, b"k")]])
+            _must(wire, [[b"DEL", KEY, OTHER, *LONG_KEYS]])
             if self._original not in (None, data):
                 _must(wire, [[b"DEL", _ORIGINAL]])
                 self._original = None

@@ -95,6 +95,7 @@ FAILURES: Final[dict[Failure, Problem]] = {
         Problem("not-a-number", 409, "The value is not an integer of 64 bits, or the sum would not be one"),
         WRONG_TYPE,
         NOT_FOUND,
+        KEY_TOO_LONG,
         DEADLINE_PASSED,
     )
 }

@@ -17,7 +17,7 @@ from zephyr.api import errors
 from zephyr.api.admission.controller import Caller
 from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
-from zephyr.api.scan import BEGINNING, ROUNDS_MAX
+from zephyr.api.scan import BEGINNING, PAGE_BYTES_USUAL, ROUNDS_MAX
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX
@@ -25,7 +25,6 @@ from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
 from zephyr.replication.queries.scan_part import LAST_RANK, key_rank
 from zephyr.ring.slots import key_slot
 
-PAGE_BYTES_USUAL: Final = 1 << 20
 PAGE_BYTES_MAX: Final = 16 << 20
 """Limit of the memory of a scan's page. Only the keys of one rank can exceed the usual size by much."""
 NAME_OVERHEAD_BYTES: Final = 56

@@ -12,6 +12,8 @@ from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
 
 ROUNDS_MAX: Final = 64
 """Limit of requests to the cluster for one page. With a rare prefix, a page may be empty and still have a cursor."""
+PAGE_BYTES_USUAL: Final = 1 << 20
+"""A page ends once its keys have this length together."""
 BEGINNING: Final = ScanCursor(0, b"")
 
 
@@ -25,13 +27,14 @@ class ClientScan:
         self.cursor: ScanCursor | None = request.cursor
         """Where the listing continues. None at its end."""
         self._rounds = 0
+        self._size_bytes = 0
 
     def due(self, elapsed_s: float) -> ScanRequest | None:
         """Return the next request to the cluster, `elapsed_s` after the start. None if the page is complete."""
         missing = self.request.limit - len(self.keys)
         remaining_s = self.timeout_s - elapsed_s
         is_enough = missing <= 0 or self._rounds == ROUNDS_MAX or (self._rounds and remaining_s <= 0)
-        if is_enough or self.cursor is None:
+        if is_enough or self._size_bytes >= PAGE_BYTES_USUAL or self.cursor is None:
             return None
         return replace(self.request, limit=missing, cursor=self.cursor, timeout_s=remaining_s)
 
@@ -44,6 +47,7 @@ class ClientScan:
         if page.failure is None and not (self._rounds and elapsed_s >= self.timeout_s):
             self._rounds += 1
             self.keys += page.keys
+            self._size_bytes += sum(map(len, page.keys))
             self.cursor = page.cursor
         elif self._rounds:
             self._rounds = ROUNDS_MAX

@@ -11,7 +11,7 @@ import click
 
 from zephyr.cli.keys import readable, reprinted
 from zephyr.cli.output import print_json, print_message, print_table, print_warnings, printable
-from zephyr.config import KEY_BYTES_MAX
+from zephyr.config import SHORT_KEY_BYTES_MAX
 
 if TYPE_CHECKING:
     from zephyr.client.copy import KeyResult
@@ -26,7 +26,7 @@ REASONS_MAX = 30
 """Keys with further reasons are counted together."""
 OTHER_REASONS = "other reasons"
 LONG_KEY_BYTES_SHOWN = 64
-"""How much is shown of a key that exceeds `KEY_BYTES_MAX`."""
+"""How much is shown of a key that exceeds `SHORT_KEY_BYTES_MAX`."""
 
 Result = TypeVar("Result")
 
@@ -38,7 +38,7 @@ class _Named(NamedTuple):
 
     @classmethod
     def of(cls, listed: ListedKey, detail: str = "") -> _Named:
-        key = listed.key if len(listed.key) <= KEY_BYTES_MAX else listed.key[:LONG_KEY_BYTES_SHOWN] + b"..."
+        key = listed.key if len(listed.key) <= SHORT_KEY_BYTES_MAX else listed.key[:LONG_KEY_BYTES_SHOWN] + b"..."
         return cls(listed.database, key, detail)
 
     @property

@@ -19,7 +19,7 @@ from zephyr.cli.databases import NO_VALUE, OTHER_DATABASES_HINT, is_database_cho
 from zephyr.cli.keys import ENCODED_HINT, key_of, looks_encoded, other_key_printed_as
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import EXIT_NOT_FOUND, CliError, print_warnings
-from zephyr.config import KEY_BYTES_MAX
+from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -34,8 +34,18 @@ class Lookup(NamedTuple):
 
     def is_stored(self, key: bytes) -> bool:
         """Return whether the key exists. Raises CliError if the lookup fails."""
-        if len(key) > KEY_BYTES_MAX:
+        return self._status(key) not in (404, 414)
+
+    def is_too_long(self, key: bytes) -> bool:
+        """Return whether the cluster is known to refuse a key for its length, which depends on its version."""
+        try:
+            return len(key) > SHORT_KEY_BYTES_MAX and self._status(key) == 414
+        except CliError:
             return False
+
+    def _status(self, key: bytes) -> int:
+        if len(key) > KEY_BYTES_MAX:
+            return 414
         with exit_codes():
             path = (
                 f"/kv/{quoted(key)}?{query_of([('r', self.quorum), ('database', self.database or None)])}".removesuffix(
@@ -43,9 +53,9 @@ class Lookup(NamedTuple):
                 )
             )
             response = connect(self.urls, self.timeout_s).request("HEAD", path)
-            if response.status not in (404, 409) and (error := response.error()):  # 409: it is a Redis hash.
+            if response.status not in (404, 409, 414) and (error := response.error()):  # 409: it is a Redis hash.
                 raise error
-        return response.status != 404
+        return response.status
 
 
 class Deletion(NamedTuple):
@@ -120,7 +130,7 @@ def _named_key(text: str, lookup: Lookup, *, creates: bool) -> bytes:
     typed, other = key_of(text, is_encoded=False), other_key_printed_as(text)
     if other is None:
         return typed
-    if len(typed) > KEY_BYTES_MAX and not creates:
+    if not creates and lookup.is_too_long(typed):
         return other
     try:
         if lookup.is_stored(typed) or not lookup.is_stored(other):
@@ -145,7 +155,7 @@ def deletions(texts: Sequence[str], lookup: Lookup) -> list[Deletion]:
         typed, other = key_of(text, is_encoded=False), other_key_printed_as(text)
         if other is None:
             found[text] = Deletion(typed)
-        elif typed in decoded or len(typed) > KEY_BYTES_MAX:
+        elif typed in decoded or lookup.is_too_long(typed):
             found[text] = Deletion(other)
         else:
             found[text] = _looked_up(text, typed, other, lookup)

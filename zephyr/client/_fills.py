@@ -108,10 +108,10 @@ class Fill:
                 if not self._is_aged(entry) or not (yield from self._wins_refresh(entry)):
                     self._stats.hits += 1
                     return found
-                log.debug("%r misses: aged", self._key)
+                log.debug("%.200r misses: aged", self._key)
                 found = None
             else:
-                log.debug("%r misses: %s", self._key, _cause(entry))
+                log.debug("%.200r misses: %s", self._key, _cause(entry))
                 found = yield from self._wait_or_claim(entry)
         except ClientError as error:
             if isinstance(error, RejectedError) and error.status != NO_ROOM:
@@ -135,7 +135,7 @@ class Fill:
             if (yield from self._replace(body, content_type)):
                 self._stats.fills += 1
             else:
-                log.debug("%r is not stored by this call", self._key)
+                log.debug("%.200r is not stored by this call", self._key)
         except ClientError as error:
             self._count(error)
             yield from self.release()
@@ -159,7 +159,7 @@ class Fill:
         except ClientError:
             return None
         if found:
-            log.warning("the refresh of %r failed, so its stale value is served", self._key, exc_info=error)
+            log.warning("the refresh of %.200r failed, so its stale value is served", self._key, exc_info=error)
         return found
 
     def release(self) -> FillSteps[None]:
@@ -175,7 +175,7 @@ class Fill:
                 if (yield from _write(self._requests.delete(claim.key, lease.etag))):
                     return
         except ClientError as error:
-            log.debug("the fill lease of %r stays until it lapses: %r", self._key, str(error))
+            log.debug("the fill lease of %.200r stays until it lapses: %r", self._key, str(error))
 
     # --- the right to store -------------------------------------------------------------------------
 
@@ -236,7 +236,7 @@ class Fill:
         try:
             self._side_etag = yield from self._put_side_key(claim, None)
         except ClientError as error:
-            log.debug("%r is not refreshed: %r", self._key, str(error))
+            log.debug("%.200r is not refreshed: %r", self._key, str(error))
         if self._side_etag:
             self._replaces, self._token = entry.etag, _token(claim.body)
         return bool(self._replaces)
@@ -271,13 +271,13 @@ class Fill:
         try:
             return Found(self._policy.decode(entry.value, entry.content_type))
         except Exception as error:  # noqa: BLE001  # each serializer has its own
-            log.warning("the value of %r is unreadable, and counts as a miss: %s", self._key, type(error).__name__)
+            log.warning("the value of %.200r is unreadable, and counts as a miss: %s", self._key, type(error).__name__)
             return None
 
     def _count(self, error: ClientError) -> None:
         self._stats.errors += 1
         if isinstance(error, RejectedError):  # An outage is logged once for all calls.
-            log.warning("the result for %r is not cached: %r", self._key, str(error))
+            log.warning("the result for %.200r is not cached: %r", self._key, str(error))
 
 
 def _write(steps: Steps[Result]) -> FillSteps[Result | None]:

@@ -24,7 +24,7 @@ from pathlib import Path, PurePath, PureWindowsPath
 from typing import Any
 
 KEY_BYTES_MAX = 1024
-"""The longest key that a node accepts."""
+"""The longest key of `@cached`. Nodes of all releases accept it, and clients of all releases make the same keys."""
 DEPTH_MAX = 32
 _BUILT_IN = (str, bytes, int, float, list, tuple, dict, set, frozenset)
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127, ord("{"))} | {ord("\\"): "\\\\", ord("'"): "\\'"}
@@ -215,7 +215,7 @@ def _name_of(kind: type) -> str:
 
 
 def shortened(key: bytes) -> bytes:
-    """Return a key that a node accepts. An overlong one keeps its beginning, and ends in a hash of the whole."""
+    """Return a key that every node accepts. An overlong one keeps its beginning, and ends in a hash of the whole."""
     if len(key) <= KEY_BYTES_MAX:
         return key
     digest = b"#" + hashlib.sha256(key).hexdigest().encode()

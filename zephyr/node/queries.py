@@ -12,19 +12,21 @@ from zephyr.protocol import features
 from zephyr.protocol.calls import Services
 from zephyr.protocol.model import (
     ExplainRequest,
+    Explanation,
     Failure,
     Inspection,
     InspectRequest,
     Instant,
     NodeId,
     QueryRequest,
+    QueryResult,
     Sample,
     SampleRequest,
     ScanPage,
     ScanRequest,
 )
 from zephyr.protocol.operations import Explain, Inspect, ListKeys, SampleKeys
-from zephyr.protocol.versions import needs_version
+from zephyr.protocol.versions import needs_version, too_long_detail
 from zephyr.redis.previews import preview_of
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import CoverageQueries
@@ -53,6 +55,8 @@ class KeyQueries:
     def begin(self, request: QueryRequest, now: Instant) -> int:
         """Start a query, and return the id in the `CompleteQuery` that follows."""
         context = self._context
+        if (result := _result_for_long_key(request, context.store.key_bytes_max)) is not None:
+            return self._running.refuse(result)
         match request:
             case ScanRequest():
                 if refusal := scan_refusal(context, request):
@@ -89,3 +93,19 @@ class KeyQueries:
         if not context.replica.has_ring():
             return context.no_ring_detail()
         return "" if context.cluster_version.has(features.BROWSING) else needs_version(features.BROWSING, what)
+
+
+def _result_for_long_key(request: QueryRequest, bytes_max: int) -> QueryResult | None:
+    """Answer a query whose key or prefix is too long for the cluster's version, so that no peer gets it."""
+    if isinstance(request, ScanRequest):
+        return ScanPage() if len(request.prefix) > bytes_max else None
+    if isinstance(request, ExplainRequest):
+        if len(request.key) > bytes_max:
+            return Explanation(request.key, 0, (), (), Failure.KEY_TOO_LONG, too_long_detail(len(request.key)))
+    elif isinstance(request, InspectRequest):
+        for name in request.names:
+            if len(name) > bytes_max:
+                return Inspection((), Failure.KEY_TOO_LONG, too_long_detail(len(name)))
+    elif len(request.prefix) > bytes_max:
+        return Sample(failure=Failure.KEY_TOO_LONG, detail=too_long_detail(len(request.prefix)))
+    return None

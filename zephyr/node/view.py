@@ -209,6 +209,10 @@ class NodeView:
         refusal = self._node.coordinator.context.version_refusal()
         return "" if refusal is None else refusal.detail
 
+    def key_bytes_max(self) -> int:
+        """Return the length of the longest key that the cluster stores, as far as this node knows."""
+        return self._node.store.key_bytes_max
+
     def expiry_clock_unix_ms(self, now: Instant) -> int:
         """Return the time by which values expire."""
         return self._node.clock.now_unix_ms(now.unix_ms)

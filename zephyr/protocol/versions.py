@@ -8,6 +8,7 @@ up to that one, and sends those of the cluster's version (`zephyr.protocol.ident
 
 from typing import Final
 
+from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
 from zephyr.protocol import features
 from zephyr.protocol.model import Member
 
@@ -29,6 +30,11 @@ class ClusterVersion:
         self.number = number
 
 
+def key_bytes_max(cluster_version: int) -> int:
+    """Return the length of the longest key that a cluster of this version stores."""
+    return KEY_BYTES_MAX if cluster_version >= features.LONG_KEYS else SHORT_KEY_BYTES_MAX
+
+
 def release_of(member: Member) -> str:
     """Return the release that a member runs; empty if it is not known yet. Release 0.1.0 announces none."""
     return member.extension("release") or ("0.1.0" if member.version_max < features.GROWING_MESSAGES else "")
@@ -37,3 +43,10 @@ def release_of(member: Member) -> str:
 def needs_version(version: int, feature: str) -> str:
     """Return the error for a feature that the cluster's version lacks."""
     return f"{feature} needs cluster version {version}: {UPGRADE_ADVICE}"
+
+
+def too_long_detail(key_bytes: int) -> str:
+    """Return why the cluster cannot store a key of this length."""
+    if key_bytes > KEY_BYTES_MAX:
+        return f"the key has {key_bytes} bytes, the limit is {KEY_BYTES_MAX}"
+    return needs_version(features.LONG_KEYS, f"a key above {SHORT_KEY_BYTES_MAX} bytes")

@@ -12,10 +12,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from zephyr.config import KEY_BYTES_MAX
 from zephyr.redis.replies import TooLargeError
 from zephyr.resources.slices import Meter, Work
 
 PATTERN_BYTES_MAX: Final = 1024
+KEY_PATTERN_BYTES_MAX: Final = 2 * KEY_BYTES_MAX + PATTERN_BYTES_MAX
+"""A pattern for keys has room for the longest key with each byte escaped."""
 TEST_WORK: Final = 256
 """The fixed work of testing one name."""
 BUILD_WORK: Final = 4096
@@ -36,10 +39,10 @@ _SET_ITEM: Final = re.compile(rb"\\(.)|(.)(?:-(.))?", re.DOTALL)
 class Glob:
     """Matches names against one pattern. Construction is cheap, because the first test builds the matcher."""
 
-    def __init__(self, pattern: bytes) -> None:
+    def __init__(self, pattern: bytes, bytes_max: int = PATTERN_BYTES_MAX) -> None:
         """Raises `CommandError` if the pattern is too long."""
-        if len(pattern) > PATTERN_BYTES_MAX:
-            raise TooLargeError(f"ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")
+        if len(pattern) > bytes_max:
+            raise TooLargeError(f"ERR the pattern is longer than {bytes_max} bytes")
         self.pattern = pattern
         self._is_plain = _SPECIAL.search(pattern) is None
         self._searches = pattern.count(b"*") > 1

@@ -139,7 +139,7 @@ class PlainWrite(QuorumWrite):
     def _repair(self, now: Instant) -> None:
         """Override the promises that rejected the write. The rounds that hold them find the write at another owner."""
         replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
-        if self.context.store.bars(self.record):
+        if self.context.store.bars(self.record, self.request.key):
             self.fail(refused(CLUSTER_VERSION_FELL), now)
             return
         for owner in owners_in(OwnerState.NEWER_ROUND, self.states):

@@ -51,7 +51,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import asdict, replace
 
-from zephyr.config import HASH_VERSION, KEY_BYTES_MAX, MEMBERS_MAX
+from zephyr.config import HASH_VERSION, MEMBERS_MAX, PREFIX_BYTES_MAX
 from zephyr.protocol import features
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
 from zephyr.protocol.keys import (
@@ -504,8 +504,8 @@ class _FlushJson(Struct, frozen=True, omit_defaults=True):
 
     def read(self) -> FlushMark:
         prefix = unquote_to_bytes(self.prefix)
-        if len(prefix) > KEY_BYTES_MAX:
-            raise ValueError("the prefix of a flush mark is longer than any key")
+        if len(prefix) > PREFIX_BYTES_MAX:
+            raise ValueError(f"the prefix of a flush mark has more than {PREFIX_BYTES_MAX} bytes")
         return FlushMark(prefix, bytes.fromhex(self.version), self.ends, self.database)
 
 

@@ -7,6 +7,9 @@ record that is offered to the store adds a line:
     16..18  1 bit for a tombstone, 4 bits of database, and 11 bits of the name's length
     18..    the name
 
+From cluster version 8 on, a name may be too long for those bits. They are then all set, and two bytes with the length
+come before the name.
+
 Lines are joined into numbered chunks. A page consists of whole chunks, so a reader's position is a chunk number.
 """
 
@@ -16,7 +19,7 @@ from collections import deque
 from itertools import islice
 from typing import Final
 
-from zephyr.config import KEY_BYTES_MAX
+from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
 from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
 from zephyr.protocol.limits import SHARED_BYTES_MAX
 from zephyr.protocol.model import Version
@@ -25,6 +28,8 @@ from zephyr.store.record import VERSION_BYTES
 
 NAME_AT: Final = VERSION_BYTES + 2
 LENGTH_BITS: Final = 11
+LONG_NAME: Final = (1 << LENGTH_BITS) - 1
+LONG_NAME_AT: Final = NAME_AT + 2
 TOMBSTONE_BIT: Final = 1 << 15
 OBJECT_BYTES: Final = 56
 """The memory of a line or a chunk beyond its length."""
@@ -32,9 +37,9 @@ CHUNK_BYTES_USUAL: Final = 64 << 10
 PAGE_BYTES_USUAL: Final = 64 << 10
 """A chunk ends with the line that reaches its size, and a page with the chunk that does."""
 
-assert KEY_BYTES_MAX < 1 << LENGTH_BITS
+assert SHORT_KEY_BYTES_MAX < LONG_NAME <= KEY_BYTES_MAX < 1 << 16
 assert DATABASES << LENGTH_BITS <= TOMBSTONE_BIT
-assert PAGE_BYTES_USUAL + CHUNK_BYTES_USUAL + NAME_AT + KEY_BYTES_MAX <= SHARED_BYTES_MAX
+assert PAGE_BYTES_USUAL + CHUNK_BYTES_USUAL + LONG_NAME_AT + KEY_BYTES_MAX <= SHARED_BYTES_MAX
 
 
 class Journal:
@@ -53,8 +58,11 @@ class Journal:
     def add(self, key: Key, version: Version, *, is_tombstone: bool = False) -> None:
         """Append a line to an open journal."""
         name = key_name(key)
-        fields = (TOMBSTONE_BIT if is_tombstone else 0) | key_database(key) << LENGTH_BITS | len(name)
-        line = version + fields.to_bytes(2, "big") + name
+        fields = (TOMBSTONE_BIT if is_tombstone else 0) | key_database(key) << LENGTH_BITS
+        if len(name) < LONG_NAME:
+            line = version + (fields | len(name)).to_bytes(2, "big") + name
+        else:
+            line = version + ((fields | LONG_NAME) << 16 | len(name)).to_bytes(4, "big") + name
         self._lines.append(line)
         self._lines_bytes += len(line) + OBJECT_BYTES
         self._account.add(len(line) + OBJECT_BYTES)
@@ -100,12 +108,17 @@ class Journal:
 
 def line_end(lines: bytes, at: int) -> int:
     """Return where the line ends that begins at this offset. That is beyond the data if it is cut short."""
-    return at + NAME_AT + (0 if at + NAME_AT > len(lines) else _fields(lines, at) % (1 << LENGTH_BITS))
+    name_bytes = 0 if at + NAME_AT > len(lines) else _fields(lines, at) & LONG_NAME
+    if name_bytes < LONG_NAME:
+        return at + NAME_AT + name_bytes
+    return at + LONG_NAME_AT + int.from_bytes(lines[at + NAME_AT : at + LONG_NAME_AT], "big")
 
 
 def line_key(lines: bytes, at: int, end: int) -> Key:
     """Return the key of a whole line."""
-    return in_database((_fields(lines, at) >> LENGTH_BITS) % DATABASES, lines[at + NAME_AT : end])
+    fields = _fields(lines, at)
+    name_at = LONG_NAME_AT if fields & LONG_NAME == LONG_NAME else NAME_AT
+    return in_database((fields >> LENGTH_BITS) % DATABASES, lines[at + name_at : end])
 
 
 def line_is_tombstone(lines: bytes, at: int) -> bool:

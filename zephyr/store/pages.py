@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec import ValidationError
 
+from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from zephyr.protocol.model import Version
@@ -92,7 +93,7 @@ class PageWriter:
         if self.parts:
             return False
         head: dict[Key, bytes] = {}
-        for key in sorted(entries, key=_place):
+        for key in sorted(entries, key=_order):
             size_bytes = len(key) + len(entries[key])
             if head and (not self._keys_left or size_bytes > self._bytes_left):
                 self.cursor = _place(key)
@@ -112,6 +113,11 @@ class PageWriter:
 def _place(key: Key) -> bytes:
     """Return the cursor of a key."""
     return key_position(key).to_bytes(_POSITION_BYTES) + key_database(key).to_bytes(1) + key_name(key)
+
+
+def _order(key: Key) -> tuple[int, int, bytes]:
+    """Return what sorts like the cursor of a key, and holds no copy of its name."""
+    return key_position(key), key_database(key), key_name(key)
 
 
 def slot_parts(store: Store, slot: int) -> Iterator[SlotPart]:
@@ -147,17 +153,31 @@ def page_share(parts: list[SlotPart]) -> float:
     keys = size_bytes = 0
     for part in parts:
         keys += len(part.entries) + len(part.ghosts) // _GHOST_BYTES // GHOSTS_PER_ENTRY
-        for found in part.entries.values():
-            size_bytes += len(found)
+        for key, found in part.entries.items():
+            size_bytes += len(key) + len(found)
     return min(1.0, max(keys / PAGE_KEYS_MAX, size_bytes / PAGE_BYTES_MAX))
 
 
 def current_parts(store: Store, parts: list[SlotPart], forgotten_count: int) -> list[SlotPart]:
-    """Filter out entries older than what the store knows, or has known since this `ForgottenGhosts.count`.
+    """Filter out barred keys, and entries older than what the store knows or has known since a `ForgottenGhosts.count`.
 
     Call this before any of a page is stored: its first entries may push out the ghost that refuses a later one.
     """
-    return [_without_outdated(store, part) for part in store.forgotten.without_outdated(parts, forgotten_count)]
+    parts = store.forgotten.without_outdated(without_barred_keys(store, parts), forgotten_count)
+    return [_without_outdated(store, part) for part in parts]
+
+
+def without_barred_keys(store: Store, parts: list[SlotPart]) -> list[SlotPart]:
+    """Filter out the keys that are too long for the cluster's version."""
+    bytes_max = store.key_bytes_max
+    if bytes_max == KEY_BYTES_MAX:
+        return parts
+    return [
+        part.only({key for key in part.entries if len(key) <= bytes_max})
+        if any(len(key) > bytes_max for key in part.entries)
+        else part
+        for part in parts
+    ]
 
 
 def _without_outdated(store: Store, part: SlotPart) -> SlotPart:

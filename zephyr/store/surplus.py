@@ -86,7 +86,7 @@ class SurplusCopies:
                 used_ms = values.uses.last_ms(key)
                 queue, at_ms = self._kind(used_ms).queue(is_third=is_third), max(used_ms, version_unix_ms(record))
                 if not queue.has(key, at_ms):
-                    queue.insert(key, at_ms, values.size(key, record))
+                    queue.insert(values.own_key(slot, key), at_ms, values.size(key, record))
 
     def fix_cold(self) -> None:
         """Decide which keys are cold, once all entries of the store have been considered."""

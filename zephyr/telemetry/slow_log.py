@@ -10,8 +10,8 @@ from collections import deque
 from math import log2
 from typing import Final
 
-from zephyr.config import KEY_BYTES_MAX, Settings
-from zephyr.protocol.keys import Key
+from zephyr.config import Settings
+from zephyr.protocol.keys import Key, shown_key
 from zephyr.telemetry.error_stats import Sender
 
 WORDS_MAX: Final = 32
@@ -132,8 +132,7 @@ class SlowLog:
 
         A refused request says nothing about the size of its key, and so does not rank as large.
         """
-        if entry.key is not None and not 0 < len(entry.key) <= KEY_BYTES_MAX:
-            entry.key = None
+        entry.key = shown_key(entry.key) if entry.key else None
         entry.id = self.total - 1
         self.entries.append(entry)
         size_bytes = entry.request_bytes + entry.reply_bytes

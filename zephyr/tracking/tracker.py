@@ -7,6 +7,7 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
+from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol import features
 from zephyr.protocol.calls import Services
 from zephyr.protocol.events import CompleteRequest
@@ -173,7 +174,7 @@ class Tracker:
 
     def _begin(self, request: Request, ticket: Ticket) -> InFlightRequest | None:
         reader, is_read = ticket.reader, type(request) is ReadRequest
-        if reader.is_closed:
+        if reader.is_closed or len(request.key) > KEY_BYTES_MAX:  # Such a key never changes.
             return None
         is_update = type(request) is UpdateRequest and len(request.commands) > 0
         is_kept = ticket.is_cached and (is_read or is_update)
@@ -220,7 +221,7 @@ class Tracker:
         version = written or record[:VERSION_BYTES] or VERSION_ZERO
         is_value = len(record) > 0 and not record_is_tombstone(record)
         read = TrackedEntry(key, version, now_s, is_miss=not is_value)
-        if ticket.drops_all or self._follower is None:
+        if ticket.drops_all or self._follower is None or len(key) > self._store.key_bytes_max:
             ticket.reader.tell_after(ticket, key, "unfollowed")
             if ticket.drops_all and key not in ticket.keys:
                 self._table.name_after(ticket, read)

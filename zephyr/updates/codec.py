@@ -19,10 +19,10 @@ from zephyr.redis.replies import REFUSALS_MAX, Error, Reply, pack_reply, reply_b
 from zephyr.resources.slices import Meter, Work
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 
-UPDATE_BYTES: Final = 2 * KEY_BYTES_MAX
-"""Upper bound for an update without its value and conditions, and for its outcome."""
+UPDATE_BYTES: Final = 2048
+"""Upper bound for an update without its key, value and conditions, and for its outcome."""
 CONDITION_BYTES: Final = VERSIONS_MAX * (VERSION_BYTES + 2)
-assert CONDITIONS_MAX * CONDITION_BYTES + UPDATE_BYTES <= FRAME_OVERHEAD_BYTES
+assert CONDITIONS_MAX * CONDITION_BYTES + UPDATE_BYTES + KEY_BYTES_MAX <= FRAME_OVERHEAD_BYTES
 LONG_REPLIES_BYTES: Final = 2 << 20
 """Longer replies are decoded in slices."""
 _BLOCK: Final = Decoder(list[Annotated[list[bytes], Meta(min_length=1)]])
@@ -92,7 +92,7 @@ def is_lending(request: UpdateRequest) -> bool:
 
 def frame_bytes(request: UpdateRequest, message: ForwardUpdate) -> int:
     """Return the most bytes that an update or its outcome can take in a shared frame."""
-    size_bytes = UPDATE_BYTES + len(message.value) + len(request.conditions) * CONDITION_BYTES
+    size_bytes = UPDATE_BYTES + len(message.key) + len(message.value) + len(request.conditions) * CONDITION_BYTES
     if block := request.commands:
         size_bytes += len(block) * BRIEF_REPLY_BYTES_MAX if has_brief_replies(block) else BATCH_BYTES_MAX
     return size_bytes

@@ -5,6 +5,7 @@ import contextlib
 from itertools import chain
 
 from tests.support.processes.upgrading import TTL_S, RedisData
+from tests.support.resp.tracking_wire import Tracked
 from tests.support.resp.wire import connected
 from tests.support.waiting import until
 
@@ -177,3 +178,41 @@ class HeavyCommands:
     async def check(self, node):
         commands, replies = [read[0] for read in self._reads], [read[1] for read in self._reads]
         assert not commands or await RedisData.ask(node, 5, *commands) == replies
+
+
+class NearCaches:
+    """A tracking client at each checked node hears of a write through every node. After the finish, long keys too."""
+
+    LONG_KEYS = tuple(b"k" * size_bytes for size_bytes in (1025, 2048, 16_384))
+
+    def __init__(self, cluster):
+        self.is_finished = False
+        self._cluster = cluster
+        self._value = 0
+
+    async def write(self, node):
+        await self.change(node)
+
+    async def change(self, node):
+        for writer in [other for other in self._cluster.nodes if other.process]:
+            async with connected(int(node.redis.rpartition(":")[2]), limit=1 << 20) as wire:
+                client = Tracked(wire)
+                assert (await client("HELLO 3", "CLIENT TRACKING ON"))[1] == "+OK"
+                self._value += 1
+                for key in self._keys():
+                    await client(["GET", key])
+                    assert await RedisData.ask(writer, 0, ["SET", key, self._value], "PING") == ["+OK", "+PONG"]
+                    await client.wait_for(key)
+
+    async def check(self, node):
+        for key in self._keys():
+            await until(lambda key=key: self._has_value(node, key), "the tracked key has its last value")
+        for key in () if self.is_finished else self.LONG_KEYS:
+            replies = await RedisData.ask(node, 0, ["SET", key, 1], ["DEL", key])
+            assert [reply.startswith("-ERR key too long") for reply in replies] == [True, True]
+
+    async def _has_value(self, node, key):
+        return await RedisData.ask(node, 0, ["GET", key], "PING") == [b"%d" % self._value, "+PONG"]
+
+    def _keys(self):
+        return [b"k" * 1024, *(self.LONG_KEYS if self.is_finished else ())]

@@ -24,7 +24,7 @@ from zephyr.api.scan import BEGINNING, ClientScan
 from zephyr.config import SLOTS
 from zephyr.node.view import NodeView
 from zephyr.protocol import features
-from zephyr.protocol.limits import INSPECTED_KEYS_MAX, LIST_PAGE_SLOTS_MAX
+from zephyr.protocol.limits import INSPECTED_BYTES_MAX, INSPECTED_KEYS_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import (
     Failure,
     Inspection,
@@ -72,7 +72,9 @@ class KeyBrowser:
                 scan.take(await ask(self._backend, request, self._now()), self._now().monotonic_s - began_s)
             is_detailed = self._node().has(features.BROWSING)
             if is_detailed and scan.keys:
-                rows = await self._inspected(InspectRequest(database, tuple(scan.keys)))
+                count, rows = INSPECTED_BYTES_MAX // max(map(len, scan.keys)), []
+                for at in range(0, len(scan.keys), count):
+                    rows += await self._inspected(InspectRequest(database, tuple(scan.keys[at : at + count])))
             else:
                 rows = [{"key": key_text(name), "type": None, "size_bytes": None, "ttl_ms": None} for name in scan.keys]
         return {

@@ -39,7 +39,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.host import ApiHost
 from zephyr.api.http import openapi
 from zephyr.api.http.headers import parse_event_id
-from zephyr.api.http.limits import HttpLimits
+from zephyr.api.http.limits import ENCODED_KEY_BYTES_MAX, HttpLimits
 from zephyr.api.http.page import AdminTransport
 from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_unix_ms, read_parameter
 from zephyr.api.http.request_stats import OTHER_PATH, count_problems
@@ -118,8 +118,8 @@ class AdminEndpoints:
         # The connection has already checked the size of the headers.
         line_bytes_max = self.limits.header_bytes_max + len("If-None-Match: \r\n")
         self._runner = web.AppRunner(
-            self.application, access_log=None, handler_cancellation=True, max_line_size=line_bytes_max,
-            max_field_size=line_bytes_max,
+            self.application, access_log=None, handler_cancellation=True, max_field_size=line_bytes_max,
+            max_line_size=line_bytes_max + 2 * ENCODED_KEY_BYTES_MAX,
         )  # fmt: skip
         self.application.add_routes(
             web.route(route.method, route.path.format_map(_PATH_PATTERNS), getattr(self, route.handler))

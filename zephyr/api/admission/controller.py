@@ -184,6 +184,7 @@ class Caller:
         "authorization",
         "gate",
         "is_closed",
+        "misses_overlong_keys",
         "room",
         "signature",
         "silence",
@@ -213,6 +214,8 @@ class Caller:
         """When the client's last write began."""
         self.timeout_s: float | None = None
         """The deadline of the current request. None for `--request-timeout`."""
+        self.misses_overlong_keys = False
+        """Whether a key that is too long counts as absent (`zephyr.updates.absent`), and is not refused at once."""
         self.room = Reservation(admission.responses)
         self.is_closed = False
         self._client = client

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from zephyr.api.client_socket import ClientLimits
+from zephyr.config import KEY_BYTES_MAX
+
+ENCODED_KEY_BYTES_MAX: Final = 3 * KEY_BYTES_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,8 +16,8 @@ class HttpLimits(ClientLimits):
     """Size and time limits for HTTP clients. The defaults are those of the API, and tests use smaller ones."""
 
     header_bytes_max: int = 32 << 10
-    """Request line and headers. This is many times the size of a key of 1,024 bytes, percent-encoded, with large
-    cookies."""
+    """Request line and headers, with room for large cookies. The first `ENCODED_KEY_BYTES_MAX` of the target are not
+    counted."""
     headers_max: int = 128
     """Number of headers in a request. Each one costs objects, whatever its length."""
     drain_bytes_max: int = 256 << 10

@@ -20,7 +20,7 @@ from zephyr.api.http.parameters import QueryOptions
 from zephyr.api.http.routes import KEY_ROUTE, ROUTES_BY_TAG, Route
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
-from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS, Settings
+from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, PREFIX_BYTES_MAX, SLOTS, Settings
 from zephyr.documents.certificate import Certificate, CertificateStub
 from zephyr.documents.cluster import ClusterSummary, Health, NodeEntry
 from zephyr.documents.fields import Id, Share
@@ -82,7 +82,7 @@ _SECURITY_SCHEMES = {
     "basic": {"type": "http", "scheme": "basic", "description": "Any user name, and the secret as the password."},
 }
 _DESCRIPTION = """\
-Keys are any bytes, 1 to 1,024 of them: the path after `/kv/`, percent-decoded once, without any normalisation. In JSON
+Keys are any bytes, 1 to 16,384 of them: the path after `/kv/`, percent-decoded once, without any normalisation. In JSON
 a key is a percent-encoded string. Values are opaque. Errors are problem+json (RFC 9457); 503 means that nothing was
 applied anywhere, 504 that the outcome is unknown. A parameter that is unknown, given twice or empty is refused under
 `/kv/`, `/batch` and `/scan`; admin endpoints ignore unknown parameters. Any other method gets 405, any other path 404.
@@ -253,6 +253,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
     tags = Annotated[str, Meta(pattern=r'^(\*|(W/)?"[!#-~]*"(, *(W/)?"[!#-~]*")*)$')]
     key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
     prefix = Annotated[str, Meta(max_length=KEY_BYTES_MAX)]
+    flushed_prefix = Annotated[str, Meta(max_length=PREFIX_BYTES_MAX)]
     cursor = Annotated[str, Meta(max_length=scan.CURSOR_CHARACTERS_MAX)]
     step = Annotated[int, Meta(ge=STEP_MIN, le=STEP_MAX)]
     limit = {"type": "integer", "minimum": 1, "maximum": SCAN_LIMIT_MAX, "default": QueryOptions().limit}
@@ -275,7 +276,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         "incr": _parameter("query", step, "Number to add to the current value."),
         "prefix": _parameter("query", prefix, "Prefix of the keys, percent-encoded.", allowEmptyValue=True),
         "flushPrefix": _parameter(
-            "query", prefix, "Prefix of the keys, percent-encoded. Empty for all keys.", name="prefix",
+            "query", flushed_prefix, "Prefix of the keys, percent-encoded. Empty for all keys.", name="prefix",
             allowEmptyValue=True, required=True,
         ),
         "limit": _parameter("query", limit, "Limit of the keys in a page."),

@@ -29,7 +29,9 @@ PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
 """Parameters that a request may have: by method for one key, and by path for many keys."""
 MAY_BE_EMPTY: Final = ("prefix", "cursor")
 QUERY_BYTES_MAX: Final = 8 << 10
-"""Limit of a query for keys, because parsed queries are cached. The longest prefix and cursor fit, fully encoded."""
+"""Limit of a query for keys, because parsed queries are cached. A flush's longest prefix fits, fully encoded."""
+SCAN_QUERY_BYTES_MAX: Final = QUERY_BYTES_MAX + 3 * KEY_BYTES_MAX
+"""The prefix of a scan may be as long as a key. Such a query is not cached."""
 UNIX_MS_MAX: Final = 10**15 - 1
 _Value = TypeVar("_Value")
 

@@ -5,7 +5,8 @@ A cursor is base64url, without padding, of
     1 byte    the layout: 2 if a rank follows the slot, otherwise 1
     2 bytes   the slot, big-endian
     5 bytes   the rank (`zephyr.replication.queries.scan`), big-endian
-    the rest  the key after which it goes on; nothing: at the beginning of the slot or the rank
+    the rest  the key after which it goes on, or the hash that stands in for a long one;
+              nothing: at the beginning of the slot or the rank
 
 A cursor names a position among all keys, and nothing about a node. Every node therefore accepts it, now and in later
 releases.
@@ -24,13 +25,13 @@ from zephyr.api.http.response import HttpResponse
 from zephyr.api.http.responses import ResponseBuilder
 from zephyr.api.http.targets import key_text
 from zephyr.api.scan import BEGINNING, ClientScan
-from zephyr.config import KEY_BYTES_MAX, SLOTS
+from zephyr.config import SHORT_KEY_BYTES_MAX, SLOTS
 from zephyr.protocol.model import ScanCursor, ScanRequest
-from zephyr.replication.queries.scan_part import LAST_RANK
+from zephyr.replication.queries.scan_part import LAST_RANK, is_stand_in
 from zephyr.ring.slots import key_slot
 
 RANK_BYTES: Final = 5
-CURSOR_CHARACTERS_MAX: Final = (3 + RANK_BYTES + KEY_BYTES_MAX) * 4 // 3 + 1
+CURSOR_CHARACTERS_MAX: Final = (3 + RANK_BYTES + SHORT_KEY_BYTES_MAX) * 4 // 3 + 1
 
 
 def cursor_text(cursor: ScanCursor) -> str:
@@ -49,8 +50,8 @@ def parse_cursor(text: str) -> ScanCursor:
     key_at = 3 + RANK_BYTES if raw.startswith(b"\x02") else 3
     slot, rank, after_key = int.from_bytes(raw[1:3], "big"), int.from_bytes(raw[3:key_at], "big"), raw[key_at:]
     cursor = ScanCursor(slot, after_key, rank)
-    is_in_range = slot < SLOTS and rank <= LAST_RANK and len(after_key) <= KEY_BYTES_MAX
-    is_ours = is_in_range and (not after_key or key_slot(after_key) == slot)
+    is_in_range = slot < SLOTS and rank <= LAST_RANK and len(after_key) <= SHORT_KEY_BYTES_MAX
+    is_ours = is_in_range and (not after_key or is_stand_in(after_key) or key_slot(after_key) == slot)
     # The second check refuses other layout versions, and other spellings of the same bytes.
     if not is_ours or cursor_text(cursor) != text:
         raise RefusedError(errors.BAD_PARAMETER, "cursor: not a cursor that a node has returned")

@@ -120,6 +120,7 @@ class RedisSession:
         self.api = api
         self.commands = commands
         self.caller = caller
+        caller.misses_overlong_keys = True
         self.id = client_id
         self.protocol = 2
         self.database = 0

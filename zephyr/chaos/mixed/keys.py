@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 from zephyr.chaos.checks.calls import key_text, split_key
+from zephyr.chaos.long_keys import PADDING, lengthened
 
 PREFIX = "mixed/"
 COLLECTIONS = ("hash", "set", "zset", "list")
 KEYS = tuple(PREFIX + name for name in ("a/1", "a/2", "b/1", "b/hash", "a/set", "b/zset", "b/list"))
 KEY_WEIGHTS = (3, 3, 3, 3, 2, 2, 1)
 OTHER_DATABASE = 3
-OTHER_KEYS = tuple(key_text(OTHER_DATABASE, key) for key in (KEYS[0], KEYS[3]))
-"""They have the names of keys in database 0."""
 SPARE = PREFIX + "spare"
 """The target of a second RENAME, in each database."""
 BIG_KEYS = ("big/hash", "big/set", "big/zset")
 """Collections of real size."""
+
+
+def long_ones(keys: tuple[str, ...]) -> tuple[str, ...]:
+    """Return long keys of the same types, in the same folders."""
+    return tuple(lengthened(key, number) for number, key in enumerate(keys))
+
+
+def in_other_database(keys: tuple[str, ...]) -> tuple[str, ...]:
+    """Return a string and a hash with the names of two of `KEYS`, or of their `long_ones`."""
+    return tuple(key_text(OTHER_DATABASE, key) for key in (keys[0], keys[3]))
 
 
 def collection_of(key: str) -> str:
@@ -26,7 +35,7 @@ def collection_of(key: str) -> str:
 def moved(key: str) -> str:
     """Return where RENAME usually moves a key."""
     folder, _, name = key.rpartition("/")
-    return f"{folder}/moved/{name}"
+    return f"{folder.removesuffix(PADDING * len('/moved'))}/moved/{name}"  # A long key keeps its length.
 
 
 def twin(key: str) -> str:

@@ -19,9 +19,10 @@ from zephyr.chaos.mixed.keys import (
     KEY_WEIGHTS,
     KEYS,
     OTHER_DATABASE,
-    OTHER_KEYS,
     PREFIX,
     collection_of,
+    in_other_database,
+    long_ones,
     moved,
     spare_for,
     twin,
@@ -68,6 +69,7 @@ class Workload:
         has_scripts: bool,
         flushes_all: bool = True,
         is_simulated: bool = False,
+        has_long_keys: bool = False,
     ) -> None:
         """Without `flushes_all`, the clients leave all keys alone but their own.
 
@@ -78,8 +80,10 @@ class Workload:
         self._nodes = nodes
         self._has_scripts = has_scripts
         self._is_simulated = is_simulated
-        self._busy = KEYS + OTHER_KEYS if is_simulated else KEYS
-        self.keys = with_targets(self._busy + BIG_KEYS) if is_simulated else KEYS
+        self.small_keys = small = long_ones(KEYS) if has_long_keys else KEYS
+        self.big_keys = long_ones(BIG_KEYS) if has_long_keys else BIG_KEYS
+        self._busy = small + in_other_database(small) if is_simulated else small
+        self.keys = with_targets(self._busy + self.big_keys) if is_simulated else small
         """All that the clients may use."""
         self._flushed = [prefix for prefix in FLUSHED if prefix or flushes_all]
         self._flushed += [key_text(OTHER_DATABASE, "")] if is_simulated else []
@@ -109,7 +113,7 @@ class Workload:
 
     def big_burst(self, count: int) -> list[Client]:
         """Return clients that fill a collection with that many members, prune it and move it, amid small changes."""
-        key = self._rng.choice(BIG_KEYS)
+        key = self._rng.choice(self.big_keys)
         return [self._fill_and_move(key, count), self._nibble(key)]
 
     def rename_later(self, key: str, node_id: NodeId, after_s: float, count: int) -> Client:

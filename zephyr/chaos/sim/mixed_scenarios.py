@@ -5,6 +5,8 @@
     1               is full                 1                    is healthy, and its clocks differ a little
                                             2, 3                 has the faults of `random_faults`
 
+One seed in seven has long keys (`zephyr.chaos.long_keys`).
+
 In a full cache, large values make the owners of one slot evict, and then those of another. So a key loses its copies
 one by one. There are so few keys that no node forgets a version. `zephyr.chaos.checks.values` judges the history,
 which tells it each eviction and each owner of each key.
@@ -19,7 +21,8 @@ from functools import partial
 from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.values import check_values
-from zephyr.chaos.mixed.keys import BIG_KEYS, KEYS, moved
+from zephyr.chaos.long_keys import has_long_keys
+from zephyr.chaos.mixed.keys import moved
 from zephyr.chaos.mixed.workload import FILLER_SHARE, Workload, filler_keys
 from zephyr.chaos.sim.faults import SETTINGS, WATCH_DELAY_S
 from zephyr.chaos.sim.mixed_client import MixedClients
@@ -90,7 +93,9 @@ class MixedRun(RandomFaults):
             evicts=self.is_full, seed=seed, replay=replay_command(seed, len(ids)),
         )  # fmt: skip
         self._lasts_s = FAULTY_S if self.is_faulty else HEALTHY_S
-        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts, is_simulated=True)
+        self._workload = Workload(
+            rng, ids, has_scripts=settings.runs_scripts, is_simulated=True, has_long_keys=has_long_keys(seed)
+        )
         simulation = RecordedSimulation(seed, settings=settings, run=run, keys=self._workload.keys)
         super().__init__(simulation, ids, WARM_S + self._lasts_s)
         self._clients = MixedClients(self.simulation)
@@ -140,7 +145,8 @@ class MixedRun(RandomFaults):
     def _stall_and_move(self) -> None:
         """Let a node hold all its peers unfit. It then runs the rounds of a RENAME, if possible to a foreign key."""
         simulation = self.simulation
-        pairs = [(node_id, key) for node_id in filter(simulation.is_running, self.ids) for key in BIG_KEYS]
+        running = [*filter(simulation.is_running, self.ids)]
+        pairs = [(node_id, key) for node_id in running for key in self._workload.big_keys]
         if not pairs:
             return
 
@@ -176,7 +182,7 @@ class MixedRun(RandomFaults):
         self._after(FILL_TAKES_S, self._visit_evicted)
 
     def _visit_evicted(self) -> None:
-        for key in KEYS:
+        for key in self._workload.small_keys:
             if self._is_partly_evicted(key.encode()):
                 self.evicted += 1
                 self._clients.start(self._workload.after_eviction(key))

@@ -22,6 +22,7 @@ from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.troubles import LOST_FILE
 from zephyr.chaos.checks.values import check_values
+from zephyr.chaos.long_keys import has_long_keys
 from zephyr.chaos.mixed.workload import Workload
 from zephyr.chaos.sim.faults import SETTINGS, FaultyCluster
 from zephyr.chaos.sim.ledger import Ledger
@@ -80,7 +81,14 @@ class RestartsRun(FaultyCluster):
             "restarts", tuple(ids), self._copies, 0, rng.choice(SKEWS_MS), settings.request_timeout, SETTLE_S,
             seed=seed, replay=replay_command(seed, len(ids)),
         )  # fmt: skip
-        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts, flushes_all=False, is_simulated=True)
+        self._workload = Workload(
+            rng,
+            ids,
+            has_scripts=settings.runs_scripts,
+            flushes_all=False,
+            is_simulated=True,
+            has_long_keys=has_long_keys(seed),
+        )
         super().__init__(RecordedSimulation(seed, settings=settings, run=run, keys=self._workload.keys), ids, 0.0)
         self._clients = MixedClients(self.simulation)
         self._ledger = Ledger(self.simulation, rng, self._wait_until)

@@ -25,6 +25,7 @@ from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.near_caches import TOLD_WITHIN_S, Change, Copy, check_near_caches
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.troubles import Troubles
+from zephyr.chaos.long_keys import LENGTHS, has_long_keys
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.hidden_writes import EPISODES, SlowLinks, hide_write
 from zephyr.chaos.sim.near_cache_client import NearCache
@@ -109,6 +110,10 @@ class TrackingRun(RandomFaults):
         )  # fmt: skip
         super().__init__(_Cluster(seed, run=run, is_full=self.is_full), ids, WARM_S + LASTS_S)
         self.kinds = [kind for kind in self.kinds if kind != "clock ahead"]  # No TTL has a meaning then.
+        self._keys = KEYS
+        if has_long_keys(seed):  # Two in three stay short, or a small table would hold nothing.
+            lengths = [size for length in LENGTHS for size in (0, length, 0)] * 2
+            self._keys = tuple(key.ljust(size, b"_") for key, size in zip(KEYS, lengths, strict=True))
         self.copies: list[Copy] = []
         self.changes: list[Change] = []
         self.invalidations: Counter[str] = Counter()
@@ -164,7 +169,7 @@ class TrackingRun(RandomFaults):
         return self.simulation.nodes[node_id] if self.simulation.is_running(node_id) else None
 
     def _key(self) -> bytes:
-        return KEYS[int(len(KEYS) * self._rng.random() ** 3)]
+        return self._keys[int(len(KEYS) * self._rng.random() ** 3)]
 
     # --- readers ------------------------------------------------------------------------------------------
 
@@ -197,7 +202,7 @@ class TrackingRun(RandomFaults):
     def _read_on(self) -> None:
         rng, other = self._rng, self._repeats(READ_PAUSE_S / CLIENTS, self._read_on)
         clients = [client for client in self._readers if client.is_open]
-        key = rng.choice(BIG_KEYS) if rng.random() < 0.05 else rng.choice([self._key(), rng.choice(KEYS)])
+        key = rng.choice(BIG_KEYS) if rng.random() < 0.05 else rng.choice([self._key(), rng.choice(self._keys)])
         if not clients or key in (client := rng.choice(clients)).copies or not client.can_send(key):
             return
         if client.is_broadcast and other is not None and rng.random() < 0.5:

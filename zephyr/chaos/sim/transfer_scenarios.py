@@ -12,8 +12,9 @@ values expire, and the source evicts values and drops tombstones.
 from __future__ import annotations
 
 from collections import Counter
-from itertools import combinations
+from itertools import combinations, cycle
 
+from zephyr.chaos.long_keys import LENGTHS, has_long_keys
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.chaos.sim.loss_scenarios import LossCluster
 from zephyr.protocol.keys import Key
@@ -38,6 +39,8 @@ class TransferRun(LossCluster):
     def __init__(self, seed: int, node_count: int) -> None:
         super().__init__(seed, node_count)
         self.simulation.version_max = CLUSTER_VERSIONS[seed % len(CLUSTER_VERSIONS)]
+        is_long = has_long_keys(seed) and self.simulation.version_max == CLUSTER_VERSION_MAX
+        self._lengths = (*LENGTHS, 0, 0, 0) if is_long else (0,)
         self.simulation.fetch_s = FETCH_S
         self.simulation.before_fetch = self._remove_some
         self.counts = Counter(dict.fromkeys(("expired", "evicted", "tombstones dropped"), 0))
@@ -51,7 +54,9 @@ class TransferRun(LossCluster):
         can_replace = len(self.ids) > self.simulation.settings.replicas
         for episode, is_replaced in enumerate(self.rng.sample((False, False, can_replace), 3)):
             self.heal()
-            self._play([b"%d:%d" % (episode, number) for number in range(KEYS_PER_EPISODE)], is_replaced=is_replaced)
+            names = [b"%d:%d" % (episode, number) for number in range(KEYS_PER_EPISODE)]
+            keys: list[Key] = [name.ljust(size, b"_") for name, size in zip(names, cycle(self._lengths))]
+            self._play(keys, is_replaced=is_replaced)
         assert not any(node.rebalancing.audit.log.reports for node in self.nodes()), "a loss was reported"
         return dict(self.counts)
 

@@ -36,6 +36,7 @@ from zephyr.compat.responses import current_value_headers, is_first_release
 from zephyr.config import SLOTS
 from zephyr.protocol import features
 from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.versions import key_bytes_max
 from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
 
@@ -174,7 +175,7 @@ class ZephyrCluster:
         """Return the Redis port if a value must be written there. Raises if there is no place for it."""
         if database >= DATABASES:
             raise DatabaseSkippedError(f"database {database}: the target has only {DATABASES} databases")
-        check_key(key)
+        check_key(key, self._key_bytes_max)
         if not self._has_by_http(database):
             return self._redis_port(database)
         if value.kind is not None:
@@ -193,7 +194,7 @@ class ZephyrCluster:
         return not isinstance(port, str) and port.holds_collection(database, key)
 
     def _may_have(self, database: int, key: bytes) -> bool:
-        return is_valid_key(key) and (not database or database < self._databases)
+        return is_valid_key(key, self._key_bytes_max) and (not database or database < self._databases)
 
     def _has_by_http(self, database: int) -> bool:
         return not database or self._upgrade["cluster_version"] >= features.DATABASES_BY_HTTP
@@ -211,6 +212,10 @@ class ZephyrCluster:
     @property
     def _databases(self) -> int:
         return DATABASES if self._id else 1
+
+    @property
+    def _key_bytes_max(self) -> int:
+        return key_bytes_max(self._upgrade["cluster_version"])
 
     @cached_property
     def _value_bytes_max(self) -> int:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 
 from zephyr.client.copy.resp import STRING_BYTES_MAX, ErrorReply
@@ -19,7 +19,8 @@ from zephyr.client.copy.values import (
     Value,
 )
 from zephyr.client.errors import ClientError
-from zephyr.config import KEY_BYTES_MAX, Settings
+from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, Settings
+from zephyr.protocol import features
 from zephyr.protocol.versions import UPGRADE_ADVICE
 from zephyr.redis.replies import ITEM_BYTES, packed_bytes
 
@@ -33,15 +34,24 @@ SCRIPT_COMMANDS = ("eval", "evalsha", "eval_ro", "evalsha_ro", "script", "script
 """Our nodes list these commands even while scripts are turned off."""
 
 
-def is_valid_key(key: bytes) -> bool:
-    """Return whether our nodes can have this key."""
-    return 0 < len(key) <= KEY_BYTES_MAX
+def is_valid_key(key: bytes, bytes_max: int = KEY_BYTES_MAX) -> bool:
+    """Return whether our nodes can have this key, if `bytes_max` is the limit of their cluster version."""
+    return 0 < len(key) <= bytes_max
 
 
-def check_key(key: bytes) -> None:
+def check_key(key: bytes, bytes_max: int = KEY_BYTES_MAX) -> None:
     """Refuse a key that our nodes cannot have."""
-    if not is_valid_key(key):
-        raise RefusedKeyError(f"the target takes keys of 1 to {KEY_BYTES_MAX} bytes")
+    if not is_valid_key(key, bytes_max):
+        until = f" before cluster version {features.LONG_KEYS}" if is_valid_key(key) else ""
+        raise RefusedKeyError(f"the target takes keys of 1 to {bytes_max} bytes{until}")
+
+
+def port_key_bytes_max(info: Mapping[str, str]) -> int:
+    """Return the limit of keys from the INFO of one of our Redis ports. Releases before 0.8 do not state it."""
+    stated = info.get("zephyr_key_max", "")
+    if stated.isdecimal():
+        return int(stated)
+    return SHORT_KEY_BYTES_MAX if "zephyr_node" in info else KEY_BYTES_MAX  # INFO may be forbidden.
 
 
 def check_value(what: str, size_bytes: int, bytes_max: int) -> None:
@@ -64,7 +74,7 @@ class Limits:
             if longest_bytes > self._value_bytes_max:
                 raise RefusedKeyError(f"above the target's proto-max-bulk-len of {self._value_bytes_max:,} bytes")
             return
-        check_key(key)
+        check_key(key, port_key_bytes_max(self._servers.first.info))
         if value.kind is None:
             check_value("a string", len(value.data), self._value_bytes_max)
         elif value.kind in self._missing_kinds:

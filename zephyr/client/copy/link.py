@@ -171,7 +171,7 @@ class RedisLink:
             return HalfMovedError(error.text, (named[1].strip("?") or self.url.host, int(named[2])))
         if error.code == "TRYAGAIN" and "rehashing" in error.text:
             return HalfMovedError(error.text, None)
-        if error.code in _FATAL or UPGRADE_ADVICE in error.text:
+        if error.code in _FATAL or (UPGRADE_ADVICE in error.text and not error.text.startswith("ERR key too long")):
             return ClientError(f"{self.url}: {error.text}")
         if _TRANSIENT.match(error.text):
             return TransientError(error.text)

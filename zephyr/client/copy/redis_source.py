@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from zephyr.client.copy.limits import is_valid_key
+from zephyr.client.copy.limits import is_valid_key, port_key_bytes_max
 from zephyr.client.copy.link import Address, RedisLink, info_fields
 from zephyr.client.copy.resp import Command, ErrorReply
 from zephyr.client.copy.servers import Servers
@@ -156,7 +156,7 @@ class RedisSource:
         return value
 
     def _may_have(self, key: bytes) -> bool:
-        return is_valid_key(key) or not self.is_zephyr
+        return not self.is_zephyr or is_valid_key(key, port_key_bytes_max(self._servers.first.info))
 
 
 def _key_counts(link: RedisLink, *, may_probe: bool) -> dict[int, int]:

@@ -110,7 +110,7 @@ class UpdateDispatcher:
 
         for message in messages:
             slot, deadline_s = key_slot(message.key), now.monotonic_s + message.left_ms / 1000
-            refusal = context.replica.refusal(slot, version, now)
+            refusal = context.replica.refusal(slot, version, now, message.key)
             if refusal is not None:
                 return refusal
             offer_id = message.offer_id

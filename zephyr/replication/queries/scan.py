@@ -16,7 +16,8 @@ the same ring, and only while that ring is confirmed.
 
 Within a slot, keys are in the order of their *rank*, which is a hash, and then of their bytes. So a member finds a page
 without reading the whole slot, and a number can stand for a place in it. Before cluster version 3, all ranks are 0. A
-cursor from that time finishes its slot in that order.
+cursor from that time finishes its slot in that order. A hash stands in for the bytes of a long key, so that cursors
+stay short.
 
 To count keys, members send only a number for each slot. The median of a slot's owners in sync counts, which hides one
 replica that lags behind or has evicted more.
@@ -36,11 +37,11 @@ from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ScanCursor,
 from zephyr.protocol.operations import KeyList, ListKeys
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import CoverageQuery
-from zephyr.replication.queries.scan_part import FIRST_RANK, key_rank
+from zephyr.replication.queries.scan_part import FIRST_RANK, key_rank, sort_name
 from zephyr.ring.slots import key_slot
 
 Place: TypeAlias = tuple[int, int, bytes]
-"""(slot, rank, key), which sorts in the order of a scan."""
+"""(slot, rank, `sort_name` of the key), which sorts in the order of a scan."""
 _NOWHERE: Final = (0, 0, b"")
 
 
@@ -93,7 +94,8 @@ def _page(context: JobContext, request: ScanRequest, listing: ListKeys, replies:
         if replies and listing.is_counting and listing.rank and answered_slot > listing.first:
             return ScanPage(cursor=request.cursor)
         return ScanPage(Failure.UNAVAILABLE, _shortfall(context, listing.first))
-    places = [place for place in _live_places(listing, replies) if start < place <= end]
+    names = _live_places(listing, replies)
+    places = [place for place in names if start < place <= end]
     counts = _counts(context, listing.first, end[0], replies) if listing.is_counting else {}
     if request.covered is not None or request.slots:
         covered = _covered(request, {place[0] for place in places}.union(counts))
@@ -104,14 +106,16 @@ def _page(context: JobContext, request: ScanRequest, listing: ListKeys, replies:
         places = places[: request.limit]
         end = places[-1]
     cursor = ScanCursor(end[0], end[2], end[1]) if end[0] < request.end_slot else None
-    page = ScanPage(keys=tuple([place[2] for place in places]), cursor=cursor, count=len(places) + sum(counts.values()))
+    page = ScanPage(
+        keys=tuple([names[place] for place in places]), cursor=cursor, count=len(places) + sum(counts.values())
+    )
     if request.is_counting:
         page.slots = tuple(counts or dict.fromkeys([place[0] for place in places]))
     return page
 
 
-def _live_places(listing: ListKeys, replies: dict[NodeId, KeyList]) -> list[Place]:
-    """Return the places of the keys whose newest version is a value, in no order."""
+def _live_places(listing: ListKeys, replies: dict[NodeId, KeyList]) -> dict[Place, bytes]:
+    """Return the keys whose newest version is a value, by their places, in no order."""
     versions: dict[bytes, Version] = {}
     hidden: set[bytes] = set()
     for reply in replies.values():
@@ -124,11 +128,11 @@ def _live_places(listing: ListKeys, replies: dict[NodeId, KeyList]) -> list[Plac
                 elif hidden:
                     hidden.discard(name)
     database, is_ranked = listing.database, listing.rank > 0
-    return [
-        (key_slot(name), key_rank(in_database(database, name)) if is_ranked else 0, name)
+    return {
+        (key_slot(name), key_rank(in_database(database, name)) if is_ranked else 0, sort_name(name)): name
         for name in versions
         if name not in hidden
-    ]
+    }
 
 
 def _covered(request: ScanRequest, slots: set[int]) -> set[int]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 from typing import Final
 
+from zephyr.config import SHORT_KEY_BYTES_MAX
 from zephyr.protocol import features
 from zephyr.protocol.keys import DatabaseKey, Key, in_database
 from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_SLOTS_MAX
@@ -16,7 +17,7 @@ from zephyr.protocol.model import Instant, RingVersion, Version
 from zephyr.protocol.operations import KeyList, ListKeys, Refusal, bad_request
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import ring_refusal
-from zephyr.store.ranges import POSITIONS, key_position, range_positions
+from zephyr.store.ranges import POSITIONS, key_hash_bytes, key_position, range_positions
 from zephyr.store.record import VERSION_BYTES, record_expires_unix_ms, record_is_tombstone, record_type, record_version
 from zephyr.store.store import Store
 
@@ -24,11 +25,23 @@ LOOKED_MAX: Final = 5000
 """Limit of examined entries in a page, which then ends with the current leaf. Few of them may match a prefix."""
 FIRST_RANK: Final = 1
 LAST_RANK: Final = POSITIONS
+_STAND_IN: Final = b"\xff\x00long\x00"
+_STAND_IN_BYTES: Final = len(_STAND_IN) + 16
 
 
 def key_rank(key: Key) -> int:
     """Return the rank of a key in its slot."""
     return FIRST_RANK + key_position(key)
+
+
+def sort_name(name: bytes) -> bytes:
+    """Return what orders the keys of a rank, and goes into a cursor: the name, or a hash in place of a long one."""
+    return name if len(name) <= SHORT_KEY_BYTES_MAX else _STAND_IN + key_hash_bytes(name)
+
+
+def is_stand_in(after_key: bytes) -> bool:
+    """Return whether a cursor may have this in place of a long name."""
+    return len(after_key) == _STAND_IN_BYTES and after_key.startswith(_STAND_IN)
 
 
 def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now: Instant) -> KeyList | Refusal:
@@ -118,12 +131,13 @@ class _ScanPart:
             for name, record in records.items():
                 self._append(name, record)
             return None
-        places = [(key_rank(in_database(request.database, name)) if rank else 0, name) for name in records]
+        database = request.database
+        names = {(key_rank(in_database(database, name)) if rank else 0, sort_name(name)): name for name in records}
         last = rank, after_key
-        for place in heapq.nsmallest(room + 1, [place for place in places if place > last]):
+        for place in heapq.nsmallest(room + 1, [place for place in names if place > last]):
             if len(self._entries) == request.limit or self._size_bytes > LIST_PAGE_BYTES_MAX:
                 return self.ending_at(slot, last[0], last[1])
-            self._append(place[1], records[place[1]])
+            self._append(names[place], records[names[place]])
             last = place
         return None
 

@@ -47,7 +47,7 @@ export class KeyBox {
       html`<div class="panel-head"><h2>Look up a key</h2> ${this.#origin()}</div>
         <form @submit=${(event) => this.#submit(event)} autocomplete="off" spellcheck="false">
           <label for="key" class="spoken-only">Key</label>
-          <input id="key" name="key" type="text" required maxlength="1024" autocapitalize="off" placeholder="a key" />
+          <input id="key" name="key" type="text" required maxlength="16384" autocapitalize="off" placeholder="a key" />
           ${databaseSelector("Redis database", known.keyCounts)}
           <button type="submit">Ask</button>
         </form>

@@ -4,6 +4,9 @@ import { html } from "./vendor/lit-html.js";
 import { nameOf } from "./names.js";
 import { readableKey, visible } from "./words.js";
 
+const KEY_CHARACTERS_MAX = 1024;
+const KEY_END_CHARACTERS = 100;
+
 /** The sign of each level. */
 export const SIGNS = { calm: "✓", watch: "!", alarm: "!!", lost: "?", past: "i", info: "i" };
 
@@ -18,9 +21,11 @@ export function outside(text) {
   return html`<bdi class="outside">${visible(text ?? "")}</bdi>`;
 }
 
-/** A key, from its percent-encoded form. */
+/** A key, from its percent-encoded form. Of a long one, only both ends are shown. */
 export function keyName(encoded) {
-  return outside(readableKey(encoded));
+  const text = readableKey(encoded);
+  if (text.length <= KEY_CHARACTERS_MAX) return outside(text);
+  return outside(`${text.slice(0, KEY_END_CHARACTERS)}…${text.slice(-KEY_END_CHARACTERS)}`);
 }
 
 /** A button that opens the death certificate of a member. */

@@ -10,6 +10,8 @@ import { count, duration, latency, size } from "./words.js";
 const ROWS_MAX = 20;
 /** A node cuts the texts of other nodes at this length (gather.py). */
 const TEXT_CHARACTERS_MAX = 300;
+/** A node keeps only the beginning of a long key, which cannot be looked up. */
+const SHORTENED_KEY = /\.\.\.\d+-bytes-[0-9a-f]{8}$/;
 /** Where the time of a request goes, in order: the field, its name and its meaning. */
 const PHASES = [
   ["wait_s", "waiting", "for admission, its body or earlier commands"],
@@ -35,6 +37,7 @@ export function keyOf(row, known) {
   const database = row.database ? ` in database ${row.database}` : "";
   const name = keyName(row.key.slice(0, TEXT_CHARACTERS_MAX));
   if (row.key.length >= TEXT_CHARACTERS_MAX) return html`${name}…${database}`;
+  if (SHORTENED_KEY.test(row.key)) return html`${name}${database}`;
   const ask = () => known.askKey(row.key, row.database ?? 0);
   return html`<button type="button" class="plain" @click=${ask}>${name}</button>${database}`;
 }

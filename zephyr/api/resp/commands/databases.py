@@ -21,7 +21,7 @@ from zephyr.api.resp.wire.encoding import ChunkedReply
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
-from zephyr.redis.globs import Glob
+from zephyr.redis.globs import KEY_PATTERN_BYTES_MAX, Glob
 from zephyr.redis.replies import OK, CommandError
 from zephyr.redis.types.kinds import KINDS
 from zephyr.store.record import ValueType
@@ -60,7 +60,7 @@ async def select_keys(
 
     For `began_s`, see `own_share`.
     """
-    glob, prefix = Glob(pattern), _WILDCARD.split(pattern, 1)[0]
+    glob, prefix = Glob(pattern, KEY_PATTERN_BYTES_MAX), _WILDCARD.split(pattern, 1)[0]
     await session.pass_heavy_gate(RequestStage.RUNNING if is_script else RequestStage.NEW)
     matching = None if pattern == prefix + b"*" else partial(session.pace.select, glob.matches)
     selection = Selection(session.database, prefix, value_type, matching)

@@ -97,6 +97,7 @@ def _server(session: RedisSession, _store: StoreStatus) -> Fields:
         "zephyr_version": __version__,
         "zephyr_node": session.commands.settings.id,
         "zephyr_cluster_id": session.commands.served_node().cluster_id() or None,
+        "zephyr_key_max": session.commands.served_node().key_bytes_max(),
         "redis_mode": session.server_port.mode,
         "os": os.uname().sysname,
         "arch_bits": sys.maxsize.bit_length() + 1,

@@ -11,7 +11,7 @@ from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.invalidations import direct
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.tracking import Mode, Tracking
-from zephyr.config import KEY_BYTES_MAX
+from zephyr.config import PREFIX_BYTES_MAX
 from zephyr.protocol import features
 from zephyr.protocol.model import TrackRequest
 from zephyr.protocol.versions import needs_version
@@ -82,8 +82,8 @@ def _new_prefixes(held: list[bytes], given: list[bytes]) -> list[bytes]:
         return [] if b"" in held else [b""]
     if len(held) + len(given) > PREFIXES_MAX:
         raise _too_many_prefixes()
-    if max(map(len, given)) > KEY_BYTES_MAX:
-        raise TooLargeError(f"ERR a prefix has at most {KEY_BYTES_MAX} bytes, like a key")
+    if max(map(len, given)) > PREFIX_BYTES_MAX:
+        raise TooLargeError(f"ERR a prefix has at most {PREFIX_BYTES_MAX} bytes")
     for first, second in pairwise(sorted(held + given)):
         if second.startswith(first):
             names = [one_line(prefix[:QUOTED_BYTES_MAX]) for prefix in (first, second)]

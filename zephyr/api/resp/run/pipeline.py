@@ -324,7 +324,9 @@ class Pipeline:
             replies.add_rejection(spec, PartialReply(reply, failure.status))
             return
         try:
-            planned = plan_deletion(spec, command) if isinstance(command, PackedKeys) else plan(session, spec, argv)
+            planned = (
+                plan_deletion(session, spec, command) if isinstance(command, PackedKeys) else plan(session, spec, argv)
+            )
             self._start(spec, argv, planned)
         except Exception as fault:  # noqa: BLE001  # every command gets a reply
             replies.add(spec, replies.failure(fault))

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from zephyr.api.errors import RefusedError
-from zephyr.api.limits import check_value_length, checked_key
+from zephyr.api.limits import check_value_length
 from zephyr.api.resp.commands import scripts
 from zephyr.api.resp.commands.copying import MoveCommand
 from zephyr.api.resp.queued import WORDS_PER_STEP
@@ -26,6 +26,7 @@ from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.api.resp.window import SHARING_MAX
 from zephyr.api.resp.wire.packed_keys import PackedKeys
+from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
 from zephyr.redis.lua.kinds import Atomic
@@ -58,10 +59,10 @@ def plan(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
             return spec.call(session, argv)
 
 
-def plan_deletion(spec: CommandSpec, keys: PackedKeys) -> MassDeletion:
+def plan_deletion(session: RedisSession, spec: CommandSpec, keys: PackedKeys) -> MassDeletion:
     """Like `plan`, for a DEL or UNLINK whose keys are packed. An invalid key stops it before the first."""
     for name in keys.extremes:
-        checked_key(name)
+        _read_or_removed(session, spec, name)
     return MassDeletion(spec, keys.parts(), keys.count)
 
 
@@ -95,14 +96,21 @@ def _add_checked(
 ) -> None:
     """Append keys, or keys with values, to a command. A repeated key keeps its place, and gets its last value."""
     if spec.keys[2] == 1:
-        argv.extend([checked_key(name) for name in words])
+        argv.extend([_read_or_removed(session, spec, name) for name in words])
         return
     value_max = session.commands.settings.value_max
     for at in range(0, len(words), 2):
-        name, value = checked_key(words[at]), words[at + 1]
+        name, value = session.commands.storable_key(words[at]), words[at + 1]
         check_value_length(value_max, len(value))
         place = places.setdefault(name, len(argv))
         argv[place : place + 2] = name, value
+
+
+def _read_or_removed(session: RedisSession, spec: CommandSpec, name: bytes) -> bytes:
+    """Check a key of a command that stores nothing. `zephyr.updates.absent` says when a long one counts as absent."""
+    if name and (len(name) <= SHORT_KEY_BYTES_MAX or len(name) > KEY_BYTES_MAX or not spec.may_write):
+        return name
+    return session.commands.storable_key(name)
 
 
 def _script(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:

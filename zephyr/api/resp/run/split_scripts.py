@@ -251,8 +251,8 @@ class SplitScript:
         if self._removals is None and not self._has_listed:
             return on_other_key(call)
         if command.is_read:
-            is_valid = all(map(kinds.can_exist, call[1:] if command.last_key < 0 else call[1:2]))
-            return None if is_valid else Error("ERR a key has at least one byte, and at most 1024", TOO_LARGE)
+            is_valid = all(call[1:] if command.last_key < 0 else call[1:2])
+            return None if is_valid else Error("ERR a key has at least one byte", TOO_LARGE)
         if self._removals is None and call[0].lower() not in _DELETIONS:
             return _not_allowed(call)
         return Error(READ_ONLY) if self._argv[0] == EVAL_RO else None

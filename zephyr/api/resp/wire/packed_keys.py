@@ -15,6 +15,8 @@ from zephyr.protocol.plain import Plain
 from zephyr.ring.slots import key_slot
 
 PART_KEYS_MAX: Final = 1024
+PART_BYTES_USUAL: Final = 2 << 20
+"""A part also ends with the key that exceeds this size."""
 
 
 class PackedKeys(Plain):

@@ -13,7 +13,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from zephyr.api.errors import MALFORMED
-from zephyr.api.resp.wire.packed_keys import PART_KEYS_MAX, PackedKeys
+from zephyr.api.resp.wire.packed_keys import PART_BYTES_USUAL, PART_KEYS_MAX, PackedKeys
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.redis.draft import value_too_large
 from zephyr.redis.replies import TOO_LARGE, Error, TooLargeError, one_line
@@ -257,9 +257,17 @@ class RespParser:
 
     def _keep_word(self, word: bytes) -> None:
         argv, packed = self._words, self._packed
+        if (
+            self.size_bytes > PART_BYTES_USUAL
+            and packed is None
+            and argv
+            and argv[0][:NAME_BYTES_MAX].lower() in _DELETIONS
+        ):
+            packed = self._packed = PackedKeys(argv.pop(0))  # It has few keys, but long ones.
         if packed is not None:
             argv.append(word)
-            if len(argv) == PART_KEYS_MAX or not self._words_left:
+            is_full = len(argv) >= PART_KEYS_MAX or self.size_bytes - packed.size_bytes > PART_BYTES_USUAL
+            if is_full or not self._words_left:
                 packed.add(argv)
                 self._words, self.size_bytes = [], WORD_OVERHEAD_BYTES + packed.size_bytes
         elif self._words_left > PART_KEYS_MAX and not argv and word.lower() in _DELETIONS:

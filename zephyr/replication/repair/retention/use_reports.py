@@ -10,7 +10,7 @@ Reports are best effort: a lost one is made up for in the next period. They need
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from functools import partial
 from math import inf
 from typing import Final
@@ -32,7 +32,7 @@ from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid, record_version
-from zephyr.store.uses import UNREPORTED_MAX
+from zephyr.store.uses import UNREPORTED_BYTES_MAX, UNREPORTED_MAX
 
 PAUSE_PER_MEMBER_S: Final = 0.05
 """Time between two batches, for each member of the ring. A larger cluster thus makes no more calls per node."""
@@ -42,14 +42,42 @@ CALM_SHARE: Final = 1 / 1024
 """Only writes cause evictions. So a batch waits for several pauses, until this share of the memory has been written."""
 SORTED_MAX: Final = 2000
 """Limit of reads that one slice assigns to their owners, in about 1 ms. A full slice does not wait."""
+SORTED_BYTES_USUAL: Final = UNREPORTED_BYTES_MAX // 8
+"""Nor do reads whose keys have this length together."""
+
+
+class _KeyQueue:
+    """A queue with a limit on the number and the length of its keys. The oldest give way."""
+
+    def __init__(self, share: float) -> None:
+        self.keys: deque[Key] = deque()
+        self._size_bytes = 0
+        self._keys_max = int(UNREPORTED_MAX * share)
+        self._bytes_max = int(UNREPORTED_BYTES_MAX * share)
+
+    def append(self, key: Key) -> None:
+        self.keys.append(key)
+        self._size_bytes += len(key)
+        while len(self.keys) > self._keys_max or self._size_bytes > self._bytes_max:
+            self.pop()
+
+    def extend(self, keys: Iterable[Key]) -> None:
+        for key in keys:
+            self.append(key)
+
+    def pop(self) -> Key:
+        key = self.keys.popleft()
+        self._size_bytes -= len(key)
+        return key
 
 
 class _PendingReport:
     """What waits to be sent to one owner."""
 
-    def __init__(self, calls: Calls, keys_max: int) -> None:
-        self.used: deque[Key] = deque(maxlen=keys_max)
-        self.missing: deque[Key] = deque(maxlen=keys_max)
+    def __init__(self, calls: Calls, share: float) -> None:
+        """`share` is the part of all keys that the owner has."""
+        self.used = _KeyQueue(share)
+        self.missing = _KeyQueue(share)
         """Keys whose records the owner has asked for."""
         self.caller = PacedCaller(calls, pacing.USE_REPORTS)
 
@@ -69,7 +97,7 @@ class UseReports:
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         reads = self._store.uses.unreported
-        if len(reads) >= SORTED_MAX:
+        if len(reads) >= SORTED_MAX or self._store.uses.unreported_bytes >= SORTED_BYTES_USUAL:
             return -inf
         if self._outboxes:
             return self._due_s
@@ -81,16 +109,15 @@ class UseReports:
         """Assign the latest reads to the other owners, and send to those that have no call in flight."""
         if now.monotonic_s < self.deadline():
             return []
-        reads, members = self._store.uses.unreported, max(len(ring.members) for ring in self._rebalancing.rings)
+        uses, members = self._store.uses, max(len(ring.members) for ring in self._rebalancing.rings)
         if members < 2 or not self._transfers.cluster_version.has(features.USE_TIMES):
-            reads.clear()
-        for slot, key in reads[:SORTED_MAX]:
+            uses.take_unreported(UNREPORTED_MAX)
+        for slot, key in uses.take_unreported(SORTED_MAX):
             for node_id in self._rebalancing.others(slot):
                 if node_id not in self._outboxes:
-                    keys_max = UNREPORTED_MAX * self._rebalancing.ring.replicas // members
-                    self._outboxes[node_id] = _PendingReport(self._transfers.calls, keys_max)
+                    share = self._rebalancing.ring.replicas / members
+                    self._outboxes[node_id] = _PendingReport(self._transfers.calls, share)
                 self._outboxes[node_id].used.append(key)
-        del reads[:SORTED_MAX]
         self._pause(PAUSE_PER_MEMBER_S * max(members, 3), now)
         effects: list[Effect] = []
         for node_id, outbox in list(self._outboxes.items()):
@@ -107,10 +134,10 @@ class UseReports:
 
     def _send(self, node_id: NodeId, outbox: _PendingReport, now: Instant) -> list[Effect]:
         """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
-        if not (outbox.used or outbox.missing) or not self._transfers.cluster_version.has(features.USE_TIMES):
+        if not (outbox.used.keys or outbox.missing.keys) or not self._transfers.cluster_version.has(features.USE_TIMES):
             self._outboxes.pop(node_id).caller.cancel()
             return []
-        request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)
+        request = self._next_report(outbox.used) if outbox.used.keys else self._next_copies(outbox.missing, now)
         copied = None if isinstance(request, ReportUses) else [key for key, _ in request.pairs]
         take = partial(self._take, node_id, outbox, copied)
         return [outbox.caller.call(node_id, request, take, now, self._rebalancing.value_max)]
@@ -130,14 +157,25 @@ class UseReports:
             return []
         return self._send(node_id, outbox, now)
 
-    def _next_copies(self, keys: deque[Key], now: Instant) -> RestoreCopies:
+    def _next_report(self, waiting: _KeyQueue) -> ReportUses:
+        keys: list[Key] = []
+        size_bytes = 0
+        while waiting.keys and len(keys) < PULL_PAGE_KEYS_MAX and size_bytes < PULL_PAGE_BYTES_MAX:
+            key = waiting.pop()
+            if len(key) <= self._store.key_bytes_max:  # The cluster's version may have fallen.
+                keys.append(key)
+                size_bytes += len(key)
+        return ReportUses(tuple(keys))
+
+    def _next_copies(self, waiting: _KeyQueue, now: Instant) -> RestoreCopies:
+        keys = waiting.keys
         page, unix_ms = PairPage(), self._transfers.clock.now_unix_ms(now.unix_ms)
         for _ in range(min(len(keys), PULL_PAGE_KEYS_MAX)):
             slot = key_slot(keys[0])
             record = self._store.peek(slot, keys[0], unix_ms) if self._rebalancing.owns(slot) else None
             if record and not page.takes(keys[0], record):
                 break
-            keys.popleft()
+            waiting.pop()
         return RestoreCopies(tuple(page.pairs))
 
     # --- replies to peers -----------------------------------------------------------------------------
@@ -148,7 +186,8 @@ class UseReports:
         missing = []
         for key in request.keys:
             slot = key_slot(key)
-            if not store.note_use(slot, key, unix_ms, unix_ms) and self._rebalancing.owns(slot):
+            is_wanted = len(key) <= store.key_bytes_max and self._rebalancing.owns(slot)
+            if not store.note_use(slot, key, unix_ms, unix_ms) and is_wanted:
                 missing.append(key)
         return MissingKeys(tuple(missing))
 
@@ -169,12 +208,3 @@ class UseReports:
             elif read_copies.awaits_scan:
                 return Refusal(Status.OVERLOADED)
         return Done()
-
-
-def _next_report(waiting: deque[Key]) -> ReportUses:
-    keys: list[Key] = []
-    size_bytes = 0
-    while waiting and len(keys) < PULL_PAGE_KEYS_MAX and size_bytes < PULL_PAGE_BYTES_MAX:
-        keys.append(waiting.popleft())
-        size_bytes += len(keys[-1])
-    return ReportUses(tuple(keys))
