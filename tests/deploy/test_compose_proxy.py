@@ -82,6 +82,11 @@ async def test_a_client_that_has_finished_sending_gets_its_slow_read(tmp_path):
         assert await asyncio.gather(*reads) == [OK] * len(reads)
 
 
+async def test_the_longest_key_passes_fully_encoded(tmp_path):
+    async with proxied_nodes(tmp_path, 1) as nodes:
+        assert await nodes.ask("GET /kv/" + "%FF" * 16_384) == OK
+
+
 @pytest.mark.nightly
 async def test_a_read_stays_with_the_only_node(tmp_path):
     async with proxied_nodes(tmp_path, 1) as nodes:

@@ -193,7 +193,7 @@ def test_anything_else_is_no_update_and_no_outcome(value):
 
 @pytest.mark.parametrize(
     ("place", "value"),
-    [(0, b""), (0, bytes(2000)), (1, "append"), (2, ((True, (b"x" * 17,)),)), (2, ((True, ()),) * 9), (4, bytes(256)),
+    [(0, b""), (0, bytes(16385)), (1, "append"), (2, ((True, (b"x" * 17,)),)), (2, ((True, ()),) * 9), (4, bytes(256)),
      (5, 0), (6, 1 << 63), (7, "many"), (7, "-1"), (8, 0), (8, 10**9)],
 )  # fmt: skip
 def test_an_update_out_of_bounds_is_refused(place, value):

@@ -109,6 +109,16 @@ EXTREMES: dict[str, list[Extreme]] = {
 }
 """By the kind of argument."""
 _FIELD_VALUES = _around(Limit.VALUE, b"v" * MEMBER_BYTES_MAX, _ABOVE)
+_KEY_PATTERNS = [
+    Extreme("that is hard to match", [HARD_PATTERN], SUCCESS),
+    *_around(Limit.KEY, b"?" * 33 * KIB, b"?" * (33 * KIB + 1)),
+]
+
+
+def _extremes(name: str, kind: str) -> list[Extreme]:
+    if (kind, key_type(name)) == ("value", "hash"):
+        return _FIELD_VALUES
+    return _KEY_PATTERNS if kind == "pattern" and name in ("keys", "scan") else EXTREMES.get(kind, [])
 
 
 def _arguments(part: Part, given: Mapping[str, Words], repeated: Words | None = None) -> Words:
@@ -145,7 +155,7 @@ def _values(name: str, sizes: tuple[str, ...]) -> list[Data]:
 
 def _argument_cases(name: str) -> Iterator[Case]:
     for kind in SHAPES[name].kinds():
-        for extreme in _FIELD_VALUES if (kind, key_type(name)) == ("value", "hash") else EXTREMES.get(kind, ()):
+        for extreme in _extremes(name, kind):
             expected = extreme.expected
             if (extreme.only_to_store and "denyoom" not in FLAGS[name]) or (name, kind) in _NO_PROMISE:
                 expected = EITHER
