@@ -77,7 +77,7 @@ class Play:
         """What each node knew when it last exited."""
         self._started_s: dict[NodeId, float] = {}
         self._stop_saved_s: dict[NodeId, float] = {}
-        """The nodes that are down since a full stop, or one that no record could show -> the second of their exit."""
+        """The nodes that have saved in a full stop, or in one that no record could show -> the second of their exit."""
         self._unrecordable: set[NodeId] = set()
         """The stopping nodes for which, at some time, no node that stays could change the record."""
         self._clusters: set[int] = set()
@@ -283,7 +283,8 @@ class Play:
     def _wait(self, lasts_s: float) -> None:
         world = self.world
         world.wait(lasts_s)
-        if records := [item.node.record for item in world.nodes.values() if item.node.record is not None]:
+        awake = [item.node for host, item in world.nodes.items() if host not in world.paused]
+        if records := [node.record for node in awake if node.record is not None]:
             self._note_record(max(records, key=lambda record: record.version))
         if world.signalled and not any(map(world.can_record, world.running().keys() - world.signalled)):
             self._unrecordable.update(world.signalled)
@@ -319,7 +320,7 @@ class Play:
     def _note_removal(self, node_id: NodeId, by: NodeId) -> None:
         if node_id in self.world.paused:
             self.keys.note_loss(node_id, self.record, is_kill=True)
-        elif self._stop_saved_s.get(node_id, -inf) > self._started_s[by]:
+        elif self._stop_saved_s.get(node_id, -inf) > self._started_s[by] and node_id in self.world.files:
             self.keys.note_missed_stop(node_id, self.record)
         elif node_id in self.world.down() and node_id in self.world.files:  # It has saved, and its place was not kept.
             self.keys.note_loss(node_id, self.record, is_kill=False)
@@ -333,8 +334,7 @@ class Play:
         self.keys.follow()
         self.keys.note_exit(node_id)
         is_full_stop = node.record is not None and node.record.full_stop is not None
-        if is_full_stop or (node_id in self._unrecordable and node_id in world.files):
-            self._stop_saved_s[node_id] = world.now_s
+        self._stop_saved_s[node_id] = world.now_s if is_full_stop or node_id in self._unrecordable else -inf
         has_waited = world.now_s > world.signalled[node_id] + world.settings.drain_timeout - GOODBYE_S
         absence = None if node.record is None else node.record.absence
         if has_waited and (absence is None or not absence.stops(node.member)):  # Its hand-off has run out of time.
@@ -346,7 +346,6 @@ class Play:
 
     def _on_start(self, node_id: NodeId) -> None:
         self._started_s[node_id] = self.world.now_s
-        self._stop_saved_s.pop(node_id, None)
         self._unrecordable.discard(node_id)
         self._with_file.discard(node_id)
         if node_id in self.world.files:
