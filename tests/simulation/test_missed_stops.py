@@ -12,6 +12,7 @@ from tests.support.simulation.restarts import (
 )
 from zephyr.chaos.sim.admin import cluster_health
 from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.node.view import NodeView
 from zephyr.protocol.events import EvictionRequested, StopRequested
 from zephyr.protocol.model import FlushRequest, WriteRequest
 
@@ -145,6 +146,7 @@ def test_the_log_and_health_say_what_the_node_waits_for(host):
     absent = [item for item in ("n1", "n2", "n3") if item != host]
     [line] = [line for line in cluster.log if " note waiting-for-members " in line]
     assert ", ".join(absent) in line
+    assert NodeView(cluster.node(host)).awaits_members
     health = cluster_health(cluster, host)
     first, *others = [found for found in health["findings"] if not found["past"]]
     assert (first["code"], first["severity"], first["nodes"], others) == ("members-awaited", "critical", absent, [])

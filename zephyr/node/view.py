@@ -177,6 +177,11 @@ class NodeView:
         return self._node.is_drained
 
     @property
+    def awaits_members(self) -> bool:
+        """Whether this node has announced that it waits for members which may have saved."""
+        return self._node.reconciler.startup.announced is not None
+
+    @property
     def full_stop(self) -> Absence | None:
         """The full stop that the newest ring record shows."""
         return self._node.full_stop

@@ -221,6 +221,8 @@ class AdminEndpoints:
         node, remark = self.served_node(), ""
         if node.full_stop is not None:
             remark = "; in a full stop: a key is served when most of its owners are back"
+        elif node.awaits_members:
+            remark = "; waiting for members that may have saved: a key is served when most of its owners are back"
         elif node.is_drained:
             remark = "; drained: this node coordinates requests and owns nothing"
         return self._page(f"ready{remark}\n".encode(), b"text/plain; charset=utf-8")
