@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import closing
 
 import pytest
 
@@ -101,9 +102,9 @@ async def by_http(_redis, http):
 def served(cluster, monkeypatch, client):
     async def run(redis_port, http_port):
         http = Client(*await asyncio.open_connection("127.0.0.1", http_port))
-        async with connected(redis_port) as redis:
-            await client(redis, http)
-        http.close()
+        with closing(http):
+            async with connected(redis_port) as redis:
+                await client(redis, http)
 
     run_served(cluster, "n1", monkeypatch, run)
 
@@ -133,7 +134,8 @@ def test_in_a_full_cache_a_member_that_stalls_hides_no_key(monkeypatch, stall_s)
 
 def test_a_stall_at_the_end_of_an_http_page_hides_no_key(monkeypatch):
     cluster = filled()
-    leave_only_at_n3(cluster, max(KEYS, key=key_slot))
+    for key in KEYS:
+        leave_only_at_n3(cluster, key)
 
     async def client(redis, http):
         cluster.pause("n3", 1.5)

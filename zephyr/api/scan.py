@@ -14,6 +14,8 @@ ROUNDS_MAX: Final = 64
 """Limit of requests to the cluster for one page. With a rare prefix, a page may be empty and still have a cursor."""
 PAGE_BYTES_USUAL: Final = 1 << 20
 """A page ends once its keys have this length together."""
+ROUNDING_S: Final = 0.001
+"""The deadline of a later request is computed from the rest of the time, and can lie a little before its end."""
 BEGINNING: Final = ScanCursor(0, b"")
 
 
@@ -44,7 +46,7 @@ class ClientScan:
         A later page that has used up the rest of the time is left to the next request, which can wait longer for a
         member with a last copy.
         """
-        if page.failure is None and not (self._rounds and elapsed_s >= self.timeout_s):
+        if page.failure is None and not (self._rounds and elapsed_s >= self.timeout_s - ROUNDING_S):
             self._rounds += 1
             self.keys += page.keys
             self._size_bytes += sum(map(len, page.keys))
