@@ -228,3 +228,12 @@ def test_it_saves_them_if_no_node_reaches_etcd():
     cluster.wait(1)
     cluster.switch_etcd(is_up=True)
     assert_keeps_all(cluster)
+
+
+def test_a_new_node_leaves_an_eviction_after_a_recorded_stop_to_the_members():
+    """Its takeover would give up all files, and not only that of the evicted member."""
+    cluster = filled_cluster()
+    stop_and_save(cluster, *cluster.hosts)
+    start_until_ready(cluster, "n4")
+    cluster.wait(ABSENT_S)
+    assert "ask a member of the ring" in cluster.node("n4").eviction_objection("n3")

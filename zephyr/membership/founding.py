@@ -6,7 +6,7 @@
   members.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The present
   nodes then take over. A drained node waits for the end of a full stop, which may last longer than any grace time.
-  An operator's eviction of any member makes the takeover happen at once.
+  An operator's eviction of any member makes the takeover happen at once, unless the record has a full stop.
 """
 
 from __future__ import annotations
@@ -133,22 +133,26 @@ class RingFounder:
             return None
         return self.saved
 
-    def may_take_over(self, record: RingRecord) -> bool:
-        """Return whether no member of the ring is registered or heard, and this node need not wait for a full stop."""
+    def may_take_over_now(self, record: RingRecord) -> bool:
+        """Return whether an operator can end the wait. In a recorded full stop, the files are known to exist."""
+        return record.full_stop is None and self._is_deserted(record)
+
+    def _is_deserted(self, record: RingRecord) -> bool:
         registrations = self._etcd.registrations if self._etcd is not None else {}
-        is_deserted = not any(item in registrations or self._liveness.is_heard(item) for item in record.ids)
-        return is_deserted and not (record.full_stop is not None and self._settings.id in record.admin_commands.drained)
+        return not any(item in registrations or self._liveness.is_heard(item) for item in record.ids)
 
     def take_over(
         self, record: RingRecord, present: Mapping[NodeId, Member], now: Instant, *, is_ordered: bool = False
     ) -> RingRecord | None:
         """Replace a ring that has no members left. This node is not in it. An operator's order ends the wait."""
-        if not self.may_take_over(record) or self._settings.id not in present:
+        is_waiting = record.full_stop is not None and self._settings.id in record.admin_commands.drained
+        if not self._is_deserted(record) or is_waiting or self._settings.id not in present:
             self._deserted_s = inf
             return None
         self._deserted_s = min(self._deserted_s, now.monotonic_s)
         wait_s = max(absent_max_s(self._settings), 0 if record.absence is None else record.absence.grace)
-        is_early = not is_ordered and self._turns.wait_until(self._deserted_s + wait_s, now)
+        is_due = is_ordered and self.may_take_over_now(record)
+        is_early = not is_due and self._turns.wait_until(self._deserted_s + wait_s, now)
         if is_early or not self._turns.try_take(present, now):
             return None
         places = _first_places(present)

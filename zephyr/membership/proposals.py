@@ -101,9 +101,9 @@ class RingProposer:
         """Return whether an operator wants to remove this member."""
         return node_id in self._removals.evictions
 
-    def may_take_over(self, record: RingRecord) -> bool:
-        """Return whether this node could replace the ring, because no member of it is left."""
-        return self._founder.may_take_over(record)
+    def may_take_over_now(self, record: RingRecord) -> bool:
+        """Return whether an eviction would make this node replace the ring, because no member of it is left."""
+        return self._founder.may_take_over_now(record)
 
     def rest(self) -> None:
         """Propose nothing, because this node cannot reach etcd, or must wait."""

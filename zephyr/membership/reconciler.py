@@ -443,7 +443,7 @@ class Reconciler:
         """Return the reason why this node cannot propose an operator's eviction; empty if it can."""
         if self.record is None or self.record.place(node_id) is None:
             return f"{node_id} is not in the ring"
-        if self.record.place(self.settings.id) is None and self.proposer.may_take_over(self.record):
+        if self.record.place(self.settings.id) is None and self.proposer.may_take_over_now(self.record):
             return self.objection()
         if len(self.record.places) == 1:
             return f"{node_id} is the only member of the ring"
