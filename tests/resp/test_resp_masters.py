@@ -70,6 +70,8 @@ async def test_the_announcement_does_not_wait_for_another_change_of_the_view(eve
         push_events=lambda: pushed.put_nowait(masters.events()),
         masters=masters,
         spread=SimpleNamespace(due_s=inf),
+        sample=lambda _now_s: None,
+        samples=SimpleNamespace(due_s=inf),
         topology=None,
     )
     following = asyncio.create_task(RedisApi.follow(api))

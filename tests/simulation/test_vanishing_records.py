@@ -38,7 +38,7 @@ class StaleSourceFirst(TransferRun):
         self.simulation.tcp_stalled.clear()
 
 
-@pytest.mark.nightly(but=["7"])
+@pytest.mark.nightly(but=[str(CLUSTER_VERSION_MAX)])
 @pytest.mark.parametrize("version", [1, 2, CLUSTER_VERSION_MAX])
 def test_old_values_would_return_if_listed_versions_were_forgotten(version, monkeypatch):
     monkeypatch.setattr(transfer_scenarios, "REMOVED_SHARE", 1.0)
