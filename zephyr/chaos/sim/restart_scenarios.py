@@ -208,13 +208,17 @@ class RestartsRun(FaultyCluster):
 
     def _stay_away(self, node_id: NodeId) -> None:
         """Read and write while a member is not back from a full stop. Perhaps restart the others. Then start it."""
-        simulation = self.simulation
+        simulation, since_s = self.simulation, self.simulation.now_s
         simulation.record("plan", f"{node_id} stays away")
         self.simulation.wait(RESTART_GRACE_S / 4)
         self._ledger.read_back(may_lose=self._may_lose, may_fail=True)
         self._ledger.change()
         if self._rng.random() < AGAIN_SHARE:
             self._restart_again()
+        is_late = simulation.now_s > since_s + RESTART_GRACE_S - 1.0  # The last of the others started up to 1 s ago.
+        records = [simulation.node(item).record for item in filter(simulation.is_running, self.ids)]
+        if is_late and any(record is not None and record.place(node_id) is None for record in records):
+            self._note_lost_file(node_id)
         self._start(node_id)
 
     def _restart_again(self) -> None:

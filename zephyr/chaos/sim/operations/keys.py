@@ -195,8 +195,11 @@ class Keys:
         return request_for(key.name, [[b"hset", key.name, b"value", value, b"other", value]], 1 << 20)
 
     def _forget(self) -> None:
-        """Make the nodes forget all deletions, unless one that runs has missed a write: its value could then return."""
-        if any(self._stale_values(key) for key in self._keys.values()):
+        """Make the nodes forget all deletions, unless one that runs has missed a write: its value could then return.
+
+        A paused node misses all writes, and older values may wait for it in its connections.
+        """
+        if self._world.paused or any(self._stale_values(key) for key in self._keys.values()):
             return
         shares = memory_shares(self._world.settings)
         remembered = shares.ghosts_max + shares.tombstones // TOMBSTONE_OVERHEAD_BYTES

@@ -346,10 +346,20 @@ class Play:
 
     def _on_start(self, node_id: NodeId) -> None:
         self._started_s[node_id] = self.world.now_s
+        if self._meets_earlier_ring(node_id):
+            self.keys.note_missed_stop(node_id, self.record)
         self._unrecordable.discard(node_id)
         self._with_file.discard(node_id)
         if node_id in self.world.files:
             self._with_file.add(node_id)
+
+    def _meets_earlier_ring(self, node_id: NodeId) -> bool:
+        """Return whether, without etcd, a node of a full stop will get other members from one that kept running."""
+        saved, saved_s = self._saved.get(node_id), self._stop_saved_s.get(node_id, -inf)
+        if self.sequence.cluster.has_etcd or not isinstance(saved, tuple) or node_id not in self.world.files:
+            return False
+        records = [node.record for host, node in self.world.running().items() if self._started_s[host] < saved_s]
+        return any(item is not None and item.holder_ids != saved[0].holder_ids for item in records)
 
     def _state(self) -> list[object]:
         """Return what changes while the cluster has not settled."""
