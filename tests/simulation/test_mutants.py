@@ -135,8 +135,8 @@ REFUSAL = Replica.refusal
 USE, COMPUTE, BEGIN = Coordinator.use, PlacementCache._compute, QuorumWrite.begin
 
 
-def serves_older_rings(replica, slot, version, now):
-    return REFUSAL(replica, slot, max(version, replica.version), now)
+def serves_older_rings(replica, slot, version, now, *key):
+    return REFUSAL(replica, slot, max(version, replica.version), now, *key)
 
 
 def has_no_second_group(placements, owners, _second):
@@ -194,7 +194,7 @@ MUTANTS = {
         lambda: test_outages.test_a_wiped_etcd_gets_the_ring_back(seeded_cluster(), is_away=False),
     ),
     "a deserted ring is never replaced": Mutant(
-        RingFounder, "take_over", lambda *_: None,
+        RingFounder, "take_over", lambda *_, **__: None,
         started(test_joins_and_removals.test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left),
     ),
     "a minority removes members": Mutant(
