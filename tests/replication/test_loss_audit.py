@@ -3,11 +3,12 @@
 import pytest
 
 from tests.support.replication.replicas import StoreNode, at, ring
-from zephyr.replication.loss.grades import COMPLETE, THINNED
+from zephyr.protocol.features import LOSS_REPORTS
+from zephyr.replication.loss.grades import COMPLETE, THINNED, THINNING
 from zephyr.ring.record import Place, ReplicationConfig, first_record
 
 PLACES = [Place(node_id, 1.0, "", 0) for node_id in ("n1", "n2", "n3")]
-FIRST = first_record(1000, PLACES, ReplicationConfig(3, 64), "n2", "first")
+FIRST = first_record(1000, PLACES, ReplicationConfig(3, 64), "n2", "first", cluster_version=LOSS_REPORTS)
 SLOT, EPOCH = 0, 7
 
 
@@ -34,3 +35,22 @@ def test_the_copies_of_a_removed_node_are_no_longer_complete(record, grade):
     audit.copies.complete([SLOT], (), at(0).unix_ms)
     audit.ring_changed(record, ring(*record.ids), None, EPOCH, at(1))
     assert audit.copies.grade(SLOT) == grade
+
+
+@pytest.mark.parametrize(
+    ("sent", "grade"),
+    [({"n3": COMPLETE}, COMPLETE), ({"n3": THINNING}, THINNING), ({}, THINNING)],
+    ids=["a complete copy", "a thinning copy", "none"],
+)
+def test_a_hand_over_without_an_owner_lacks_writes_only_if_the_other_copies_may(sent, grade):
+    audit, copying = StoreNode("n1").rebalancing.audit, FIRST.next("n2", "drained", remove=["n3"])
+    audit.ring_changed(FIRST, ring(*FIRST.ids), None, EPOCH, at(0))
+    audit.copies.complete([SLOT], (), at(0).unix_ms)
+    audit.ring_changed(copying, ring(*copying.ids), ring(*FIRST.ids), EPOCH, at(1))
+    audit.begin([SLOT], is_hand_over=True)
+    for source, sent_grade in sent.items():
+        audit.take_grades(source, copying.version, {SLOT: sent_grade}, at(1))
+    audit.end({SLOT})
+    audit.poll(set(), at(1))
+    audit.ring_changed(settled(copying), ring(*copying.ids), None, EPOCH, at(2))
+    assert (audit.copies.grade(SLOT), audit.log.reports) == (grade, ())

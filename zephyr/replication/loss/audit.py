@@ -36,7 +36,7 @@ from zephyr.replication.loss.grades import COMPLETE, EMPTY, SAVED, has_data, jud
 from zephyr.replication.loss.log import LossLog
 from zephyr.replication.loss.own_copies import OwnCopies
 from zephyr.ring.record import RingRecord, version_of
-from zephyr.ring.ring import Ring
+from zephyr.ring.ring import Owners, Ring
 
 SLICE_SLOTS: Final = 1024
 """Slots that one slice judges, in about 3 ms."""
@@ -66,7 +66,7 @@ class LossAudit:
         self._grades: dict[NodeId, dict[int, int]] = {}
         """Source -> slot -> the grade that came with it."""
         self._unheard: set[NodeId] = set()
-        """Owners that stay, and for which a hand-over has not waited. They may have writes that this node lacks."""
+        """Owners that stay, for which a hand-over has not waited, and that may have writes which its sources lack."""
         self._versions: dict[NodeId, RingVersion] = {}
         """The ring of each source. One that is ahead may have dropped slots that it still owns by this node's ring."""
         self._lacks_grades = False
@@ -190,7 +190,7 @@ class LossAudit:
         missing: set[NodeId] = set()
         for slot in slots:
             owners = holders.owners(slot)
-            grades = [self._grade_at(owner, slot) for owner in owners]
+            grades = self._grades_at(owners, slot, write_quorum)
             is_restart = self._id in owners and not self.copies.is_audited(slot)
             verdict = judge(grades, write_quorum, is_restart=is_restart)
             if verdict != "intact" and self._ring.members and self._id not in self._ring.owners(slot):
@@ -204,17 +204,24 @@ class LossAudit:
         if affected:
             self._report(missing, affected, emptied, now)
 
-    def _grade_at(self, owner: NodeId, slot: int) -> int:
+    def _grades_at(self, owners: Owners, slot: int, write_quorum: int) -> list[int]:
+        """Return the grades of a slot's owners. One that stays counts as complete, although nobody waited for it."""
+        sent = [self._sent_grade(owner, slot) for owner in owners]
+        if None in sent and self.copies.is_audited(slot):
+            record = self._record
+            assert record is not None
+            has_all_writes = sent.count(COMPLETE) > len(owners) - write_quorum
+            for at, owner in enumerate(owners):
+                if sent[at] is None and record.place(owner) is not None and owner not in record.holders.lost:
+                    sent[at] = COMPLETE  # If it has died, the slot is fetched and judged again.
+                    if not has_all_writes:
+                        self._unheard.add(owner)
+        return [EMPTY if grade is None else grade for grade in sent]
+
+    def _sent_grade(self, owner: NodeId, slot: int) -> int | None:
         if owner == self._id:
             return self.copies.grade(slot)
-        if owner in self._grades and slot in self._grades[owner]:
-            return self._grades[owner][slot]
-        record = self._record
-        assert record is not None
-        if self.copies.is_audited(slot) and record.place(owner) is not None and owner not in record.holders.lost:
-            self._unheard.add(owner)  # If it has died, the slot is fetched and judged again.
-            return COMPLETE
-        return EMPTY
+        return self._grades[owner].get(slot) if owner in self._grades else None
 
     def _report(self, nodes: set[NodeId], affected: list[int], emptied: list[int], now: Instant) -> None:
         """Add a finding. It keeps the time of the last one if it has the same cause, however long healing takes."""
