@@ -107,7 +107,7 @@ async def test_the_idle_connections_are_bounded_over_all_nodes(kind, monkeypatch
     monkeypatch.setattr("zephyr.client._pool.IDLE_CONNECTIONS_MAX", 2)
     monkeypatch.setattr("zephyr.client.asynchronous.IDLE_CONNECTIONS_MAX", 2)
     monkeypatch.setattr("zephyr.client._routing.COLD_READS", 0)
-    owner_of = lambda router, key: (sorted(router._urls)[int(key)], "127.0.0.1")  # noqa: E731
+    owner_of = lambda router, key: sorted(router.table.view().addresses, key=lambda node: node.url)[int(key)]  # noqa: E731
     monkeypatch.setattr("zephyr.client._routing.Router._owner_of", owner_of)
     with contextlib.ExitStack() as stack:
         nodes = [stack.enter_context(HangingNode(b"%d" % number)) for number in range(4)]

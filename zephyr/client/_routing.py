@@ -16,10 +16,10 @@ A *survey* runs in the background. It fetches the slot map if the ring has chang
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping, Sequence
 from functools import partial
 
+from zephyr.client._addresses import Address
 from zephyr.client._hedging import HedgeBudget, Latency
 from zephyr.client._topology import NodeFacts, Quorums, SlotMap, slot_of
 from zephyr.client.errors import ClientError
@@ -30,7 +30,6 @@ from zephyr.client.failover import (
     Background,
     Failed,
     Hedge,
-    Node,
     Nodes,
     Overtaken,
     Pause,
@@ -38,7 +37,7 @@ from zephyr.client.failover import (
     Steps,
     log,
 )
-from zephyr.client.messages import NODE_HEADER, Request, Response, is_miss
+from zephyr.client.messages import Request, Response, is_miss
 from zephyr.client.urls import Url
 from zephyr.system.clock import monotonic_s
 
@@ -54,32 +53,19 @@ START_OVER_S = 0.25
 START_OVER_MAX_S = 1.0
 
 
-class _Peer:
-    """What the responses from one address have shown."""
-
-    def __init__(self) -> None:
-        self.id = ""
-        self.proxy_until_s = -math.inf
-        """Until then, the address counts as a proxy's, because its id has changed."""
-        self.heard_s = -math.inf
-        self.is_silent = self.is_hung = False
-        self.facts: NodeFacts | None = None
-        self.asked_s = -math.inf
-        """When it last responded to a request for its facts."""
-
-
-class Router(Nodes):
+class Router:
     """Adds owners and hedges to the failover order."""
 
     def __init__(self, urls: Sequence[Url], credentials: Mapping[str, str], *, is_shuffled: bool) -> None:
-        super().__init__(urls, is_shuffled=is_shuffled)
+        self._nodes = Nodes(urls, is_shuffled=is_shuffled)
+        self.table = self._nodes.table
+        self._is_shuffled = is_shuffled
         self._asking = PROBE._replace(headers={**PROBE.headers, **credentials})
-        self._peers: dict[Node, _Peer] = {}
         self._quorums = Quorums()
         self._of_keys, self._of_batches = Latency(), Latency()
         self._budget = HedgeBudget()
         self._slots: SlotMap | None = None
-        self._owners: tuple[list[Node | None], Sequence[int]] = [], ()
+        self._owners: tuple[list[Address | None], Sequence[int]] = [], ()
         """Nodes in the failover order of the last survey, and for each slot the position of its first owner there.
 
         So a few nodes get most reads of a client, and the clients spread a hot key over its owners."""
@@ -92,60 +78,19 @@ class Router(Nodes):
         """Get a response from some node. Raises ClientError."""
         if attempts.request.is_write:
             self._quorums.note_write(attempts.request.target)
-        return super().exchange(attempts)
+        return self._nodes.exchange(attempts, self._round)
 
     def note_cold_start(self) -> None:
         """Keep the next reads at the home node. A new event loop has no connections, and may serve only one request."""
         self._cold_reads = COLD_READS
 
     def _round(self, attempts: Attempts) -> Steps[Response | None]:
-        read, urls = attempts.request.read, self._urls
-        is_alone = len(urls) == 1 and len(self._addresses_of(urls[0])) == 1
-        if read is None or is_alone or self._quorums.is_weak(read.quorum):
-            return super()._round(attempts)
+        read = attempts.request.read
+        if read is None or self.table.view().is_alone or self._quorums.is_weak(read.quorum):
+            return self._nodes.in_order(attempts)
         if read.key is None or not self._is_shuffled:
-            return self._in_order(attempts, self._hedged)
+            return self._nodes.in_order(attempts, self._hedged)
         return self._from_owner(attempts, read.key)
-
-    def _note(self, url: Url, address: str, result: object) -> None:
-        super()._note(url, address, result)
-        peer = self._peers.get((url, address)) or self._peer((url, address))
-        if not isinstance(result, Response):
-            peer.facts, peer.asked_s = None, -math.inf  # It may come back with other settings.
-            return
-        peer.heard_s = monotonic_s()
-        peer.is_silent = peer.is_hung = False
-        if (node_id := result.headers.get(NODE_HEADER, peer.id)) != peer.id:
-            if peer.id:
-                peer.proxy_until_s = peer.heard_s + REFRESH_S
-                nodes, positions = self._owners
-                self._owners = [None if node == (url, address) else node for node in nodes], positions
-            peer.id = node_id
-
-    def _peer(self, node: Node) -> _Peer:
-        if (peer := self._peers.get(node)) is None:
-            peers = self._peers.copy()
-            for url, address in peers:
-                if address not in self._known(url):
-                    self._peers.pop((url, address), None)
-            peer = self._peers.setdefault(node, _Peer())
-        return peer
-
-    def _avoid(self, node: Node) -> None:
-        """Put a node last until it has answered a probe. The others keep their order."""
-        url, address = node
-        super()._note(url, address, None)
-        if url in self._addresses:
-            self._addresses[url] = sorted(self._addresses[url], key=lambda other: (url, other) in self._failed)
-        self._urls = sorted(self._urls, key=self._has_failed)
-
-    def _demote(self, url: Url, address: str = "") -> None:
-        """Keep the silent nodes behind one that has refused a request."""
-        super()._demote(url, address)
-        silent = {node for node, peer in self._peers.copy().items() if peer.is_silent}
-        if url in self._addresses:
-            self._addresses[url] = sorted(self._addresses[url], key=lambda other: (url, other) in silent)
-        self._urls = sorted(self._urls, key=lambda other: (other, self._known(other)[0]) in silent)
 
     # --- owners -------------------------------------------------------------------------------------
 
@@ -159,95 +104,87 @@ class Router(Nodes):
             yield Background(self._survey())
         if self._cold_reads > 0:
             self._cold_reads -= 1
-        elif (owner := self._owner_of(key)) is not None and (owner[0] is not self._urls[0] or owner != self._home()):
+        elif (owner := self._owner_of(key)) is not None and owner is not self.table.view().home:
             result = yield from self._hedged(owner, attempts.request)
             if isinstance(result, Response) and _stands(result):
                 return result
-            self._avoid(owner)
+            self.table.avoid(owner)
             if not attempts.skip(result):
                 return None
-        return (yield from self._in_order(attempts, self._hedged))
+        return (yield from self._nodes.in_order(attempts, self._hedged))
 
-    def _owner_of(self, key: bytes) -> Node | None:
+    def _owner_of(self, key: bytes) -> Address | None:
         """Return None where the home node is the better choice."""
         nodes, positions = self._owners
         if not nodes or self._gap_s * len(nodes) > CONNECTION_GAP_MAX_S:
             return None
         node = nodes[positions[slot_of(key)]]
-        return None if node is None or node in self._failed or node[1] not in self._addresses_of(node[0]) else node
-
-    def _nodes_of(self, url: Url) -> list[Node]:
-        return [(url, address) for address in self._addresses_of(url)]
-
-    def _home(self) -> Node:
-        url = self._urls[0]
-        return url, self._known(url)[0]
+        if node is None or node.has_failed or self._read_s < node.proxy_until_s:
+            return None
+        return node if node in node.host.addresses else None
 
     def _survey(self) -> Steps[None]:
-        home = self._home()
-        peer = self._peer(home)
-        facts = (yield from self._ask_facts(home)) if peer.id and monotonic_s() >= peer.proxy_until_s else None
+        if (home := self.table.view().home) is None:
+            return
+        facts = (yield from self._ask_facts(home)) if home.id and monotonic_s() >= home.proxy_until_s else None
         if facts is None or facts.member_count <= facts.replicas or self._quorums.is_weak(None):
             self._owners = [], ()
             return
         if self._slots is None or self._slots.ring != facts.ring:
-            result = yield Send(*home, self._asking._replace(target="/cluster/slots"))
+            result = yield Send(home.url, home.ip, self._asking._replace(target="/cluster/slots"))
             self._slots = SlotMap.read(result) if isinstance(result, Response) else None
-        found: dict[str, Node] = {}
-        for url in self._urls:
-            yield from self._resolve(url, PROBE.timeout_s)
-            for node in self._nodes_of(url):
-                peer = self._peer(node)
-                if node not in self._failed and (yield from self._facts(node)) and monotonic_s() >= peer.proxy_until_s:
-                    found.setdefault(peer.id, node)
+        found: dict[str, Address] = {}
+        for host in self.table.view().order:
+            yield from self._nodes.resolve(host, PROBE.timeout_s)
+            for node in self.table.view().order[host]:
+                if not node.has_failed and (yield from self._facts(node)) and monotonic_s() >= node.proxy_until_s:
+                    found.setdefault(node.id, node)
         slots = self._slots
         self._owners = ([], ()) if slots is None else ([*found.values(), None], slots.first_owners(found))
 
-    def _facts(self, node: Node) -> Steps[NodeFacts | None]:
-        peer = self._peer(node)
-        is_known = peer.facts is not None or monotonic_s() < peer.asked_s + REFRESH_S
-        return peer.facts if is_known else (yield from self._ask_facts(node))
+    def _facts(self, node: Address) -> Steps[NodeFacts | None]:
+        is_known = node.facts is not None or monotonic_s() < node.asked_s + REFRESH_S
+        return node.facts if is_known else (yield from self._ask_facts(node))
 
-    def _ask_facts(self, node: Node) -> Steps[NodeFacts | None]:
-        result = yield from self._attempt(node, self._asking._replace(target="/cluster/routing"))
+    def _ask_facts(self, node: Address) -> Steps[NodeFacts | None]:
+        result = yield from self._nodes.attempt(node, self._asking._replace(target="/cluster/routing"))
         if not isinstance(result, Response) or result.is_transient:
             return None
-        peer = self._peer(node)
-        peer.facts, peer.asked_s = NodeFacts.read(result), monotonic_s()
-        self._quorums.follow([facts for other in self._peers.copy().values() if (facts := other.facts)])
-        return peer.facts
+        node.facts, node.asked_s = NodeFacts.read(result), monotonic_s()
+        self._quorums.follow([facts for other in self.table.view().addresses if (facts := other.facts)])
+        return node.facts
 
     # --- hedges -------------------------------------------------------------------------------------
 
-    def _hedged(self, node: Node, request: Request) -> Steps[Response | Failed]:
+    def _hedged(self, node: Address, request: Request) -> Steps[Response | Failed]:
         latency = self._of_keys if request.body is None else self._of_batches
         silence_s, began_s = latency.silence_s(request.timeout_s), monotonic_s()
         self._budget.earn()
         hedge = Hedge(silence_s, partial(self._ask_others, node, request))
-        result: Response | Failed | Overtaken = yield Send(node[0], node[1], request, hedge)
+        result: Response | Failed | Overtaken = yield Send(node.url, node.ip, request, hedge)
         if isinstance(result, Overtaken):
             latency.add(result.took_s)
             self._judge(node, result, silence_s)
             return result.response
+        now_s = monotonic_s()
         if isinstance(result, Response) and result.status in (200, 404):
-            latency.add(monotonic_s() - began_s)
-        self._note(node[0], node[1], result)
+            latency.add(now_s - began_s)
+        self.table.note(node, result, now_s)
         return result
 
-    def _judge(self, node: Node, second: Overtaken, silence_s: float) -> None:
-        peer, now_s = self._peer(node), monotonic_s()
-        if now_s - peer.heard_s < silence_s / 2:
+    def _judge(self, node: Address, second: Overtaken, silence_s: float) -> None:
+        now_s = monotonic_s()
+        if now_s - node.heard_s < silence_s / 2:
             return
-        if not peer.is_silent:
-            log.info("a node is silent, and another has answered instead: %r", f"{node[0]} at {node[1]}")
-        if node == self._home():
-            self._move(*second.node, second.response)
-        self._avoid(node)
-        peer.is_silent = True
-        if not peer.is_hung and second.took_s < silence_s and self._budget.exempt(now_s):
-            peer.is_hung = True
+        if not node.is_silent:
+            log.info("a node is silent, and another has answered instead: %r", f"{node.url} at {node.ip}")
+        if node is self.table.view().home:
+            self.table.prefer(second.node)
+        self.table.avoid(node, is_silent=True)
+        if not node.is_hung and second.took_s < silence_s and self._budget.exempt(now_s):
+            node.is_hung = True
 
-    def _ask_others(self, first: Node, request: Request) -> Steps[Overtaken | None]:
+    def _ask_others(self, first: Address, request: Request) -> Steps[Overtaken | None]:
         """Ask one node after the other, until one gives a value or a miss, or the first attempt ends these steps."""
         assert request.read is not None
         # The connection is not kept, because the client may have been closed meanwhile.
@@ -259,32 +196,34 @@ class Router(Nodes):
                 tried, pause_s = [first], min(2 * pause_s, START_OVER_MAX_S)
                 continue
             tried.append(node)
-            while not (is_paid := is_paid or self._budget.spend(monotonic_s(), is_exempt=self._peer(first).is_hung)):
+            while not (is_paid := is_paid or self._budget.spend(monotonic_s(), is_exempt=first.is_hung)):
                 yield Pause(BUDGET_POLL_S)
             if (yield from self._facts(node)) and not self._quorums.is_weak(request.read.quorum):
                 began_s = monotonic_s()
-                result = yield from self._attempt(node, again)
+                result = yield from self._nodes.attempt(node, again)
                 if isinstance(result, Response) and _is_value_or_miss(request, result):
                     return Overtaken(node, result, monotonic_s() - began_s)
                 is_paid = isinstance(result, Failed) and not result.was_sent
         return None
 
-    def _next_node(self, tried: list[Node]) -> Steps[Node | None]:
+    def _next_node(self, tried: list[Address]) -> Steps[Address | None]:
         """Follow the failover order. Failed nodes come later, and another address of the first node comes last."""
-        doubtful: list[tuple[bool, Node]] = []
-        for url in self._urls:
-            if not self._addresses_of(url):
-                yield from self._resolve(url, PROBE.timeout_s)
-            for node in self._nodes_of(url):
+        doubtful: list[tuple[bool, Url, str, Address]] = []
+        for host in self.table.view().order:
+            if not host.addresses:
+                yield from self._nodes.resolve(host, PROBE.timeout_s)
+            for node in self.table.view().order[host]:
                 if node not in tried:
-                    if not (is_same := self._may_be_same(tried[0], node)) and node not in self._failed:
+                    if not (is_same := _may_be_same(tried[0], node)) and not node.has_failed:
                         return node
-                    doubtful.append((is_same, node))
-        return min(doubtful)[1] if doubtful else None
+                    doubtful.append((is_same, node.url, node.ip, node))
+        return min(doubtful, key=lambda item: item[:3])[3] if doubtful else None
 
-    def _may_be_same(self, one: Node, other: Node) -> bool:
-        ids = self._peer(one).id, self._peer(other).id
-        return ids[0] == ids[1] if all(ids) else one[0] == other[0] and (":" in one[1]) != (":" in other[1])
+
+def _may_be_same(one: Address, other: Address) -> bool:
+    if one.id and other.id:
+        return one.id == other.id
+    return one.host is other.host and (":" in one.ip) != (":" in other.ip)
 
 
 def _stands(response: Response) -> bool:

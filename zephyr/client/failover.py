@@ -28,6 +28,7 @@ from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+from zephyr.client._addresses import Address, AddressTable, Host
 from zephyr.client.errors import ClientError, OutcomeUnknownError, UnavailableError, UnreachableError
 from zephyr.client.messages import Request, Response
 from zephyr.client.urls import Url
@@ -72,7 +73,7 @@ class Resolve(NamedTuple):
 class Overtaken(NamedTuple):
     """The result of a `Send` whose hedge has won."""
 
-    node: Node
+    node: Address
     response: Response
     took_s: float
     """The latency of the second node alone."""
@@ -216,153 +217,108 @@ class Attempts:
         return left_s > 0 and (self.request.is_idempotent or not self._is_in_doubt)
 
 
-class Nodes:
-    """Routes requests: keeps URLs and their addresses in failover order, and probes the failed ones.
+Attempt: TypeAlias = Callable[[Address, Request], Steps[Response | Failed]]
 
-    Threads and tasks share it without a lock: collections are replaced, never changed, and any order is valid.
-    """
+
+class Nodes:
+    """Takes a request through the addresses in failover order, looks up their names, and probes the failed ones."""
 
     def __init__(self, urls: Sequence[Url], *, is_shuffled: bool) -> None:
-        self._urls = list(urls)
-        self._is_shuffled = is_shuffled
+        self.table = AddressTable(urls, _shuffled if is_shuffled else list)
         self._has_begun = False
-        self._literals = {url: [url.host] for url in urls if _is_address(url)}
-        self._addresses: dict[Url, list[str]] = {}
-        """The addresses of the other URLs, which have names."""
-        self._resolved: set[Url] = set()
-        self._failed: tuple[Node, ...] = ()
-        """Addresses that have failed, the next one to probe first."""
         self._refresh_at_s = self._probe_at_s = 0.0
 
-    def exchange(self, attempts: Attempts) -> Steps[Response]:
-        """Get a response from some node. Raises ClientError."""
+    def exchange(
+        self, attempts: Attempts, one_round: Callable[[Attempts], Steps[Response | None]] | None = None
+    ) -> Steps[Response]:
+        """Get a response from some node, by default in rounds of `in_order`. Raises ClientError."""
         if (now_s := monotonic_s()) >= self._refresh_at_s:
             self._refresh_at_s = now_s + REFRESH_S
             yield from self._pick_anew(attempts.request.timeout_s)
-        if not self._failed:
+        if not self.table.view().failed:
             self._probe_at_s = now_s + PROBE_EVERY_S
         elif now_s >= self._probe_at_s:
-            self._probe_at_s, due = now_s + PROBE_EVERY_S, self._failed[:PROBES_MAX]
-            self._failed = self._failed[PROBES_MAX:] + due
-            for url, address in due:
-                yield Probe(Send(url, address, PROBE), partial(self._note, url, address))
-        while (response := (yield from self._round(attempts))) is None and (pause := attempts.start_over()):
+            self._probe_at_s = now_s + PROBE_EVERY_S
+            for node in self.table.take_due_probes(PROBES_MAX):
+                yield Probe(Send(node.url, node.ip, PROBE), partial(self._note, node))
+        one_round = one_round or self.in_order
+        while (response := (yield from one_round(attempts))) is None and (pause := attempts.start_over()):
             yield pause
         return attempts.conclude(response)
 
-    def _pick_anew(self, timeout_s: float) -> Steps[None]:
-        """Shuffle the nodes. The present one stays first until the new first one has answered a probe."""
-        present, urls = self._urls[0], sorted(self._ordered(self._urls), key=self._has_failed)
-        stays = self._has_begun and not self._has_failed(present)
-        self._urls = _with_first(urls, present) if stays else urls
-        self._resolved, self._has_begun = set(), True
-        if not stays:
-            return
-        if _is_address(urls[0]):
-            yield from self._try(urls[0], [urls[0].host])
-        else:
-            yield Background(self._look_up_and_try(urls[0], timeout_s))
-
-    def _look_up_and_try(self, url: Url, timeout_s: float) -> Steps[None]:
-        if not isinstance(found := (yield from self._look_up(url, timeout_s)), Failed):
-            yield from self._try(url, found)
-
-    def _try(self, url: Url, found: list[str]) -> Steps[None]:
-        present = self._urls[0]
-        if found and (url, found[0]) != (present, *self._known(present)[:1]) and (url, found[0]) not in self._failed:
-            yield Probe(Send(url, found[0], PROBE), partial(self._move, url, found[0]))
-
-    def _move(self, url: Url, address: str, probed: object) -> None:
-        self._note(url, address, probed)
-        if (url, address) in self._failed:
-            self._urls = self._urls[:1] + sorted(self._urls[1:], key=self._has_failed)
-            if url in self._addresses:
-                self._addresses[url] = sorted(self._addresses[url], key=lambda other: other == address)
-            return
-        if url in self._addresses:
-            self._addresses[url] = _with_first(self._addresses[url], address)
-        self._urls = _with_first(self._urls, url)
-
-    def _round(self, attempts: Attempts) -> Steps[Response | None]:
-        return self._in_order(attempts, self._attempt)
-
-    def _attempt(self, node: Node, request: Request) -> Steps[Response | Failed]:
-        result: Response | Failed = yield Send(node[0], node[1], request)
-        self._note(node[0], node[1], result)
-        return result
-
-    def _in_order(
-        self, attempts: Attempts, attempt: Callable[[Node, Request], Steps[Response | Failed]]
-    ) -> Steps[Response | None]:
-        for url in self._urls:
-            if url not in self._resolved and (failure := (yield from self._resolve(url, attempts.request.timeout_s))):
-                self._demote(url)
+    def in_order(self, attempts: Attempts, attempt: Attempt | None = None) -> Steps[Response | None]:
+        """Try each address once, until one gives a final response or the request may not go on."""
+        table, attempt = self.table, attempt or self.attempt
+        for host in table.view().order:
+            if not host.is_resolved and (failure := (yield from self.resolve(host, attempts.request.timeout_s))):
+                table.demote(host)
                 if not attempts.fail_over(failure):
                     return None
-            for address in self._addresses_of(url)[:ADDRESSES_TRIED_MAX]:
-                result = yield from attempt((url, address), attempts.request)
+            for node in table.view().order[host][:ADDRESSES_TRIED_MAX]:
+                result = yield from attempt(node, attempts.request)
                 if isinstance(result, Response) and not result.is_transient:
-                    self._resolved.add(url)
+                    host.is_resolved = True
                     return result
-                self._demote(url, address)
+                table.demote(host, node)
                 if not attempts.fail_over(result):
                     return None
-            self._resolved.discard(url)  # The name may have moved.
+            host.expire()  # The name may have moved.
         return None
 
-    def _resolve(self, url: Url, timeout_s: float) -> Steps[Failed | None]:
+    def attempt(self, node: Address, request: Request) -> Steps[Response | Failed]:
+        """Send a request to one address, and record the result."""
+        result: Response | Failed = yield Send(node.url, node.ip, request)
+        self._note(node, result)
+        return result
+
+    def resolve(self, host: Host, timeout_s: float) -> Steps[Failed | None]:
         """Look a name up if that is due, and return a failure that matters. The last known addresses stay in use."""
-        if _is_address(url) or url in self._resolved:
+        if host.is_resolved:
             return None
-        if url in self._addresses and not self._has_failed(url):
-            yield from self._look_up(url, min(REFRESH_WAIT_S, timeout_s * CONNECT_SHARE))
+        if host.addresses and not host.has_failed:
+            yield from self._look_up(host, min(REFRESH_WAIT_S, timeout_s * CONNECT_SHARE))
             return None
-        result = yield from self._look_up(url, timeout_s * CONNECT_SHARE if url in self._addresses else timeout_s)
+        result = yield from self._look_up(host, timeout_s * CONNECT_SHARE if host.addresses else timeout_s)
         return result if isinstance(result, Failed) else None
 
-    def _look_up(self, url: Url, wait_s: float) -> Steps[list[str] | Failed]:
-        result = yield Resolve(url, wait_s, partial(self._learn, url))
-        return result if isinstance(result, Failed) else self._learn(url, result)
+    def _look_up(self, host: Host, wait_s: float) -> Steps[list[Address] | Failed]:
+        result = yield Resolve(host.url, wait_s, partial(self.table.learn, host))
+        return result if isinstance(result, Failed) else self.table.learn(host, result)
 
-    def _learn(self, url: Url, result: list[str]) -> list[str]:
-        """Return a name's addresses in a new order. In the stored order, a first one that works keeps its place."""
-        self._failed = tuple(item for item in self._failed if item[0] != url or item[1] in result)
-        found, present = self._ordered(list(dict.fromkeys(result))), self._known(url)[:1]
-        found = sorted(found, key=lambda address: (url, address) in self._failed)
-        self._addresses[url] = sorted(found, key=lambda item: ((url, item) in self._failed, item not in present))
-        self._resolved.add(url)
-        return found
+    def _note(self, node: Address, result: object) -> None:
+        self.table.note(node, result, monotonic_s())
 
-    def _note(self, url: Url, address: str, result: object) -> None:
-        node, has_failed = (url, address), not isinstance(result, Response) or result.status >= 500
-        if has_failed != (node in self._failed):
-            self._failed = (*self._failed, node) if has_failed else tuple(item for item in self._failed if item != node)
+    def _pick_anew(self, timeout_s: float) -> Steps[None]:
+        """Shuffle the nodes. The present one stays first until the new first one has answered a probe."""
+        stays = self._has_begun and not next(iter(self.table.view().order)).has_failed
+        self._has_begun = True
+        drawn = self.table.shuffle(keeps_home=stays)
+        if not stays:
+            return
+        if drawn.is_literal:
+            yield from self._try(drawn.addresses[0])
+        else:
+            yield Background(self._look_up_and_try(drawn, timeout_s))
 
-    def _has_failed(self, url: Url) -> bool:
-        return all((url, address) in self._failed for address in self._known(url))
+    def _look_up_and_try(self, host: Host, timeout_s: float) -> Steps[None]:
+        if not isinstance(found := (yield from self._look_up(host, timeout_s)), Failed) and found:
+            yield from self._try(found[0])
 
-    def _addresses_of(self, url: Url) -> list[str]:
-        return self._literals.get(url) or self._addresses.get(url, [])
+    def _try(self, node: Address) -> Steps[None]:
+        if node is not self.table.view().home and not node.has_failed:
+            yield Probe(Send(node.url, node.ip, PROBE), partial(self._move, node))
 
-    def _known(self, url: Url) -> list[str]:
-        return self._addresses.get(url, [url.host])
+    def _move(self, node: Address, probed: object) -> None:
+        self._note(node, probed)
+        if node.has_failed:
+            self.table.pass_over(node)
+        else:
+            self.table.prefer(node)
 
-    def _demote(self, url: Url, address: str = "") -> None:
-        self._urls = sorted(self._urls, key=lambda other: other == url)
-        if url in self._addresses:
-            self._addresses[url] = sorted(self._addresses[url], key=lambda other: other == address)
 
-    def _ordered(self, items: list[Result]) -> list[Result]:
-        return _RANDOM.sample(items, len(items)) if self._is_shuffled else items
+def _shuffled(items: list[Result]) -> list[Result]:
+    return _RANDOM.sample(items, len(items))
 
 
 def _log_failure(result: Failed | Response) -> None:
     log.info("an attempt failed: %r", str(result if isinstance(result, Failed) else result.error()))
-
-
-def _is_address(url: Url) -> bool:
-    return ":" in url.host or url.host.replace(".", "").isdigit()
-
-
-def _with_first(items: list[Result], first: Result) -> list[Result]:
-    return sorted(items, key=lambda item: item != first)
