@@ -54,7 +54,9 @@ async def test_conditions_and_counters(cache):
     await cache.set("k", "7", if_match=etag)
     with pytest.raises(ConditionFailedError):
         await cache.delete("k", if_match=etag)
-    assert [await cache.incr("k"), await cache.incr("k", -10)] == [8, -2]
+    assert [await cache.incr("k"), await cache.incr("k", -10, if_match="*")] == [8, -2]
+    with pytest.raises(ConditionFailedError):
+        await cache.incr("missing", if_match="*")
 
 
 @pytest.mark.nightly

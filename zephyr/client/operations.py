@@ -166,11 +166,16 @@ class Operations:
             yield from self._remove_fill_lease(key)
         checked((yield from self.request("DELETE", target, None, conditions(if_match), idempotent=if_match is None)))
 
-    def incr(self, key: Key, step: int = 1, *, ttl: Ttl = None, w: Quorum = None) -> Steps[int]:
-        """Add to a counter and return the sum. A missing counter starts at 0, and only then gets `ttl`."""
+    def incr(
+        self, key: Key, step: int = 1, *, ttl: Ttl = None, if_match: str | None = None, w: Quorum = None
+    ) -> Steps[int]:
+        """Add to a counter and return the sum. A missing counter starts at 0, and only then gets `ttl`.
+
+        Raises ConditionFailedError if `if_match` is not met. With `*`, no counter is created.
+        """
         target = self._target(key_path(key), incr=str(step), ttl=_duration(ttl), w=w)
-        response = yield from self._past_fill_leases(key, 409, partial(self.request, "POST", target))
-        return int(checked(response).body)
+        send = partial(self.request, "POST", target, None, conditions(if_match))
+        return int(checked((yield from self._past_fill_leases(key, 409, send))).body)
 
     def expire(self, key: Key, ttl: Ttl, *, if_match: str | None = None, w: Quorum = None) -> Steps[bool]:
         """Give a value a new TTL, or none. Return whether the key exists."""
