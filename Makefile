@@ -39,7 +39,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd dev demo test thorough tiers mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
+.PHONY: always help wheel etcd dev demo test thorough tiers mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites django-suite monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
 
 help:
 	@echo "make dev          run one node for development until Ctrl-C, with HTTP at 8080 and Redis at 6379; ARGS takes its flags"
@@ -57,6 +57,7 @@ help:
 	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
 	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel and Redisson (also needs Java 17, Maven and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
+	@echo "make django-suite   run Django's own tests for cache backends on ours"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and the tables of commands and memory"
 	@echo "make names        add new public names to tests/compat/public_names.txt"
@@ -132,7 +133,7 @@ $(INSTALLED)-redis: tests/redis_clients/requirements.txt $(INSTALLED)
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough tiers browser redis-clients redis-failover redis-java-php redis-suites chaos etcd-faults convergence bench soak: etcd
+test thorough tiers browser redis-clients redis-failover redis-java-php redis-suites django-suite chaos etcd-faults convergence bench soak: etcd
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
@@ -195,6 +196,9 @@ redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) build/java/Application.class 
 
 redis-suites: $(INSTALLED)-redis
 	$(RUN)/python -m tools.redis_suites
+
+django-suite: $(INSTALLED)
+	$(RUN)/python -m tools.django_suite
 
 fuzz: $(INSTALLED)-fuzz
 	$(BIN)/python -m tests.fuzz.run --seconds $(or $(SECONDS_EACH),60) $(ONLY)

@@ -31,7 +31,8 @@ def _run(*command: str | Path) -> None:
     subprocess.run(command, check=True)
 
 
-def _source(package: str) -> Path:
+def source_of(package: str) -> Path:
+    """Download and unpack the source package of the installed version, unless that has been done."""
     source = FOLDER / f"{package}-{version(package)}"
     if not source.exists():
         download = ("download", "--quiet", "--no-deps", "--no-binary", package, f"{package}=={version(package)}")
@@ -86,7 +87,7 @@ def _run_suite(source: Path, suite: dict[str, Any]) -> bool:
 
 def main() -> None:
     """Run all suites, and exit with 1 unless each went as expected."""
-    suites = {_source(package): suite for package, suite in PLAN["suites"].items()}
+    suites = {source_of(package): suite for package, suite in PLAN["suites"].items()}
     _leave_network()
     with redis_nodes(FOLDER, first_port=6379):
         results = [_run_suite(source, suite) for source, suite in suites.items()]

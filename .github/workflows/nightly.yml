@@ -15,7 +15,7 @@ jobs:
       fail-fast: false
       matrix:
         job: [simulations, seeds, explore, operate, chaos, containers, kubernetes, memory, soak, fuzz, bench, redis-failover,
-              redis-suites, newest, mutations, installation, browser, clients, monitoring]
+              redis-suites, django-suite, newest, mutations, installation, browser, clients, monitoring]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:

@@ -1,0 +1,320 @@
+"""The Django backend against a real node. `make django-suite` runs Django's own tests on it."""
+
+import asyncio
+import enum
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+from django.core.cache import CacheHandler, CacheKeyWarning
+from django.core.exceptions import ImproperlyConfigured
+
+from tests.support.clients.lone_client import refusing_url
+from tests.support.waiting import WAIT_MAX_S
+from zephyr.client import Client, OutcomeUnknownError, RejectedError, UnavailableError, UnreachableError
+from zephyr.client import _django_settings as django_settings
+from zephyr.client.django import ZephyrCache
+from zephyr.client.testing import redirect
+
+BACKEND = "zephyr.client.django.ZephyrCache"
+LARGEST, SMALLEST = (1 << 63) - 1, -(1 << 63)
+TOO_LARGE = bytes(1 << 20)
+YEAR_S = 365 * 86400
+
+
+class Size(enum.IntEnum):
+    SMALL = 1
+
+
+@pytest.fixture
+def alias(lone_node, cache):
+    """Return a function that makes a backend. Words in capitals are its settings, and the others its options."""
+
+    def make(**words):
+        options = {name: words.pop(name) for name in list(words) if name.islower()}
+        return ZephyrCache(lone_node.http, {"OPTIONS": {"timeout": WAIT_MAX_S, **options}, **words})
+
+    return make
+
+
+@pytest.fixture
+def backend(alias):
+    return alias()
+
+
+def fail(monkeypatch, method, error, when=lambda **_: True):
+    real = getattr(Client, method)
+
+    def failing(*arguments, **options):
+        if when(**options):
+            raise error
+        return real(*arguments, **options)
+
+    monkeypatch.setattr(Client, method, failing)
+
+
+# --- values and counters ---
+
+
+def test_a_value_comes_back_with_its_type(backend):
+    values = [None, True, False, 0, -7, LARGEST, LARGEST + 1, 10**5000, 1.0, "12", b"12", b"", Size.SMALL, [1]]
+    data = {f"k{number}": value for number, value in enumerate(values)}
+    assert backend.set_many(data) == []
+    for found in (backend.get_many([*data, "missing"]), {key: backend.get(key, "missing") for key in data}):
+        assert (found, list(map(type, found.values()))) == (data, list(map(type, values)))
+    assert (backend.get_or_set("k0", "other"), "k0" in backend, backend.add("k0", 1)) == (None, True, False)
+
+
+def test_a_counter_passes_zero_reaches_both_limits_and_keeps_its_timeout(backend, cache):
+    backend.set("n", 1, 1000)
+    assert [backend.decr("n", 3), backend.incr("n", 0), backend.incr("n", 2)] == [-2, -2, 0]
+    assert [backend.incr("n", SMALLEST), backend.incr("n", LARGEST), backend.incr("n")] == [SMALLEST, -1, 0]
+    assert backend.incr("n", LARGEST) == backend.get("n") == LARGEST
+    assert cache.get_entry(":1:n").ttl == pytest.approx(1000, abs=WAIT_MAX_S)
+
+
+def test_a_missing_counter_is_not_created(backend):
+    with pytest.raises(ValueError, match="Key 'n' not found"):
+        backend.incr("n")
+    assert "n" not in backend
+
+
+@pytest.mark.parametrize(
+    ("value", "delta", "error"),
+    [
+        *[(value, 1, TypeError) for value in (True, None, 1.5, "1", b"1", Size.SMALL)],
+        (1, 0.5, TypeError),
+        (1, "1", TypeError),
+        (LARGEST, 1, OverflowError),
+        (SMALLEST, -1, OverflowError),
+        (LARGEST + 1, -1, OverflowError),
+        (-1, LARGEST + 1, OverflowError),
+    ],
+)
+def test_what_cannot_be_counted_stays_and_does_not_look_missing(value, delta, error, backend):
+    backend.set("n", value)
+    with pytest.raises(error):
+        backend.incr("n", delta)
+    assert backend.get("n") == value
+
+
+def test_no_increment_is_lost_among_threads_and_tasks(alias):
+    async def count():
+        return await asyncio.gather(*(alias().aincr("n") for _ in range(10)))
+
+    alias().set("n", 0, 1000)
+    with ThreadPoolExecutor(3) as pool:
+        in_threads = pool.map(lambda _: alias().incr("n"), range(10))
+        assert sorted([*asyncio.run(count()), *in_threads]) == list(range(1, 21))
+
+
+async def test_async_forms_keep_a_timeout_and_send_many_keys_in_one_request(backend, cache, monkeypatch):
+    for method in ("get", "set", "delete"):
+        fail(monkeypatch, method, AssertionError("a request for one key"))
+    assert await backend.aset_many({"a": 1, "b": None}, 5000) == []
+    assert await backend.adecr("a", 3) == -2
+    assert cache.get_entry(":1:a").ttl == pytest.approx(5000, abs=WAIT_MAX_S)
+    assert await backend.aget_many(iter("abc")) == {"a": -2, "b": None}
+    await backend.adelete_many(iter("ab"))
+    assert await backend.aget_many("ab") == {}
+
+
+def test_the_first_of_two_callers_of_get_or_set_wins(backend):
+    assert backend.get_or_set("k", lambda: backend.set("k", "first") or "second") == "first"
+
+
+def test_a_value_moves_between_versions(backend):
+    backend.set("k", None)
+    assert (backend.incr_version("k", 2), backend.incr_version("k", 0, version=3)) == (3, 3)
+    assert [backend.has_key("k", version) for version in (1, 2, 3)] == [False, False, True]
+
+
+# --- timeouts ---
+
+
+@pytest.mark.parametrize(
+    ("timeout", "ttl"), [(None, None), (1000, 1000), (1000.5, 1000), (99 * YEAR_S, 10 * YEAR_S), (1e999, 10 * YEAR_S)]
+)
+def test_each_write_takes_any_positive_timeout(timeout, ttl, backend, cache):
+    backend.set("set", 1, timeout)
+    backend.set_many({"many": 1}, timeout)
+    backend.set("touch", 1, 5000)
+    assert backend.add("add", 1, timeout) is backend.touch("touch", timeout) is True
+    ttls = [cache.get_entry(f":1:{key}").ttl for key in ("set", "many", "add", "touch")]
+    assert ttls == pytest.approx([ttl] * 4, abs=WAIT_MAX_S)
+
+
+def test_a_fraction_of_a_second_is_not_zero(backend):
+    assert [backend.get_backend_timeout(timeout) for timeout in (0.5, 1e-9)] == [0.5, 0.001]
+    assert backend.add("k", 1, 1e-9)
+
+
+@pytest.mark.parametrize("timeout", [0, -1, -0.5])
+def test_a_timeout_that_has_passed_leaves_no_value_but_add_removes_none(timeout, backend):
+    backend.set_many(dict.fromkeys(["set", "many", "touch", "add"], "old"))
+    backend.set("set", "new", timeout)
+    assert backend.set_many({"many": "new"}, timeout) == []
+    assert [backend.touch("touch", timeout), backend.touch("touch", timeout)] == [True, False]
+    assert [backend.add("add", "new", timeout), backend.add("other", "new", timeout)] == [False, True]
+    assert backend.get_or_set("other", "new", timeout) == "new"
+    assert backend.get_many(["set", "many", "touch", "add", "other"]) == {"add": "old"}
+
+
+# --- keys, and what `clear` removes ---
+
+
+@pytest.mark.parametrize("function", [None, lambda key, *_: key], ids=["default", "own"])
+def test_long_and_odd_keys_stay_apart(function, alias):
+    backend = alias(KEY_FUNCTION=function)
+    keys = ["", "..", "a b+c", "%41", "A", "?#/", "\0\r\n", "ключ", "\ud83d", "\udcc3\udca9", "é", "k", ":k", ":~k"]
+    keys += ["清" * 20_000 + end for end in "ab"] + ["a" * length for length in range(1018, 1026)]
+    data = {key: number for number, key in enumerate(keys)}
+    with pytest.warns(CacheKeyWarning):
+        found = backend.set_many(data), backend.get_many(keys), {key: backend.get(key) for key in keys}
+    assert found == ([], data, data)
+
+
+@pytest.mark.parametrize("database", [0, 3])
+@pytest.mark.parametrize("function", [None, lambda key, _prefix, version: f"{key}.{version}"], ids=["default", "own"])
+@pytest.mark.parametrize("prefix", ["", "shop"])
+def test_clear_removes_all_versions_and_nothing_of_others(prefix, function, database, alias, lone_node):
+    backend, other = (alias(KEY_PREFIX=name, KEY_FUNCTION=function, database=database) for name in (prefix, "shop2"))
+    with Client(lone_node.http, database=database, timeout=WAIT_MAX_S) as client:
+        client.set("plain", "1")
+        other.set("k", 1)
+        backend.set("k", 1)
+        backend.set("k", 2, version=2)
+        backend.clear()
+        assert (backend.get("k"), backend.get("k", version=2)) == (None, None)
+        assert (other.get("k"), client.get("plain")) == (1, b"1")
+
+
+def test_clear_spares_an_alias_whose_prefix_extends_its_own(alias, monkeypatch):
+    aliases = {prefix: {"KEY_PREFIX": prefix} for prefix in ("shop", "shop:sessions")}
+    monkeypatch.setattr("zephyr.client.django.settings", SimpleNamespace(configured=True, CACHES=aliases))
+    shop, sessions = (alias(**params) for params in aliases.values())
+    shop.set("k", 1)
+    sessions.set("k", 1)
+    shop.clear()
+    assert (shop.get("k"), sessions.get("k")) == (None, 1)
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_clear_deletes_key_by_key_if_the_cluster_refuses_to_flush(status, backend, monkeypatch):
+    fail(monkeypatch, "flush", UnavailableError("refused", status))
+    backend.set_many({"a": 1, "b": 2})
+    backend.clear()
+    assert backend.get_many("ab") == {}
+
+
+# --- failures ---
+
+
+def test_delete_says_whether_there_was_a_value(backend):
+    backend.set("k", None)
+    assert [backend.delete("k"), backend.delete("k")] == [True, False]
+
+
+def test_a_deletion_with_an_unknown_outcome_is_repeated(backend, monkeypatch):
+    fail(monkeypatch, "delete", OutcomeUnknownError("no response"), when=lambda if_match=None: if_match)
+    backend.set("k", 1)
+    assert (backend.delete("k"), backend.get("k")) == (True, None)
+
+
+def test_a_value_that_is_too_large_does_not_leave_the_old_one(backend, caplog):
+    backend.set_many(dict.fromkeys("abcd", "old"))
+    with pytest.raises(RejectedError):
+        backend.set("a", TOO_LARGE)
+    assert backend.set_many({"b": "new", "c": TOO_LARGE, "d": "new"}) == ["c"]
+    assert backend.get_or_set("e", TOO_LARGE) == TOO_LARGE
+    assert backend.get_many("abcde") == {"b": "new", "d": "new"}
+    assert "the result for 'e' is not cached" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        *[(name, "k") for name in ("get", "has_key", "touch", "delete", "incr", "incr_version")],
+        *[(name, "k", 1) for name in ("set", "add", "get_or_set")],
+        *[(name, {"k": 1}) for name in ("get_many", "set_many", "delete_many")],
+        ("clear",),
+    ],
+    ids=lambda call: call[0],
+)
+def test_an_outage_is_neither_a_miss_nor_a_success(call):
+    with refusing_url() as url, pytest.raises(UnreachableError):
+        getattr(ZephyrCache(url, {}), call[0])(*call[1:])
+
+
+# --- settings, and the shared client ---
+
+
+@pytest.mark.parametrize(
+    ("location", "params", "message"),
+    [
+        ("redis://127.0.0.1:1", {}, "is not like http://HOST:PORT"),
+        ([], {}, "at least one URL"),
+        (1, {}, "LOCATION is a URL or a list"),
+        ("1", {"KEY_PREFIX": "p" * 512}, "KEY_PREFIX must be shorter"),
+        ("1", {"OPTIONS": ["timeout"]}, "OPTIONS is a dict, not list"),
+        ("1", {"OPTIONS": {"MAX_ENTRIES": 5}}, "unknown key 'MAX_ENTRIES'; known are token, "),
+        ("1", {"OPTIONS": {"timeout": "5"}}, "timeout is a number of seconds, not str"),
+        ("1", {"OPTIONS": {"timeout": 0}}, "timeout must be above 0"),
+        ("1", {"OPTIONS": {"database": True}}, "database is a whole number, not bool"),
+        ("1", {"OPTIONS": {"database": 16}}, "database is a number from 0 to 15"),
+        ("1", {"OPTIONS": {"token": b"secret"}}, "token is a string, not bytes$"),
+    ],
+)
+def test_a_bad_setting_is_named(location, params, message):
+    with pytest.raises(ImproperlyConfigured, match=message):
+        ZephyrCache(location, params)
+
+
+def test_the_backends_of_all_threads_share_a_client_unless_their_settings_differ():
+    same = {"BACKEND": BACKEND, "LOCATION": ["127.0.0.1:1", "127.0.0.1:2"]}
+    changes = [{"LOCATION": "127.0.0.1:1"}, {"OPTIONS": {"database": 1}}, {"OPTIONS": {"token": "other"}}]
+    caches = CacheHandler(
+        {"a": same, "b": same | {"VERSION": 2}} | {f"c{n}": same | change for n, change in enumerate(changes)}
+    )
+    together = threading.Barrier(4)
+    with ThreadPoolExecutor(4) as pool:
+        found = list(pool.map(lambda name: (together.wait(WAIT_MAX_S), caches[name])[1], "aabb"))
+    assert (len(set(found)), len({backend._client for backend in found})) == (4, 1)
+    assert len({backend._client for backend in caches.all()}) == 4
+
+
+def test_the_number_of_shared_clients_is_bounded(monkeypatch):
+    monkeypatch.setattr(django_settings, "_clients", {})
+    monkeypatch.setattr(django_settings, "CLIENTS_MAX", 2)
+    clients = [ZephyrCache(str(port), {})._client for port in (1, 2, 3)]
+    assert list(django_settings._clients.values()) == clients[1:]
+
+
+def test_the_end_of_a_request_keeps_the_connection(alias, monkeypatch):
+    alias().set("k", 1)
+    alias().close()
+    asyncio.run(alias().aclose())
+    fail(monkeypatch, "_connect", AssertionError("a new connection"))
+    assert alias().get("k") == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_worker_counts_beside_its_parent(backend):
+    backend.set("n", 0)
+    if not (child := os.fork()):
+        try:
+            [backend.incr("n") for _ in range(10)]
+        finally:
+            os._exit(0)
+    [backend.incr("n") for _ in range(10)]
+    os.waitpid(child, 0)
+    assert backend.get("n") == 20
+
+
+def test_an_alias_without_a_location_follows_the_redirection_of_tests(lone_node, cache):
+    backend = ZephyrCache("", {"OPTIONS": {"timeout": WAIT_MAX_S}})
+    with redirect(lone_node.http):
+        backend.set("k", 5)
+    assert cache.get(":1:k") == b"5"

@@ -1,0 +1,65 @@
+"""From an entry of Django's `CACHES` to a client. This module does not need Django itself."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from collections.abc import Mapping
+from typing import Any
+
+from zephyr.client.blocking import Client
+
+CLIENTS_MAX = 256
+"""Only a program that keeps making up settings reaches this. A client that is forgotten goes on serving its users."""
+_NUMBER = (int, float), "a number of seconds"
+_COUNT = (int,), "a whole number"
+_SWITCH = (bool,), "True or False"
+OPTIONS: dict[str, tuple[tuple[type, ...], str]] = {
+    "token": ((str, type(None)), "a string"),
+    "ca": ((str, os.PathLike, ssl.SSLContext, type(None)), "a path or an ssl.SSLContext"),
+    "timeout": _NUMBER,
+    "retries": _COUNT,
+    "max_wait": _NUMBER,
+    "shuffle": _SWITCH,
+    "database": _COUNT,
+}
+"""The types of each option, and how an error describes them."""
+
+_clients: dict[object, Client] = {}
+
+
+def shared_client(location: object, options: object) -> Client:
+    """Return this process's client for some settings. Raises ValueError.
+
+    Django makes a backend for each thread, and under ASGI for each request. With a client each, they would share
+    neither connections nor what they have learned about the nodes. No lock is taken, which a fork could inherit.
+    """
+    urls, arguments = _urls(location), _checked(options)
+    settings = urls, frozenset(arguments.items())
+    if client := _clients.get(settings):
+        return client
+    for oldest in list(_clients)[: 1 - CLIENTS_MAX]:
+        _clients.pop(oldest, None)
+    return _clients.setdefault(settings, Client(urls, **arguments))
+
+
+def _urls(location: object) -> tuple[str, ...] | None:
+    if location is None or location == "":
+        return None
+    urls = tuple(location) if isinstance(location, list | tuple) else (location,)
+    if not all(isinstance(url, str) for url in urls):
+        raise ValueError("LOCATION is a URL or a list of URLs")
+    return urls
+
+
+def _checked(options: object) -> dict[str, Any]:
+    """Name no value, because it may be a token."""
+    if not isinstance(options, Mapping):
+        raise ValueError(f"OPTIONS is a dict, not {type(options).__name__}")  # noqa: TRY004  # like all bad settings
+    for name, value in options.items():
+        if name not in OPTIONS:
+            raise ValueError(f"OPTIONS has the unknown key {name!r}; known are {', '.join(OPTIONS)}")
+        types, expected = OPTIONS[name]
+        if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
+            raise ValueError(f"the option {name} is {expected}, not {type(value).__name__}")
+    return dict(options)
