@@ -376,7 +376,7 @@ def test_each_row_says_what_the_same_request_would_have_been_answered():
         Outcome(version=version, existed=True, hinted=("n2", "n3")), Outcome(version=version, existed=True),
     )  # fmt: skip
     assert rows == [
-        {"key": "a%20b", "status": 200, "value": "AP8=", "etag": tag, "content_type": "a/b",
+        {"key": "a%20b", "status": 200, "value": "AP8=", "etag": tag, "content_type": "a/b", "ttl": None,
          "authority": "unconfirmed"},
         {"key": "c", "status": 404, "value": None, "etag": None, "type": "urn:zephyr:problem:not-found",
          "title": "The key is not here", "detail": "no value is stored under this key", "retryable": False},
@@ -384,6 +384,16 @@ def test_each_row_says_what_the_same_request_would_have_been_answered():
         {"key": "e", "status": 204, "value": None, "etag": tag, "hinted": ["n2", "n3"]},
         {"key": "f", "status": 204, "value": None, "etag": None},
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(("left_ms", "ttl"), [(60_000, 60), (59_999, 59), (1, 0), (-1, 0)])
+def test_a_row_has_the_whole_seconds_that_its_value_has_left(left_ms, ttl):
+    record = pack_record(HybridLogicalClock("n1").stamp(1000), b"v", expires_unix_ms=5000 + left_ms)
+    operations = read([get("a")])
+    operations.batch.due(0)
+    take(operations, [Outcome(record=record)])
+    assert operations.batch.due(0) == []
+    assert json.loads(operations.response(RESPONSES, 5000).body)[0]["ttl"] == ttl
 
 
 @pytest.mark.parametrize("failure", list(Failure))
