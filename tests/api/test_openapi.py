@@ -65,7 +65,7 @@ def test_every_path_is_described_and_no_other(free_standing_api):
     files = {path.decode() for path in set(assets()) - {PAGE_PATH}}
     routes = {(route.method, route.resource.canonical) for route in free_standing_api.pages.application.router.routes()}
     expected = {(method, path) for method, path in routes if path not in files}
-    expected |= {(method, exchanges.SCAN_PATH.decode()) for method in PAGE_METHODS}
+    expected |= {(method, path) for method in PAGE_METHODS for path in ("/scan", "/changes")}
     expected |= {(method, "/kv/{key}") for method in KV_METHODS}
     expected |= {("DELETE", KV_PREFIX.decode()), ("POST", exchanges.BATCH_PATH.decode())}
     assert set(OPERATIONS) == expected

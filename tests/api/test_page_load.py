@@ -268,7 +268,7 @@ async def test_the_first_notice_of_health_leads_to_all(new_page):
 
 
 async def test_a_narrow_page_cuts_off_no_cell(new_page):
-    tracking = {"clients": 3, "keys": 12000, "prefixes": 2, "lag_s": 0.02, "unfollowed": ["n3"]}
+    tracking = {"clients": 3, "keys": 12000, "prefixes": 2, "streams": 5, "lag_s": 0.02, "unfollowed": ["n3"]}
     tracking["invalidations"] = {"change": 123456, "age": 0, "table-full": 7}
     own = {"slow": [slow("report%3A2026%3Aof-a-long-name")], "troubles": [trouble("XADD")], "tracking": tracking}
     page, seen = await open_page(new_page, Backend(with_infos(own, {}, {})), 390)
@@ -276,7 +276,7 @@ async def test_a_narrow_page_cuts_off_no_cell(new_page):
         await expect(page.locator(f"{part} tbody tr")).to_have_count(1)
         assert await cut_off_cells(page, part) == []
     await expect(page.locator(".near-caches tbody tr > *")).to_have_text(
-        ["n1", "3", "12\u202f000", "2", "20 ms", "change 123\u202f456, table-full 7"]
+        ["n1", "3", "12\u202f000", "2", "5", "20 ms", "change 123\u202f456, table-full 7"]
     )
     await expect(page.locator(".near-caches .reason")).to_contain_text("n1 does not hear n3")
     assert seen.complaints == []

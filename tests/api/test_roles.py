@@ -42,7 +42,7 @@ def documented_role(method, route):
     if route in ("/healthz", "/readyz"):
         return "none"
     if method in ("GET", "HEAD") or route == "/batch":
-        of_keys = ("/scan", "/batch", "/debug/hotkeys", "/debug/keys", "/debug/value", "/debug/prefixes")
+        of_keys = ("/scan", "/changes", "/batch", "/debug/hotkeys", "/debug/keys", "/debug/value", "/debug/prefixes")
         return "read" if "{key}" in route or route in of_keys else "monitor"
     return "write" if route.startswith("/kv/") else "admin"
 

@@ -92,7 +92,7 @@ def session(lone_node) -> Iterator[requests.Session]:
         yield session
 
 
-@DESCRIBED.exclude(path="/debug/events", method="GET").parametrize()  # It has no end.
+@DESCRIBED.exclude(path=["/debug/events", "/changes"], method="GET").parametrize()  # They have no end.
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck))
 def test_every_answer_is_one_that_the_document_describes(case, lone_node, session):
     url = f"http://{lone_node.http}"

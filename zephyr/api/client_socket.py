@@ -281,6 +281,10 @@ class ClientSocket:
         """Return whether the client is exempt from the idle timeout."""
         return False
 
+    def is_expendable(self) -> bool:
+        """Return whether a busy connection is closed for a new one, when the node is at its limit."""
+        return False
+
     def awaits_farewell(self) -> bool:
         """Return whether a draining node keeps the connection until last, to tell its client where to go."""
         return False

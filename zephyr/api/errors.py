@@ -50,6 +50,7 @@ CANNOT_EVICT: Final = Problem("cannot-evict", 409, "This node cannot propose the
 CANNOT_DRAIN: Final = Problem("cannot-drain", 409, "That member cannot be drained now")
 CANNOT_UPGRADE: Final = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
 CANNOT_STOP: Final = Problem("cannot-stop", 409, "The cluster cannot save and stop now")
+WEAK_QUORUMS: Final = Problem("weak-quorums", 409, "Read and write quorums do not overlap in this cluster")
 WRONG_TYPE: Final = Problem("wrong-type", 409, "The value is of a type that HTTP cannot read")
 PRECONDITION_FAILED: Final = Problem("precondition-failed", 412, "The current value does not meet the condition")
 VALUE_TOO_LARGE: Final = Problem("value-too-large", 413, "The value is too large")

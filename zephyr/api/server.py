@@ -91,6 +91,7 @@ class HttpApi:
     def stop_accepting(self, left_s: float = inf) -> None:
         """Accept no new connections, close each open one within `left_s`, and end all event streams."""
         self.pages.end_streams()
+        self._router.streams.stop()
         self.listener.stop_accepting(left_s)
         for connection in [page.connection for page in self.pages.streams]:
             if connection.step == "answer":

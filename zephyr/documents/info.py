@@ -114,6 +114,7 @@ class Tracking(TypedDict):
     """What the node's clients cache."""
 
     clients: Reported[int]
+    streams: Reported[int]
     keys: Reported[int]
     prefixes: Reported[int]
     invalidations: dict[str, int]

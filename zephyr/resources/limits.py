@@ -80,7 +80,10 @@ BUFFERS: Final = {
         "The keys that have changed in the last seconds, while any node has tracking clients",
         "The oldest are dropped. A node that has missed them invalidates copies",
     ),
-    "tracking": Buffer("The keys and prefixes that clients track", "The oldest copy is invalidated"),
+    "tracking": Buffer(
+        "The keys and prefixes that clients track, and change streams",
+        "The oldest copy is invalidated. New prefixes and streams are refused beyond half of it",
+    ),
     "invalidations": Buffer("Invalidations that clients have not read", "The client is told to drop all copies"),
 }
 

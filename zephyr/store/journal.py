@@ -16,6 +16,7 @@ Lines are joined into numbered chunks. A page consists of whole chunks, so a rea
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
@@ -49,6 +50,8 @@ class Journal:
         self.is_open = False
         self.first = 1
         """The number of the oldest chunk."""
+        self.on_news: Callable[[], object] | None = None
+        """Called at the first line after the journal was read. It must not enter the core."""
         self._account = account
         self._chunks: deque[bytes] = deque()
         self._lines: list[bytes] = []
@@ -63,6 +66,8 @@ class Journal:
             line = version + (fields | len(name)).to_bytes(2, "big") + name
         else:
             line = version + ((fields | LONG_NAME) << 16 | len(name)).to_bytes(4, "big") + name
+        if not self._lines and self.on_news is not None:
+            self.on_news()
         self._lines.append(line)
         self._lines_bytes += len(line) + OBJECT_BYTES
         self._account.add(len(line) + OBJECT_BYTES)

@@ -164,6 +164,11 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Invalidations for tracking clients, by reason. Dropping all copies counts once for each client.", "reason",
             series_max=len(REASONS),
         ),
+        "zephyr_change_streams": _gauge("Open streams of `GET /changes`. `zephyr_connections` includes them."),
+        "zephyr_change_stream_events": _counter("Events written to change streams, by kind.", "kind", series_max=3),
+        "zephyr_change_stream_watermark_age_seconds": _gauge(
+            "Age of the watermark of the change streams. Above 1 s, their clients keep each copy for only a second."
+        ),
         "zephyr_tracking_lag_seconds": _gauge("Age of the oldest report from a member that this node follows."),
         "zephyr_tracking_unfollowed_members": _gauge("Members whose changes this node needs but cannot follow."),
     },
@@ -484,6 +489,8 @@ def _tracking(tracking: TrackingStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_tracking_clients", tracking.clients
     yield "zephyr_tracking_keys", tracking.keys
     yield "zephyr_tracking_invalidations", tracking.invalidations
+    yield "zephyr_change_streams", tracking.streams
+    yield "zephyr_change_stream_watermark_age_seconds", tracking.watermark_age_s
     yield "zephyr_tracking_lag_seconds", tracking.lag_s
     yield "zephyr_tracking_unfollowed_members", len(tracking.unfollowed)
 

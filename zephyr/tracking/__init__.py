@@ -16,4 +16,6 @@ invalidates:
 
 An invalidation that may overtake its reply is repeated after it (`readers`). An invalidation of everything is followed
 by the names of the keys (`forgotten`). docs/decisions/redis.md#client-tracking says why these rules are enough.
+
+The change streams of HTTP are `BCAST` readers too (`streams`).
 """

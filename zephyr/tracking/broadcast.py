@@ -28,7 +28,7 @@ class BroadcastPrefixes:
 
     def __init__(self, account: MemoryAccount) -> None:
         self.cleared_s: OrderedDict[TrackingReader, float] = OrderedDict()
-        """When each reader last had no copies, the earliest first."""
+        """When each reader without its own age limit last had no copies, the earliest first."""
         self._account = account
         self._prefixes: dict[TrackingReader, list[bytes]] = {}
         self._prefixes_bytes = 0
@@ -56,27 +56,36 @@ class BroadcastPrefixes:
     def adds(self, reader: TrackingReader, prefixes: list[bytes], now_s: float) -> bool:
         """Add prefixes, none of which overlaps another of this reader. Return False if memory is short."""
         size_bytes = sum([PREFIX_BYTES + len(prefix) for prefix in prefixes])
-        if self._prefixes_bytes + size_bytes > self._account.bytes_max // 2:
+        if not self.try_reserve(size_bytes):
             return False
-        if not self.cleared_s:
+        if not self._prefixes:
             self._clear_reason = None
-        self.cleared_s.setdefault(reader, now_s)
+        if not reader.has_own_age:
+            self.cleared_s.setdefault(reader, now_s)
         self._prefixes.setdefault(reader, []).extend(prefixes)
         for prefix in prefixes:
             self._by_prefix.setdefault(prefix, {})[reader] = None
             self._lengths[len(prefix)] += 1
-        self._count(size_bytes)
         return True
 
-    def _count(self, size_bytes: int) -> None:
+    def try_reserve(self, size_bytes: int) -> bool:
+        """Take memory from the share of the prefixes. Return False if it is short."""
+        if self._prefixes_bytes + size_bytes > self._account.bytes_max // 2:
+            return False
         self._prefixes_bytes += size_bytes
         self._account.add(size_bytes)
+        return True
+
+    def release(self, size_bytes: int) -> None:
+        """Give back memory of `try_reserve`."""
+        self._prefixes_bytes -= size_bytes
+        self._account.add(-size_bytes)
 
     def remove(self, reader: TrackingReader) -> None:
         """Forget a reader, if it has prefixes."""
         self.cleared_s.pop(reader, None)
         for prefix in self._prefixes.pop(reader, []):
-            self._count(-PREFIX_BYTES - len(prefix))
+            self.release(PREFIX_BYTES + len(prefix))
             del self._by_prefix[prefix][reader]
             if not self._by_prefix[prefix]:
                 del self._by_prefix[prefix]
@@ -114,7 +123,7 @@ class BroadcastPrefixes:
         reason = self._clear_reason or (None if is_whole else "gap")
         if reason is not None and (is_whole or now_s >= self._repeat_s):
             self._clear_reason, self._repeat_s = None if is_whole else reason, now_s + REPEAT_S
-            for reader in [*self.cleared_s]:
+            for reader in self._prefixes:
                 self._clear(reader, reason, now_s)
         else:
             self._clear_reason = reason
@@ -122,6 +131,7 @@ class BroadcastPrefixes:
             self._clear(oldest, "age", now_s)
 
     def _clear(self, reader: TrackingReader, reason: Reason, now_s: float) -> None:
-        self.cleared_s[reader] = now_s
-        self.cleared_s.move_to_end(reader)
+        if reader in self.cleared_s:
+            self.cleared_s[reader] = now_s
+            self.cleared_s.move_to_end(reader)
         reader.tell_all(reason)

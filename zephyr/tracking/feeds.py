@@ -84,6 +84,10 @@ class Feeds:
                 return False
         return self._confirmed_s > -inf
 
+    def all_heard_s(self) -> float:
+        """Return the monotonic second up to which all journals have been read, under a ring that was confirmed."""
+        return min([self._confirmed_s, *[feed.heard_s for feed in self.all]])
+
     def heard(self, feed: Feed, asked_s: float, now_s: float, *, is_confirmed: bool) -> None:
         """Note that all lines from before `asked_s` have been read."""
         if now_s > asked_s + SILENCE_S:

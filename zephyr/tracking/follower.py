@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from math import inf
+from math import ceil, inf
 from typing import Final, TypeAlias
 
 from zephyr.protocol.events import PeerAnswered
@@ -27,6 +27,8 @@ from zephyr.tracking.source import JournalSource
 TICK_S: Final = 0.02
 """In each tick, a node reads its own journal and that of one peer, or of enough to ask all in `ROUND_TICKS_MAX`."""
 ROUND_TICKS_MAX: Final = 25
+HEARTBEAT_TICKS: Final = 13
+"""Change streams get an event after this many ticks. A node without other readers merges those ticks into one."""
 ASK_AGAIN_S: Final = 0.5
 """An unanswered request is retried after this time. The reply to either attempt counts."""
 LINE_WORK: Final = 1024
@@ -82,16 +84,22 @@ class JournalFollower:
         for feed in self.feeds.all:
             self._ask(feed, now)
 
-    def tick(self, now: Instant) -> None:
-        """Ask the members whose turn it is."""
+    def tick(self, now: Instant, merged_ticks: int = 1) -> None:
+        """Ask the members whose turn it is in one of the next ticks."""
         own_id = self._context.id
         peers = [feed for feed in self.feeds.all if feed.node_id != own_id]
-        period = max(1, min(len(peers), ROUND_TICKS_MAX))
+        period = max(1, ceil(min(len(peers), ROUND_TICKS_MAX) / merged_ticks))
         self._tick_count += 1
-        own = [feed for feed in self.feeds.all if feed.node_id == own_id]
-        for feed in own + peers[self._tick_count % period :: period]:
+        self.read_own(now)
+        for feed in peers[self._tick_count % period :: period]:
             self._ask(feed, now)
         self.feeds.check(now.monotonic_s)
+
+    def read_own(self, now: Instant) -> None:
+        """Read this node's own journal, if it is a member."""
+        for feed in self.feeds.all:
+            if feed.node_id == self._context.id:
+                self._ask(feed, now)
 
     def is_whole(self) -> bool:
         """Return whether all members are followed, and have this node's ring, with its flushes."""

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, Literal, TypeAlias, get_args
 
 from zephyr.protocol.keys import Key, key_name
+from zephyr.protocol.model import Version
 from zephyr.resources.ledger import MemoryAccount
 
 Reason: TypeAlias = Literal["change", "expiry", "age", "table-full", "unfollowed", "gap", "lost", "flush", "backlog"]
@@ -51,6 +52,8 @@ class TrackingReader:
         self.skips_own = False
         """NOLOOP."""
         self.is_broadcast = False
+        self.has_own_age = False
+        """Whether its copies end by `--tracking-max-age` without being invalidated."""
         self.awaits_names = False
         """Whether the reader has copies in `FlushedCopies`."""
         self.wake = wake
@@ -59,7 +62,8 @@ class TrackingReader:
         self._ticket_count = 0
         self._unreplied: list[Ticket] = []
         """The tickets that have keys."""
-        self._due: dict[bytes, None] = {}
+        self._due: dict[bytes, Version] = {}
+        """The names to invalidate. Only change streams give them versions."""
         self._due_bytes = 0
         self._is_all_due = False
 
@@ -165,7 +169,7 @@ class TrackingReader:
             self._counts["backlog"] += 1
             self._queue_all()
             return
-        self._due[name] = None
+        self._due[name] = b""
         self._due_bytes += KEY_BYTES + len(name)
         self._account.add(KEY_BYTES + len(name))
         if len(self._due) == 1:

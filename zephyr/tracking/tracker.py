@@ -33,10 +33,11 @@ from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_expires_unix
 from zephyr.tracking.broadcast import BroadcastPrefixes
 from zephyr.tracking.entries import TrackedEntry
 from zephyr.tracking.feeds import SILENCE_S, Feeds
-from zephyr.tracking.follower import TICK_S, JournalFollower
+from zephyr.tracking.follower import HEARTBEAT_TICKS, TICK_S, JournalFollower
 from zephyr.tracking.in_flight import HELD_MAX_S, InFlightRequest, InFlightRequests
 from zephyr.tracking.readers import REASONS, Reason, Ticket, TrackingReader
 from zephyr.tracking.source import JournalSource
+from zephyr.tracking.streams import ChangeStreams, Selection, StreamEvent, StreamGroup
 from zephyr.tracking.table import TrackingTable
 
 TOLD_WITHIN_S: Final = 3.0
@@ -67,6 +68,9 @@ class TrackingStatus(NamedTuple):
     lag_s: float
     """How far this node lags behind the slowest journal that it follows."""
     unfollowed: tuple[str, ...]
+    streams: int = 0
+    watermark_age_s: float = 0.0
+    """0 without streams."""
 
 
 class Tracker:
@@ -77,6 +81,7 @@ class Tracker:
         self._store = context.store
         self.readers: dict[TrackingReader, None] = {}
         self.broadcast = BroadcastPrefixes(context.ledger.accounts["tracking"])
+        self._streams = ChangeStreams(self.broadcast, context.settings.connections_max)
         self._coordinator = coordinator
         self._source = JournalSource(context, epoch)
         self._follower: JournalFollower | None = None
@@ -100,12 +105,14 @@ class Tracker:
         feeds = [] if self._follower is None else self._follower.feeds.all
         heard_s = min([now.monotonic_s, *[feed.heard_s for feed in feeds if feed.gap_until_s < inf]])
         return TrackingStatus(
-            len(self.readers),
+            len(self.readers) - len(self._streams.groups),
             len(self._table.listed.by_key),
             self.broadcast.prefix_count,
             dict(self._counts),
             now.monotonic_s - heard_s,
             tuple([feed.node_id for feed in feeds if feed.gap_until_s == inf]),
+            self._streams.count,
+            self._streams.watermark_age_s(now.monotonic_s),
         )
 
     def notices(self, now: Instant) -> list[str]:
@@ -147,11 +154,49 @@ class Tracker:
             self._follower = JournalFollower(context, self._source, feeds, self._report)
             self._follower.follow_ring(now)
             self._flushes, self._tick_s = self._store.flush_marks, now.monotonic_s + TICK_S
-        if self._follower is None or self._follower.follows_reachable():
-            return Outcome()
-        request_id = context.calls.next_id()
-        self._warming[request_id] = now.monotonic_s + WARM_UP_MAX_S
-        return request_id
+        result: Outcome | int = Outcome()
+        if self._follower is not None and not self._follower.follows_reachable():
+            request_id = context.calls.next_id()
+            self._warming[request_id] = now.monotonic_s + WARM_UP_MAX_S
+            result = request_id
+        if self._follower is not None:
+            self._tick_s = min(self._tick_s, now.monotonic_s + TICK_S * self._merged_ticks())
+        return result
+
+    # --- change streams -------------------------------------------------------------------------------
+
+    def open_stream(self, selection: Selection, wake: Callable[[], object], now_s: float) -> StreamGroup | None:
+        """Return the group of a new stream, or None if there is no room. A `TrackRequest` must follow.
+
+        `wake` asks for a call of `take_events`, and must be the same for all streams.
+        """
+        account = self._context.ledger.accounts["invalidations"]
+        group = self._streams.groups.get(selection) or StreamGroup(account, self._counts, wake, selection, now_s)
+        if not self._streams.try_join(group, now_s):
+            return None
+        if self._follower is None or not self._follower.is_whole():
+            self.broadcast.doubt("gap")
+        self.readers[group] = None
+        self._store.journal.on_news = wake
+        return group
+
+    def close_stream(self, group: StreamGroup) -> None:
+        """Forget one stream of a group."""
+        self._streams.leave(group)
+        if not group.stream_count:
+            self.close(group)
+        if not self._streams.count:
+            self._store.journal.on_news = None
+
+    def take_events(self, now: Instant) -> list[StreamEvent]:
+        """Return the events that are due. This node's own journal is read first, so its writes wait for no tick."""
+        follower = self._follower
+        if follower is None:
+            return []
+        follower.read_own(now)
+        if self._poll_broadcast(follower, now.monotonic_s):
+            self._streams.advance(follower.feeds.all_heard_s())
+        return self._streams.take(now.monotonic_s, follower.evicted_s)
 
     # --- requests -------------------------------------------------------------------------------------
 
@@ -255,7 +300,10 @@ class Tracker:
         invalidated_count = self._table.report(key, version, is_tombstone=is_tombstone)
         if self.broadcast.lookup_count:
             for reader in self.broadcast.listeners(key_name(key), version):
-                self._tell(reader, key, "expiry" if version == VERSION_ZERO else "change")
+                if isinstance(reader, StreamGroup):
+                    reader.note_change(key, version)
+                else:
+                    self._tell(reader, key, "expiry" if version == VERSION_ZERO else "change")
                 invalidated_count += 1
         return lookup_count * LOOKUP_WORK + invalidated_count * TELL_WORK
 
@@ -304,14 +352,20 @@ class Tracker:
                 self.broadcast.doubt("gap")
                 follower.follow_ring(now)
         if now_s >= self._tick_s:
-            self._tick_s = inf if follower is None else now_s + TICK_S
+            merged_ticks = self._merged_ticks()
+            self._tick_s = inf if follower is None else now_s + TICK_S * merged_ticks
             if follower is not None:
-                self._tick(follower, now)
+                self._tick(follower, now, merged_ticks)
             self._end_warm_ups(now_s)
 
-    def _tick(self, follower: JournalFollower, now: Instant) -> None:
+    def _merged_ticks(self) -> int:
+        """Return how many ticks become one. Streams need the other members' journals only for each heartbeat."""
+        has_only_streams = len(self.readers) == len(self._streams.groups)
+        return HEARTBEAT_TICKS if has_only_streams and not self._warming else 1
+
+    def _tick(self, follower: JournalFollower, now: Instant, merged_ticks: int) -> None:
         table, now_s = self._table, now.monotonic_s
-        follower.tick(now)
+        follower.tick(now, merged_ticks)
         table.forgotten.resume_all()
         table.expire_before(max(now_s - self._context.settings.tracking_max_age, follower.evicted_s))
         if not self._worker.is_queued and not self._sweeps(now):
@@ -320,8 +374,15 @@ class Tracker:
         if now_s > self._urgent_s + LATE_S:
             self._doubt(-inf, "backlog")
         self._flights.poll(now_s)
-        if self.broadcast.cleared_s:
-            self.broadcast.poll(now_s, table.aged_s, is_whole=follower.is_whole())
+        if self.broadcast.prefix_count:
+            self._poll_broadcast(follower, now_s)
+        self._streams.tick(now_s, is_merged=merged_ticks > 1)
+
+    def _poll_broadcast(self, follower: JournalFollower, now_s: float) -> bool:
+        """Reset the `BCAST` readers if that is due. Return whether they have now been told of every gap."""
+        is_whole = follower.is_whole()
+        self.broadcast.poll(now_s, self._table.aged_s, is_whole=is_whole)
+        return is_whole
 
     def _end_warm_ups(self, now_s: float) -> None:
         for request_id, deadline_s in [*self._warming.items()]:

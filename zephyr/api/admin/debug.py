@@ -96,6 +96,7 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
         "expired": store.expired,
         "tracking": {
             "clients": tracking.clients,
+            "streams": tracking.streams,
             "keys": tracking.keys,
             "prefixes": tracking.prefixes,
             "invalidations": tracking.invalidations,

@@ -15,8 +15,8 @@ from zephyr import __version__
 from zephyr.api import errors
 from zephyr.api.batch import VALUES_BYTES_MAX
 from zephyr.api.errors import Problem
-from zephyr.api.http import batch, cache_control, scan
-from zephyr.api.http.parameters import QueryOptions
+from zephyr.api.http import batch, cache_control, changes, scan
+from zephyr.api.http.parameters import STREAM_PREFIXES_MAX, QueryOptions
 from zephyr.api.http.routes import KEY_ROUTE, ROUTES_BY_TAG, Route
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
@@ -85,7 +85,8 @@ _DESCRIPTION = """\
 Keys are any bytes, 1 to 16,384 of them: the path after `/kv/`, percent-decoded once, without any normalisation. In JSON
 a key is a percent-encoded string. Values are opaque. Errors are problem+json (RFC 9457); 503 means that nothing was
 applied anywhere, 504 that the outcome is unknown. A parameter that is unknown, given twice or empty is refused under
-`/kv/`, `/batch` and `/scan`; admin endpoints ignore unknown parameters. Any other method gets 405, any other path 404.
+`/kv/`, `/batch`, `/scan` and `/changes`, where only `prefix` may be repeated; admin endpoints ignore unknown
+parameters. Any other method gets 405, any other path 404.
 A request that a browser marks as sent by a page of another origin (`Sec-Fetch-Site`, `Origin`) changes nothing: 403.
 In a query, `+` is a space. The schemas give the canonical spelling of each value. Other common spellings of the same
 value are accepted too, such as `ALL`, `True`, `5 min`, base64url, or null for a field that is not used.
@@ -162,6 +163,10 @@ def _key_responses() -> dict[str, Json]:
     written = {"201": _answer("It was created.", *_CHANGED), "204": _answer("It replaced a value.", *_CHANGED)}
     number = {"text/plain": Annotated[str, Meta(pattern="^-?[0-9]{1,19}$")]}
     flushed = _json("All keys with the prefix and an older version are removed.", _ref("schemas", "Flush"))
+    events = _page(
+        f"Events of at most {changes.EVENT_BYTES_MAX} bytes, at least twice a second. The data of each is a "
+        "`ChangeEvent` in JSON.", {"text/event-stream": str},
+    )  # fmt: skip
     return {
         "value": {"200": found, "304": _answer("The client already has the current version.", *_VALIDATORS)},
         "written": written,
@@ -171,6 +176,7 @@ def _key_responses() -> dict[str, Json]:
         "rows": {"200": _json("A row for each operation, in the same order.", [_ref("schemas", "BatchRow")])},
         "keys": {"200": _json("Keys, and where to go on.", _ref("schemas", "ScanPage"))},
         "flushed": {"200": flushed},
+        "changes": {"200": events},
     }
 
 
@@ -279,6 +285,11 @@ def _parameters(settings: Settings) -> dict[str, Json]:
             "query", flushed_prefix, "Prefix of the keys, percent-encoded. Empty for all keys.", name="prefix",
             allowEmptyValue=True, required=True,
         ),
+        "streamPrefixes": _parameter(
+            "query", {**_schema([flushed_prefix]), "minItems": 1, "maxItems": STREAM_PREFIXES_MAX},
+            "Prefixes of the keys, percent-encoded. They may overlap. Empty for all keys.", name="prefix",
+            allowEmptyValue=True, required=True,
+        ),
         "limit": _parameter("query", limit, "Limit of the keys in a page."),
         "cursor": _parameter("query", cursor, "Cursor of the previous page, from any node.", allowEmptyValue=True),
         "database": _parameter("query", Annotated[int, Meta(ge=0, le=DATABASES - 1)], "Redis database. Default: 0."),
@@ -385,12 +396,31 @@ def _batch_operation() -> Json:
     }
 
 
+def _change_event() -> Json:
+    def time_ms(description: str) -> Any:
+        return Annotated[int, Meta(ge=0, description=f"{description} In ms since the node began the request.")]
+
+    event = _object(
+        sent_ms=time_ms("When the event was sent."),
+        watermark_ms=time_ms("No strict write that was acknowledged before this outdates a copy that remains."),
+    )
+    event["properties"] |= {
+        "reset": {"const": True, "description": "Drop all copies. The first event has it."},
+        "changes": {
+            "type": "object",
+            "additionalProperties": _schema(_Version),
+            "description": "Percent-encoded key -> version. Drop a cached miss, and a copy with a lower ETag.",
+        },
+    }
+    return event
+
+
 def _schemas() -> dict[str, Json]:
     problem = _object(type=_ProblemType, title=str, status=int, detail=str, retryable=_Retryable)
     row = _object(key=str | None, status=int, value=bytes | None, etag=_Tag | None)
     more = _object(
         text=str, content_type=str, content_encoding=str, hinted=list[Id], authority=Literal["unconfirmed"],
-        warning=str,
+        warning=str, ttl=Annotated[int | None, Meta(description="Whole seconds left of a value; null for no expiry.")],
     )  # fmt: skip
     row["properties"] = problem["properties"] | more["properties"] | row["properties"]
     row["description"] = "An error also has the members of a problem."
@@ -405,6 +435,7 @@ def _schemas() -> dict[str, Json]:
         "Problem": problem,
         "BatchOperation": _batch_operation(),
         "BatchRow": row,
+        "ChangeEvent": _change_event(),
         "Flush": _object(
             prefix=Annotated[str, Meta(description="Percent-encoded.")], flushed=Literal[True], version=_Version
         ),

@@ -24,6 +24,7 @@ PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
     "PATCH": ("ttl", "w", "timeout", "database"),
     "/batch": ("r", "w", "sloppy", "timeout"),
     "/scan": ("prefix", "limit", "cursor", "database", "timeout"),
+    "/changes": ("prefix", "database"),
     "/kv/": ("prefix", "timeout", "database"),
 }
 """Parameters that a request may have: by method for one key, and by path for many keys."""
@@ -32,6 +33,7 @@ QUERY_BYTES_MAX: Final = 8 << 10
 """Limit of a query for keys, because parsed queries are cached. A flush's longest prefix fits, fully encoded."""
 SCAN_QUERY_BYTES_MAX: Final = QUERY_BYTES_MAX + 3 * KEY_BYTES_MAX
 """The prefix of a scan may be as long as a key. Such a query is not cached."""
+STREAM_PREFIXES_MAX: Final = 256
 UNIX_MS_MAX: Final = 10**15 - 1
 _Value = TypeVar("_Value")
 

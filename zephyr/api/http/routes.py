@@ -79,6 +79,12 @@ ROUTES_BY_TAG: Final[dict[str, list[Route]]] = {
               (errors.BAD_PARAMETER, NOT_READY, *_ON_READ), PARAMETERS["/scan"],
               description="A key that exists during the whole listing is listed at least once. A page may have fewer "
               "keys than requested, or none, and still a cursor."),
+        Route("GET", "/changes", Role.READ, None, "changes",
+              "The keys that change under some prefixes, for near caches (Server-Sent Events)", "changes",
+              (errors.BAD_PARAMETER, NOT_READY, errors.WEAK_QUORUMS, errors.TOO_MANY_STREAMS),
+              ("streamPrefixes", "database"),
+              description="Keep a copy only if its read was sent after the first event, and only for its TTL. Drop all "
+              "copies at a `reset`, and when the stream ends, which it does within `--tracking-max-age`."),
         Route("DELETE", "/kv/", Role.WRITE, None, "flush",
               "Remove all keys with a prefix, without a tombstone for each", "flushed",
               (errors.CROSS_ORIGIN, errors.BAD_PARAMETER, errors.NOT_SUPPORTED, NOT_READY, *_ON_WRITE,

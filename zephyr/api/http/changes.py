@@ -1,0 +1,238 @@
+"""`GET /changes`: writes the events of `zephyr.tracking.streams` as Server-Sent Events (docs/http.md#change-streams).
+
+    data: {"sent_ms":310,"watermark_ms":305,"changes":{"flags%3Aa":"01a285fa06c40000d148310e36c6c909"}}
+
+Times count from the moment at which the node began the request. That is after the client has sent it, so a client that
+adds them to its own time of sending never overestimates the watermark.
+
+The node holds nothing for a slow reader: a stream ends as soon as its socket does not take a whole event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import socket
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from zephyr.api import errors
+from zephyr.api.access import Role
+from zephyr.api.client_socket import ClientSocket
+from zephyr.api.commands import CommandLayer
+from zephyr.api.errors import RefusedError
+from zephyr.api.http.targets import key_text
+from zephyr.protocol.model import Instant, Outcome, TrackRequest
+from zephyr.system.clock import monotonic_s
+from zephyr.tracking.streams import Selection, StreamEvent, StreamGroup
+
+EVENT_BYTES_MAX: Final = 64 << 10
+"""Changes that do not fit into one event are replaced by a reset. Go's line scanner has this limit by default."""
+SEND_BUFFER_BYTES: Final = 2 * EVENT_BYTES_MAX
+"""The kernel would otherwise keep megabytes for a client that does not read."""
+GATHER_S: Final = 0.02
+"""An event waits this long, for the other owners' reports of its write, and a heartbeat for the members' replies."""
+GATHER_PER_STREAM_S: Final = 0.0002
+"""With many streams it waits longer, so that changes cause at most 5,000 writes to sockets in a second."""
+SLICE_S: Final = 0.001
+"""After this time, requests run before the remaining streams get their events."""
+LIFE_SHARE_MIN: Final = 0.75
+"""A stream ends at a random time before the maximum age, so that the workers of a deploy do not reload together."""
+_EVENT: Final = b'data: {"sent_ms":%d,"watermark_ms":%d%b}\n\n'
+_RESET: Final = b',"reset":true'
+_CHANGES_BYTES_MAX: Final = EVENT_BYTES_MAX - 128
+
+
+def event_fields(event: StreamEvent) -> bytes:
+    """Return the part of an event that is the same for all its streams."""
+    members: list[str] = []
+    size_bytes = 0
+    for name, version in event.changes.items():
+        members.append(f'"{key_text(name)}":"{version.hex()}"')
+        size_bytes += len(members[-1]) + 1
+        if size_bytes > _CHANGES_BYTES_MAX:
+            return _RESET
+    if event.resets:
+        return _RESET
+    return b',"changes":{%b}' % ",".join(members).encode() if members else b""
+
+
+class ChangeStream:
+    """One client's stream, from its request to the end of its connection."""
+
+    def __init__(self, connection: ClientSocket, group: StreamGroup, began_s: float, ends_s: float) -> None:
+        self.connection = connection
+        self.group = group
+        self.began_s = began_s
+        self.ends_s = ends_s
+        self.head = b""
+        """The status line and the headers, until they are sent with the first event."""
+        self.is_closed = False
+
+
+class StreamWriter:
+    """Opens and ends the change streams of a node, and writes their events in rounds, with one timer for all."""
+
+    def __init__(self, commands: CommandLayer) -> None:
+        self._commands = commands
+        self._rng = random.Random()  # noqa: S311  # it only spreads the ends
+        self._all: dict[ChangeStream, None] = {}
+        self._starting: dict[ChangeStream, None] = {}
+        self._running: dict[StreamGroup, dict[ChangeStream, None]] = {}
+        self._events: deque[StreamEvent] = deque()
+        """What is left of this round. The next one begins only after it."""
+        self._writes: deque[tuple[ChangeStream, bytes, float]] = deque()
+        """(stream, fields, watermark) for the event in progress."""
+        self._is_busy = False
+        """Whether a round is scheduled or running."""
+        self._is_woken = False
+        self._is_stopping = False
+        self._counts = {"changes": 0, "reset": 0, "heartbeat": 0}
+        commands.metrics.sources.append(self.metrics)
+
+    def metrics(self) -> dict[str, Any]:
+        """Return the number of events by kind."""
+        return {"zephyr_change_stream_events": dict(self._counts)}
+
+    # --- opening and ending -------------------------------------------------------------------------
+
+    def check(self, selection: Selection) -> None:
+        """Raise `RefusedError` if this node cannot serve such a stream."""
+        node, settings = self._commands.served_node(), self._commands.settings
+        replicas = settings.replicas
+        read_need, write_need = [
+            settings.quorum(text, replicas) for text in (settings.read_quorum, settings.write_quorum)
+        ]
+        if read_need + write_need <= replicas:
+            detail = f"with quorums of {read_need} and {write_need} in {replicas}, a read can miss a named change"
+            raise RefusedError(errors.WEAK_QUORUMS, detail)
+        if self._is_stopping:
+            raise RefusedError(errors.NOT_READY, "the node is stopping")
+        if selection[0] and (objection := node.databases_objection()):
+            raise RefusedError(errors.NOT_READY, objection)
+
+    def open(self, connection: ClientSocket, selection: Selection, now: Instant) -> ChangeStream:
+        """Reserve a stream, which must be closed. `warm_up` and `start` follow. Raises `RefusedError`."""
+        group = self._commands.backend.open_stream(selection, self._wake, now)
+        if group is None:
+            raise RefusedError(errors.TOO_MANY_STREAMS, "this node has no room for further change streams or prefixes")
+        lasts_s = self._commands.settings.tracking_max_age * self._rng.uniform(LIFE_SHARE_MIN, 1)
+        stream = ChangeStream(connection, group, now.monotonic_s, now.monotonic_s + lasts_s)
+        self._all[stream] = None
+        return stream
+
+    def warm_up(self, stream: ChangeStream, now: Instant, done: Callable[[Any], None]) -> None:
+        """Wait until the node follows the journals. `done` gets the stream, or a `RefusedError`."""
+        on_warm = partial(self._on_warm, stream, done)
+        result = self._commands.backend.submit(TrackRequest(), now, on_warm)
+        if isinstance(result, Outcome):
+            self._on_warm(stream, done, 0, result)
+
+    def _on_warm(self, stream: ChangeStream, done: Callable[[Any], None], _request_id: int, outcome: Outcome) -> None:
+        if not stream.is_closed:
+            done(stream if outcome.failure is None else RefusedError(errors.NOT_READY, outcome.detail))
+
+    def start(self, stream: ChangeStream, head: bytes) -> None:
+        """Send the head and the first event in the next round. That event stands for all that was due before it."""
+        if (raw := stream.connection.transport.get_extra_info("socket")) is not None:
+            with contextlib.suppress(OSError):  # The client may be gone.
+                raw.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        stream.head = head
+        self._starting[stream] = None
+        self._wake()
+
+    def close(self, stream: ChangeStream) -> None:
+        """Forget a stream, unless that is done."""
+        if stream.is_closed:
+            return
+        stream.is_closed = True
+        del self._all[stream]
+        self._starting.pop(stream, None)
+        if (others := self._running.get(stream.group)) is not None:
+            others.pop(stream, None)
+            if not others:
+                del self._running[stream.group]
+        self._commands.backend.close_stream(stream.group)
+
+    def stop(self) -> None:
+        """End all streams at once, and refuse new ones."""
+        self._is_stopping = True
+        for stream in [*self._all]:
+            self._end(stream, "stopping")
+
+    def _end(self, stream: ChangeStream, cause: str) -> None:
+        self.close(stream)
+        connection = stream.connection
+        if connection.step != "end":
+            connection.end(cause)
+        if connection.unread_bytes:
+            connection.transport.abort()
+
+    # --- rounds -------------------------------------------------------------------------------------
+
+    def _wake(self) -> None:
+        """Ask for a round. The core calls this, so it must not enter the core."""
+        self._is_woken = True
+        if not self._is_busy:
+            self._is_busy = True
+            wait_s = max(GATHER_S, len(self._all) * GATHER_PER_STREAM_S)
+            asyncio.get_running_loop().call_later(wait_s, self._begin_round)
+
+    def _begin_round(self) -> None:
+        self._events.extend(self._commands.backend.take_stream_events(self._commands.now()))
+        self._is_woken = False
+        self._write_slice()
+
+    def _write_slice(self) -> None:
+        now_s = monotonic_s()
+        until_s = now_s + SLICE_S
+        while now_s < until_s:
+            if self._writes:
+                stream, fields, watermark_s = self._writes.popleft()
+                try:
+                    self._write(stream, fields, watermark_s, now_s)
+                except Exception as fault:  # noqa: BLE001  # the other streams go on
+                    self.close(stream)
+                    stream.connection.end_after_fault(fault)
+            elif self._events:
+                self._fan_out(self._events.popleft())
+            elif self._starting:
+                self._join_starting()
+            else:
+                self._is_busy = False
+                if self._is_woken:
+                    self._wake()
+                return
+            now_s = monotonic_s()
+        asyncio.get_running_loop().call_soon(self._write_slice)
+
+    def _fan_out(self, event: StreamEvent) -> None:
+        if (streams := self._running.get(event.group)) is not None:
+            fields = event_fields(event)
+            self._writes.extend([(stream, fields, event.watermark_s) for stream in streams])
+
+    def _join_starting(self) -> None:
+        for stream in self._starting:
+            self._running.setdefault(stream.group, {})[stream] = None
+            self._writes.append((stream, _RESET, stream.began_s))
+        self._starting.clear()
+
+    def _write(self, stream: ChangeStream, fields: bytes, watermark_s: float, now_s: float) -> None:
+        connection = stream.connection
+        if stream.is_closed or connection.step == "end" or connection.transport.is_closing():
+            self.close(stream)
+        elif connection.caller.token.role < Role.READ:
+            self._end(stream, "revoked-stream")
+        elif now_s >= stream.ends_s:
+            self._end(stream, "old-stream")
+        else:
+            sent_ms = int((now_s - stream.began_s) * 1000)
+            watermark_ms = int(max(0.0, watermark_s - stream.began_s) * 1000)
+            connection.transport.write(stream.head + _EVENT % (sent_ms, watermark_ms, fields))
+            stream.head = b""
+            self._counts["reset" if fields == _RESET else "changes" if fields else "heartbeat"] += 1
+            if connection.unread_bytes:
+                self._end(stream, "slow-reader")
