@@ -9,15 +9,20 @@ import inspect
 import json
 from collections.abc import Callable, Iterable
 from itertools import chain, combinations, islice
-from typing import Any, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from zephyr.client._argument_types import ArgumentTypes
 from zephyr.client._definitions import FirstArgument, signature_of
 from zephyr.client._keys import call_key, function_name, shortened
 from zephyr.client._policy import Policy
+from zephyr.client._records import ATOMS
 from zephyr.client._typed import TypedJson
 from zephyr.client.messages import Stats
 from zephyr.client.operations import Key, to_bytes
+
+if TYPE_CHECKING:
+    from zephyr.client._near import NearCache
+    from zephyr.client._near_calls import NearCalls
 
 READINGS_MAX = 64
 """The ways to read one `invalidate` that are tried. That is all of them for six ignored parameters."""
@@ -28,6 +33,8 @@ Owner = TypeVar("Owner")
 Owner_contra = TypeVar("Owner_contra", contravariant=True)
 Result_co = TypeVar("Result_co", covariant=True)
 Done_co = TypeVar("Done_co", covariant=True)
+_GetOrSet = Callable[[Key, Callable[[], Any], Policy, Stats], Any]
+_Find = Callable[[tuple[Any, ...], dict[str, Any]], tuple[bytes, Callable[[], Any] | None]]
 
 
 class _TakesFirst(Protocol[Owner_contra, Rest, Result_co]):
@@ -90,7 +97,14 @@ class CachedOptions:
     """The checked arguments of `cached`."""
 
     def __init__(
-        self, policy: Policy, key: Callable[..., Key] | None, ignore: str | Iterable[str], *, typed: bool
+        self,
+        policy: Policy,
+        key: Callable[..., Key] | None,
+        ignore: str | Iterable[str],
+        *,
+        typed: bool,
+        near: bool | Key = False,
+        shared: bool = False,
     ) -> None:
         """Raises TypeError or ValueError."""
         if key is not None and not callable(key):
@@ -105,12 +119,30 @@ class CachedOptions:
         if typed and policy.serializer is not json:
             raise ValueError("give either typed or serializer")
         self.policy, self.key, self.ignored, self.is_typed = policy, key, frozenset(names), typed
+        if not isinstance(near, bool | Key):
+            raise TypeError('near is True, or with key the prefix of its keys, such as near="shop:"')
+        if near is True and key is not None:
+            raise ValueError('with key, near names the prefix of its keys, such as near="shop:"')
+        if not isinstance(shared, bool):
+            raise TypeError("shared is True or False")
+        if shared and near is False:
+            raise ValueError("shared needs near, because only the callers of one copy can share an object")
+        self.near, self.is_shared = near, shared
+
+    def near_prefix(self, name: str) -> bytes:
+        """Return what all keys of a function with `near` begin with. Raises ValueError."""
+        own = to_bytes(f"{name}(")
+        prefix = own if isinstance(self.near, bool) else to_bytes(self.near)
+        if self.key is None and not own.startswith(prefix):
+            raise ValueError(f"without key, all keys begin with {name}( and not with {self.near!r}: pass near=True")
+        return prefix
 
 
 class Decorator:
     """Wraps the cached functions of one client, and ensures that no two of them share a name."""
 
-    def __init__(self, *, is_async: bool) -> None:
+    def __init__(self, near_cache: Callable[[], NearCache], *, is_async: bool) -> None:
+        self._near_cache = near_cache
         self._is_async = is_async
         self._functions: dict[str, tuple[Callable[..., object], object]] = {}
         """Name -> the function, and the `_run_of` its module."""
@@ -119,16 +151,11 @@ class Decorator:
         self,
         function: Callable[..., Any],
         options: CachedOptions,
-        get_or_set: Callable[[Key, Callable[[], Any], Policy, Stats], Any],
+        get_or_set: _GetOrSet,
         delete: Callable[[Key], Any],
     ) -> Any:
         """Return a real function, so that frameworks can inspect it. Raises TypeError or ValueError."""
-        if isinstance(function, classmethod | property):
-            raise TypeError(f"put @{type(function).__name__} above cached, and not below it")
-        if not callable(function):
-            raise TypeError("cached takes a function, and its options by name, as in @cache.cached(ttl=60)")
-        if inspect.iscoroutinefunction(function) != self._is_async:
-            raise TypeError("Client caches plain functions, and AsyncClient those with async def")
+        self._check(function)
         name = getattr(function, "__qualname__", "the function") if options.key else self._name(function)
         keys, stats, policy = _Keys(function, name, options), Stats(), options.policy
         policy = policy.for_function(name, TypedJson(function, name) if options.is_typed else policy.serializer)
@@ -139,6 +166,11 @@ class Decorator:
         async def awaitable(*args: Any, **kwargs: Any) -> Any:
             return await blocking(*args, **kwargs)
 
+        call: Callable[..., Any] = awaitable if self._is_async else blocking
+        if options.near is not False:
+            find = self._near_calls(name, keys, options, policy).find
+            call = (_near_awaitable if self._is_async else _near_blocking)(find, function, get_or_set, policy, stats)
+
         def delete_each(named: list[bytes]) -> None:
             for key in named:
                 delete(key)
@@ -148,13 +180,27 @@ class Decorator:
                 await delete(key)
 
         remove = await_each if self._is_async else delete_each
-        cached = functools.wraps(function)(awaitable if self._is_async else blocking)
+        cached = functools.wraps(function)(call)
         vars(cached).update(
             key=keys.named,
             invalidate=lambda *args, **kwargs: remove(keys.to_invalidate(args, kwargs)),
-            stats=lambda: dataclasses.replace(stats),
+            stats=lambda: _with_near_hits(dataclasses.replace(stats)),
         )
         return cached
+
+    def _check(self, function: object) -> None:
+        if isinstance(function, classmethod | property):
+            raise TypeError(f"put @{type(function).__name__} above cached, and not below it")
+        if not callable(function):
+            raise TypeError("cached takes a function, and its options by name, as in @cache.cached(ttl=60)")
+        if inspect.iscoroutinefunction(function) != self._is_async:
+            raise TypeError("Client caches plain functions, and AsyncClient those with async def")
+
+    def _near_calls(self, name: str, keys: _Keys, options: CachedOptions, policy: Policy) -> NearCalls:
+        from zephyr.client._near_calls import NearCalls  # noqa: PLC0415
+
+        prefix, is_shared = options.near_prefix(name), options.is_shared
+        return NearCalls(self._near_cache(), prefix, keys.of_call, policy, is_shared=is_shared, remembers=keys.is_pure)
 
     def _name(self, function: Callable[..., object]) -> str:
         name, run = function_name(function), _run_of(function)
@@ -163,6 +209,38 @@ class Decorator:
             raise ValueError(f"another cached function is called {name}, and would share its keys: give cached a key=")
         self._functions[name] = function, run
         return name
+
+
+def _near_blocking(
+    find: _Find, function: Callable[..., Any], get_or_set: _GetOrSet, policy: Policy, stats: Stats
+) -> Callable[..., Any]:
+    def blocking(*args: Any, **kwargs: Any) -> Any:
+        key, make = find(args, kwargs)
+        if make is None:
+            return get_or_set(key, functools.partial(function, *args, **kwargs), policy, stats)
+        stats.near_hits += 1
+        return make()
+
+    return blocking
+
+
+def _near_awaitable(
+    find: _Find, function: Callable[..., Any], get_or_set: _GetOrSet, policy: Policy, stats: Stats
+) -> Callable[..., Any]:
+    async def awaitable(*args: Any, **kwargs: Any) -> Any:
+        key, make = find(args, kwargs)
+        if make is None:
+            return await get_or_set(key, functools.partial(function, *args, **kwargs), policy, stats)
+        stats.near_hits += 1
+        return make()
+
+    return awaitable
+
+
+def _with_near_hits(stats: Stats) -> Stats:
+    """Add the near hits to the hits. Counting them twice would slow each of them down."""
+    stats.hits += stats.near_hits
+    return stats
 
 
 class _Keys:
@@ -185,6 +263,12 @@ class _Keys:
         checked = [] if may_be_shifted else [item for item in parameters if item.name not in self._ignored]
         self._types = ArgumentTypes(function, name, checked)
         self._classes = list(map(self._types.classes_of, self._parameters))
+
+    @property
+    def is_pure(self) -> bool:
+        """Whether a key depends on all arguments, and on nothing else. A key function or a default may change."""
+        defaults = [item.default for item in self._signature.parameters.values() if item.default is not item.empty]
+        return not (self._key or self._ignored) and all(type(item) in (*ATOMS, float) for item in defaults)
 
     def of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, warns: bool = True) -> bytes:
         """Return the key of a call. Raises TypeError."""

@@ -162,6 +162,10 @@ class Connection:
             if len(rest) > LINE_BYTES_MAX:
                 raise ProtocolError(f"a line has more than {LINE_BYTES_MAX} bytes")
 
+    def detach(self) -> tuple[socket.socket, bytes]:
+        """Hand the socket over after `read_head`, with what has arrived of the body."""
+        return self._sock, self._buffer
+
     def is_reusable(self) -> bool:
         """Tell whether the response that was just read lets another request follow."""
         return self._stays_open and not self._buffer

@@ -17,13 +17,14 @@ from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._loops import PerLoop
+from zephyr.client._near_process import Computation
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response, Stats
-from zephyr.client.operations import Key, Operations, Options, Ttl
+from zephyr.client.operations import Key, Operations, Options, Quorum, Ttl
 from zephyr.client.urls import Url
 from zephyr.text.readers import format_address
 
@@ -107,14 +108,20 @@ class AsyncClient:
         **options: Unpack[Options],
     ) -> None:
         """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections and the loop, and stays open."""
-        self._operations = Operations(urls, **options)
+        self._operations = Operations(urls, stream_session=session, **options)
         self._outages = Outages(self._operations)
-        self._decorator = Decorator(is_async=True)
+        self._decorator = Decorator(self._operations.near_cache, is_async=True)
         has_tls = session is None or names_authorities(options.get("ca"))
         make = functools.partial(_LoopDriver, self._outages, Lookups(), session, has_tls=has_tls)
         self._drivers = PerLoop(make) if session is None else _OnOneLoop(make(), session)
 
-    get = _awaitable(Operations.get)
+    async def get(self, key: Key, *, r: Quorum = None) -> bytes | None:
+        """Return a value, or None if the key is missing."""
+        near = self._operations.near
+        if near is not None and r is None and (copy := near.find_key(key)) is not None:
+            return copy.body
+        return await self._drivers.current().run(self._operations.get(key, r=r))
+
     get_entry = _awaitable(Operations.get_entry)
     lookup = _awaitable(Operations.lookup)
     set = _awaitable(Operations.set)
@@ -142,6 +149,9 @@ class AsyncClient:
     ) -> Any:
         """Return a value. On a miss, only one of all callers computes it. It is bytes, unless there is a serializer."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
+        near = self._operations.near
+        if near is not None and (from_copy := near.find_result(key, policy)) is not None:
+            return from_copy()
         return await self._get_or_set(key, make, policy, Stats())
 
     @overload
@@ -161,6 +171,8 @@ class AsyncClient:
         typed: bool = False,
         ignore: str | Iterable[str] = (),
         stale_if_error: bool = False,
+        near: bool | Key = False,
+        shared: bool = False,
     ) -> Callable[
         [Callable[Arguments, Coroutine[Any, Any, Result]]],
         CachedFunction[Arguments, Coroutine[Any, Any, Result], Coroutine[Any, Any, None]],
@@ -178,10 +190,12 @@ class AsyncClient:
         typed: bool = False,
         ignore: str | Iterable[str] = (),
         stale_if_error: bool = False,
+        near: bool | Key = False,
+        shared: bool = False,
     ) -> Any:
         """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
-        options = CachedOptions(policy, key, ignore, typed=typed)
+        options = CachedOptions(policy, key, ignore, typed=typed, near=near, shared=shared)
         wrap = functools.partial(self._decorator.wrap, options=options, get_or_set=self._get_or_set, delete=self.delete)
         return wrap if function is None else wrap(function)
 
@@ -197,6 +211,8 @@ class AsyncClient:
         """Release the fill leases, and close the pooled connections. Closing the event loop does that too."""
         await self._drivers.close()
         self._outages.forget()
+        if self._operations.near is not None:
+            self._operations.near.close()
 
     async def __aenter__(self) -> Self:
         """Return the client, which is closed after the block."""
@@ -296,14 +312,15 @@ class _LoopDriver:
         try:
             if found := await self._fill(fill.find(), writes):
                 return found.result
-            try:
-                result = make()
-                result = await result if inspect.isawaitable(result) else result
-            except Exception as error:
-                if found := await self._fill(fill.fall_back(error), writes):
-                    return found.result
-                raise
-            return await self._fill(fill.store(result), writes)
+            with Computation():  # Storing belongs to it, because a result may be a generator.
+                try:
+                    result = make()
+                    result = await result if inspect.isawaitable(result) else result
+                except Exception as error:
+                    if found := await self._fill(fill.fall_back(error), writes):
+                        return found.result
+                    raise
+                return await self._fill(fill.store(result), writes)
         except BaseException as error:
             if writes and not isinstance(error, GeneratorExit):
                 await asyncio.wait([_begin(self._release(fill, writes), self._writes)], timeout=RELEASE_WAIT_MAX_S)
@@ -361,6 +378,9 @@ class _LoopDriver:
         except StopIteration as stop:
             result: Result = stop.value
             return result
+        except BaseException:
+            steps.close()  # A write that is cancelled must drop its copies now, and not when it is collected.
+            raise
 
     async def _perform(self, step: Step) -> object:
         if isinstance(step, Send):

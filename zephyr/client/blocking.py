@@ -16,6 +16,7 @@ from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps
 from zephyr.client._http import Connection, Watch
 from zephyr.client._lookups import Lookups, outcome_of
+from zephyr.client._near_process import Computation
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client._pool import Pool
@@ -23,7 +24,7 @@ from zephyr.client._race import AbandonedError, Leash, Race, in_thread
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response, Stats
-from zephyr.client.operations import Key, Operations, Options, Ttl
+from zephyr.client.operations import Key, Operations, Options, Quorum, Ttl
 
 if sys.version_info >= (3, 11):
     from typing import Self, Unpack
@@ -50,13 +51,19 @@ class Client:
         """`urls` defaults to `ZEPHYR_URL`. Connections are opened on demand."""
         self._operations = Operations(urls, **options)
         self._outages = Outages(self._operations)
-        self._decorator = Decorator(is_async=False)
+        self._decorator = Decorator(self._operations.near_cache, is_async=False)
         self._lookups = Lookups()
         self._pool = Pool()
         self._background = Leash()
         weakref.finalize(self, self._pool.close)
 
-    get = _blocking(Operations.get)
+    def get(self, key: Key, *, r: Quorum = None) -> bytes | None:
+        """Return a value, or None if the key is missing."""
+        near = self._operations.near
+        if near is not None and r is None and (copy := near.find_key(key)) is not None:
+            return copy.body
+        return self._run(self._operations.get(key, r=r))
+
     get_entry = _blocking(Operations.get_entry)
     lookup = _blocking(Operations.lookup)
     set = _blocking(Operations.set)
@@ -85,6 +92,9 @@ class Client:
     ) -> Any:
         """Return a value. On a miss, only one of all callers computes it. It is bytes, unless there is a serializer."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
+        near = self._operations.near
+        if near is not None and (from_copy := near.find_result(key, policy)) is not None:
+            return from_copy()
         return self._get_or_set(key, make, policy, Stats())
 
     @overload
@@ -102,6 +112,8 @@ class Client:
         typed: bool = False,
         ignore: str | Iterable[str] = (),
         stale_if_error: bool = False,
+        near: bool | Key = False,
+        shared: bool = False,
     ) -> Callable[[Callable[Arguments, Result]], CachedFunction[Arguments, Result, None]]: ...
     def cached(
         self,
@@ -116,10 +128,12 @@ class Client:
         typed: bool = False,
         ignore: str | Iterable[str] = (),
         stale_if_error: bool = False,
+        near: bool | Key = False,
+        shared: bool = False,
     ) -> Any:
         """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses."""
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
-        options = CachedOptions(policy, key, ignore, typed=typed)
+        options = CachedOptions(policy, key, ignore, typed=typed, near=near, shared=shared)
         wrap = functools.partial(self._decorator.wrap, options=options, get_or_set=self._get_or_set, delete=self.delete)
         return wrap if function is None else wrap(function)
 
@@ -134,6 +148,8 @@ class Client:
         """Close the pooled connections, and end the work in the background."""
         self._background.is_cut, self._background = True, Leash()
         self._outages.forget()
+        if self._operations.near is not None:
+            self._operations.near.close()
         self._pool.close()
 
     def __enter__(self) -> Self:
@@ -149,13 +165,14 @@ class Client:
         try:
             if found := self._fill(fill.find()):
                 return found.result
-            try:
-                result = make()
-            except Exception as error:
-                if found := self._fill(fill.fall_back(error)):
-                    return found.result
-                raise
-            return self._fill(fill.store(result))
+            with Computation():  # Storing belongs to it, because a result may be a generator.
+                try:
+                    result = make()
+                except Exception as error:
+                    if found := self._fill(fill.fall_back(error)):
+                        return found.result
+                    raise
+                return self._fill(fill.store(result))
         except BaseException:
             self._fill(fill.release())
             raise
@@ -182,6 +199,9 @@ class Client:
         except StopIteration as stop:
             result: Result = stop.value
             return result
+        except BaseException:
+            steps.close()  # A write that is interrupted must drop its copies now, and not when it is collected.
+            raise
 
     def _perform(self, step: Step, watch: Watch | None = None) -> object:
         if watch is not None:

@@ -57,6 +57,8 @@ class Stats:
     """Results that were stored."""
     errors: int = 0
     """Results that were not stored because the cache failed or refused them, or because JSON would change them."""
+    near_hits: int = 0
+    """Those of the hits that the near cache has served."""
 
 
 class KeyRead(NamedTuple):

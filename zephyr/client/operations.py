@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
-from typing import Any, TypeAlias, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypedDict, TypeVar
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
+from zephyr.client._near_process import writing
 from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError
@@ -24,6 +25,9 @@ from zephyr.client.failover import Attempts, Steps
 from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, is_miss
 from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
 from zephyr.text.readers import unquoted
+
+if TYPE_CHECKING:
+    from zephyr.client._near import NearCache
 
 TIMEOUT_S = 5.0
 DEADLINE_SHARE = 0.4
@@ -34,6 +38,8 @@ PAGE_KEYS_MAX = 1000
 BATCH_OPERATIONS_MAX = 500
 BATCH_BYTES_MAX = 2 << 20
 DATABASES = 16
+NEAR_BYTES = 32 << 20
+NEAR_BYTES_MIN = 4096
 SIDE_PREFIX = b"zephyr-refresh:"
 """The prefix of side keys: the refresh locks and permit counters of `zephyr.client._fills`."""
 MARKERS_MAX = 4
@@ -61,6 +67,8 @@ class Options(TypedDict, total=False):
     max_wait: float
     shuffle: bool
     database: int
+    near: Key | Iterable[Key] | None
+    near_bytes: int
 
 
 class Operations:
@@ -77,8 +85,11 @@ class Operations:
         max_wait: float = 5.0,
         shuffle: bool = True,
         database: int = 0,
+        near: Key | Iterable[Key] | None = None,
+        near_bytes: int = NEAR_BYTES,
+        stream_session: object = None,
     ) -> None:
-        """Raises ValueError for an unusable argument."""
+        """Raises ValueError or TypeError for an unusable argument. `stream_session` is that of an `AsyncClient`."""
         self._is_redirectable = urls is None
         parsed = parse_urls((unquoted(os.environ.get("ZEPHYR_URL", "")) or DEFAULT_URL) if urls is None else urls)
         if not (timeout and timeout > 0 and retries >= 0 and max_wait >= 0):
@@ -95,6 +106,24 @@ class Operations:
         self._redirected = parsed, self._nodes
         self.timeout_s: float = timeout
         self._retries, self._wait_max_s = retries, max_wait
+        if type(near_bytes) is not int or near_bytes < NEAR_BYTES_MIN:
+            raise ValueError(f"near_bytes is a number of bytes, at least {NEAR_BYTES_MIN}, such as 32 << 20")
+        self._near_settings = parsed, _prefixes(near), near_bytes, stream_session
+        self.near: NearCache | None = None
+        if self._near_settings[1]:
+            self.near_cache()
+
+    def near_cache(self) -> NearCache:
+        """Return the near cache, which is made for the first prefix or function that asks for one."""
+        if self.near is None:
+            from zephyr.client._near import NearCache  # noqa: PLC0415
+            from zephyr.client._near_stream import Dialer  # noqa: PLC0415
+
+            urls, prefixes, bytes_max, session = self._near_settings
+            choice = urls, self._is_redirectable, self._is_shuffled
+            dialer = Dialer(*choice, self._credentials, self._database, self.tls, self._ca, session)
+            self.near = NearCache(dialer.open, prefixes, bytes_max)
+        return self.near
 
     @property
     def nodes(self) -> Router:
@@ -114,9 +143,10 @@ class Operations:
     # --- one key ------------------------------------------------------------------------------------
 
     def get(self, key: Key, *, r: Quorum = None) -> Steps[bytes | None]:
-        """Return a value, or None if the key is missing."""
-        found = yield from self.lookup(key, r=r)
-        return found.value if isinstance(found, Entry) else None
+        """Return a value, or None if the key is missing. The client has looked for a copy before."""
+        steps = self._read_and_keep(key, self.timeout_s) if r is None else self._read(key, r, self.timeout_s)
+        found = entry_of((yield from steps))
+        return found.value if isinstance(found, Entry) and found.content_type != MARKER_TYPE else None
 
     def get_entry(self, key: Key, *, r: Quorum = None) -> Steps[Entry | None]:
         """Return a value with its ETag, content type and TTL, or None if the key is missing."""
@@ -199,11 +229,15 @@ class Operations:
     ) -> Steps[Response]:
         """Send a read or an update by a deadline. An attempt has half the timeout, so that two fit."""
         if method == "GET" and not headers:
-            return self._read(key, None, self.timeout_s / 2, give_up_at_s)
+            return self._read_and_keep(key, self.timeout_s / 2, give_up_at_s)
         is_write, path = method not in ("GET", "HEAD"), key_path(key)
         target = self._target(path, ttl=_duration(ttl), incr=incr) if is_write else self._target(path)
         request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
         return self._send(request, give_up_at_s)
+
+    def _read_and_keep(self, key: Key, timeout_s: float, give_up_at_s: float = math.inf) -> Steps[Response]:
+        steps = self._read(key, None, timeout_s, give_up_at_s)
+        return steps if self.near is None else self.near.reading(to_bytes(key), steps)
 
     def _read(self, key: Key, r: Quorum, timeout_s: float, give_up_at_s: float = math.inf) -> Steps[Response]:
         """Unlike `_send`, this need not check the request."""
@@ -247,8 +281,16 @@ class Operations:
 
     def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> Steps[dict[AnyKey, bytes]]:
         """Return the values of those keys that exist."""
+        if self.near is None or r is not None:
+            return (yield from self._read_many(_several(keys), r))
+        copies = {key: self.near.find_key(key) for key in _several(keys)}
+        read = yield from self._read_many([key for key, copy in copies.items() if copy is None], r)
+        values = ((key, read.get(key) if copy is None else copy.body) for key, copy in copies.items())
+        return {key: value for key, value in values if value is not None}
+
+    def _read_many(self, keys: Iterable[AnyKey], r: Quorum) -> Steps[dict[AnyKey, bytes]]:
         values = {}
-        for batch in _batches((key, {"op": "get"}) for key in _several(keys)):
+        for batch in _batches((key, {"op": "get"}) for key in keys):
             for key, row in (yield from self._batch(batch, is_write=False, r=r)):
                 if row["status"] == 200:
                     if row.get("content_type") != MARKER_TYPE:
@@ -289,8 +331,11 @@ class Operations:
             return [(key, {"status": 413}) for key in batch]
         target, headers = self._target("/batch", **quorums), {"Content-Type": "application/json"}
         read = None if is_write else KeyRead(None, quorums["r"])
-        response = yield from self._send(Request("POST", target, body, headers, self.timeout_s, is_write, read=read))
-        return zip(batch, checked(response).json(), strict=True)
+        request = Request("POST", target, body, headers, self.timeout_s, is_write, read=read)
+        steps = self._send(request, keys=map(to_bytes, batch))
+        if self.near is not None and read is not None and read.quorum is None:
+            steps = self.near.reading_batch(list(map(to_bytes, batch)), steps)
+        return zip(batch, checked((yield from steps)).json(), strict=True)
 
     def scan_page(self, prefix: Key = "", cursor: str | None = None) -> Steps[tuple[list[bytes], str | None]]:
         """Return one page of keys, which may be empty, and the cursor of the next page, or None at the end."""
@@ -331,7 +376,9 @@ class Operations:
         """Open an event stream, which arrives in `Response.lines`."""
         return self._send(Request("GET", target, None, headers, self.timeout_s, silence_max_s=silence_max_s))
 
-    def _send(self, request: Request, give_up_at_s: float = math.inf) -> Steps[Response]:
+    def _send(
+        self, request: Request, give_up_at_s: float = math.inf, *, keys: Iterable[bytes] | None = None
+    ) -> Steps[Response]:
         if not _TARGET.fullmatch(request.target):
             raise ValueError("a target starts with / and is percent-encoded")
         for name in (request.method, *request.headers):
@@ -342,7 +389,8 @@ class Operations:
                 raise ValueError(f"{name} cannot contain a line break or NUL")
         if self._credentials:
             request = request._replace(headers={**self._credentials, **request.headers})
-        return self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
+        steps = self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
+        return writing(steps, request.target, keys) if request.is_write else steps
 
     def _target(self, path: str, **parameters: object) -> str:
         parameters = self._parameters | _present(parameters) if parameters else self._parameters
@@ -407,6 +455,15 @@ def conditions(if_match: str | None, if_none_match: str | None = None) -> dict[s
 
 def _present(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
+
+
+def _prefixes(near: Any) -> list[bytes]:
+    prefixes = (
+        [] if near is None else list(near) if isinstance(near, Iterable) and not isinstance(near, Key) else [near]
+    )
+    if not all(isinstance(prefix, Key) for prefix in prefixes):
+        raise TypeError('near is a list of the prefixes of keys, such as ["flags:"], or [""] for all keys')
+    return list(map(to_bytes, prefixes))
 
 
 def _several(keys: Iterable[AnyKey]) -> Iterable[AnyKey]:

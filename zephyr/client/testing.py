@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
+from zephyr.client._near_process import caches
 from zephyr.client.urls import REDIRECTS, parse_urls
 
 
@@ -14,6 +15,13 @@ def redirect(url: str) -> Iterator[None]:
     urls = parse_urls(url)
     REDIRECTS.append(urls)
     try:
+        _drop_copies()
         yield
     finally:
         REDIRECTS[:] = [other for other in REDIRECTS if other is not urls]
+        _drop_copies()
+
+
+def _drop_copies() -> None:
+    for cache in caches():
+        cache.close()

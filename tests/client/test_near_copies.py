@@ -1,0 +1,667 @@
+"""When a near cache serves a copy, and when it must not: each rule by itself, and then all of them at random."""
+
+import gc
+import itertools
+import logging
+import os
+import random
+import tracemalloc
+from math import inf
+
+import pytest
+
+from tests.support.clients.near_model import ModelNode
+from zephyr.client import AsyncClient, Client, ClientError
+from zephyr.client._near import LIFE_MAX_S, OPEN_MAX_S
+from zephyr.client._near_copies import Copies, Reading
+from zephyr.client._near_events import Event
+from zephyr.client._near_process import caches
+from zephyr.client.messages import MARKER_TYPE
+from zephyr.client.testing import redirect
+
+
+@pytest.fixture
+def node():
+    node = ModelNode()
+    node.write(b"k", b"1")
+    return node
+
+
+@pytest.fixture
+def cache(node):
+    """Return a client that has a copy of `k`."""
+    cache = node.client()
+    assert cache.get("k") == b"1"
+    assert node.is_local(cache.get, "k")
+    return cache
+
+
+def warnings(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+# --- what takes copies --------------------------------------------------------------------------------
+
+
+def test_a_copy_is_served_for_as_long_as_the_stream_confirms_it(node, cache):
+    node.run(50)
+    assert node.is_local(cache.get, "k")
+    assert node.is_local(cache.get, b"k")
+
+
+def test_only_plain_reads_under_the_prefixes_take_copies(node):
+    cache = node.client(near=["k", "é"])
+    node.write(b"other", b"1")
+    for key, is_near in (("k", True), ("é\udcff", True), ("other", False)):
+        for read in (cache.get, lambda key: cache.get_many([key]), lambda key: cache.get_or_set(key, bytes)):
+            read(key), read(key)
+            assert node.is_local(read, key) == is_near
+    assert not node.is_local(cache.get_entry, "k")
+    assert not node.is_local(cache.lookup, "k")
+    assert not node.is_local(cache.get, "k", r="all")
+    assert not node.is_local(cache.get_many, ["k"], r="all")
+
+
+def test_a_read_with_its_own_quorum_leaves_no_copy(node):
+    cache = node.client()
+    cache.get("k", r=1)
+    cache.get_many(["k"], r=1)
+    assert not node.is_local(cache.get, "k")
+
+
+def test_get_many_asks_only_for_what_has_no_copy_and_keeps_the_order(node, cache):
+    node.write(b"a", b"")
+    assert list(cache.get_many(iter(["a", "none", b"k"])).items()) == [("a", b""), (b"k", b"1")]
+    assert b'"k"' not in node.requests[-1].body
+    assert node.is_local(cache.get_many, ["k", "none", "a"])
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [({"near": near}, TypeError) for near in (True, False, 1, [1], [None], [["a"]])]
+    + [({"near_bytes": size}, ValueError) for size in (0, -1, 32, True, "32MiB", 1e6, None)],
+)
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_an_unusable_argument_is_explained(kind, options, error):
+    with pytest.raises(error, match=rf"^{next(iter(options))} is .* such as "):
+        kind("1", **options)
+
+
+def test_a_client_has_no_near_cache_unless_it_asks():
+    assert [Client("1", near=near)._operations.near for near in (None, [], ())] == [None] * 3
+    assert Client("1", near="flags:")._operations.near._prefixes == (b"flags:",)
+
+
+def test_an_unusable_key_raises_as_without_a_near_cache(cache):
+    for read in (cache.get, lambda key: cache.get_many([key]), lambda key: cache.get_or_set(key, bytes)):
+        with pytest.raises(ValueError, match="empty"):
+            read("")
+        with pytest.raises(TypeError, match="str or bytes"):
+            read(1)
+    with pytest.raises(TypeError, match="list of keys"):
+        cache.get_many("k")
+
+
+# --- changes ------------------------------------------------------------------------------------------
+
+
+def test_a_change_drops_a_copy_once_however_often_it_is_named(node, cache):
+    version = node.write(b"k", b"2")
+    node.run()
+    assert cache.get("k") == b"2"
+    node.stream.due[b"k"] = version
+    node.run()
+    assert node.is_local(cache.get, "k")
+
+
+def test_any_change_drops_a_cached_miss(node, cache):
+    assert cache.get("new") is None
+    assert node.is_local(cache.get, "new")
+    node.write(b"new", b"1")
+    node.run()
+    assert cache.get("new") == b"1"
+
+
+def test_a_reset_drops_all_copies(node, cache):
+    node.flush()
+    node.run()
+    assert cache.get("k") is None
+
+
+@pytest.mark.parametrize("change", ["named", "reset", "own"])
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_read_that_a_change_has_overtaken_is_not_kept(node, change, is_batch):
+    cache = node.client()
+
+    def overtake():
+        {"named": lambda: node.write(b"k", None), "reset": node.flush, "own": lambda: cache.delete("k")}[change]()
+        if change != "own":
+            node.run()
+        cache.get("other")
+
+    node.meanwhile.append(overtake)
+    assert (cache.get_many(["k"])["k"] if is_batch else cache.get("k")) == b"1"
+    assert cache.get("k") is None
+
+
+def test_only_its_owner_fills_a_reservation():
+    copies = Copies(0, 1 << 20)
+    early = copies.reserve(b"k", 0)
+    assert copies.reserve(b"k", 0) is None, "or else overlapping reads would never leave a copy"
+    copies.drop(b"k")
+    late = copies.reserve(b"k", 0)
+    copies.fill(early, None)
+    copies.fill(late, Reading(b"new"))
+    copies.fill(early, Reading(b"old"))
+    assert copies.find(b"k", 0).body == b"new"
+    assert copies.size_bytes == late.size_bytes
+
+
+def test_a_read_that_began_before_the_stream_is_not_kept(node, cache):
+    def replace_the_stream():
+        node.write(b"new", b"1")
+        cache.close()
+        cache.get("k")
+
+    node.meanwhile.append(replace_the_stream)
+    assert cache.get("new") is None
+    assert cache.get("new") == b"1"
+
+
+def test_a_failed_read_frees_its_place(node):
+    cache = node.client()
+    node.meanwhile.append(lambda: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        cache.get("k")
+    cache.get("k")
+    assert node.is_local(cache.get, "k")
+
+
+WRITES = {
+    "set": lambda cache: cache.set("k/é", "2"),
+    "delete": lambda cache: cache.delete("k/é"),
+    "incr": lambda cache: cache.incr("k/é"),
+    "expire": lambda cache: cache.expire("k/é", 5),
+    "add": lambda cache: cache.add("k/é", "2"),
+    "set_many": lambda cache: cache.set_many({"a": "2", "k/é": "2"}),
+    "delete_many": lambda cache: cache.delete_many(iter(["k/é"])),
+    "flush": lambda cache: cache.flush("k"),
+    "request": lambda cache: cache.request("PUT", "/kv/k/%c3%a9?ttl=5", b"2"),
+    "raw batch": lambda cache: cache.request("POST", "/batch", b'[{"op": "delete", "key": "k/%C3%A9"}]'),
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_a_write_through_any_client_drops_its_keys_from_all(node, write):
+    node.write("k/é".encode(), b"1")
+    readers = [node.client(), node.client()]
+    for reader in readers:
+        reader.get_many(["k", "k/é"])
+        assert node.is_local(reader.get, "k/é")
+    WRITES[write](node.client(near=None))
+    for reader in readers:
+        assert not node.is_local(reader.get, "k/é")
+        assert node.is_local(reader.get, "k") == (write not in ("flush", "raw batch"))
+
+
+def test_a_copy_from_during_a_write_is_dropped_too(node):
+    """The reader does not even exist when the write begins."""
+    writer, readers, respond = node.client(near=None), [], node.respond
+
+    def read_first(send, _watch):
+        readers.append(node.client())
+        assert readers[0].get("k") == b"1"
+        return respond(send)
+
+    writer._send = read_first
+    writer.set("k", "2")
+    assert readers[0].get("k") == b"2"
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, ClientError])
+def test_a_write_that_ends_with_an_error_drops_its_key(node, cache, error):
+    def fail():
+        raise error("")
+
+    node.meanwhile.append(fail)
+    with pytest.raises(error) as _kept_alive:
+        cache.set("k", "2")
+    assert cache.get("k") == b"2"
+
+
+# --- the lease ----------------------------------------------------------------------------------------
+
+
+def test_a_silent_stream_leaves_a_copy_less_than_a_second(node, cache):
+    node.run(3)
+    node.write(b"k", b"2")
+    node.wait(0.9)
+    assert cache.get("k") == b"1"
+    node.wait(0.06)
+    assert cache.get("k") == b"2"
+
+
+def test_events_that_arrive_late_prolong_nothing(node, cache):
+    node.wait(0.1)
+    late = node.stream.event()
+    node.write(b"k", b"2")
+    node.wait(0.99)
+    node.stream.arrived.append(late)
+    assert cache.get("k") == b"2"
+
+
+def test_while_the_watermark_stands_still_a_copy_lives_a_second_from_its_read(node, cache):
+    node.run(1, is_whole=False)
+    node.meanwhile.append(lambda: (node.write(b"k", b"2"), node.run(0.5, is_whole=False)))
+    assert cache.get("k") == b"1"
+    node.run(0.25, is_whole=False)
+    assert node.is_local(cache.get, "k")
+    node.run(0.25, is_whole=False)
+    assert cache.get("k") == b"2"
+
+
+def test_a_node_whose_clock_runs_fast_prolongs_nothing(node, cache):
+    node.clock_rate = 1.0009
+    node.run(150)
+    assert node.is_local(cache.get, "k")
+    node.write(b"k", b"2")
+    node.wait(1)
+    assert cache.get("k") == b"2"
+
+
+def test_an_old_stream_is_replaced(node, cache):
+    node.run(LIFE_MAX_S + 1)
+    assert not node.is_local(cache.get, "k")
+    assert [stream.is_closed for stream in node.streams] == [True, False]
+
+
+def test_a_hit_reads_the_lease_before_the_copy():
+    """Another thread applies an event right after this one has looked the key up."""
+
+    class Interrupted(dict):
+        def get(self, key):
+            copy, copies._by_key = super().get(key), dict(self)
+            copies.apply(Event(5, 5, False, {b"k": "1"}))
+            return copy
+
+    copies = Copies(0, 1 << 20)
+    copies.fill(copies.reserve(b"k", 0), Reading(b"old"))
+    copies._by_key = Interrupted(copies._by_key)
+    assert copies.find(b"k", 5) is None
+
+
+def test_events_that_an_exception_has_lost_end_the_stream(node, cache):
+    node.write(b"k", b"2")
+    node.run()
+    node.stream.arrived.append(KeyboardInterrupt())
+    with pytest.raises(KeyboardInterrupt):
+        cache.get("k")
+    node.run()
+    assert cache.get("k") == b"2"
+
+
+# --- clocks -------------------------------------------------------------------------------------------
+
+
+def test_the_first_call_after_a_laptops_sleep_takes_no_copy(node, cache):
+    """Its monotonic clock has not moved at all."""
+    node.write(b"k", b"2")
+    node.true_s += 3600
+    node.unix_s += 3600
+    assert cache.get("k") == b"2"
+    assert node.streams[0].is_closed
+
+
+def test_short_sleeps_add_up(node, cache):
+    for _ in range(2):
+        node.unix_s += 0.03
+        cache.get("k")
+    assert node.streams[0].is_closed
+
+
+def test_a_wall_clock_that_is_set_back_ends_the_stream(node, cache):
+    node.unix_s -= 3600
+    node.run()
+    assert not node.is_local(cache.get, "k")
+
+
+def test_an_event_from_the_future_ends_the_stream(node, cache):
+    """Both clocks of a paused virtual machine stand still."""
+    node.true_s += 3600
+    node.run()
+    assert not node.is_local(cache.get, "k")
+    assert node.stream.is_closed
+
+
+def test_a_thread_that_is_interrupted_between_its_clocks_keeps_the_stream(node, cache):
+    near = cache._operations.near
+    node.run()
+    near._unix_s = lambda: (node.unix_s, node.run(0.3))[0]
+    assert node.is_local(cache.get, "k")
+
+
+# --- what is kept -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_no_copy_outlives_its_value_even_after_a_slow_read(node, is_batch):
+    cache = node.client()
+    node.write(b"k", b"1", ttl_s=5)
+    node.meanwhile.append(lambda: node.run(2))
+    cache.get_many(["k"]) if is_batch else cache.get("k")
+    node.run(2.75)
+    assert node.is_local(cache.get, "k")
+    node.run(0.25)
+    assert cache.get("k") is None
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"age": "0"},
+        {"cache-control": "private, max-age=60"},
+        {"x-cache": "Hit from cloudfront"},
+        {"x-zephyr-authority": "unconfirmed"},
+        {"content-type": MARKER_TYPE},
+        {"etag": ...},
+        {"x-zephyr-ttl": "0"},
+        {"x-zephyr-ttl": "-1"},
+    ],
+    ids=str,
+)
+def test_a_doubtful_response_is_not_kept(node, headers):
+    cache, node.headers = node.client(), headers
+    cache.get("k")
+    assert not node.is_local(cache.get, "k")
+
+
+@pytest.mark.parametrize("headers", [{"age": "3"}, {"x-zephyr-authority": "unconfirmed"}], ids=str)
+def test_a_doubtful_miss_is_not_kept(node, headers):
+    cache, node.headers = node.client(), headers
+    cache.get("none")
+    assert not node.is_local(cache.get, "none")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"ttl": ...}, {"ttl": 0}, {"ttl": []}, {"authority": "unconfirmed"}, {"content_type": MARKER_TYPE}],
+    ids=str,
+)
+def test_a_doubtful_row_is_not_kept(node, fields):
+    cache, node.row_fields = node.client(), fields
+    cache.get_many(["k"])
+    assert not node.is_local(cache.get, "k")
+
+
+def test_a_batch_that_a_cache_has_served_is_not_kept(node):
+    cache, node.headers = node.client(), {"age": "3"}
+    cache.get_many(["k"])
+    assert not node.is_local(cache.get, "k")
+
+
+def test_the_etag_of_a_compressing_proxy_compares_like_the_nodes(node):
+    cache = node.client()
+    node.headers = {"etag": f'W/"{1:032x}-gzip"', "x-cache": "MISS", "cache-control": "no-cache"}
+    cache.get("k")
+    node.stream.due[b"k"] = f"{1:032x}"
+    node.run()
+    assert node.is_local(cache.get, "k")
+    node.write(b"k", b"2")
+    node.run()
+    assert cache.get("k") == b"2"
+
+
+# --- memory -------------------------------------------------------------------------------------------
+
+
+def test_a_hot_copy_survives_a_scan_and_a_huge_value(node):
+    cache = node.client(near_bytes=8192)
+    node.write(b"huge", bytes(8000))
+    cache.get("k")
+    for number in range(50):
+        cache.get(f"cold{number}")
+        cache.get("huge")
+        assert node.is_local(cache.get, "k")
+    assert not node.is_local(cache.get, "cold0")
+    assert not node.is_local(cache.get, "huge")
+
+
+@pytest.mark.parametrize("result", ["text", [{"a": [1.5]}] * 9, [{}] * 300], ids=["text", "small", "large"])
+@pytest.mark.parametrize("shared", [False, True])
+def test_copies_and_their_decoded_forms_take_no_more_than_near_bytes(node, result, shared):
+    cache = node.client(near_bytes=96 << 10)
+    function = cache.cached(key=lambda number: f"f{number}", near="f", shared=shared)(lambda _: result)
+    function(0)
+    body = node.values[b"f0"][0]
+    numbers = range(min(200, 40_000 // len(body)))
+    for number in numbers:
+        node.write(b"f%d" % number, body)
+    node.requests = type("Nothing", (), {"append": bool})()
+    tracemalloc.start()
+    try:
+        for number in numbers:
+            function(number), function(number)
+        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(False, "*/tests/*")])
+    finally:
+        tracemalloc.stop()
+    assert function.stats().near_hits >= len(numbers) - 1
+    assert sum(item.size for item in snapshot.statistics("filename")) < 96 << 10
+
+
+# --- the stream's life --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("end", [EOFError(), ConnectionResetError(), ValueError("nonsense")], ids=repr)
+def test_no_copy_outlives_its_stream(node, cache, end):
+    node.write(b"k", b"2")
+    node.wait(0.01)
+    node.stream.arrived.append(end)
+    assert cache.get("k") == b"2"
+    assert node.stream.is_closed
+    assert not node.is_local(cache.get, "k")
+
+
+def test_a_stream_that_the_node_ends_is_replaced_at_once_and_quietly(node, cache, caplog):
+    for count in range(2, 5):
+        node.run(0.75)
+        node.stream.arrived.append(EOFError())
+        cache.get("k")
+        assert len(node.streams) == count
+    assert warnings(caplog) == []
+
+
+def test_one_failure_after_a_stream_that_worked_is_no_reason_to_warn(node, cache, caplog):
+    node.run(10)
+    cache.get("k")
+    for seconds in (2.1, 0.25):
+        node.wait(seconds)
+        cache.get("k")
+    assert [stream.is_closed for stream in node.streams] == [True, False]
+    assert warnings(caplog) == []
+
+
+@pytest.mark.parametrize("trouble", ["refused", "lasting", "silent", "short"])
+def test_without_a_stream_there_is_one_warning_and_the_retries_back_off(node, caplog, trouble):
+    node.refusal = ("no", trouble == "lasting") if trouble in ("refused", "lasting") else None
+    cache = node.client()
+    for _ in range(800):
+        if trouble == "short":
+            node.stream.arrived.append(EOFError())
+        node.wait(0.25)
+        cache._operations.near.find(b"k")
+    pauses_s = [later - earlier for earlier, later in itertools.pairwise(node.dialed_s)]
+    assert (pauses_s[0] < 3) == (trouble != "lasting")
+    assert all(22 < pause_s < 33 for pause_s in pauses_s[-3:])
+    assert len(set(pauses_s[-5:])) > 1
+    assert len(warnings(caplog)) == 1
+    assert cache.get("k") == b"1"
+
+
+def test_after_a_recovery_the_next_trouble_is_reported_again(node, caplog):
+    caplog.set_level(logging.INFO)
+    node.refusal = "no", True
+    cache, node.refusal = node.client(), None
+    for seconds in (30, 10):
+        node.run(seconds)
+        cache.get("k")
+    node.refusal = "no", True
+    cache.close()
+    cache.get("k")
+    assert [record.levelname for record in caplog.records] == ["WARNING", "INFO", "WARNING"]
+
+
+@pytest.mark.parametrize("interruption", ["close", "prefix", "timeout"])
+def test_a_stream_that_opens_too_late_is_closed(node, interruption):
+    waiting = []
+    node.system = node.system._replace(begin=waiting.append)
+    cache = node.client(near=["k"])
+    near = cache._operations.near
+    assert cache.get("k") == b"1", "nobody waits for the stream"
+    {"close": cache.close, "prefix": lambda: near.follow(b"f"), "timeout": lambda: node.wait(OPEN_MAX_S)}[
+        interruption
+    ]()
+    cache.get("k")
+    for work in waiting:
+        work()
+    assert [stream.is_closed for stream in node.streams] == [True, False]
+
+
+def test_a_forked_process_gets_its_own_stream_and_lock(node, cache, monkeypatch):
+    near = cache._operations.near
+    near._locks = {os.getpid(): None}
+    monkeypatch.setattr(os, "getpid", lambda: 1)
+    node.run()
+    assert not node.is_local(cache.get, "k")
+    assert [stream.is_closed for stream in node.streams] == [True, False]
+    assert len(node.streams[0].arrived) == 1, "the parent's events are left to it"
+
+
+def test_a_redirect_drops_all_copies_when_it_begins_and_ends(node, cache):
+    with redirect("127.0.0.1:2"):
+        assert not node.is_local(cache.get, "k")
+        assert node.is_local(cache.get, "k")
+    assert not node.is_local(cache.get, "k")
+
+
+def test_a_client_that_is_dropped_takes_its_near_cache_along(node):
+    gc.disable()
+    try:
+        count = len(caches())
+        cache = Client("1", near=[""])
+        assert len(caches()) == count + 1
+        del cache
+        assert len(caches()) == count
+    finally:
+        gc.enable()
+
+
+# --- all rules together -------------------------------------------------------------------------------
+
+
+class Play:
+    """Random reads, writes and faults, also in the middle of each other. Each read is checked against the history."""
+
+    KEYS = (b"a", b"b", b"c")
+
+    def __init__(self, seed):
+        self.random, self.node = random.Random(seed), ModelNode()
+        self.node.clock_rate = self.random.choice([0.9995, 1, 1.0009])
+        self.caches = [self.node.client(near_bytes=size) for size in (2200, 1 << 20)]
+        self.history = {key: [[None, inf]] for key in self.KEYS}
+        """Each value of a key, with the time from which no read may begin that returns it."""
+        self.in_transit, self.depth, self.hits = [], 0, 0
+
+    def step(self):
+        actions = {self.read: 40, self.write: 6, self.own_write: 3, self.send: 18, self.deliver: 10, self.wait: 20}
+        actions |= {self.flush: 0.3, self.end: 0.3, self.sleep: 0.3}
+        self.depth += 1
+        self.random.choices(list(actions), list(actions.values()))[0]()
+        self.depth -= 1
+
+    def interleave(self):
+        self.node.meanwhile = [
+            lambda: [self.step() for _ in range(self.random.choice([0, 0, 1, 6]) * (self.depth < 3))]
+        ]
+
+    def read(self):
+        cache, keys = self.random.choice(self.caches), self.random.sample(self.KEYS, self.random.choice([1, 1, 2]))
+        began_s, count = self.node.true_s, len(self.node.requests)
+        outdated = {id(item) for key in keys for item in self.history[key] if item[1] <= began_s}
+        self.interleave()
+        values = cache.get_many(keys) if len(keys) > 1 else {keys[0]: cache.get(keys[0])}
+        self.hits += count == len(self.node.requests)
+        for key in keys:
+            value = values.get(key)
+            is_gone = value is None and self.node.stored(key) is None
+            assert is_gone or any(item[0] == value and id(item) not in outdated for item in self.history[key])
+
+    def note(self, key, value, ttl_s=inf):
+        """Return the entries that a write outdates. Each value is followed by the miss at its expiry."""
+        earlier = list(self.history[key])
+        for item in earlier:
+            item[1] = min(item[1], self.node.true_s + 1)
+        self.history[key] = [item for item in earlier if item[1] > self.node.true_s - 1e5]
+        self.history[key] += [[value, self.node.true_s + ttl_s]] + [[None, inf]] * (ttl_s < inf)
+        return earlier
+
+    def change(self):
+        value = self.random.choice([None, *[b"%d" % self.node.version] * 3])
+        return self.random.choice(self.KEYS), value, self.random.choice([inf, inf, 1.5, 3]) if value else inf
+
+    def write(self):
+        self.node.write(*(change := self.change()))
+        self.note(*change)
+
+    def own_write(self):
+        key, value, ttl_s = self.change()
+        cache, earlier = self.random.choice(self.caches), self.note(key, value, ttl_s)
+        self.interleave()
+        cache.set(key, value, ttl=None if ttl_s == inf else ttl_s) if value else cache.delete(key)
+        for item in earlier:
+            item[1] = min(item[1], self.node.true_s)
+
+    def flush(self):
+        self.node.flush()
+        for key in self.KEYS:
+            self.note(key, None)
+
+    def open_streams(self):
+        self.node.streams = [stream for stream in self.node.streams if not stream.is_closed]
+        return self.node.streams
+
+    def send(self):
+        is_whole = self.random.random() < 0.7
+        self.in_transit += [(stream, stream.event(is_whole=is_whole)) for stream in self.open_streams()]
+
+    def deliver(self):
+        count = self.random.choice([1, 2, len(self.in_transit), len(self.in_transit)])
+        for stream, event in self.in_transit[:count]:
+            stream.arrived.append(event)
+        del self.in_transit[:count]
+
+    def wait(self):
+        self.node.wait(self.random.choice([0.001, 0.01, 0.1, 0.1, 0.3, 0.9]))
+
+    def end(self):
+        for stream in self.open_streams()[:1]:
+            self.in_transit.append((stream, EOFError()))
+
+    def sleep(self):
+        seconds = self.random.choice([0.03, 0.5, 100])
+        self.node.true_s += seconds
+        self.node.unix_s += seconds
+
+
+@pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 8)]])
+def test_no_read_is_a_second_late_or_behind_an_own_write_or_past_a_ttl(seed):
+    hits = 0
+    for number in range(100 if seed else 6):
+        play = Play(seed * 1000 + number)
+        for _ in range(400):
+            play.step()
+        for cache in play.caches:
+            near = cache._operations.near
+            if copies := near._followed and near._followed.copies:
+                assert copies.size_bytes == sum(item.size_bytes for item in copies._by_key.values()) <= near._bytes_max
+        hits += play.hits
+    assert hits > 200

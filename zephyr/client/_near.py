@@ -1,0 +1,317 @@
+"""The near cache of both clients: copies of values in this process, and the stream that keeps them fresh.
+
+`_near_copies` says when a copy may be served. No thread reads the stream: a caller drains it, without waiting, before
+it takes a copy. So threads, greenlets and event loops share one logic. Only connecting takes a thread, and nobody waits
+for it.
+
+No copy outlives its stream. Only a call opens the next one.
+
+    the stream ends because                                                    the next one is due
+    the node has closed it, it is old, or too much of it is unread             at once
+    the prefixes, the cluster or the process have changed, or after `close`    at once
+    it is silent, late, malformed or short-lived, or a clock has jumped        after a pause that grows
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import threading
+import time
+from _thread import RLock
+from collections.abc import Callable, Generator, Iterable, Sequence
+from functools import partial
+from math import inf
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+from zephyr.client import _near_readings
+from zephyr.client._http import Watch
+from zephyr.client._near_copies import CLOCK_JUMP_S, Copies, Copy, Reading
+from zephyr.client._near_events import Event
+from zephyr.client._near_process import COMPUTATIONS, register
+from zephyr.client._near_results import Decoder, maker_of
+from zephyr.client._near_retries import Retries
+from zephyr.client._near_stream import NoStreamError, covering
+from zephyr.client._race import AbandonedError, Leash
+from zephyr.client.messages import Response
+from zephyr.system.clock import monotonic_s
+
+DRAIN_EVERY_S = 0.002
+SILENCE_S = 2.0
+"""A stream has failed if its latest event was sent this long ago."""
+SHORT_LIFE_S = 0.5
+"""A stream that ends sooner has failed."""
+STEADY_S = 5.0
+"""A stream has worked once its events cover this time."""
+LIFE_MAX_S = 180.0
+"""Nodes end a stream sooner by default. With its age, more of the lease is lost to `CLOCK_RATE`."""
+OPEN_MAX_S = 60.0
+"""An attempt to open a stream is given up after this time, because a DNS lookup has no timeout."""
+
+log = logging.getLogger(__package__)
+
+Step = TypeVar("Step")
+
+
+class Source(Protocol):
+    """An open stream: see `zephyr.client._near_stream.Stream`."""
+
+    asked_s: float
+
+    def read(self) -> list[Event]:
+        """Return the events that have arrived."""
+
+    def close(self) -> object:
+        """Close the connection."""
+
+
+def _in_thread(work: Callable[[], None]) -> None:
+    with contextlib.suppress(RuntimeError):  # No thread can start, as while the interpreter exits.
+        threading.Thread(target=work, name="zephyr-near", daemon=True).start()
+
+
+class System(NamedTuple):
+    """What tests replace."""
+
+    monotonic_s: Callable[[], float] = monotonic_s
+    unix_s: Callable[[], float] = time.time
+    begin: Callable[[Callable[[], None]], None] = _in_thread
+
+    def clock_gap_s(self) -> float:
+        """Return how far the wall clock is ahead. That grows while a machine sleeps and its monotonic clock stops."""
+        return self.unix_s() - self.monotonic_s()
+
+
+class _Followed:
+    """An open stream with its copies."""
+
+    def __init__(self, source: Source, copies: Copies, clock_gap_s: float) -> None:
+        self.source, self.copies, self.clock_gap_s = source, copies, clock_gap_s
+        self.is_being_read = False
+        """It stays set if an exception, such as a signal handler's, has made the reader lose events."""
+
+
+class NearCache:
+    """The copies of one client. A hit takes no lock, and nothing waits or logs while it holds the lock."""
+
+    def __init__(
+        self,
+        dial: Callable[[Sequence[bytes], Watch], tuple[Source, list[Event]]],
+        prefixes: Sequence[bytes],
+        bytes_max: int,
+        system: System = System(),  # noqa: B008  # it is immutable
+    ) -> None:
+        """`prefixes` are those of `find_key`."""
+        self._dial, self._bytes_max, self._system = dial, bytes_max, system
+        self._monotonic_s, self._unix_s = system.monotonic_s, system.unix_s
+        self._key_prefixes = self._prefixes = covering(prefixes)
+        self._followed: _Followed | None = None
+        self._attempt: Leash | None = None
+        self._retries = Retries()
+        self._open_at_s = self._drain_at_s = self._drain_at_unix_s = -inf
+        self._locks = {
+            os.getpid(): RLock()
+        }  # Unlike `threading.RLock`, it is the same before and after gevent's patch.
+        register(self)
+
+    def follow(self, prefix: bytes) -> None:
+        """Keep copies under one more prefix, for a cached function. That takes a new stream."""
+        with self._lock():
+            if not prefix.startswith(self._prefixes):
+                self._prefixes = covering([*self._prefixes, prefix])
+                if self._followed or self._attempt:
+                    self._end()
+
+    def close(self) -> None:
+        """End the stream. The next call opens another."""
+        with self._lock():
+            self._end()
+
+    # --- taking copies ------------------------------------------------------------------------------
+
+    def find_key(self, key: object, stale_s: float = 0) -> Copy | None:
+        """Like `find`, for any key that the application passes. Only those under the client's prefixes have copies."""
+        if isinstance(key, str):
+            key = key.encode("utf-8", "surrogateescape")
+        return self.find(key, stale_s) if type(key) is bytes and key.startswith(self._key_prefixes) else None
+
+    def find(self, key: bytes, stale_s: float = 0) -> Copy | None:
+        """Return a copy that may be served now, and has more than `stale_s` of its TTL left."""
+        now_s = self._monotonic_s()
+        if now_s >= self._drain_at_s or self._unix_s() >= self._drain_at_unix_s:
+            self._drain()
+        followed, computations = self._followed, COMPUTATIONS.get()
+        if followed is None or (computations and any(item.is_running for item in computations)):
+            return None
+        return followed.copies.find(key, now_s, stale_s)
+
+    def find_result(self, key: object, decoder: Decoder) -> Callable[[], Any] | None:
+        """Return what makes the result of `get_or_set`, if a copy may be served."""
+        copy = self.find_key(key, decoder.aged_below_s)
+        return None if copy is None else self.maker(copy, decoder, False)
+
+    def maker(self, copy: Copy, decoder: Decoder, is_shared: bool) -> Callable[[], Any] | None:  # noqa: FBT001
+        """Return what makes a caller's result from a copy. None for a miss, or for a value that cannot be read."""
+        reader = decoder if is_shared else decoder.serializer
+        last_reader, make = copy.decoded
+        if last_reader is reader:
+            return make
+        if copy.body is None:
+            return None
+        try:
+            make, size_bytes = maker_of(copy.body, copy.content_type, decoder, is_shared=is_shared)
+        except Exception:  # noqa: BLE001  # each serializer has its own, and the fill reports it
+            return None
+        with self._lock():
+            if self._followed is not None and self._followed.copies.try_grow(copy, size_bytes):
+                copy.decoded = reader, make
+        return make
+
+    # --- keeping and dropping copies ----------------------------------------------------------------
+
+    def reading(self, key: bytes, steps: Generator[Step, Any, Response]) -> Generator[Step, Any, Response]:
+        """Run the read of a key, and keep its result unless the key changes meanwhile."""
+        return self._keeping([key], steps, _near_readings.of_key) if key.startswith(self._prefixes) else steps
+
+    def reading_batch(self, keys: list[bytes], steps: Generator[Step, Any, Response]) -> Generator[Step, Any, Response]:
+        """Like `reading`, for a batch."""
+        return self._keeping(keys, steps, _near_readings.of_batch)
+
+    def _keeping(
+        self,
+        keys: list[bytes],
+        steps: Generator[Step, Any, Response],
+        readings_of: Callable[[Response], list[Reading | None]],
+    ) -> Generator[Step, Any, Response]:
+        with self._lock():
+            followed, now_s = self._followed, self._monotonic_s()
+            places = [
+                followed.copies.reserve(key, now_s) if followed and key.startswith(self._prefixes) else None
+                for key in keys
+            ]
+        if followed is None or not any(places):
+            return (yield from steps)
+        readings: Sequence[Reading | None] = [None] * len(keys)
+        try:
+            response = yield from steps
+            if len(found := readings_of(response)) == len(keys):
+                readings = found
+            return response
+        finally:
+            with self._lock():
+                for place, reading in zip(places, readings, strict=True):
+                    if place is not None:
+                        followed.copies.fill(place, reading)
+
+    def forget(self, keys: Iterable[bytes] | None) -> None:
+        """Drop some copies or all, with the reads that are under way."""
+        with self._lock():
+            if (followed := self._followed) is None:
+                return
+            if keys is None:
+                followed.copies.clear()
+            for key in keys or ():
+                followed.copies.drop(key)
+
+    # --- the stream ---------------------------------------------------------------------------------
+
+    def _drain(self) -> None:
+        attempt = None
+        with self._lock():
+            unix_s, now_s = self._unix_s(), self._monotonic_s()
+            if (followed := self._followed) is not None:
+                self._catch_up(followed, unix_s, now_s)
+            if self._followed is None and now_s >= self._open_at_s:
+                self._end(OPEN_MAX_S)
+                attempt = self._attempt = Leash()
+            self._drain_at_s, self._drain_at_unix_s = now_s + DRAIN_EVERY_S, unix_s + DRAIN_EVERY_S
+        if self._retries.news:
+            self._report()
+        if attempt is not None:
+            self._system.begin(partial(self._open, attempt))
+
+    def _catch_up(self, followed: _Followed, unix_s: float, now_s: float) -> None:
+        """Apply the events that have arrived, or end the stream."""
+        copies = followed.copies
+        if followed.is_being_read or now_s >= copies.asked_s + LIFE_MAX_S:
+            self._end()
+            return
+        followed.is_being_read = True
+        try:
+            events = followed.source.read()
+        except (EOFError, OSError):
+            is_short = now_s < copies.asked_s + SHORT_LIFE_S
+            self._end(self._retries.note_failure("the stream ends at once") if is_short else 0)
+            return
+        except ValueError as error:
+            self._end(self._retries.note_failure(str(error)))
+            return
+        for event in events:
+            copies.apply(event)
+        followed.is_being_read = False
+        if events and copies.sent_s >= copies.asked_s + STEADY_S:
+            self._retries.note_success()
+        if fault := self._fault(followed, unix_s, now_s):
+            self._end(self._retries.note_failure(fault))
+
+    def _fault(self, followed: _Followed, unix_s: float, now_s: float) -> str:
+        """Return why a stream cannot be trusted, or an empty string.
+
+        The clocks are read again before they are blamed, because this thread may have been interrupted.
+        """
+        sent_s, gap_s = followed.copies.sent_s, followed.clock_gap_s
+        if abs(unix_s - now_s - gap_s) > CLOCK_JUMP_S and abs(self._system.clock_gap_s() - gap_s) > CLOCK_JUMP_S:
+            return "the wall clock has jumped"
+        if sent_s > now_s + CLOCK_JUMP_S and sent_s > self._monotonic_s() + CLOCK_JUMP_S:
+            return "an event is dated in the future"
+        return "the stream is silent or late, as behind a proxy that buffers" if now_s > sent_s + SILENCE_S else ""
+
+    def _open(self, attempt: Leash) -> None:
+        gap_s = self._system.clock_gap_s()
+        try:
+            source, events = self._dial(self._prefixes, attempt)
+        except AbandonedError:
+            return
+        except NoStreamError as error:
+            with self._lock():
+                if attempt is self._attempt:
+                    self._end(self._retries.note_failure(str(error), is_lasting=error.is_lasting))
+            self._report()
+            return
+        copies = Copies(source.asked_s, self._bytes_max)
+        for event in events:
+            copies.apply(event)
+        with self._lock():
+            if attempt is self._attempt:
+                self._followed, self._attempt = _Followed(source, copies, gap_s), None
+            else:
+                source.close()
+
+    def _end(self, pause_s: float = 0) -> None:
+        """Give up the stream with its copies, or the attempt to open one."""
+        followed, attempt = self._followed, self._attempt
+        self._followed = self._attempt = None
+        self._open_at_s = self._monotonic_s() + pause_s if pause_s else -inf
+        self._drain_at_s = -inf
+        if attempt is not None:
+            attempt.is_cut = True
+        if followed is not None:
+            followed.copies.clear()
+            followed.source.close()
+
+    def _report(self) -> None:
+        with self._lock():
+            news, self._retries.news = self._retries.news, []
+        for level, message in news:
+            log.log(level, "%s", message)
+
+    def _lock(self) -> RLock:
+        """Return the lock of this process. A fork may inherit one that is held, and gets its own stream."""
+        pid = os.getpid()
+        lock = self._locks.get(pid) or self._locks.setdefault(pid, RLock())
+        if len(self._locks) > 1:
+            with lock:
+                self._end()
+                self._locks = {pid: lock}
+        return lock

@@ -1,0 +1,56 @@
+"""The short way of a function that is cached with `near`: from its arguments to a copy's result."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from zephyr.client._near import NearCache
+from zephyr.client._near_results import Decoder
+from zephyr.client._near_stream import PREFIX_BYTES_MAX
+from zephyr.client._records import ATOMS
+
+REMEMBERED_KEYS_MAX = 4096
+ARGUMENTS_BYTES_MAX = 512
+"""The key of a call is remembered only if its arguments take no more memory."""
+
+KeyOf = Callable[[tuple[Any, ...], dict[str, Any]], bytes]
+
+
+class NearCalls:
+    """Finds the copies of one function's results."""
+
+    def __init__(
+        self, near: NearCache, prefix: bytes, key_of: KeyOf, decoder: Decoder, *, is_shared: bool, remembers: bool
+    ) -> None:
+        """`remembers`: whether a call's key depends on nothing but its arguments."""
+        self._near, self._key_of, self._decoder, self._is_shared = near, key_of, decoder, is_shared
+        self._prefix = prefix[:PREFIX_BYTES_MAX]  # An overlong key keeps only its beginning.
+        self._remembered = _remembering(key_of) if remembers else None
+        near.follow(self._prefix)
+
+    def find(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, Callable[[], Any] | None]:
+        """Return a call's key, and what makes its result if a copy may be served. Raises TypeError or ValueError."""
+        try:
+            key = b"" if self._remembered is None else self._remembered(*args, **kwargs)
+        except Exception:  # noqa: BLE001  # also from an argument's `__hash__`
+            key = b""
+        if not key and not (key := self._key_of(args, kwargs)).startswith(self._prefix):
+            raise ValueError(f"near is {self._prefix!r}, but the key function has returned a key without that prefix")
+        copy = self._near.find(key, self._decoder.aged_below_s)
+        return key, None if copy is None else self._near.maker(copy, self._decoder, self._is_shared)
+
+
+def _remembering(key_of: KeyOf) -> Callable[..., bytes]:
+    """Return a quick `key_of` for small and plain arguments. It raises for others, which it must not keep."""
+
+    @functools.lru_cache(REMEMBERED_KEYS_MAX, typed=True)  # 1 and True are equal, but have different keys.
+    def remembered(*args: Any, **kwargs: Any) -> bytes:
+        values = (*args, *kwargs.values())
+        if not ATOMS.issuperset(map(type, values)) or sum(map(sys.getsizeof, values)) > ARGUMENTS_BYTES_MAX:
+            raise LookupError
+        return key_of(args, kwargs)
+
+    return remembered

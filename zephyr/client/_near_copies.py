@@ -1,0 +1,148 @@
+"""The copies that one stream of changes keeps fresh, without I/O or a clock (docs/decisions/client.md#near-cache).
+
+A copy is served only within `LEASE_S` of the later of two moments: the start of its read, and the stream's watermark.
+That one rule bounds staleness, whatever dies, hangs or is delayed.
+
+    a key has         until                                          and then has
+    nothing           a read begins                                  a reservation
+    a reservation     that read ends with something to keep          a copy
+                      it ends otherwise, or any change is named      nothing
+    a copy            a higher version is named, or it is evicted    nothing
+                      a read begins while it cannot be served        a reservation
+
+A cached miss is a copy without a version, so any change drops it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from math import inf
+from typing import Any, NamedTuple
+
+from zephyr.client._near_events import Event
+
+STALE_MAX_S = 1.0
+CLOCK_JUMP_S = 0.04
+"""Clocks that part by less than this count as steady, so a sleep this short can go unnoticed."""
+LEASE_S = 0.95
+assert LEASE_S + CLOCK_JUMP_S < STALE_MAX_S
+CLOCK_RATE = 0.999
+"""A node's seconds count as this much, because its clock may run faster than ours."""
+COPY_BYTES = 500
+"""The memory of a copy beyond its key and value."""
+LARGEST_SHARE = 1 / 4
+"""One copy takes at most this share of the memory."""
+
+
+class Reading(NamedTuple):
+    """What a read has found."""
+
+    body: bytes | None
+    """None for a miss."""
+    content_type: str = ""
+    version: str = ""
+    ttl_s: float = inf
+
+
+class Copy:
+    """A value or a miss. Until its read has ended, it is only a reservation."""
+
+    __slots__ = ("body", "content_type", "decoded", "expires_s", "is_used", "key", "read_s", "size_bytes", "version")
+
+    def __init__(self, key: bytes, read_s: float) -> None:
+        self.key = key
+        self.read_s = read_s
+        self.expires_s = -inf
+        self.body: bytes | None = None
+        self.content_type = self.version = ""
+        self.decoded: tuple[object, Callable[[], Any] | None] = Copy, None
+        """Who has last decoded the value, and what gives that reader's callers their result."""
+        self.size_bytes = 0
+        self.is_used = False
+
+
+class Copies:
+    """The copies and reservations of one stream. Only `find` may run beside another method."""
+
+    def __init__(self, asked_s: float, bytes_max: int) -> None:
+        """`asked_s` is when the stream was requested, by this process's monotonic clock."""
+        self.asked_s = self.sent_s = asked_s
+        """The second is when the latest event was sent, at the earliest."""
+        self.size_bytes = 0
+        self._bytes_max = bytes_max
+        self._by_key: OrderedDict[bytes, Copy] = OrderedDict()
+        self._lease_ends_s = -inf
+
+    def find(self, key: bytes, now_s: float, stale_s: float = 0) -> Copy | None:
+        """Return a copy that may be served now, and has more than `stale_s` of its TTL left."""
+        lease_ends_s = self._lease_ends_s  # First, because another thread may drop the copy and then renew the lease.
+        copy = self._by_key.get(key)
+        if copy is None or now_s + stale_s >= copy.expires_s:
+            return None
+        if now_s >= lease_ends_s and now_s >= copy.read_s + LEASE_S:
+            return None
+        copy.is_used = True
+        return copy
+
+    def reserve(self, key: bytes, now_s: float) -> Copy | None:
+        """Reserve a key's place before its read is sent, unless a usable copy or a recent read has it."""
+        other = self._by_key.get(key)
+        if other is not None and (now_s < other.read_s + LEASE_S if other.expires_s == -inf else self.find(key, now_s)):
+            return None
+        self.drop(key)
+        copy = self._by_key[key] = Copy(key, now_s)
+        self._resize(copy, COPY_BYTES + len(key))
+        return copy
+
+    def fill(self, copy: Copy, reading: Reading | None) -> None:
+        """End a reservation, if it still stands. Without a reading, its place becomes free."""
+        if self._by_key.get(copy.key) is not copy:
+            return
+        size_bytes = copy.size_bytes + (len(reading.body or b"") + len(reading.content_type) if reading else 0)
+        if reading is None or size_bytes > self._bytes_max * LARGEST_SHARE:
+            self.drop(copy.key)
+            return
+        copy.body, copy.content_type, copy.version, ttl_s = reading
+        copy.expires_s = copy.read_s + ttl_s * CLOCK_RATE - CLOCK_JUMP_S  # Last, because this lets `find` serve it.
+        self._resize(copy, size_bytes)
+
+    def try_grow(self, copy: Copy, decoded_bytes: int) -> bool:
+        """Count the memory of a copy's decoded form, in the place of an earlier one. Return whether it fits."""
+        size_bytes = COPY_BYTES + len(copy.key) + len(copy.body or b"") + len(copy.content_type) + decoded_bytes
+        if self._by_key.get(copy.key) is not copy or size_bytes > self._bytes_max * LARGEST_SHARE:
+            return False
+        self._resize(copy, size_bytes)
+        return True
+
+    def apply(self, event: Event) -> None:
+        """Drop what an event outdates, and only then prolong the rest."""
+        if event.is_reset:
+            self.clear()
+        for key, version in event.changes.items():
+            if (copy := self._by_key.get(key)) is not None and copy.version < version:
+                self.drop(key)
+        self.sent_s = self.asked_s + event.sent_s * CLOCK_RATE
+        self._lease_ends_s = self.asked_s + event.watermark_s * CLOCK_RATE + LEASE_S
+
+    def drop(self, key: bytes) -> None:
+        """Remove a key's copy or reservation."""
+        if (copy := self._by_key.pop(key, None)) is not None:
+            self.size_bytes -= copy.size_bytes
+
+    def clear(self) -> None:
+        """Remove all copies and reservations."""
+        self._by_key, self.size_bytes = OrderedDict(), 0
+
+    def _resize(self, copy: Copy, size_bytes: int) -> None:
+        """Make room by evicting the oldest copies. One that was used since its last turn gets a second chance."""
+        self.size_bytes += size_bytes - copy.size_bytes
+        copy.size_bytes = size_bytes
+        chances = len(self._by_key)
+        while self.size_bytes > self._bytes_max and self._by_key:
+            key, oldest = next(iter(self._by_key.items()))
+            if oldest.is_used and chances:
+                oldest.is_used, chances = False, chances - 1
+                self._by_key.move_to_end(key)
+            else:
+                self.drop(key)

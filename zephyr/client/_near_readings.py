@@ -1,0 +1,67 @@
+"""What a near cache may keep of a response: a node's own, confirmed answer, which tells how long the value lives."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from math import inf
+from typing import Any
+
+from zephyr.client._near_copies import Reading
+from zephyr.client._near_events import VERSION
+from zephyr.client.errors import ClientError
+from zephyr.client.messages import MARKER_TYPE, NODE_HEADER, Response, is_miss
+
+_CACHE_REPORTS = ("cache-status", "x-cache", "x-cache-status")
+_FROM_CACHE = re.compile(r"hit|stale|updating", re.IGNORECASE)
+_LIFETIME = re.compile(r"max-?age=\"?0*[1-9]", re.IGNORECASE)
+_TTL = re.compile(r"[0-9]{1,12}")
+_MISS = Reading(None)
+
+
+def of_key(response: Response) -> list[Reading | None]:
+    """Return what to keep of the response to a read of one key."""
+    headers = response.headers
+    if not _is_first_hand(response) or "x-zephyr-authority" in headers:
+        return [None]
+    if is_miss(response):
+        return [_MISS]
+    ttl = headers.get("x-zephyr-ttl")
+    if response.status != 200 or not (ttl is None or _TTL.fullmatch(ttl)):
+        return [None]
+    content_type, etag = headers.get("content-type", ""), headers.get("etag", "")
+    return [_value(response.body, content_type, etag, inf if ttl is None else int(ttl))]
+
+
+def of_batch(response: Response) -> list[Reading | None]:
+    """Return what to keep of each row of the response to a batch of reads."""
+    try:
+        return list(map(_of_row, response.json())) if response.status == 200 and _is_first_hand(response) else []
+    except (ClientError, ValueError, LookupError, TypeError, AttributeError):
+        return []
+
+
+def _of_row(row: Any) -> Reading | None:
+    if "authority" in row:
+        return None
+    if row["status"] == 404:
+        return _MISS
+    if row["status"] != 200 or "ttl" not in row:  # Nodes before 0.8 do not say whether the value expires.
+        return None
+    ttl_s = inf if row["ttl"] is None else float(row["ttl"])
+    return _value(b64decode(row["value"]), row["content_type"], row["etag"], ttl_s)
+
+
+def _value(body: bytes, content_type: str, etag: str, ttl_s: float) -> Reading | None:
+    version = VERSION.search(etag)  # A proxy that compresses adds to the ETag.
+    if version is None or content_type == MARKER_TYPE or not ttl_s > 0:
+        return None
+    return Reading(body, content_type, version[0], ttl_s)
+
+
+def _is_first_hand(response: Response) -> bool:
+    """Tell whether no HTTP cache can have served a response. nginx adds no `Age`, so a lifetime is reason enough."""
+    headers = response.headers
+    if NODE_HEADER not in headers or "age" in headers or _LIFETIME.search(headers.get("cache-control", "")):
+        return False
+    return not any(_FROM_CACHE.search(headers[name]) for name in _CACHE_REPORTS if name in headers)
