@@ -1,9 +1,14 @@
-"""When the proxy of the Compose cluster gives up on a node. tests/containers has the same proxy before real nodes."""
+"""When the proxy of the Compose cluster gives up on a node, and that the example haproxy.cfg treats reads alike.
+
+tests/end_to_end/test_proxied_reads.py has both before real nodes.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
+import re
 import shutil
 import socket
 import struct
@@ -11,8 +16,8 @@ import time
 
 import pytest
 
-from tests.support.deploy.compose_proxy import SILENT, proxied_nodes, reply, response
-from tests.support.waiting import promised, until
+from tests.support.deploy.haproxy import DEPLOY, KINDS, SILENT, proxied_nodes, proxy_variable, reply, response
+from tests.support.waiting import WAIT_MAX_S, promised, until
 
 pytestmark = pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")
 
@@ -21,6 +26,7 @@ SLOW = reply(1.5, response())
 TOO_LATE = reply(4, response(status=500))
 """It comes before the timeout of 5 s, so the client sees it unless the attempt has ended early."""
 NEVER_CUT_BEFORE_S = 8
+both_proxies = pytest.mark.parametrize("kind", KINDS)
 
 
 async def hang_up(writer: asyncio.StreamWriter) -> None:
@@ -32,21 +38,23 @@ async def reset(writer: asyncio.StreamWriter) -> None:
     writer.close()
 
 
-async def test_only_the_first_attempt_to_read_a_key_ends_early(tmp_path):
+@both_proxies
+async def test_only_the_first_attempt_to_read_a_key_ends_early(tmp_path, kind):
     unavailable = reply(response(status=503))
     scripts = {
         "GET /kv/silent": [TOO_LATE, SLOW],
         "GET /kv/a?timeout=5s": [TOO_LATE, SLOW],
         "HEAD /kv/a": [TOO_LATE, reply(1.5, response(b""))],
         "GET /kv/half-a-head": [reply(b"HTTP/1.1 500 X\r\n", 4, b"Content-Length: 0\r\n\r\n"), SLOW],
-        "GET /kv/closed": [hang_up, SLOW],
         "GET /kv/reset": [reset, SLOW],
         "GET /kv/unavailable": [unavailable, SLOW],
-        "GET /kv/all-three": [TOO_LATE, unavailable, hang_up, SLOW],
+        "GET /kv/all-three": [TOO_LATE, unavailable, reset, SLOW],
         **{f"GET {path}": [SLOW] for path in ("/kv/a?timeout=6s", "/kv/", "/metrics", "/debug/events")},
+        "GET /changes?prefix=/kv/a": [SLOW],
+        "GET /kv/patient?timeout=6s": [unavailable, SLOW],
         **{f"{method} /kv/a": [SLOW] for method in ("PUT", "POST", "PATCH", "DELETE")},
     }
-    async with proxied_nodes(tmp_path) as nodes:
+    async with proxied_nodes(tmp_path, kind=kind) as nodes:
         results = await asyncio.gather(*(nodes.ask(request, *script) for request, script in scripts.items()))
     for (request, script), (status, _) in zip(scripts.items(), results, strict=True):
         hosts = nodes.attempts[request]
@@ -54,11 +62,54 @@ async def test_only_the_first_attempt_to_read_a_key_ends_early(tmp_path):
         assert hosts[:1] != hosts[1:2], request
 
 
-async def test_a_read_that_cannot_be_repeated_may_stall(tmp_path):
+@both_proxies
+async def test_a_read_is_repeated_when_its_node_closes_the_connection(tmp_path, kind):
+    unavailable = reply(response(status=503))
+    scripts = [[hang_up], [reply(0.1, hang_up)], [hang_up, hang_up], [unavailable, hang_up], [hang_up, unavailable]]
+    async with proxied_nodes(tmp_path, kind=kind) as nodes:
+        for turn, script in enumerate(scripts):
+            assert await nodes.ask(f"GET /kv/{turn}", *script) == OK
+
+
+def test_both_proxies_choose_the_same_reads_for_an_early_end():
+    texts = (DEPLOY / "proxies/haproxy.cfg").read_text(), proxy_variable("docker-compose.yml", "CONFIG")
+    example, compose = (re.findall(r"acl \w+ .*|METH_GET \{ path_reg .*?\}", text) for text in texts)
+    assert sorted(example) == sorted(compose) != []
+
+
+@both_proxies
+async def test_each_event_of_a_stream_passes_before_the_next_is_sent(tmp_path, kind):
+    streams = asyncio.Queue()
+    async with proxied_nodes(tmp_path, kind=kind) as nodes, asyncio.timeout(WAIT_MAX_S):
+        nodes.scripts["GET /changes?prefix="] = [streams.put]
+        reader, writer = await asyncio.open_connection("127.0.0.1", nodes.port)
+        with contextlib.closing(writer):
+            writer.write(b"GET /changes?prefix= HTTP/1.1\r\nHost: h\r\n\r\n")
+            stream = await streams.get()
+            stream.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n")
+            for event in (b"data: %d\n\n" % number for number in range(3)):
+                stream.write(event)
+                assert (await reader.readuntil(b"\n\n")).endswith(event)
+
+
+@both_proxies
+async def test_a_write_that_gets_a_503_is_not_repeated(tmp_path, kind):
+    requests = [f"{method} /kv/a" for method in ("PUT", "POST", "PATCH", "DELETE")]
+    async with proxied_nodes(tmp_path, kind=kind) as nodes:
+        for request in requests:
+            assert await nodes.ask(request, reply(response(status=503))) == (503, b"value")
+        for request in ("POST /kv/b", "PATCH /kv/b"):
+            assert (await nodes.ask(request, hang_up))[0] in (502, None)
+    assert {len(hosts) for hosts in nodes.attempts.values()} == {1}
+
+
+@pytest.mark.nightly(but=["compose"])
+@both_proxies
+async def test_a_read_that_cannot_be_repeated_may_stall(tmp_path, kind):
     value = bytes(1 << 20)
     whole = response(value)
     chunks = reply(b"Transfer-Encoding: chunked\r\n\r\n", 0.2, b"0\r\n\r\n")
-    async with proxied_nodes(tmp_path) as nodes:
+    async with proxied_nodes(tmp_path, kind=kind) as nodes:
         results = await asyncio.gather(
             nodes.ask("GET /kv/after-the-head", reply(whole[: -len(value)], 1.5, value)),
             nodes.ask("GET /kv/before-the-end", reply(whole[:-1], 1.5, whole[-1:])),
@@ -70,26 +121,29 @@ async def test_a_read_that_cannot_be_repeated_may_stall(tmp_path):
 
 
 @pytest.mark.nightly
-async def test_a_client_that_has_finished_sending_gets_its_slow_read(tmp_path):
+@both_proxies
+async def test_a_client_that_has_finished_sending_gets_its_slow_read(tmp_path, kind):
     async def half_close(pauses_s: list[float], writer: asyncio.StreamWriter) -> None:
         await reply(b"\r\n", *pauses_s)(writer)
         writer.write_eof()
 
     # Whether HAProxy notices the close depends on when it arrives.
     endings = [functools.partial(half_close, pauses_s) for pauses_s in ([], [0], [0.2], [1.2])] * 10
-    async with proxied_nodes(tmp_path) as nodes:
+    async with proxied_nodes(tmp_path, kind=kind) as nodes:
         reads = [nodes.ask(f"GET /kv/{turn}", SLOW, SLOW, rest=rest) for turn, rest in enumerate(endings)]
         assert await asyncio.gather(*reads) == [OK] * len(reads)
 
 
-async def test_the_longest_key_passes_fully_encoded(tmp_path):
-    async with proxied_nodes(tmp_path, 1) as nodes:
+@both_proxies
+async def test_the_longest_key_passes_fully_encoded(tmp_path, kind):
+    async with proxied_nodes(tmp_path, 1, kind) as nodes:
         assert await nodes.ask("GET /kv/" + "%FF" * 16_384) == OK
 
 
 @pytest.mark.nightly
-async def test_a_read_stays_with_the_only_node(tmp_path):
-    async with proxied_nodes(tmp_path, 1) as nodes:
+@both_proxies
+async def test_a_read_stays_with_the_only_node(tmp_path, kind):
+    async with proxied_nodes(tmp_path, 1, kind) as nodes:
         assert await nodes.ask("GET /kv/a", SLOW) == OK
     assert nodes.attempts["GET /kv/a"] == nodes.hosts
 
@@ -111,6 +165,16 @@ async def test_silent_nodes_get_no_new_requests_until_they_answer(tmp_path, coun
             assert set(nodes.attempts[request]) == set(nodes.hosts[count:])
         resumed.set()
         await until(lambda: nodes.has_up(3))
+
+
+@pytest.mark.nightly
+@both_proxies
+async def test_a_slow_cluster_fails_no_read(tmp_path, kind):
+    slow = reply(3, response())
+    async with proxied_nodes(tmp_path, kind=kind) as nodes:
+        nodes.checks = dict.fromkeys(nodes.hosts, slow)
+        for turn in range(3):
+            assert await nodes.ask(f"GET /kv/{turn}", slow, slow) == OK
 
 
 @pytest.mark.nightly
