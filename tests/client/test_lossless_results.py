@@ -1,13 +1,19 @@
 """`typed=True` changes no result, and stores what 0.6.0 stored correctly. None of these tests sends a request."""
 
 import collections
+import contextlib
+import copy
 import dataclasses
 import enum
 import functools
+import io
 import ipaddress
 import itertools
+import json
+import logging
 import pathlib
 import re
+import sqlite3
 import sys
 import threading
 import uuid
@@ -27,9 +33,11 @@ from typing_extensions import TypedDict
 
 import zephyr.client
 from tests.support.clients.lone_client import released_client
+from zephyr.client._lossless import BULK_MIN, is_same
 
 DAY, NOON, ID = date(2026, 5, 1), datetime(2026, 5, 1, 12, tzinfo=UTC), uuid.UUID(int=171)
 Item = TypeVar("Item")
+VIEW = type({}.values())
 
 
 class Outcome(NamedTuple):
@@ -38,14 +46,17 @@ class Outcome(NamedTuple):
     error: type | None = None
 
 
-def outcome(package, annotation, result):
-    """Return what the caller gets. If something is stored, a miss and a hit both decode that."""
-
+def serializer_of(package, annotation):
     def load() -> annotation: ...
 
+    return import_module(f"{package.__name__}._typed").TypedJson(load, "load")
+
+
+def outcome(package, annotation, result):
+    """Return what the caller gets. If something is stored, a miss and a hit both decode that."""
     typed = import_module(f"{package.__name__}._typed")
     try:
-        serializer = typed.TypedJson(load, "load")
+        serializer = serializer_of(package, annotation)
         stored = serializer.dumps(result)
     except typed.UnstorableError as error:
         return Outcome(error.result)
@@ -240,7 +251,8 @@ LOSSY = [
 
 
 def nestings(annotation, result):
-    return [(annotation, result), (dict[str, list[annotation]], {"a": [result]})]
+    many = [copy.copy(result) for _ in range(BULK_MIN)] if not isinstance(result, VIEW) else [result] * BULK_MIN
+    return [(annotation, result), (dict[str, list[annotation]], {"a": [result]}), (list[annotation], many)]
 
 
 def test_a_lossless_result_is_stored_as_before(library):
@@ -289,3 +301,226 @@ def test_a_contradiction_raises_with_a_msgspec_whose_error_is_no_value_error(mon
 def test_a_dict_becomes_its_model_even_if_that_cannot_be_stored():
     new = today(Page[pydantic.SecretStr], {"item": "fish"})
     assert (new.result.item.get_secret_value(), new.stored) == ("fish", None)
+
+
+# --- long lists -----------------------------------------------------------------------------------------
+
+
+@dataclasses.dataclass(slots=True)
+class Slotted:
+    value: Any
+
+
+@dataclasses.dataclass
+class Loose:
+    value: Any
+
+
+class Boxed(NamedTuple):
+    value: Any
+
+
+NEAR_MISSES = [
+    (1, True), (1, 2), (0.0, -0.0), (Decimal("1.5"), Decimal("1.50")), (None, 0), (DAY, "2026-05-01"),
+    (NOON, NOON.astimezone(ZoneInfo("Europe/London"))), ([1], (1,)), ([1], [1, 1]), ([], {}), ({"a": 1}, {"b": 1}),
+    ({1: 1}, {True: 1}), ({"a": 1, "b": 2}, {"b": 1, "a": 2}), (Point(1, 2), (1, 2)), ([[1], []], [[], [1]]),
+    (Loose(1), having(Loose(1), more=1)), (Page(item=1), having(Page(item=1), _note="a")), (Open(a=1), Open(a=2)),
+    (Tagged(1), Tagged(2)), (collections.deque([1]), collections.deque([1], 2)), ({1}, {2}),
+]  # fmt: skip
+
+
+def test_one_changed_item_of_a_long_list_is_found():
+    boxes = [lambda item: item, lambda item: [item], lambda item: {"a": item, "b": 1}, Slotted, Loose, Boxed, Frozen]
+    for (usual, odd), box, place in itertools.product(NEAR_MISSES, boxes, (0, BULK_MIN)):
+        old, new = ([box(copy.deepcopy(usual)) for _ in range(BULK_MIN + 1)] for _ in range(2))
+        assert is_same(old, new), usual
+        new[place] = box(odd)
+        assert (is_same(old, new), is_same(new, old)) == (False, False), (odd, place)
+
+
+def test_one_lossy_row_of_many_is_found():
+    rows = [{"total": number} for number in range(BULK_MIN)]
+    assert today(list[Order], rows).stored
+    for odd in ({"total": "007"}, {"total": 1, "more": 1}, {"total": 1, "lines": [1]}):
+        assert today(list[Order], [*rows, odd]) == Outcome([*rows, odd])
+
+
+def test_long_lists_with_cycles_are_compared():
+    def family(last):
+        parent = Loose([])
+        parent.value += [Loose((parent, number)) for number in (*range(BULK_MIN), last)]
+        return parent
+
+    assert (is_same(family(0), family(0)), is_same(family(0), family(1))) == (True, False)
+
+
+# --- rows -----------------------------------------------------------------------------------------------
+
+
+class Place(NamedTuple):
+    lat: float
+    lon: float
+
+
+class DriverRow(collections.abc.Sequence):
+    """Like SQLAlchemy's row, it is no tuple."""
+
+    def __init__(self, names, items):
+        self._fields, self._items = names, items
+
+    def __getitem__(self, index):
+        return self._items[index]
+
+    def __len__(self):
+        return len(self._items)
+
+
+class Query:
+    """It has no length, and is no iterator."""
+
+    def __init__(self, rows):
+        self._rows = rows
+
+    def __iter__(self):
+        yield from self._rows
+
+
+def rows_of(*names):
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        database.row_factory = sqlite3.Row
+        selected = database.execute("select 1.5 as {}, 2.5 as {}".format(*names)).fetchone()
+    keyed = type("DictRow", (list,), {"keys": lambda _: iter(names), "__slots__": ()})
+    return [collections.namedtuple("Row", names)(1.5, 2.5), DriverRow(names, (1.5, 2.5)), selected, keyed([1.5, 2.5])]  # noqa: PYI024
+
+
+def row_nestings(row):
+    return [
+        (Place, row), (Place | None, row), (list[Place], [row] * BULK_MIN), (dict[str, Place], {"a": row}),
+        (tuple[int, Place], (1, row)), (Page[Place], {"item": row}), (Page[Place], SimpleNamespace(item=row)),
+        (Page[list[Place]], {"item": Query([row])}), (list[Place], [*[Place(1.5, 2.5)] * BULK_MIN, row]),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize("names", [("lon", "lat"), ("longitude", "latitude"), ("lat", "height"), ("lon", "avg_1")])
+def test_a_row_with_other_names_does_not_become_a_named_tuple(library, names):
+    for row in rows_of(*names):
+        for annotation, result in row_nestings(row):
+            new = today(annotation, result)
+            assert new.result is result or new.error is TypeError, (annotation, row)
+
+
+def test_a_row_with_the_same_names_or_generated_ones_is_stored_as_before(library):
+    for row in [*rows_of("lat", "lon"), *rows_of("max", "avg_1"), DriverRow(("min(a)", "?column?"), (1.5, 2.5))]:
+        for case in [*row_nestings(row), (tuple[float, float], row)]:
+            assert today(*case) == released(*case), case
+    assert today(Place, rows_of("lat", "lon")[0]) == Outcome(Place(1.5, 2.5), "[1.5,2.5]")
+
+
+def test_a_name_that_looks_generated_counts_if_the_named_tuple_has_it():
+    class Address(NamedTuple):
+        line_1: str
+        line_2: str
+
+    assert today(Address, DriverRow(("line_2", "line_1"), ("b", "a"))).stored is None
+
+
+def test_the_rows_of_a_cursor_are_compared_although_it_gives_them_once():
+    swapped, fitting = rows_of("lon", "lat")[0], rows_of("lat", "lon")[0]
+    assert today(list[Place] | None, Query(iter([swapped]))) == Outcome([swapped])
+    assert today(list[Place], Query(iter([fitting]))) == Outcome([fitting], "[[1.5,2.5]]")
+
+
+# --- attributes that are no data ------------------------------------------------------------------------
+
+
+def test_a_record_that_holds_a_logger_or_a_stream_is_stored(library, monkeypatch):
+    log = logging.getLogger(f"{__name__}.held")
+    monkeypatch.setattr(log, "handlers", [logging.StreamHandler(io.StringIO())])
+    for held in (log, logging.LoggerAdapter(log, {}), log.handlers[0].stream, [log]):
+
+        @dataclasses.dataclass
+        class Report:
+            total: int
+
+            def __post_init__(self):
+                self._log = held  # noqa: B023  # used within this turn
+
+        for case in [*nestings(Report, Report(1)), (Report, {"total": 1})]:
+            assert today(*case).stored, (held, case)
+
+
+def test_a_record_with_what_json_cannot_hold_is_returned_as_it_is(library):
+    numbers = iter([1])
+    for result in (Loose(logging.getLogger()), having(Loose(1), _numbers=numbers), having(Loose(1), numbers=numbers)):
+        new = today(Loose, result)
+        assert (new.result is result, new.stored) == (True, None)
+    assert [*numbers] == [1]
+    assert today(Loose, Loose(iter([1]))).error is TypeError
+
+
+# --- bytes ----------------------------------------------------------------------------------------------
+
+BINARY = bytes(range(256))
+
+
+@dataclasses.dataclass
+class Blob:
+    data: bytes
+
+
+class KeyedBlob(TypedDict):
+    data: bytes
+
+
+class Upload(pydantic.BaseModel, strict=True):
+    data: bytes = pydantic.Field(alias="Data", max_length=len(BINARY))
+    at: datetime = NOON.replace(tzinfo=None)
+    price: Decimal = Decimal("1.50")
+    level: Level = Level.LOW
+    limit: float = float("inf")
+    place: Place = Place(1.0, 2.0)
+    parts: list["Upload"] = []
+
+
+def binary_results(data):
+    kinds = [
+        (bytes | None, data), (str | bytes, data), (list[bytes], [data, b"", b"abcd"]), (set[bytes], {data}),
+        (dict[bytes, int], {data: 1}), (dict[date, bytes], {DAY: data}), (tuple[str, bytes], ("/w==", data)),
+        (Blob, Blob(data)), (dict[str, Any], {"$bytes": "/w==", "b": data}), (Upload, Upload(Data=data)),
+    ]  # fmt: skip
+    return [
+        (Blob, Blob(data)), (KeyedBlob, {"data": data}), (Upload, Upload(Data=data, parts=[Upload(Data=data)])),
+        (pydantic.RootModel[bytes], pydantic.RootModel[bytes](data)),
+        *((Page[kind], Page[kind](item=item)) for kind, item in kinds),
+    ]  # fmt: skip
+
+
+def test_binary_bytes_are_stored_in_a_form_that_older_clients_take_for_a_miss():
+    for case in binary_results(BINARY):
+        for annotation, result in nestings(*case)[:2]:
+            new, old = today(annotation, result), outcome(released_client("76cc7dd4"), annotation, result)
+            assert (bool(new.stored), repr(new.result)) == (True, repr(result))
+            assert repr(serializer_of(zephyr.client, annotation).loads(new.stored.encode())) == repr(result)
+            if old.stored:
+                assert new.stored == old.stored
+                continue
+            for loads in (json.loads, serializer_of(released_client("76cc7dd4"), annotation).loads):
+                with pytest.raises(ValueError, match=r"Invalid JSON|Expecting value"):
+                    loads(new.stored)
+
+
+def test_bytes_that_were_stored_as_text_still_are(library):
+    stored = 0
+    for case in binary_results(b"abcd"):
+        for annotation, result in nestings(*case)[:2]:
+            if (old := outcome(released_client("76cc7dd4"), annotation, result)).stored:
+                new = today(annotation, result)
+                assert (new.stored, repr(new.result)) == (old.stored, repr(result))
+                stored += 1
+    assert stored
+
+
+def test_bytes_do_not_let_a_lossy_result_be_stored():
+    for kind, item in [(pydantic.SecretBytes, BINARY), (Any, DAY), (datetime, NOON.astimezone(ZoneInfo("Asia/Tokyo")))]:
+        model = Page[tuple[bytes, kind]]
+        assert today(model, model(item=(BINARY, item))).stored is None

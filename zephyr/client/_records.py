@@ -8,7 +8,9 @@ import functools
 import inspect
 import io
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from enum import Enum
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 CLASSES_MAX = 1024
@@ -20,6 +22,10 @@ _BOOKKEEPING = {
     *("_attrs_cached_hash", "_sa_instance_state"),
 }
 """Attributes that Python, pydantic, attrs and SQLAlchemy keep for themselves."""
+_MUTABLE = frozenset({list, deque, dict, OrderedDict, defaultdict})
+_WITH_ITEMS = (list, tuple, set, frozenset)
+_WITHOUT_DATA = (type, Enum)
+_UNSET = object()
 
 
 class _Layout(NamedTuple):
@@ -27,16 +33,34 @@ class _Layout(NamedTuple):
     slots: dict[str, Any]
     skipped: set[str]
     """Attributes that are no data, such as cached properties."""
+    all_slots: dict[str, Any]
+    """Also those that are no data."""
+    fields: tuple[str, ...]
+    """The attributes that the class declares, and that a serializer reads."""
+    is_plain: bool
+    """Whether a bare instance with the same attributes is a copy. That is much cheaper than `copy.copy`."""
+    has_finalizer: bool
 
 
 @functools.lru_cache(CLASSES_MAX)
 def _layout(kind: Any) -> _Layout:
     members = {name: item for base in reversed(kind.__mro__) for name, item in vars(base).items()}
+    slots = {name: item for name, item in members.items() if inspect.ismemberdescriptor(item)}
+    fields = members.get("__pydantic_fields__") or members.get("__dataclass_fields__") or members.get("__fields__")
+    has_own_copy = "__copy__" in members and not _is_of_pydantic(members["__copy__"])
     return _Layout(
         any(mark in members for mark in _MARKS),
-        {name: item for name, item in members.items() if inspect.ismemberdescriptor(item) and name not in _BOOKKEEPING},
+        {name: item for name, item in slots.items() if name not in _BOOKKEEPING},
         _BOOKKEEPING | {name for name, item in members.items() if "cached" in type(item).__name__},
+        {name: item for name, item in slots.items() if name not in ("__dict__", "__weakref__")},
+        tuple(fields if isinstance(fields, dict) else (field.name for field in members.get("__attrs_attrs__", ()))),
+        kind.__new__ is object.__new__ and not has_own_copy,
+        "__del__" in members,
     )
+
+
+def _is_of_pydantic(method: object) -> bool:
+    return str(getattr(method, "__module__", "")).startswith("pydantic.")
 
 
 def is_record(value: Any) -> bool:
@@ -49,6 +73,50 @@ def attributes_of(value: Any) -> dict[str, Any]:
     layout = _layout(value.__class__)
     found = {name: item for name, item in getattr(value, "__dict__", {}).items() if name not in layout.skipped}
     return found | {name: getattr(value, name) for name in layout.slots if hasattr(value, name)}
+
+
+def attribute_columns(values: Sequence[Any]) -> tuple[list[str], list[Any]] | None:
+    """Return the names and the data of `attributes_of` for many objects of one class, one attribute after the other.
+
+    Return None if the objects differ in which attributes they have.
+    """
+    layout = _layout(values[0].__class__)
+    try:
+        names = [*layout.slots]
+        columns = [[*map(attrgetter(name), values)] for name in names]
+        if hasattr(values[0], "__dict__"):
+            held = [*map(vars, values)]
+            further = sorted(set().union(*held) - layout.skipped)
+            names += further
+            columns += [[*map(itemgetter(name), held)] for name in further]
+    except (AttributeError, KeyError):
+        return None
+    return names, columns
+
+
+def holds_iterator(value: object) -> bool:
+    """Tell whether a serializer may meet an iterator. It reads the declared fields of a record, and no others."""
+    pending, seen, leaves = [value], set[int](), set[type](ATOMS)
+    while pending:
+        item: Any = pending.pop()
+        if type(item) in leaves or id(item) in seen:
+            continue
+        seen.add(id(item))
+        if isinstance(item, dict):
+            pending += item.values()
+        elif isinstance(item, _WITH_ITEMS):
+            pending += item
+        elif hasattr(type(item), "__next__"):
+            return True
+        elif (held := getattr(item, "__dict__", None)) is None or isinstance(item, _WITHOUT_DATA):
+            leaves.add(type(item))
+        elif (layout := _layout(item.__class__)).is_record:
+            pending += map(held.get, layout.fields)
+        else:  # A class with its own serializer may wrap one. A logger's streams, further down, are no part of it.
+            pending += [
+                part for part in held.values() if isinstance(part, Iterator) and not isinstance(part, io.IOBase)
+            ]
+    return False
 
 
 def names_by_alias(record: object) -> dict[str, str]:
@@ -87,11 +155,11 @@ class Original:
 
     def restored(self) -> object:
         """Return the result, with a list in the place of each iterator that has been used."""
-        return _copied(self._result, self._replayed, {}) if self._drawn else self._result
+        return _Copier(self._replayed).copy(self._result) if self._drawn else self._result
 
     def _copy_of(self, value: object) -> object:
         try:
-            return _copied(value, self._drawing, {})
+            return _Copier(self._drawing).copy(value)
         except Exception:  # noqa: BLE001  # from the application's classes
             return value
 
@@ -102,32 +170,63 @@ class Original:
             yield self._copy_of(item)
 
     def _replayed(self, iterator: Iterator[object]) -> object:
-        return _copied(self._drawn[id(iterator)], self._replayed, {}) if id(iterator) in self._drawn else iterator
+        return _Copier(self._replayed).copy(self._drawn[id(iterator)]) if id(iterator) in self._drawn else iterator
 
 
-def _copied(value: Any, for_iterator: Callable[[Iterator[object]], object], copies: dict[int, Any]) -> Any:
-    """Copy containers and records. Unlike `deepcopy`, share all else, which may be a lock or a database's session."""
-    kind = type(value)
-    if kind in ATOMS:
+class _Copier:
+    """Copies containers and records. Unlike `deepcopy`, it shares all else, which may be a lock or a session."""
+
+    def __init__(self, for_iterator: Callable[[Iterator[object]], object]) -> None:
+        self._for_iterator = for_iterator
+        self._copies: dict[int, Any] = {}
+        self._shared: set[type] = set(ATOMS)
+        """The types that are known to need no copy."""
+
+    def copy(self, value: Any) -> Any:
+        kind, shared = type(value), self._shared
+        if kind in shared:
+            return value
+        if id(value) in self._copies:
+            return self._copies[id(value)]
+        if kind in _MUTABLE:
+            new = self._copies[id(value)] = value.copy()
+            for place, item in value.items() if isinstance(value, dict) else enumerate(value):
+                if type(item) not in shared:
+                    new[place] = self.copy(item)
+            return new
+        layout = _layout(value.__class__)
+        return self._record(value, layout) if layout.is_record and not layout.has_finalizer else self._other(value)
+
+    def _other(self, value: Any) -> Any:
+        kind, shared = type(value), self._shared
+        if kind is tuple or (isinstance(value, tuple) and hasattr(kind, "_fields") and not attributes_of(value)):
+            return value if shared.issuperset(map(type, value)) else tuple.__new__(kind, map(self.copy, value))
+        if isinstance(value, Iterator) and not isinstance(value, io.IOBase):
+            return self._for_iterator(value)
+        if kind is set:
+            return value.copy()
+        if value.__class__ is kind and not isinstance(value, tuple):
+            shared.add(kind)
         return value
-    if id(value) in copies:
-        return copies[id(value)]
-    if kind is tuple or (isinstance(value, tuple) and hasattr(kind, "_fields") and not attributes_of(value)):
-        return tuple.__new__(kind, [_copied(item, for_iterator, copies) for item in value])
-    if kind in (list, deque, dict, OrderedDict, defaultdict):
-        new = copies[id(value)] = value.copy()
-        for place, item in value.items() if isinstance(value, dict) else enumerate(value):
-            new[place] = _copied(item, for_iterator, copies)
+
+    def _record(self, value: Any, layout: _Layout) -> Any:
+        kind, shared = type(value), self._shared
+        is_plain = layout.is_plain and value.__class__ is kind
+        if (new := object.__new__(kind) if is_plain else copy.copy(value)) is value:
+            return value
+        self._copies[id(value)] = new
+        if held := getattr(value, "__dict__", None):
+            copied = vars(new)
+            if is_plain:
+                copied.update(held)
+            for name, item in held.items():
+                if type(item) not in shared and name not in layout.skipped:
+                    copied[name] = self.copy(item)
+        for name, slot in layout.all_slots.items():
+            if (item := getattr(value, name, _UNSET)) is _UNSET:
+                continue
+            if type(item) not in shared:
+                slot.__set__(new, item.copy() if type(item) is set else self.copy(item))
+            elif is_plain:
+                slot.__set__(new, item)
         return new
-    if is_record(value) and not hasattr(kind, "__del__") and (new := copy.copy(value)) is not value:
-        copies[id(value)] = new
-        slots = _layout(value.__class__).slots
-        for name, item in attributes_of(value).items():
-            if name in slots:
-                slots[name].__set__(new, _copied(item, for_iterator, copies))
-            else:
-                vars(new)[name] = _copied(item, for_iterator, copies)
-        return new
-    if isinstance(value, Iterator) and not isinstance(value, io.IOBase):
-        return for_iterator(value)
-    return value.copy() if kind is set else value

@@ -8,16 +8,18 @@ JSON can lose masked secrets, undeclared attributes, and types below `Any`.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator
-from enum import Enum
+from collections import deque
+from collections.abc import Callable, Iterable, Sized
 from functools import partial
 from importlib import import_module
-from typing import Any, NamedTuple
+from types import UnionType
+from typing import Any, NamedTuple, Union, get_args, get_origin
 
+from zephyr.client import _binary_json
 from zephyr.client._definitions import evaluated, globals_of, locals_of, signature_of
 from zephyr.client._keys import have_one_form
 from zephyr.client._policy import UnstorableError
-from zephyr.client._records import Original
+from zephyr.client._records import Original, holds_iterator, is_record
 
 PYDANTIC_MIN = (2, 11)
 """The first version that can read fields by their names although they have aliases."""
@@ -31,6 +33,8 @@ class _Codec(NamedTuple):
     decode: Callable[[Any], Any]
     refusal: type[Exception] = ValueError
     """What `convert` raises. In older versions of msgspec, that is no ValueError."""
+    encode_binary: Callable[[Any], bytes] | None = None
+    """Tried only if `encode` does not keep a value, because older clients cannot read its form."""
 
 
 class TypedJson:
@@ -45,6 +49,7 @@ class TypedJson:
         self._globals = globals_of(function)
         self._locals = locals_of(function)
         self._codec: _Codec | None = None
+        self._wants_items = False
         try:
             self._build()
         except NameError:  # For example, a method's own class, which is defined by the time of the first call.
@@ -53,9 +58,19 @@ class TypedJson:
     def dumps(self, result: object, /) -> str:
         """Raises TypeError if the result contradicts the annotation, and UnstorableError if it would change."""
         # Imported late, because it needs decimal and uuid, which would slow down each start of the CLI.
-        from zephyr.client._lossless import is_lossless, is_same  # noqa: PLC0415
+        from zephyr.client._lossless import is_lossless  # noqa: PLC0415
 
-        codec, original = self._built(), Original(result)
+        codec = self._built()
+        if (
+            self._wants_items
+            and isinstance(result, Iterable)
+            and not isinstance(result, Sized)
+            and not is_record(result)
+        ):
+            result = iter(
+                result
+            )  # A query or a cursor may give its rows only once, and they are needed for comparison.
+        original = Original(result)
         try:
             value = codec.convert(original.working_copy())
         except (codec.refusal, ValueError, TypeError) as error:
@@ -67,19 +82,12 @@ class TypedJson:
             if original.has_used_iterator:  # It may have raised this, and the result lacks its remaining items.
                 raise
             raise UnstorableError(original.restored(), f"a validator raised {type(error).__name__}") from error
-        if _holds_iterator(value):
+        if holds_iterator(value):
             raise TypeError(f"{self._name} returned an iterator, which storing would use up: annotate it as a list")
         result = original.restored()
         if not is_lossless(result, value):
             raise UnstorableError(result, "its return annotation would drop or change data: return that very type")
-        try:
-            text = codec.encode(value).decode()
-            if is_same(value, codec.decode(text)):
-                return text
-            reason = "JSON would change it: annotate its exact types, and tag similar ones in a union"
-        except Exception as error:  # noqa: BLE001  # a validator may not expect the stored form
-            reason = f"it cannot be written as JSON and read: {type(error).__name__}"
-        raise UnstorableError(result if is_same(result, value) else value, reason)
+        return _exact_text(codec, value, result)
 
     def loads(self, data: str | bytes, /) -> Any:
         """Raises ValueError if a stored value does not fit the annotation."""
@@ -93,6 +101,7 @@ class TypedJson:
 
     def _build(self) -> _Codec:
         kind = evaluated(self._annotation, self._globals, self._locals)
+        self._wants_items = _is_collection(kind)
         refusals = []
         for make in (_by_pydantic, _by_msgspec):
             try:
@@ -108,23 +117,32 @@ class TypedJson:
         raise ImportError(f"typed=True needs pydantic {'.'.join(map(str, PYDANTIC_MIN))} or msgspec: {INSTALL}")
 
 
-def _holds_iterator(value: object) -> bool:
-    pending, seen = [value], set()
-    while pending:
-        if isinstance(item := pending.pop(), Iterator):
-            return True
-        if not isinstance(item, str | int | float | type | Enum) and id(item) not in seen:
-            seen.add(id(item))
-            if isinstance(item, list | tuple | set | frozenset):
-                pending += item
-            else:
-                pending += (item if isinstance(item, dict) else getattr(item, "__dict__", {})).values()
-    return False
+def _exact_text(codec: _Codec, value: object, result: object) -> str:
+    """Return the first form of a converted result that reads back the same. Raises UnstorableError."""
+    from zephyr.client._lossless import is_same  # noqa: PLC0415
+
+    reasons = []
+    for encode in filter(None, (codec.encode, codec.encode_binary)):
+        try:
+            text = encode(value).decode()
+            if is_same(value, codec.decode(text)):
+                return text
+            reasons.append("JSON would change it: annotate its exact types, and tag similar ones in a union")
+        except Exception as error:  # noqa: BLE001, PERF203  # a validator may not expect the stored form
+            reasons.append(f"it cannot be written as JSON and read: {type(error).__name__}")
+    raise UnstorableError(result if is_same(result, value) else value, reasons[0])
+
+
+def _is_collection(kind: Any) -> bool:
+    """Tell whether an annotation asks only for the items of a result."""
+    if get_origin(kind) in (Union, UnionType):
+        return all(member is type(None) or _is_collection(member) for member in get_args(kind))
+    return (get_origin(kind) or kind) in (list, tuple, set, frozenset, deque)
 
 
 def _reads_back_equal(codec: _Codec, value: object) -> bool:
     """Tell whether a value fits the schema. JSON may still lose what its `==` overlooks."""
-    if _holds_iterator(value):
+    if holds_iterator(value):
         return False
     try:
         read = codec.decode(codec.encode(value))
@@ -142,10 +160,17 @@ def _by_pydantic(kind: Any) -> _Codec:
         adapter = pydantic.TypeAdapter(kind, config=config)
     except pydantic.PydanticUserError:  # A model or dataclass takes only its own configuration.
         adapter = pydantic.TypeAdapter(kind)
+
+    def decode(data: str | bytes) -> Any:
+        if _binary_json.is_binary(data):
+            return _binary_json.decode(adapter, data)
+        return adapter.validate_json(data, by_alias=False, by_name=True)
+
     return _Codec(
         adapter.validate_python,
         partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error"),
-        partial(adapter.validate_json, by_alias=False, by_name=True),
+        decode,
+        encode_binary=partial(_binary_json.encode, adapter),
     )
 
 
