@@ -1,9 +1,11 @@
-"""The application's CPU time for a hit of a cached function, beside redis-py's companions on our Redis port."""
+"""The application's CPU time for a hit of a cached function, and for storing a large typed result."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from importlib import import_module
@@ -11,9 +13,31 @@ from typing import Any
 
 from bench.rows import ROUNDS, Measured, median, row
 from bench.servers import Nodes, Server
+from tools import releases
 from zephyr.client import AsyncClient, Client
 
 HITS = 1000
+BEFORE_LOSSLESS = "284a5ee9"
+"""Release 0.6.0, which compared a result with its stored form only by `==`."""
+STORE_MODELS = """
+import time, pydantic
+from zephyr.client._typed import TypedJson
+
+class Product(pydantic.BaseModel):
+    id: int
+    name: str
+    price: float
+    tags: list[str]
+
+def products(count=10_000) -> list[Product]:
+    return [Product(id=at, name=f"product {at}", price=at / 4, tags=["new", f"shelf {at}"]) for at in range(count)]
+
+serializer, result = TypedJson(products, "products"), products()
+serializer.dumps(products(1))
+began_s = time.process_time()
+serializer.dumps(result)
+print(time.process_time() - began_s)
+"""
 
 
 def _report(customer: int) -> dict[str, int]:
@@ -63,3 +87,16 @@ def cached_hit() -> Measured:
     return Measured(
         max(ratios), f"{us[0]:.0f} and {us[2]:.0f} µs", f"{us[1]:.0f} and {us[3]:.0f} µs", details={"ratios": ratios}
     )
+
+
+@row("cached-store", "checking and encoding 10,000 models for typed=True", baseline="0.6.0", unit="x CPU", high=2)
+def cached_store() -> Measured:
+    """Run each release in a process of its own, because their packages have one name."""
+    pythons = (sys.executable,), releases.python(BEFORE_LOSSLESS)
+    rounds = [
+        [float(subprocess.check_output([*python, "-c", STORE_MODELS], cwd=releases.ROOT)) for python in pythons]
+        for _ in range(ROUNDS)
+    ]
+    ours_s, released_s = map(median, zip(*rounds, strict=True))
+    ratio = median(ours / released for ours, released in rounds)
+    return Measured(ratio, f"{ours_s * 1000:.0f} ms", f"{released_s * 1000:.0f} ms")
