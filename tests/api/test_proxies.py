@@ -13,7 +13,9 @@ from urllib.parse import unquote_to_bytes
 
 import pytest
 
-from tests.support.api.http_server import DEADLINE_S, Client, Served, a_lonely_node, serving
+from tests.support.api.http_server import DEADLINE_S, Client, a_lonely_node, serving
+from tests.support.resp import wire
+from zephyr.config import parse_address
 from zephyr.local.etcd import free_port
 
 EXAMPLES = Path(__file__).parents[2] / "deploy" / "proxies"
@@ -40,11 +42,11 @@ async def is_listening(port: int) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def behind(program: str, served: Served, folder: Path, other_port: int | None = None) -> AsyncIterator[int]:
+async def behind(program: str, node_port: int, folder: Path, other_port: int | None = None) -> AsyncIterator[int]:
     """Run a proxy with its example before one node, or two."""
     if shutil.which(program) is None:
         pytest.skip(f"{program} is not installed")
-    port, node_port = free_port(), served.address[1]
+    port = free_port()
     name, flags = {
         "nginx": ("nginx.conf", ["-p", str(folder), "-e", "stderr", "-g", f"daemon off; pid {folder}/pid;", "-c"]),
         "haproxy": ("haproxy.cfg", ["-f"]),
@@ -70,7 +72,7 @@ async def behind(program: str, served: Served, folder: Path, other_port: int | N
 async def test_keys_and_entity_tags_survive_a_proxy(program, tmp_path):
     async with (
         serving(real_node=a_lonely_node()) as served,
-        behind(program, served, tmp_path) as port,
+        behind(program, served.address[1], tmp_path) as port,
         connected(port) as client,
     ):
         for spelling in SPELLINGS:
@@ -107,7 +109,7 @@ async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(progr
     async with (
         serving(real_node=a_lonely_node()) as served,
         await asyncio.get_running_loop().create_server(Paused, "127.0.0.1", 0) as paused,
-        behind(program, served, tmp_path, paused.sockets[0].getsockname()[1]) as port,
+        behind(program, served.address[1], tmp_path, paused.sockets[0].getsockname()[1]) as port,
     ):
         for method in ("PUT", "PUT", "GET", "GET", "DELETE", "DELETE"):
             async with connected(port) as client:
@@ -121,7 +123,7 @@ async def test_a_body_that_follows_its_headers_is_repeated_too(program, size, tm
     with socket.create_server(("127.0.0.1", 0)) as paused:
         async with (
             serving(real_node=a_lonely_node()) as served,
-            behind(program, served, tmp_path, paused.getsockname()[1]) as port,
+            behind(program, served.address[1], tmp_path, paused.getsockname()[1]) as port,
         ):
             for key in (b"a", b"b"):
                 async with connected(port) as client:
@@ -138,7 +140,7 @@ async def test_a_silent_machine_fails_no_request(program, tmp_path):
     with socket.create_server(("127.0.0.1", 0), backlog=0) as silent, socket.create_connection(silent.getsockname()):
         async with (
             serving(real_node=a_lonely_node()) as served,
-            behind(program, served, tmp_path, silent.getsockname()[1]) as port,
+            behind(program, served.address[1], tmp_path, silent.getsockname()[1]) as port,
         ):
             for _ in range(2):
                 async with connected(port) as client:
@@ -149,10 +151,26 @@ async def test_a_silent_machine_fails_no_request(program, tmp_path):
 async def test_a_dead_node_fails_no_request(program, tmp_path):
     async with (
         serving(real_node=a_lonely_node()) as served,
-        behind(program, served, tmp_path, free_port()) as port,
+        behind(program, served.address[1], tmp_path, free_port()) as port,
     ):
         for _ in range(4):
             async with connected(port) as client:
                 assert (await client.ask("POST", "/kv/n?incr=1", b"")).status == 200
         async with connected(port) as client:
             assert (await client.ask("GET", "/kv/n")).body == b"4"
+
+
+@pytest.mark.parametrize("program", ["nginx", "haproxy"])
+async def test_a_change_passes_while_its_stream_is_open(program, tmp_path):
+    async with (
+        wire.serving() as served,
+        behind(program, parse_address(served.http.bound_address)[1], tmp_path) as port,
+        connected(port) as stream,
+        connected(port) as client,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        stream.send(b"GET /changes?prefix=flags HTTP/1.1\r\nHost: h\r\n\r\n")
+        await stream.reader.readuntil(b'"reset":true')
+        tag = (await client.ask("PUT", "/kv/flags", b"on")).headers["etag"]
+        await stream.reader.readuntil(b'"flags":' + tag.encode())
+        assert not stream.reader.at_eof()

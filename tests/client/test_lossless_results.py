@@ -524,3 +524,8 @@ def test_bytes_do_not_let_a_lossy_result_be_stored():
     for kind, item in [(pydantic.SecretBytes, BINARY), (Any, DAY), (datetime, NOON.astimezone(ZoneInfo("Asia/Tokyo")))]:
         model = Page[tuple[bytes, kind]]
         assert today(model, model(item=(BINARY, item))).stored is None
+
+
+def test_the_stored_form_of_binary_bytes_is_no_json_and_stays_readable():
+    stored = 'binary:{"data":{"$bytes":"/w=="}}'
+    assert today(Blob, Blob(b"\xff")) == Outcome(Blob(b"\xff"), stored)
