@@ -1,7 +1,8 @@
-"""The two attempts of a hedged read on real sockets, in both clients."""
+"""The two attempts of a hedged read, and the watch over a write, on real sockets, in both clients."""
 
 import asyncio
 import contextlib
+import logging
 import socket
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import pytest
 from tests.support.cli.scripted_node import server_tls
 from tests.support.clients.both_clients import CLIENTS
 from tests.support.clients.hanging_node import PROGRAM, STAGES, HangingNode
-from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
+from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, Client, UnavailableError
 
 BOTH = pytest.mark.parametrize("kind", CLIENTS)
@@ -83,13 +84,63 @@ async def test_a_cancelled_read_stays_cancelled_and_ends_both_attempts(has_won, 
             await until(lambda: not one.open and not other.open)
 
 
-async def test_reads_that_would_fill_a_given_session_leave_room_for_their_hedges(monkeypatch):
+@pytest.mark.parametrize("limit", [2, 10, 20])
+async def test_reads_that_would_fill_a_given_session_leave_room_for_their_hedges(limit, monkeypatch):
     monkeypatch.setattr("zephyr.client._hedging.SAVED_HEDGES_MAX", 100)
     with HangingNode(b"hung", None, "head") as hung, HangingNode(b"well") as well:
         resolver = aiohttp.ThreadedResolver()  # The default one leaves a thread of pycares behind.
-        session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=20, resolver=resolver))
+        session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=limit, resolver=resolver))
         async with session, connect(AsyncClient, hung, well, session=session) as cache:
             assert set(await asyncio.wait_for(asyncio.gather(*map(cache.get, "k" * 25)), WAIT_MAX_S)) == {b"well"}
+
+
+async def test_a_given_session_with_one_connection_still_works():
+    with HangingNode(b"a") as node:
+        connector = aiohttp.TCPConnector(limit=1, resolver=aiohttp.ThreadedResolver())
+        async with aiohttp.ClientSession(connector=connector) as session:
+            assert await asyncio.wait_for(connect(AsyncClient, node, session=session).get("k"), WAIT_MAX_S) == b"a"
+
+
+@contextlib.asynccontextmanager
+async def stuck_writes(kind, count, monkeypatch, **options):
+    """Yield a client with writes that wait at its first node. In the end they get that node's response."""
+    monkeypatch.setattr("zephyr.client._write_watch.PROBE_WAIT_S", 0.01)
+    monkeypatch.setattr("zephyr.client._write_watch.ABANDON_AFTER_S", 0.01)
+    thaw, arrived = threading.Event(), []
+    with HangingNode(b"0") as hung, HangingNode(b"1") as well:
+        hung.before_response = lambda target: arrived.append(target) or thaw.wait(NEVER_S)
+        well.before_response = lambda _target: block_until(lambda: arrived.count(b"/kv/n?incr=1") == count)
+        async with connect(kind, hung, well, **options) as cache:
+            sent = asyncio.gather(*(cache.incr("n") for _ in range(count)))
+            try:
+                await until(lambda: arrived.count(b"/kv/n?incr=1") == count)
+                yield cache
+            finally:
+                thaw.set()
+            assert await sent == [0] * count
+
+
+@BOTH
+async def test_a_new_write_avoids_the_node_at_which_another_waits(kind, monkeypatch, caplog):
+    caplog.set_level(logging.INFO, "zephyr.client")
+    async with stuck_writes(kind, 1, monkeypatch) as cache:
+        await until(lambda: "is silent" in caplog.text)
+        assert await cache.incr("n") == 1
+
+
+async def test_writes_at_a_silent_node_hold_no_turns_and_the_limit_holds_again_afterwards(monkeypatch):
+    monkeypatch.setattr("zephyr.client.asynchronous.IN_FLIGHT_MAX", 3)
+    async with stuck_writes(AsyncClient, 3, monkeypatch) as cache:
+        assert await asyncio.wait_for(cache.incr("n"), WAIT_MAX_S) == 1
+    assert cache._drivers.current()._turns._value == 3
+
+
+async def test_one_spare_connection_is_enough_to_leave_the_node_of_waiting_writes(monkeypatch, caplog):
+    caplog.set_level(logging.INFO, "zephyr.client")
+    connector = aiohttp.TCPConnector(limit=3, resolver=aiohttp.ThreadedResolver())
+    session = aiohttp.ClientSession(connector=connector)
+    async with session, stuck_writes(AsyncClient, 2, monkeypatch, session=session):
+        await until(lambda: "is silent" in caplog.text)
 
 
 def test_a_pooled_connection_does_not_keep_its_client_alive(monkeypatch):

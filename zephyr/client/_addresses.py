@@ -1,7 +1,7 @@
 """What a client knows of each of its addresses, and the failover order that follows from that.
 
 Each URL is a `Host`, with an `Address` for each IP address that it stands for. Both have a *place*, and
-the failover order sorts by it. The first address is the *home* node.
+the failover order sorts by it, except that silent addresses come last. The first address is the *home* node.
 
 Threads and tasks share the table without a lock. A change only assigns fields of records, so none undoes another, and
 any mixture of two changes is a valid order.
@@ -57,6 +57,8 @@ class Address:
         """Among the failed addresses, the lowest is probed first."""
         self.is_silent = self.is_hung = False
         self.heard_s = -math.inf
+        self.checked_s = -math.inf
+        """When a check for a write last found it silent."""
         self.id = ""
         self.proxy_until_s = -math.inf
         self.facts: NodeFacts | None = None
@@ -111,7 +113,11 @@ class AddressTable:
         elif address.has_failed:
             address.has_failed = False
             self._revision = object()
-        address.is_silent = address.is_hung = False
+        if address.is_silent:
+            if self.view().order[address.host][:1] == (address,):
+                self._move_back([address.host])
+            address.is_silent = address.is_hung = False
+            self._move_back([address])
         if (node_id := result.headers.get(NODE_HEADER, address.id)) != address.id:
             if address.id:
                 address.proxy_until_s = now_s + PROXY_S
@@ -161,13 +167,8 @@ class AddressTable:
         self._revision = object()
 
     def demote(self, host: Host, address: Address | None = None) -> None:
-        """Put a host last because it has not served a request, and within it the address that was tried.
-
-        Silent ones stay behind them.
-        """
+        """Put a host last because it has not served a request, and within it the address that was tried."""
         self._move_back([host] if address is None else [address, host])
-        self._move_back(other for other in self.view().order[host] if other.is_silent)
-        self._move_back(other for other, own in self.view().order.items() if own and own[0].is_silent)
 
     def pass_over(self, address: Address) -> None:
         """Put an address that has failed its probe behind the others, and keep the home node."""
@@ -189,8 +190,8 @@ class AddressTable:
 
 def _view_of(hosts: list[Host]) -> View:
     """Derive the failover order."""
-    own = {host: tuple(sorted(host.addresses, key=lambda item: item.place)) for host in hosts}
-    ranked = sorted(hosts, key=lambda host: host.place)
+    own = {host: tuple(sorted(host.addresses, key=lambda item: (item.is_silent, item.place))) for host in hosts}
+    ranked = sorted(hosts, key=lambda host: (bool(own[host]) and own[host][0].is_silent, host.place))
     addresses = tuple(address for host in ranked for address in own[host])
     return View(
         order={host: own[host] for host in ranked},

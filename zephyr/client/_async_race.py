@@ -1,4 +1,4 @@
-"""Runs the two attempts of a hedged read for `AsyncClient`.
+"""Runs the two attempts of a hedged read for `AsyncClient`. The watch over a write takes the place of a second one.
 
 The first one stays in the caller's task, so a read that needs no hedge costs no task. A second one that wins
 interrupts that task, as `asyncio.timeout` does.
@@ -12,14 +12,14 @@ import math
 import sys
 from collections.abc import Callable
 
-from zephyr.client.failover import Hedge, Overtaken, Pause, Steps
+from zephyr.client.failover import Failed, Hedge, Overtaken, Pause, Steps
 
 CATCH_UP_S = 0.005
 """If the application has blocked the loop, the first response may be waiting already."""
 
 
 class AsyncRaces:
-    """The reads of one loop that have no second attempt yet. They share a timer, because few of them ever need it."""
+    """The requests of one loop that have no second attempt yet. They share a timer, because few ever need it."""
 
     def __init__(self) -> None:
         self.due_s: dict[AsyncRace, float] = {}
@@ -44,9 +44,9 @@ class AsyncRaces:
 
 
 class AsyncRace:
-    """The block around a read's first attempt. It ends early, without an exception, once there is a `winner`."""
+    """The block around a request's first attempt. It ends early, without an exception, once there is a `winner`."""
 
-    winner: Overtaken | None = None
+    winner: Overtaken | Failed | None = None
     _second: asyncio.Task[None] | None = None
 
     def __init__(self, races: AsyncRaces, hedge: Hedge, begin: Callable[[Steps[None]], asyncio.Task[None]]) -> None:

@@ -1,4 +1,4 @@
-"""Hedged reads: after what silence a second node is asked, and how often that may happen.
+"""After what silence a read asks a second node, or a write has its node checked, and how often that may happen.
 
 Threads share these objects without a lock. A lost update only makes a figure less exact.
 
@@ -25,23 +25,44 @@ SAVED_HEDGES_MAX = 2.0
 BORROWED_HEDGES_MAX = 20.0
 SPARE_HEDGE_EVERY_S = 2.0
 EXEMPTION_EVERY_S = 3.0
+CHECKS_PER_WRITE = 0.02
+SPARE_CHECK_EVERY_S = 60.0
+SAVED_CHECKS_MAX = 2.0
+CHECK_BACKOFF = 4
+PEAK_KEPT_S = 3.0
 
 
 class Latency:
-    """The moving average of one kind of read."""
+    """The moving average of one kind of request."""
 
     def __init__(self) -> None:
         self._usual_s = FIRST_LATENCY_S
 
     def add(self, took_s: float) -> None:
-        """Count a read that got a value or a miss."""
+        """Count a request that was answered."""
         limit_s = SAMPLE_SILENCES_MAX * (SILENCE_MIN_S + SILENCE_LATENCIES * self._usual_s)
         self._usual_s += (min(took_s, limit_s) - self._usual_s) * SAMPLE_WEIGHT
 
     def silence_s(self, timeout_s: float) -> float:
-        """Return for how long a read waits for one node alone."""
+        """Return for how long a request waits for one node alone."""
         steps = SILENCE_LATENCIES * self._usual_s // SILENCE_STEP_S
         return min(SILENCE_MIN_S, timeout_s * SILENCE_TIMEOUT_SHARE) + steps * SILENCE_STEP_S
+
+
+class PeakLatency:
+    """The longest latency of the last few seconds. An average hides that every fourth request is slow."""
+
+    def __init__(self) -> None:
+        self._took_s, self._until_s = 0.0, -math.inf
+
+    def add(self, took_s: float, now_s: float) -> None:
+        """Count a request that was answered."""
+        if took_s >= self.at(now_s):
+            self._took_s, self._until_s = took_s, now_s + PEAK_KEPT_S
+
+    def at(self, now_s: float) -> float:
+        """Return the peak, or 0 if it is too old."""
+        return self._took_s if now_s < self._until_s else 0.0
 
 
 class HedgeBudget:
@@ -68,4 +89,33 @@ class HedgeBudget:
         if tokens < 1 and not is_exempt and now_s < self._spent_s + SPARE_HEDGE_EVERY_S:
             return False
         self._tokens, self._spent_s = max(-BORROWED_HEDGES_MAX, tokens - 1), now_s
+        return True
+
+
+class CheckBudget:
+    """A token bucket that keeps checks of a node rare while writes are merely slow.
+
+    A check is free if its silence is far longer than that of the last one, and than any write since. So an empty bucket
+    only delays it.
+    """
+
+    def __init__(self) -> None:
+        self._tokens = SAVED_CHECKS_MAX
+        self._checked_s = -math.inf
+        self._free_after_s = 0.0
+
+    def earn(self, took_s: float) -> None:
+        """Count a write that has ended."""
+        self._tokens += CHECKS_PER_WRITE
+        self._free_after_s = max(self._free_after_s, 2 * took_s)
+
+    def try_begin(self, now_s: float, sent_s: float, quiet_s: float) -> bool:
+        """Return whether a write may begin a check. One that had been sent before the last check gets no token."""
+        tokens = min(self._tokens + (now_s - self._checked_s) / SPARE_CHECK_EVERY_S, SAVED_CHECKS_MAX)
+        is_paid = tokens >= 1 and sent_s > self._checked_s
+        if not is_paid and quiet_s < self._free_after_s:
+            return False
+        self._tokens = tokens - is_paid
+        self._checked_s = now_s
+        self._free_after_s = CHECK_BACKOFF * quiet_s
         return True

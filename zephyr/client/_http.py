@@ -123,8 +123,9 @@ class Connection:
         if self._watch is None:
             self._sock.sendall(data)
             return
-        while data:  # After a timeout, `sendall` does not tell how much it has sent.
-            data = data[self._patiently(self._sock.send, data) :]
+        rest = memoryview(data)
+        while rest:  # After a timeout, `sendall` does not tell how much it has sent.
+            rest = rest[self._patiently(self._sock.send, rest) :]
 
     def read_head(self, method: str) -> tuple[int, dict[str, str]]:
         """Return the status and headers of the final response, with names in lower case."""

@@ -1,4 +1,4 @@
-"""Runs the two attempts of a hedged read for `Client`.
+"""Runs the two attempts of a hedged read for `Client`. The watch over a write takes the place of a second one.
 
 The first one stays in the caller's thread, so a read that needs no hedge costs no thread. Once the second one has
 begun, both wait for their sockets in short slices, and the loser ends itself. No thread touches another's socket.
@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 
 from zephyr.client._http import Watch
-from zephyr.client.failover import Hedge, Overtaken, Steps
+from zephyr.client.failover import Failed, Hedge, Overtaken, Steps
 
 SLICE_S = 0.02
 
@@ -33,9 +33,9 @@ class Leash:
 
 
 class Race:
-    """The `Watch` of a read's first attempt."""
+    """The `Watch` of a request's first attempt."""
 
-    winner: Overtaken | None = None
+    winner: Overtaken | Failed | None = None
     second: Leash | None = None
 
     def __init__(self, hedge: Hedge, run: Callable[[Steps[None], Watch], None]) -> None:

@@ -11,6 +11,8 @@ Each attempt is hedged: after a silence, a second node is asked too.
     does so                                has answered nobody               is silent, and comes last
     does so within the time of a silence   has answered nobody               is hung too: its reads leave on credit
 
+Writes are not hedged, but `zephyr.client._write_watch` finds a silent node by them too.
+
 A *survey* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they are.
 """
 
@@ -22,10 +24,12 @@ from functools import partial
 from zephyr.client._addresses import Address
 from zephyr.client._hedging import HedgeBudget, Latency
 from zephyr.client._topology import NodeFacts, Quorums, SlotMap, slot_of
+from zephyr.client._write_watch import WriteWatch
 from zephyr.client.errors import ClientError
 from zephyr.client.failover import (
     PROBE,
     REFRESH_S,
+    SECOND_NODES_MAX,
     Attempts,
     Background,
     Failed,
@@ -35,7 +39,6 @@ from zephyr.client.failover import (
     Pause,
     Send,
     Steps,
-    log,
 )
 from zephyr.client.messages import Request, Response, is_miss
 from zephyr.client.urls import Url
@@ -47,14 +50,13 @@ CONNECTION_GAP_MAX_S = 10.0
 """If each node would get a read less often, its connections would expire. A new one costs more than the saved hop."""
 COLD_READS = 32
 GAP_WEIGHT = 1 / 16
-SECOND_NODES_MAX = 8
 BUDGET_POLL_S = 0.05
 START_OVER_S = 0.25
 START_OVER_MAX_S = 1.0
 
 
 class Router:
-    """Adds owners and hedges to the failover order."""
+    """Adds owners, hedges and the watch over writes to the failover order."""
 
     def __init__(self, urls: Sequence[Url], credentials: Mapping[str, str], *, is_shuffled: bool) -> None:
         self._nodes = Nodes(urls, is_shuffled=is_shuffled)
@@ -64,6 +66,7 @@ class Router:
         self._quorums = Quorums()
         self._of_keys, self._of_batches = Latency(), Latency()
         self._budget = HedgeBudget()
+        self._writes = WriteWatch(self._nodes, self._quorums, self._ask_facts)
         self._slots: SlotMap | None = None
         self._owners: tuple[list[Address | None], Sequence[int]] = [], ()
         """Nodes in the failover order of the last survey, and for each slot the position of its first owner there.
@@ -86,8 +89,11 @@ class Router:
 
     def _round(self, attempts: Attempts) -> Steps[Response | None]:
         read = attempts.request.read
-        if read is None or self.table.view().is_alone or self._quorums.is_weak(read.quorum):
+        if self.table.view().is_alone or self._quorums.is_weak(None if read is None else read.quorum):
             return self._nodes.in_order(attempts)
+        if read is None:
+            watched = partial(self._writes.attempt, may_abandon=attempts.may_abandon)
+            return self._nodes.in_order(attempts, watched if attempts.request.is_write else None)
         if read.key is None or not self._is_shuffled:
             return self._nodes.in_order(attempts, self._hedged)
         return self._from_owner(attempts, read.key)
@@ -146,8 +152,9 @@ class Router:
         is_known = node.facts is not None or monotonic_s() < node.asked_s + REFRESH_S
         return node.facts if is_known else (yield from self._ask_facts(node))
 
-    def _ask_facts(self, node: Address) -> Steps[NodeFacts | None]:
-        result = yield from self._nodes.attempt(node, self._asking._replace(target="/cluster/routing"))
+    def _ask_facts(self, node: Address, timeout_s: float = PROBE.timeout_s) -> Steps[NodeFacts | None]:
+        asking = self._asking._replace(target="/cluster/routing", timeout_s=timeout_s)
+        result = yield from self._nodes.attempt(node, asking)
         if not isinstance(result, Response) or result.is_transient:
             return None
         node.facts, node.asked_s = NodeFacts.read(result), monotonic_s()
@@ -176,11 +183,7 @@ class Router:
         now_s = monotonic_s()
         if now_s - node.heard_s < silence_s / 2:
             return
-        if not node.is_silent:
-            log.info("a node is silent, and another has answered instead: %r", f"{node.url} at {node.ip}")
-        if node is self.table.view().home:
-            self.table.prefer(second.node)
-        self.table.avoid(node, is_silent=True)
+        self._nodes.leave(node, second.node)
         if not node.is_hung and second.took_s < silence_s and self._budget.exempt(now_s):
             node.is_hung = True
 
@@ -191,7 +194,7 @@ class Router:
         again = request._replace(headers={**request.headers, **PROBE.headers})
         tried, is_paid, pause_s = [first], False, START_OVER_S
         while not self._quorums.is_weak(request.read.quorum):
-            if len(tried) > SECOND_NODES_MAX or (node := (yield from self._next_node(tried))) is None:
+            if len(tried) > SECOND_NODES_MAX or (node := (yield from self._nodes.next_after(tried))) is None:
                 yield Pause(pause_s)
                 tried, pause_s = [first], min(2 * pause_s, START_OVER_MAX_S)
                 continue
@@ -205,25 +208,6 @@ class Router:
                     return Overtaken(node, result, monotonic_s() - began_s)
                 is_paid = isinstance(result, Failed) and not result.was_sent
         return None
-
-    def _next_node(self, tried: list[Address]) -> Steps[Address | None]:
-        """Follow the failover order. Failed nodes come later, and another address of the first node comes last."""
-        doubtful: list[tuple[bool, Url, str, Address]] = []
-        for host in self.table.view().order:
-            if not host.addresses:
-                yield from self._nodes.resolve(host, PROBE.timeout_s)
-            for node in self.table.view().order[host]:
-                if node not in tried:
-                    if not (is_same := _may_be_same(tried[0], node)) and not node.has_failed:
-                        return node
-                    doubtful.append((is_same, node.url, node.ip, node))
-        return min(doubtful, key=lambda item: item[:3])[3] if doubtful else None
-
-
-def _may_be_same(one: Address, other: Address) -> bool:
-    if one.id and other.id:
-        return one.id == other.id
-    return one.host is other.host and (":" in one.ip) != (":" in other.ip)
 
 
 def _stands(response: Response) -> bool:

@@ -22,7 +22,7 @@ from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
-from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result, Send, Step, Steps
+from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response, Stats
 from zephyr.client.operations import Key, Operations, Options, Quorum, Ttl
 from zephyr.client.urls import Url
@@ -46,7 +46,7 @@ IN_FLIGHT_MAX = 100
 IDLE_CONNECTIONS_MAX = 2 * IN_FLIGHT_MAX
 """Each burst of reads divides differently among the nodes."""
 HEDGES_SHARE = 1 / 20
-"""Operations leave this share of a given session's connections to the second attempts of reads."""
+"""Operations leave this share of a given session's connections to hedges and checks, and at least one."""
 TURN_WAIT_MAX_S = 30.0
 RELEASE_WAIT_MAX_S = 0.25
 """How long an exception or a cancellation waits for its fill lease's removal, which then goes on in the background."""
@@ -281,7 +281,11 @@ class _LoopDriver:
         # A request's middlewares replace those of its session, for which aiohttp has no public name.
         self._middlewares = (*(getattr(session, "_middlewares", None) or ()), _once)
         limit = (session and session.connector and session.connector.limit) or sys.maxsize
-        self._turns = asyncio.Semaphore(min(IN_FLIGHT_MAX, limit - int(limit * HEDGES_SHARE)))
+        spare = min(max(1, int(limit * HEDGES_SHARE)), limit - 1)
+        self._turns = asyncio.Semaphore(min(IN_FLIGHT_MAX, limit - spare))
+        self._has_ample_connections = limit > 2 * IN_FLIGHT_MAX
+        self._owed_turns = 0
+        """Turns that writes gave up while they waited, and that the next operations to end must not give up again."""
         self._races = AsyncRaces()
         self._running = 0
         """The number of operations that hold the semaphore."""
@@ -368,7 +372,10 @@ class _LoopDriver:
             return await self._drive(steps)
         finally:
             self._running -= 1
-            self._turns.release()
+            if self._owed_turns:
+                self._owed_turns -= 1
+            else:
+                self._turns.release()
 
     async def _drive(self, steps: Steps[Result]) -> Result:
         outcome = None
@@ -386,6 +393,8 @@ class _LoopDriver:
         if isinstance(step, Send):
             if step.hedge is None:
                 return await self._send(step)
+            if step.request.is_write and self._has_ample_connections:
+                return await self._send_write(step, step.hedge)
             with AsyncRace(self._races, step.hedge, self._begin_in_background) as race:
                 return await self._send(step)
             return race.winner
@@ -400,6 +409,24 @@ class _LoopDriver:
         else:
             self._begin_in_background(step.steps)
         return None
+
+    async def _send_write(self, step: Send, hedge: Hedge) -> object:
+        """Give up the write's turn once its node was left, so that no request for another node queues behind it."""
+        has_turn = True
+
+        def watch() -> Steps[Overtaken | Failed | None]:
+            nonlocal has_turn
+            if (outcome := (yield from hedge.steps())) is None:
+                has_turn = False
+                self._turns.release()
+            return outcome
+
+        try:
+            with AsyncRace(self._races, Hedge(hedge.after_s, watch), self._begin_in_background) as race:
+                return await self._send(step)
+            return race.winner
+        finally:
+            self._owed_turns += not has_turn
 
     def _begin_in_background(self, steps: Steps[None]) -> asyncio.Task[None]:
         return _begin(self._probe(steps), self._probes)

@@ -1,6 +1,6 @@
 """Client-side failover and retries: which node gets a request, and when the request is sent again.
 
-A client stays with one node until that node fails; `zephyr.client._routing` has the exceptions for reads. What happens
+A client stays with one node until that node fails; `zephyr.client._routing` has the exceptions. What happens
 then depends on what the failure proves:
 
     failure                         applied?    next attempt
@@ -44,6 +44,8 @@ PROBES_MAX = 8
 """Failed nodes that are probed at one time."""
 ADDRESSES_TRIED_MAX = 8
 """Addresses of one name that a request tries before it starts over."""
+SECOND_NODES_MAX = 8
+"""Other addresses that are asked in turn while one is silent."""
 PAUSE_S = 0.05
 """The shortest pause before starting over."""
 JITTER = 0.25
@@ -83,7 +85,7 @@ class Hedge(NamedTuple):
     """Steps that begin beside a `Send` after a silence. If they have a result first, that `Send` is abandoned."""
 
     after_s: float
-    steps: Callable[[], Generator[Any, Any, Overtaken | None]]
+    steps: Callable[[], Generator[Any, Any, Overtaken | Failed | None]]
 
 
 class Send(NamedTuple):
@@ -147,7 +149,17 @@ Steps: TypeAlias = Generator[Step, Any, Result]
 class Attempts:
     """The failures of one request so far, and what is left of its budgets."""
 
-    def __init__(self, request: Request, retries: int, wait_max_s: float, give_up_at_s: float = math.inf) -> None:
+    def __init__(
+        self,
+        request: Request,
+        retries: int,
+        wait_max_s: float,
+        give_up_at_s: float = math.inf,
+        *,
+        may_abandon: bool = False,
+    ) -> None:
+        self.may_abandon = may_abandon
+        """Whether this is a write whose sender prefers an unknown outcome to waiting for a silent node."""
         self._give_up_at_s = give_up_at_s
         self.request = request
         """The request as the next attempt sends it."""
@@ -271,6 +283,27 @@ class Nodes:
         self._note(node, result)
         return result
 
+    def next_after(self, tried: list[Address]) -> Steps[Address | None]:
+        """Follow the failover order. Failed nodes come later, and another address of the first node comes last."""
+        doubtful: list[tuple[bool, Url, str, Address]] = []
+        for host in self.table.view().order:
+            if not host.addresses:
+                yield from self.resolve(host, PROBE.timeout_s)
+            for node in self.table.view().order[host]:
+                if node not in tried:
+                    if not (is_same := _may_be_same(tried[0], node)) and not node.has_failed:
+                        return node
+                    doubtful.append((is_same, node.url, node.ip, node))
+        return min(doubtful, key=lambda item: item[:3])[3] if doubtful else None
+
+    def leave(self, node: Address, other: Address) -> None:
+        """Avoid a node that is silent, while another has answered."""
+        if not node.is_silent:
+            log.info("a node is silent, and another has answered instead: %r", f"{node.url} at {node.ip}")
+        if node is self.table.view().home:
+            self.table.prefer(other)
+        self.table.avoid(node, is_silent=True)
+
     def resolve(self, host: Host, timeout_s: float) -> Steps[Failed | None]:
         """Look a name up if that is due, and return a failure that matters. The last known addresses stay in use."""
         if host.is_resolved:
@@ -314,6 +347,12 @@ class Nodes:
             self.table.pass_over(node)
         else:
             self.table.prefer(node)
+
+
+def _may_be_same(one: Address, other: Address) -> bool:
+    if one.id and other.id:
+        return one.id == other.id
+    return one.host is other.host and (":" in one.ip) != (":" in other.ip)
 
 
 def _shuffled(items: list[Result]) -> list[Result]:

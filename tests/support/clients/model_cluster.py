@@ -39,7 +39,7 @@ class ModelCluster:
         self.is_dual_stack = False
         self.requests = []
         self._events, self._order = [], itertools.count()
-        for module in ("failover", "_routing"):
+        for module in ("failover", "_routing", "_write_watch", "_outage", "_fills"):
             monkeypatch.setattr(f"zephyr.client.{module}.monotonic_s", lambda: self.now_s)
         monkeypatch.setattr("zephyr.client.failover._RANDOM.sample", lambda items, _: sorted(items, key=str))
         forms = {"addresses": "127.0.1.{}", "names": "{}.test"}
@@ -62,6 +62,10 @@ class ModelCluster:
             action()
         self.took_s = self.now_s - began_s
         return [results[number] for number in range(len(callers))]
+
+    def start(self, steps):
+        """Begin steps that nobody waits for."""
+        self._step(steps, None, bool, [])
 
     def wait(self, seconds):
         self.run(step for step in [Pause(seconds)])
@@ -105,8 +109,8 @@ class ModelCluster:
         elif isinstance(step, Pause):
             delay_s = step.seconds
         else:
-            self._step(step.steps, None, bool, [])
-        self.later(delay_s, lambda: go_on(result))
+            self.start(step.steps)
+        self.later(delay_s, lambda: go_on(result() if callable(result) else result))
 
     def _respond(self, send):
         node, request = int(send.address.rpartition(".")[2]), send.request
