@@ -22,6 +22,11 @@ While the cluster responds, nobody computes without a fill lease, a side key or 
 alongside the lease holder, with the same token. A caller that has waited in vain for several holders draws a number for
 each further lease, and has a permit if the number is low enough. That limit doubles each time, so a function that
 always raises does not fail its callers one by one.
+
+A write at a silent node is abandoned. The caller then reads at another node, and writes again if that is still needed.
+An abandoned fill lease or side key may land at any later time. So the next one has a new token, or else the late one
+could undo an invalidation. The caller adopts the late one if it meets it before it computes. Otherwise it *sweeps*: for
+a while, it looks for that lease in the background, and releases it.
 """
 
 from __future__ import annotations
@@ -31,13 +36,15 @@ import hashlib
 import logging
 import os
 import random
-from collections.abc import Generator
+from collections.abc import Collection, Generator
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
 from zephyr.client._outage import Outages, Requests
 from zephyr.client._policy import GRACE_S, Policy, UnstorableError
+from zephyr.client._write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
-from zephyr.client.failover import Pause, Result, Steps
+from zephyr.client.failover import Background, Pause, Result, Steps
 from zephyr.client.messages import MARKER_TYPE, Entry, Miss, Stats
 from zephyr.client.operations import SIDE_PREFIX, Key, to_bytes
 from zephyr.system.clock import monotonic_s
@@ -49,6 +56,8 @@ WRITES_MAX = 8
 POLL_FIRST_S, POLL_GROWTH, POLL_MAX_S = 0.01, 1.5, 0.2
 POLL_JITTER = 0.5
 """Waiters poll at different moments, so that one of them soon notices when a lease holder has finished."""
+SWEEP_PAUSES_S = (0.5,) * 2 + (1.0,) * 5 + (2.0,) * 4 + (4.0,) * 4
+"""The pauses before each look for an abandoned fill lease. One that lands even later lapses like any other."""
 NO_ROOM = 507
 """The only refusal that is the cluster's own problem, and not the caller's mistake."""
 _RANDOM = random.SystemRandom()
@@ -89,9 +98,12 @@ class Fill:
     """
 
     def __init__(self, outages: Outages, key: Key, policy: Policy, stats: Stats) -> None:
+        self._outages = outages
         self._requests = Requests(outages)
         self._key, self._policy, self._stats = key, policy, stats
         self._claim: _Claim | None = None
+        self._abandoned: tuple[_Claim, ...] = ()
+        """The claims that may still land, and that neither were adopted nor are being swept. All have one key."""
         self._replaces: str | None = None
         """The ETag that the result may replace. Without one, it must not be stored."""
         self._token = b""
@@ -107,6 +119,8 @@ class Fill:
             if found and isinstance(entry, Entry):
                 if not self._is_aged(entry) or not (yield from self._wins_refresh(entry)):
                     self._stats.hits += 1
+                    if self._abandoned:
+                        yield from self._begin_sweep()
                     return found
                 log.debug("%.200r misses: aged", self._key)
                 found = None
@@ -119,6 +133,7 @@ class Fill:
             self._count(error)
             found = None
         self._stats.misses += 1
+        yield from self._begin_sweep()
         return found
 
     def store(self, result: object) -> FillSteps[Any]:
@@ -165,17 +180,18 @@ class Fill:
     def release(self) -> FillSteps[None]:
         """Remove this caller's fill lease, so that the next caller need not wait for it to lapse."""
         claim, self._claim = self._claim, None
-        if claim is None:
-            return
         try:
-            for _ in range(WRITES_MAX):
-                lease = _fill_lease((yield from self._read(claim.key)))
-                if lease is None or lease.value != claim.body:
-                    return
-                if (yield from _write(self._requests.delete(claim.key, lease.etag))):
-                    return
+            if claim is not None:
+                yield Operation(_remove(self._requests, claim.key, [claim.body]), is_write=True)
         except ClientError as error:
             log.debug("the fill lease of %.200r stays until it lapses: %r", self._key, str(error))
+        yield from self._begin_sweep()
+
+    def _begin_sweep(self) -> FillSteps[None]:
+        if claims := self._abandoned:
+            with contextlib.suppress(ClientError):
+                yield Operation(_in_background(_sweep(self._outages, claims)), is_write=False)
+            self._abandoned = ()
 
     # --- the right to store -------------------------------------------------------------------------
 
@@ -185,8 +201,8 @@ class Fill:
         pause_s, fruitless, has_lost = POLL_FIRST_S, 0, False
         while True:
             lease = _fill_lease(entry)
-            if lease and self._claim is not None and lease.value == self._claim.body:  # Only the reply was lost.
-                self._replaces = lease.etag
+            if lease and self._try_adopt(lease):  # Only the reply was lost, or the lease has landed late.
+                self._replaces, self._token = lease.etag, _token(lease.value)
                 return None
             # The winner of a race counts as a lease holder, even if its lease is gone before this caller sees it.
             if has_lost or (lease and lease.value not in first_seen_s):
@@ -205,13 +221,26 @@ class Fill:
             if found := self._decoded(entry):
                 return found
 
+    def _try_adopt(self, lease: Entry) -> bool:
+        """Make a stored lease this caller's present claim, if it is one that this caller has sent."""
+        own = [claim for claim in (self._claim, *self._abandoned) if claim and claim.body == lease.value]
+        if own:
+            self._claim = own[0]
+            self._abandoned = tuple(claim for claim in self._abandoned if claim not in own)
+        return bool(own)
+
     def _is_held(self, lease: Entry, first_seen_s: float) -> bool:
         return (lease.ttl or 0) >= GRACE_S and monotonic_s() - first_seen_s < self._policy.lease_s
 
     def _wins_permit(self, lease: Entry | None, fruitless: int) -> FillSteps[bool]:
         """Draw a number from a shared counter. The lease holder counts as the first permit."""
         counter = self._side_key(b"permits " + (lease.value if lease else b""))
-        number: int = yield Operation(self._requests.count(counter, self._policy.lease_s), is_write=True)
+        draw = partial(self._requests.count, counter, self._policy.lease_s)
+        number: int
+        try:
+            number = yield Operation(draw(), is_write=True)
+        except AbandonedWriteError:  # If it lands, a number is wasted.
+            number = yield Operation(draw(), is_write=True)
         if number >= 2 ** (fruitless - FILLERS_AWAITED_MAX):
             return False
         if lease:
@@ -222,24 +251,42 @@ class Fill:
         """Replace an entry with a fill lease. Each attempt has its own body, because a lost one may arrive late."""
         lease = _fill_lease(entry)
         body = b"%b %b" % (_token(lease.value), _new_nonce()) if lease else _new_token()
-        self._claim, etag = _Claim(self._key, body), entry.etag if isinstance(entry, Entry) else None
-        self._token, ttl_s = _token(body), self._policy.marker_ttl_s
-        self._replaces = yield from _write(self._requests.put(self._key, body, MARKER_TYPE, ttl_s, etag))
+        self._token, etag = _token(body), entry.etag if isinstance(entry, Entry) else None
+        self._replaces = yield from _write(self._put_claim(_Claim(self._key, body), self._policy.marker_ttl_s, etag))
         return bool(self._replaces)
+
+    def _put_claim(self, claim: _Claim, ttl_s: float, etag: str | None) -> Steps[str]:
+        """These steps keep the books themselves, because they go on after their caller was cancelled."""
+        self._claim = claim
+        try:
+            return (yield from self._requests.put(claim.key, claim.body, MARKER_TYPE, ttl_s, etag))
+        except AbandonedWriteError:
+            self._abandoned += (claim,)
+            raise
 
     def _is_aged(self, entry: Entry) -> bool:
         return entry.ttl is not None and entry.ttl < self._policy.aged_below_s
 
     def _wins_refresh(self, entry: Entry) -> FillSteps[bool]:
         # The side key names the version and outlives the refresh, so a late reader of the old value cannot win it.
-        self._claim = claim = _Claim(self._side_key(entry.etag.encode()), _new_token())
         try:
-            self._side_etag = yield from self._put_side_key(claim, None)
+            self._side_etag = yield from self._wins_side_key(self._side_key(entry.etag.encode()))
         except ClientError as error:
             log.debug("%.200r is not refreshed: %r", self._key, str(error))
-        if self._side_etag:
-            self._replaces, self._token = entry.etag, _token(claim.body)
+        if self._side_etag and self._claim:
+            self._replaces, self._token = entry.etag, _token(self._claim.body)
         return bool(self._replaces)
+
+    def _wins_side_key(self, key: bytes) -> FillSteps[str | None]:
+        """Return the side key's ETag, or None if another caller has it."""
+        for _ in range(WRITES_MAX):
+            claim = _Claim(key, _new_token())
+            etag = yield from _write(self._put_claim(claim, self._policy.lease_s, None))
+            if etag or not self._abandoned:
+                return etag
+            if lease := _fill_lease((yield from self._read(key))):
+                return lease.etag if self._try_adopt(lease) else None
+        return None
 
     def _side_key(self, subject: bytes) -> bytes:
         return SIDE_PREFIX + hashlib.sha256(subject + to_bytes(self._key)).hexdigest().encode()
@@ -251,9 +298,16 @@ class Fill:
         if not (etag := self._replaces):
             return False
         for _ in range(WRITES_MAX):
-            if (yield from _write(self._requests.put(self._key, body, content_type, self._policy.value_ttl_s, etag))):
-                return True
-            lease = _fill_lease((yield from self._read(self._key)))
+            put, is_abandoned = self._requests.put(self._key, body, content_type, self._policy.value_ttl_s, etag), False
+            try:
+                if (yield Operation(put, is_write=True)):
+                    return True
+            except (ConditionFailedError, OutcomeUnknownError) as error:
+                is_abandoned = isinstance(error, AbandonedWriteError)
+            entry = yield from self._read(self._key)
+            if is_abandoned and isinstance(entry, Entry) and entry.etag == etag:
+                continue
+            lease = _fill_lease(entry)
             if lease is None or _token(lease.value) != self._token:
                 return False
             etag = lease.etag
@@ -287,6 +341,33 @@ def _write(steps: Steps[Result]) -> FillSteps[Result | None]:
     except (ConditionFailedError, OutcomeUnknownError):
         return None
     return result
+
+
+def _remove(requests: Requests, key: Key, bodies: Collection[bytes]) -> Steps[bytes | None]:
+    """Delete a key if it holds one of these fill leases. Return that one. Raises ClientError."""
+    for _ in range(WRITES_MAX):
+        lease = _fill_lease((yield from requests.read(key)))
+        if lease is None or lease.value not in bodies:
+            break
+        with contextlib.suppress(ConditionFailedError, OutcomeUnknownError):
+            yield from requests.delete(key, lease.etag)
+            return lease.value
+    return None
+
+
+def _sweep(outages: Outages, claims: Collection[_Claim]) -> Steps[None]:
+    """Release abandoned claims of one key as they land."""
+    [key], bodies = {claim.key for claim in claims}, {claim.body for claim in claims}
+    for pause_s in SWEEP_PAUSES_S:
+        yield Pause(pause_s)
+        with contextlib.suppress(ClientError):
+            bodies -= {(yield from _remove(Requests(outages), key, bodies))}
+        if not bodies:
+            return
+
+
+def _in_background(steps: Steps[None]) -> Steps[None]:
+    yield Background(steps)
 
 
 def _fill_lease(entry: Entry | Miss) -> Entry | None:

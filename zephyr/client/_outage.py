@@ -5,7 +5,8 @@ without the cluster. The client probes in the background, instead of letting tri
 closes the breaker. Only the key that failed remains bypassed until it is served too, because its owners may be the only
 nodes that are down.
 
-Reads and writes have separate breakers. While only writes fail, hits are still served.
+Reads and writes have separate breakers. While only writes fail, hits are still served. A write that was abandoned at
+one silent node opens neither, because another node has answered.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import logging
 import os
 from typing import Any
 
+from zephyr.client._write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Steps
 from zephyr.client.messages import Entry, Miss, Response, is_miss
@@ -166,7 +168,8 @@ class Requests:
         except ClientError as error:
             took_s = monotonic_s() - since_s
             self._lost_s += took_s
-            yield from outage.failed(key, error, took_s)
+            if not isinstance(error, AbandonedWriteError):
+                yield from outage.failed(key, error, took_s)
             raise
         outage.answered()
         return response

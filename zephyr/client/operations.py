@@ -227,13 +227,16 @@ class Operations:
         ttl: Ttl = None,
         incr: int | None = None,
     ) -> Steps[Response]:
-        """Send a read or an update by a deadline. An attempt has half the timeout, so that two fit."""
+        """Send a read or an update by a deadline. An attempt has half the timeout, so that two fit.
+
+        An update does not wait for a silent node, but raises AbandonedWriteError.
+        """
         if method == "GET" and not headers:
             return self._read_and_keep(key, self.timeout_s / 2, give_up_at_s)
         is_write, path = method not in ("GET", "HEAD"), key_path(key)
         target = self._target(path, ttl=_duration(ttl), incr=incr) if is_write else self._target(path)
         request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
-        return self._send(request, give_up_at_s)
+        return self._send(request, give_up_at_s, may_abandon=is_write)
 
     def _read_and_keep(self, key: Key, timeout_s: float, give_up_at_s: float = math.inf) -> Steps[Response]:
         steps = self._read(key, None, timeout_s, give_up_at_s)
@@ -377,7 +380,12 @@ class Operations:
         return self._send(Request("GET", target, None, headers, self.timeout_s, silence_max_s=silence_max_s))
 
     def _send(
-        self, request: Request, give_up_at_s: float = math.inf, *, keys: Iterable[bytes] | None = None
+        self,
+        request: Request,
+        give_up_at_s: float = math.inf,
+        *,
+        keys: Iterable[bytes] | None = None,
+        may_abandon: bool = False,
     ) -> Steps[Response]:
         if not _TARGET.fullmatch(request.target):
             raise ValueError("a target starts with / and is percent-encoded")
@@ -389,7 +397,8 @@ class Operations:
                 raise ValueError(f"{name} cannot contain a line break or NUL")
         if self._credentials:
             request = request._replace(headers={**self._credentials, **request.headers})
-        steps = self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
+        attempts = Attempts(request, self._retries, self._wait_max_s, give_up_at_s, may_abandon=may_abandon)
+        steps = self.nodes.exchange(attempts)
         return writing(steps, request.target, keys) if request.is_write else steps
 
     def _target(self, path: str, **parameters: object) -> str:
