@@ -53,7 +53,7 @@ def read(body: Any, query: bytes = b"", contract: KeyRequestBuilder = REQUESTS) 
 
 
 def rows_of(operations: JsonBatch) -> list[dict[str, Any]]:
-    response = operations.response(RESPONSES)
+    response = operations.response(RESPONSES, 1000)
     assert response.status == 200
     assert dict(response.headers)[b"Content-Type"] == b"application/json"
     rows = json.loads(b"".join([response.body, *response.pieces]))

@@ -95,7 +95,7 @@ async def test_a_stream_names_the_keys_of_its_prefixes_and_its_database_with_the
             written = await node.put(key)
             assert await stream.news() == await twin.news() == written
         assert await other.news() == in_database
-        assert len(node.served.node.tracker.readers) == 2, "equal selections share a reader"
+        assert len(node.served.node.tracker.readers) == 2, "equal scopes share a reader"
 
 
 async def test_deletions_and_updates_have_higher_versions_and_a_flush_resets():

@@ -17,8 +17,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 
+from zephyr.protocol.change_streams import StreamEvent, StreamScope
 from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.model import Version
 from zephyr.resources.ledger import MemoryAccount
@@ -34,37 +35,26 @@ CONNECTIONS_PER_STREAM: Final = 4
 """Streams get at most one in this many of a node's connections."""
 STREAM_BYTES: Final = 4096
 """The memory of a stream without its prefixes."""
-Selection: TypeAlias = tuple[int, tuple[bytes, ...]]
-"""A database, and sorted prefixes of which none begins with another."""
-
-
-def select(database: int, prefixes: list[bytes]) -> Selection:
-    """Return the one selection that stands for all spellings of these prefixes."""
-    kept: list[bytes] = []
-    for prefix in sorted(prefixes):
-        if not (kept and prefix.startswith(kept[-1])):
-            kept.append(prefix)
-    return database, tuple(kept)
 
 
 class StreamGroup(TrackingReader):
-    """The reader of all streams with the same selection."""
+    """The reader of all streams with the same scope."""
 
     def __init__(
-        self, account: MemoryAccount, counts: dict[str, int], wake: Callable[[], object], selection: Selection,
+        self, account: MemoryAccount, counts: dict[str, int], wake: Callable[[], object], scope: StreamScope,
         now_s: float,
     ) -> None:  # fmt: skip
         super().__init__(account, counts, wake)
         self.is_broadcast = True
         self.has_own_age = True
-        self.selection = selection
+        self.scope = scope
         self.stream_count = 0
         self.reset_s = now_s
         """When its streams last had no copies."""
 
     def note_change(self, key: Key, version: Version) -> None:
         """Queue a journal line. An expiry is left out, because each copy has its own TTL."""
-        if version != VERSION_ZERO and key_database(key) == self.selection[0]:
+        if version != VERSION_ZERO and key_database(key) == self.scope[0]:
             self.tell(key, "change")
             name = key_name(key)
             if name in self._due:
@@ -75,28 +65,15 @@ class StreamGroup(TrackingReader):
         changes = self._due
         if self.take() is None:
             self.reset_s = now_s
-            return StreamEvent(self, {}, watermark_s, resets=True)
-        return StreamEvent(self, changes, watermark_s, resets=False)
-
-
-class StreamEvent:
-    """What each stream of a group must be sent next. A stream that cannot take it must end."""
-
-    def __init__(self, group: StreamGroup, changes: dict[bytes, Version], watermark_s: float, *, resets: bool) -> None:
-        self.group = group
-        self.changes = changes
-        """Name of a key -> the highest version that was reported."""
-        self.watermark_s = watermark_s
-        """A monotonic second; -inf before the first."""
-        self.resets = resets
-        """Whether all copies must go."""
+            return StreamEvent(self.scope, {}, watermark_s, resets=True)
+        return StreamEvent(self.scope, changes, watermark_s, resets=False)
 
 
 class ChangeStreams:
     """Counts a node's streams by group, and decides which groups get an event."""
 
     def __init__(self, broadcast: BroadcastPrefixes, connections_max: int) -> None:
-        self.groups: dict[Selection, StreamGroup] = {}
+        self.groups: dict[StreamScope, StreamGroup] = {}
         self.count = 0
         self.watermark_s = -inf
         self._count_max = max(1, min(STREAMS_MAX, connections_max // CONNECTIONS_PER_STREAM))
@@ -110,12 +87,12 @@ class ChangeStreams:
         """Add a stream to a group, which may be new. Return False if there is no room."""
         if self.count >= self._count_max or not self._broadcast.try_reserve(STREAM_BYTES):
             return False
-        if not group.stream_count and not self._broadcast.adds(group, [*group.selection[1]], now_s):
+        if not group.stream_count and not self._broadcast.adds(group, [*group.scope[1]], now_s):
             self._broadcast.release(STREAM_BYTES)
             return False
         if not self.count:
             self._first_s = now_s
-        self.groups[group.selection] = group
+        self.groups[group.scope] = group
         self.count += 1
         group.stream_count += 1
         return True
@@ -126,7 +103,7 @@ class ChangeStreams:
         self.count -= 1
         group.stream_count -= 1
         if not group.stream_count:
-            del self.groups[group.selection]
+            del self.groups[group.scope]
 
     def advance(self, heard_s: float) -> None:
         """Move the watermark. All changes and resets from before this monotonic second must be due."""

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol import features
 from zephyr.protocol.calls import Services
+from zephyr.protocol.change_streams import StreamEvent, StreamScope
 from zephyr.protocol.events import CompleteRequest
 from zephyr.protocol.keys import Key, key_name
 from zephyr.protocol.model import (
@@ -37,7 +38,7 @@ from zephyr.tracking.follower import HEARTBEAT_TICKS, TICK_S, JournalFollower
 from zephyr.tracking.in_flight import HELD_MAX_S, InFlightRequest, InFlightRequests
 from zephyr.tracking.readers import REASONS, Reason, Ticket, TrackingReader
 from zephyr.tracking.source import JournalSource
-from zephyr.tracking.streams import ChangeStreams, Selection, StreamEvent, StreamGroup
+from zephyr.tracking.streams import ChangeStreams, StreamGroup
 from zephyr.tracking.table import TrackingTable
 
 TOLD_WITHIN_S: Final = 3.0
@@ -165,23 +166,23 @@ class Tracker:
 
     # --- change streams -------------------------------------------------------------------------------
 
-    def open_stream(self, selection: Selection, wake: Callable[[], object], now_s: float) -> StreamGroup | None:
-        """Return the group of a new stream, or None if there is no room. A `TrackRequest` must follow.
+    def try_open_stream(self, scope: StreamScope, wake: Callable[[], object], now_s: float) -> bool:
+        """Add a stream. Return False if there is no room. A `TrackRequest` must follow.
 
-        `wake` asks for a call of `take_events`, and must be the same for all streams.
+        `wake` asks for a call of `take_events`, and must be the same for all streams. The stream's first event is a
+        reset. It must follow such a call, which notes the gaps that are still open.
         """
         account = self._context.ledger.accounts["invalidations"]
-        group = self._streams.groups.get(selection) or StreamGroup(account, self._counts, wake, selection, now_s)
+        group = self._streams.groups.get(scope) or StreamGroup(account, self._counts, wake, scope, now_s)
         if not self._streams.try_join(group, now_s):
-            return None
-        if self._follower is None or not self._follower.is_whole():
-            self.broadcast.doubt("gap")
+            return False
         self.readers[group] = None
         self._store.journal.on_news = wake
-        return group
+        return True
 
-    def close_stream(self, group: StreamGroup) -> None:
-        """Forget one stream of a group."""
+    def close_stream(self, scope: StreamScope) -> None:
+        """Forget one stream of a scope."""
+        group = self._streams.groups[scope]
         self._streams.leave(group)
         if not group.stream_count:
             self.close(group)

@@ -10,7 +10,6 @@ import contextlib
 import json
 from collections import Counter
 from collections.abc import Collection, Mapping
-from time import time
 from typing import Any, Final
 
 import msgspec
@@ -96,7 +95,7 @@ class JsonBatch:
         self._warnings: dict[int, str] = {}
         """By operation index. Only the row of a success shows its warning."""
         self._values_bytes = 0
-        self._now_unix_ms = 0
+        self._now_unix_ms: int | None = None
         self._problems: list[tuple[Problem, str]] = []
 
     # --- the request --------------------------------------------------------------------------------
@@ -156,10 +155,13 @@ class JsonBatch:
 
     # --- the response -------------------------------------------------------------------------------
 
-    def response(self, responses: ResponseBuilder, now_unix_ms: int = 0) -> HttpResponse:
-        """Return the response, once the batch is complete. This consumes the results, so call it only once."""
+    def response(self, responses: ResponseBuilder, now_unix_ms: int | None = None) -> HttpResponse:
+        """Return the response, once the batch is complete. This consumes the results, so call it only once.
+
+        Without the time, the rows say nothing about TTLs.
+        """
         assert self.batch.is_complete
-        self._now_unix_ms = now_unix_ms or int(time() * 1000)
+        self._now_unix_ms = now_unix_ms
         requests, results = self.batch.requests[::-1], self.batch.results
         results.reverse()
         pieces: list[bytes] = []
@@ -220,14 +222,15 @@ class JsonBatch:
         if self._values_bytes > VALUES_BYTES_MAX:
             return self._problem(TOO_LARGE.problem, TOO_LARGE.detail)
         content_type, _, kept = record_content_type(record).partition(b"\r\nContent-Encoding: ")
-        expires_unix_ms = record_expires_unix_ms(record)
         found: dict[str, Any] = {
             "status": 200,
             "value": value if text is None else None,  # msgspec writes bytes as base64.
             "etag": entity_tag(record_version(record)).decode(),
             "content_type": content_type.partition(b"\r\n")[0].decode(errors="replace"),
-            "ttl": max(0, expires_unix_ms - self._now_unix_ms) // 1000 if expires_unix_ms else None,
         }
+        if self._now_unix_ms is not None:
+            expires_unix_ms = record_expires_unix_ms(record)
+            found["ttl"] = max(0, expires_unix_ms - self._now_unix_ms) // 1000 if expires_unix_ms else None
         if text is not None:
             found["text"] = msgspec.Raw(text)
         elif is_text_wanted:

@@ -25,12 +25,11 @@ from zephyr.api.client_socket import ClientSocket
 from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.http.targets import key_text
+from zephyr.api.limits import EVENT_BYTES_MAX
+from zephyr.protocol.change_streams import StreamEvent, StreamScope
 from zephyr.protocol.model import Instant, Outcome, TrackRequest
 from zephyr.system.clock import monotonic_s
-from zephyr.tracking.streams import Selection, StreamEvent, StreamGroup
 
-EVENT_BYTES_MAX: Final = 64 << 10
-"""Changes that do not fit into one event are replaced by a reset. Go's line scanner has this limit by default."""
 SEND_BUFFER_BYTES: Final = 2 * EVENT_BYTES_MAX
 """The kernel would otherwise keep megabytes for a client that does not read."""
 GATHER_S: Final = 0.02
@@ -46,8 +45,8 @@ _RESET: Final = b',"reset":true'
 _CHANGES_BYTES_MAX: Final = EVENT_BYTES_MAX - 128
 
 
-def event_fields(event: StreamEvent) -> bytes:
-    """Return the part of an event that is the same for all its streams."""
+def _event_fields(event: StreamEvent) -> bytes:
+    """Return the part of an event that is the same for all its streams. Too many changes become a reset."""
     members: list[str] = []
     size_bytes = 0
     for name, version in event.changes.items():
@@ -63,9 +62,9 @@ def event_fields(event: StreamEvent) -> bytes:
 class ChangeStream:
     """One client's stream, from its request to the end of its connection."""
 
-    def __init__(self, connection: ClientSocket, group: StreamGroup, began_s: float, ends_s: float) -> None:
+    def __init__(self, connection: ClientSocket, scope: StreamScope, began_s: float, ends_s: float) -> None:
         self.connection = connection
-        self.group = group
+        self.scope = scope
         self.began_s = began_s
         self.ends_s = ends_s
         self.head = b""
@@ -81,11 +80,13 @@ class StreamWriter:
         self._rng = random.Random()  # noqa: S311  # it only spreads the ends
         self._all: dict[ChangeStream, None] = {}
         self._starting: dict[ChangeStream, None] = {}
-        self._running: dict[StreamGroup, dict[ChangeStream, None]] = {}
+        self._running: dict[StreamScope, dict[ChangeStream, None]] = {}
         self._events: deque[StreamEvent] = deque()
         """What is left of this round. The next one begins only after it."""
         self._writes: deque[tuple[ChangeStream, bytes, float]] = deque()
         """(stream, fields, watermark) for the event in progress."""
+        self._joining: list[ChangeStream] = []
+        """The streams that get their first event at the end of this round."""
         self._is_busy = False
         """Whether a round is scheduled or running."""
         self._is_woken = False
@@ -99,7 +100,7 @@ class StreamWriter:
 
     # --- opening and ending -------------------------------------------------------------------------
 
-    def check(self, selection: Selection) -> None:
+    def check(self, scope: StreamScope) -> None:
         """Raise `RefusedError` if this node cannot serve such a stream."""
         node, settings = self._commands.served_node(), self._commands.settings
         replicas = settings.replicas
@@ -111,16 +112,15 @@ class StreamWriter:
             raise RefusedError(errors.WEAK_QUORUMS, detail)
         if self._is_stopping:
             raise RefusedError(errors.NOT_READY, "the node is stopping")
-        if selection[0] and (objection := node.databases_objection()):
+        if scope[0] and (objection := node.databases_objection()):
             raise RefusedError(errors.NOT_READY, objection)
 
-    def open(self, connection: ClientSocket, selection: Selection, now: Instant) -> ChangeStream:
+    def open(self, connection: ClientSocket, scope: StreamScope, now: Instant) -> ChangeStream:
         """Reserve a stream, which must be closed. `warm_up` and `start` follow. Raises `RefusedError`."""
-        group = self._commands.backend.open_stream(selection, self._wake, now)
-        if group is None:
+        if not self._commands.backend.try_open_stream(scope, self._wake, now):
             raise RefusedError(errors.TOO_MANY_STREAMS, "this node has no room for further change streams or prefixes")
         lasts_s = self._commands.settings.tracking_max_age * self._rng.uniform(LIFE_SHARE_MIN, 1)
-        stream = ChangeStream(connection, group, now.monotonic_s, now.monotonic_s + lasts_s)
+        stream = ChangeStream(connection, scope, now.monotonic_s, now.monotonic_s + lasts_s)
         self._all[stream] = None
         return stream
 
@@ -151,11 +151,11 @@ class StreamWriter:
         stream.is_closed = True
         del self._all[stream]
         self._starting.pop(stream, None)
-        if (others := self._running.get(stream.group)) is not None:
+        if (others := self._running.get(stream.scope)) is not None:
             others.pop(stream, None)
             if not others:
-                del self._running[stream.group]
-        self._commands.backend.close_stream(stream.group)
+                del self._running[stream.scope]
+        self._commands.backend.close_stream(stream.scope)
 
     def stop(self) -> None:
         """End all streams at once, and refuse new ones."""
@@ -183,6 +183,7 @@ class StreamWriter:
 
     def _begin_round(self) -> None:
         self._events.extend(self._commands.backend.take_stream_events(self._commands.now()))
+        self._joining, self._starting = [*self._starting], {}
         self._is_woken = False
         self._write_slice()
 
@@ -199,8 +200,8 @@ class StreamWriter:
                     stream.connection.end_after_fault(fault)
             elif self._events:
                 self._fan_out(self._events.popleft())
-            elif self._starting:
-                self._join_starting()
+            elif self._joining:
+                self._join(self._joining.pop())
             else:
                 self._is_busy = False
                 if self._is_woken:
@@ -210,15 +211,14 @@ class StreamWriter:
         asyncio.get_running_loop().call_soon(self._write_slice)
 
     def _fan_out(self, event: StreamEvent) -> None:
-        if (streams := self._running.get(event.group)) is not None:
-            fields = event_fields(event)
+        if (streams := self._running.get(event.scope)) is not None:
+            fields = _event_fields(event)
             self._writes.extend([(stream, fields, event.watermark_s) for stream in streams])
 
-    def _join_starting(self) -> None:
-        for stream in self._starting:
-            self._running.setdefault(stream.group, {})[stream] = None
+    def _join(self, stream: ChangeStream) -> None:
+        if not stream.is_closed:
+            self._running.setdefault(stream.scope, {})[stream] = None
             self._writes.append((stream, _RESET, stream.began_s))
-        self._starting.clear()
 
     def _write(self, stream: ChangeStream, fields: bytes, watermark_s: float, now_s: float) -> None:
         connection = stream.connection

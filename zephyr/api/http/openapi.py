@@ -15,10 +15,10 @@ from zephyr import __version__
 from zephyr.api import errors
 from zephyr.api.batch import VALUES_BYTES_MAX
 from zephyr.api.errors import Problem
-from zephyr.api.http import batch, cache_control, changes, scan
+from zephyr.api.http import batch, cache_control, scan
 from zephyr.api.http.parameters import STREAM_PREFIXES_MAX, QueryOptions
 from zephyr.api.http.routes import KEY_ROUTE, ROUTES_BY_TAG, Route
-from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
+from zephyr.api.limits import EVENT_BYTES_MAX, SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, PREFIX_BYTES_MAX, SLOTS, Settings
 from zephyr.documents.certificate import Certificate, CertificateStub
@@ -164,7 +164,7 @@ def _key_responses() -> dict[str, Json]:
     number = {"text/plain": Annotated[str, Meta(pattern="^-?[0-9]{1,19}$")]}
     flushed = _json("All keys with the prefix and an older version are removed.", _ref("schemas", "Flush"))
     events = _page(
-        f"Events of at most {changes.EVENT_BYTES_MAX} bytes, at least twice a second. The data of each is a "
+        f"Events of at most {EVENT_BYTES_MAX} bytes, at least twice a second. The data of each is a "
         "`ChangeEvent` in JSON.", {"text/event-stream": str},
     )  # fmt: skip
     return {
