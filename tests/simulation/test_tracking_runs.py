@@ -145,7 +145,7 @@ MUTANTS = {
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("seed", [0, 1, 3, 8, 18, 50, 80])
+@pytest.mark.parametrize("seed", [0, 1, 3, 4, 7, 8, 18, 22, 50, 80])
 def test_random_runs_are_green(seed):
     assert {verdict.colour for verdict in TrackingRun(seed).run().verdicts} == {"green"}
 

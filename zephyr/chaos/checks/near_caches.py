@@ -1,11 +1,10 @@
-"""Judges the copies that tracking clients have kept, by guarantee 11 (docs/guarantees.md).
+"""Judges the copies that tracking clients have kept, by guarantee 11 and by the watermarks of change streams.
 
 It knows only what clients see: when a request began and ended, its value and its version, and when a copy was dropped.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
@@ -59,6 +58,8 @@ class Copy:
     """Empty if unknown."""
     is_broadcast: bool
     dropped_s: float = inf
+    watermark_s: float = -inf
+    """The latest watermark of a change stream that it has survived."""
 
     def __str__(self) -> str:
         """Name it in a violation."""
@@ -71,11 +72,7 @@ def check_near_caches(
 ) -> list[Verdict]:  # fmt: skip
     """Return the verdicts. Each copy is judged by its age, and so is all that the guarantee leaves out."""
     told, expired, aged = verdicts = [Verdict(name) for name in ("told of changes", "told of expiry", "maximum age")]
-    by_key: dict[bytes, list[Change]] = defaultdict(list)
-    for key in {copy.key for copy in copies}:
-        by_key[key] = [
-            item for item in changes if (key.startswith(item.key) if item.kind == "flush" else item.key == key)
-        ]
+    by_key = _changes_by_key(copies, changes)
     for copy in copies:
         pauses = sorted(
             (item.at_s, item.until_s) for item in faults if item.fault == "pause" and copy.node_id in item.nodes
@@ -94,6 +91,31 @@ def check_near_caches(
             elif _outdates(change, copy, by_key[copy.key], evicts=evicts):
                 _judge(told, copy, change.acknowledged_s, TOLD_WITHIN_S, pauses, str(change))
     return [verdict.close() for verdict in verdicts]
+
+
+def check_watermarks(
+    copies: Sequence[Copy], changes: Sequence[Change], split_brains: Periods, *, evicts: bool
+) -> Verdict:
+    """Judge the copies of change streams: none survives a watermark that follows a change which outdates it."""
+    verdict, by_key = Verdict("watermark"), _changes_by_key(copies, changes)
+    for copy in copies:
+        for change in by_key[copy.key]:
+            if not (change.is_strict and copy.invoked_s < change.acknowledged_s < inf):
+                continue
+            if split_brains.touch(min(copy.invoked_s, change.invoked_s), change.acknowledged_s):
+                verdict.unknown += 1
+            elif change.invoked_s < copy.dropped_s and _outdates(change, copy, by_key[copy.key], evicts=evicts):
+                verdict.judged += 1
+                if change.acknowledged_s < copy.watermark_s:
+                    verdict.add(f"{copy} outlived {change}, and the watermark {copy.watermark_s:.3f}")
+    return verdict.close()
+
+
+def _changes_by_key(copies: Sequence[Copy], changes: Sequence[Change]) -> dict[bytes, list[Change]]:
+    return {
+        key: [item for item in changes if (key.startswith(item.key) if item.kind == "flush" else item.key == key)]
+        for key in {copy.key for copy in copies}
+    }
 
 
 def _outdates(change: Change, copy: Copy, others: list[Change], *, evicts: bool) -> bool:

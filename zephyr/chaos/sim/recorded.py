@@ -231,6 +231,10 @@ class RecordedSimulation(Simulation):
         else:
             self._then.setdefault(result[0], {})[result[1]] = done
 
+    def collect_output(self, simulated: SimulatedNode) -> None:
+        """End the turn of a node that a client has entered without a request."""
+        self._end_turn_soon(simulated)
+
     def _client_latency_s(self) -> float:
         return self.rng.uniform(0.0001, CLIENT_LATENCY_MAX_S)
 

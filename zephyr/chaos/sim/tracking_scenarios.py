@@ -7,6 +7,9 @@
     8                 there is room                               the tables of copies are full
     16                full tables get no loan                     they do, and it is recalled again and again
 
+In a third of the runs, all clients use change streams, so that their nodes follow the journals less often. In the
+others, some do, unless the tables are full. In a fifth, every second node is of release 0.7.
+
 Each run also has episodes of `hidden_writes`. `zephyr.chaos.checks.near_caches` judges it.
 """
 
@@ -14,15 +17,15 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import count
 from math import inf
 
-from zephyr.chaos.checks.checkers import Report
+from zephyr.chaos.checks.checkers import Report, Verdict
 from zephyr.chaos.checks.history import Run
-from zephyr.chaos.checks.near_caches import TOLD_WITHIN_S, Change, Copy, check_near_caches
+from zephyr.chaos.checks.near_caches import TOLD_WITHIN_S, Change, Copy, check_near_caches, check_watermarks
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.troubles import Troubles
 from zephyr.chaos.long_keys import LENGTHS, has_long_keys
@@ -33,8 +36,19 @@ from zephyr.chaos.sim.planned_changes import PlannedChanges
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S
 from zephyr.chaos.sim.simulator import SimulatedNode
+from zephyr.chaos.sim.stream_client import StreamClient, StreamRounds
 from zephyr.chaos.values import incompressible
-from zephyr.protocol.model import FlushRequest, NodeId, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
+from zephyr.protocol import features
+from zephyr.protocol.model import (
+    CLUSTER_VERSION_MAX,
+    FlushRequest,
+    NodeId,
+    Outcome,
+    ReadRequest,
+    Request,
+    UpdateRequest,
+    WriteRequest,
+)
 from zephyr.resources.policy import recall
 from zephyr.store.record import record_value, record_version
 from zephyr.tracking.tracker import WARM_UP_MAX_S
@@ -52,6 +66,8 @@ READ_PAUSE_S = 0.1
 WRITE_PAUSE_S = 0.15
 """Average times. The first keys are hot, and the last ones change in few runs."""
 REPLY_WAITS_S = (0.0, 0.0, 0.0, 0.05, 0.3)
+STREAM_PREFIXES = ([b""], [b"key/", b"key/1", b"lone/"])
+EVENT_DELAYS_S = (0.0,) * 30 + (0.05, 0.3, 1.5)
 TTLS_MS = (None, None, None, 300, 2500)
 STAYS_S = (4.0, 30.0, 30.0)
 FULL_MEMORY_BYTES = 512 << 10
@@ -76,10 +92,13 @@ class _Cluster(SlowLinks):
         super().__init__(seed, settings=settings, run=run, keys=[KEYS[0].decode()])
         self._ceilings = {"journal": FULL_JOURNAL_BYTES} if is_full else {}
         self._lends = bool(seed & 16)
+        self._has_older_nodes = seed % 5 == 2
         if seed & 8:
             self._ceilings["tracking"] = FULL_TABLE_BYTES
 
     def start(self, node_id: NodeId, host: str = "") -> None:
+        is_older = self._has_older_nodes and int(node_id[1:]) % 2
+        self.version_max = features.TAKEOVER if is_older else CLUSTER_VERSION_MAX
         super().start(node_id, host)
         for account, bytes_max in self._ceilings.items():
             self.node(node_id).ledger.accounts[account].bytes_max = bytes_max
@@ -115,12 +134,19 @@ class TrackingRun(RandomFaults):
             lengths = [size for length in LENGTHS for size in (0, length, 0)] * 2
             self._keys = tuple(key.ljust(size, b"_") for key, size in zip(KEYS, lengths, strict=True))
         self.copies: list[Copy] = []
+        self.stream_copies: list[Copy] = []
         self.changes: list[Change] = []
         self.invalidations: Counter[str] = Counter()
         """By reason, at the nodes that run at the end."""
         self._clients: list[NearCache] = []
         self._readers: list[NearCache] = []
         """Those that belong to no episode."""
+        self._has_only_streams = seed % 9 in {4, 6, 7}
+        self._stream_count = CLIENTS if self._has_only_streams else 0 if seed & 8 else CLIENTS // 2
+        self._streams: list[StreamClient] = []
+        self._stream_readers: list[StreamClient] = []
+        self._rounds: dict[str, StreamRounds] = {}
+        """By the address of a process."""
         self._by_value: dict[bytes, Change] = {}
         self._next_number = count(1).__next__
 
@@ -132,7 +158,9 @@ class TrackingRun(RandomFaults):
             simulation.clock_offsets_ms[node_id] = 0
             if not self.is_planned or node_id != self.ids[-1]:
                 simulation.at(0.2 * self.ids.index(node_id), partial(simulation.start, node_id))
-        for step in [self._write_on, self._read_on, *[self._connect] * CLIENTS, *[self._fill] * self.is_full]:
+        readers = [self._read_by_stream, self._connect_stream] * self._stream_count
+        readers += [] if self._has_only_streams else [self._read_on, *[self._connect] * CLIENTS]
+        for step in [self._write_on, *readers, *[self._fill] * self.is_full]:
             simulation.at(WARM_S + rng.uniform(0, 0.2), step)
         for number, episode in enumerate(rng.sample(EPISODES, len(EPISODES))):
             simulation.at(WARM_S + number * LASTS_S / len(EPISODES), partial(self._hide, episode))
@@ -146,17 +174,28 @@ class TrackingRun(RandomFaults):
         simulation.run_until(self.faults_end_s + TOLD_WITHIN_S)
         while simulation.now_s < end_s and any(client.copies for client in self._clients):
             simulation.wait(0.5)
+        return self._finish()
+
+    def _finish(self) -> Report:
+        simulation = self.simulation
         for client in self._clients:
             client.close()
+        for stream in self._streams:
+            stream.close()
         for node_id, simulated in simulation.nodes.items():
             self.invalidations.update(simulated.node.tracker.status(simulation.instant(node_id)).invalidations)
         simulation.check_buffers()
         simulation.history.sort()
-        verdicts = check_near_caches(
-            self.copies, self.changes, simulation.history.faults, Periods(Troubles(simulation.history).split_brains),
-            max_age_s=MAX_AGE_S, evicts=self.is_full,
-        )  # fmt: skip
-        return Report(verdicts, len(self.copies) + len(self.changes), len(self.copies))
+        faults, split_brains = simulation.history.faults, Periods(Troubles(simulation.history).split_brains)
+        verdicts: list[Verdict] = []
+        if not self._has_only_streams:
+            verdicts += check_near_caches(
+                self.copies, self.changes, faults, split_brains, max_age_s=MAX_AGE_S, evicts=self.is_full
+            )
+        if self._stream_count:
+            verdicts.append(check_watermarks(self.stream_copies, self.changes, split_brains, evicts=self.is_full))
+        copy_count = len(self.copies) + len(self.stream_copies)
+        return Report(verdicts, copy_count + len(self.changes), copy_count)
 
     def _repeats(self, pause_s: float, step: Callable[[], None]) -> SimulatedNode | None:
         """Schedule the next step of its kind, and return a node that runs for this one."""
@@ -182,7 +221,7 @@ class TrackingRun(RandomFaults):
             return
         client = self._open(simulated)
         self._readers.append(client)
-        self._look_after(client, self.simulation.now_s + rng.choice(STAYS_S))
+        self._look_after(client, self.simulation.now_s + rng.choice(STAYS_S), self._connect)
 
     def _open(self, simulated: SimulatedNode) -> NearCache:
         number, is_broadcast, skips_own = self._next_number(), self._rng.random() < 0.25, self._rng.random() < 0.3
@@ -193,11 +232,11 @@ class TrackingRun(RandomFaults):
         self._clients.append(client)
         return client
 
-    def _look_after(self, client: NearCache, until_s: float) -> None:
+    def _look_after(self, client: NearCache | StreamClient, until_s: float, connect: Callable[[], None]) -> None:
         now_s = self.simulation.now_s
         if until_s < now_s < self.faults_end_s and self.simulation.is_running(client.simulated.host):
             client.close()
-        self._after(0.2, self._connect if client.is_closed else partial(self._look_after, client, until_s))
+        self._after(0.2, connect if client.is_closed else partial(self._look_after, client, until_s, connect))
 
     def _read_on(self) -> None:
         rng, other = self._rng, self._repeats(READ_PAUSE_S / CLIENTS, self._read_on)
@@ -214,7 +253,9 @@ class TrackingRun(RandomFaults):
         else:
             self._write_own(client, key)
 
-    def _copy(self, client: NearCache, request: Request, invoked_s: float, outcome: Outcome) -> Copy | None:
+    def _copy(
+        self, client: NearCache | StreamClient, request: Request, invoked_s: float, outcome: Outcome
+    ) -> Copy | None:
         assert isinstance(request.key, bytes)
         if outcome.failure is not None:
             return None
@@ -227,7 +268,7 @@ class TrackingRun(RandomFaults):
         version = version or (b"" if source is None else source.version)
         return Copy(
             client.name, client.simulated.host, request.key, invoked_s, now_s, now_s, value is None, source, version,
-            client.is_broadcast,
+            isinstance(client, StreamClient) or client.is_broadcast,
         )  # fmt: skip
 
     def _store(self, client: NearCache, copy: Copy | None) -> None:
@@ -269,6 +310,35 @@ class TrackingRun(RandomFaults):
             self._store(client, copy)
 
         client.send(request, take, 0.0)
+
+    # --- readers with change streams ----------------------------------------------------------------------
+
+    def _connect_stream(self) -> None:
+        if self.simulation.now_s > self.faults_end_s:
+            return
+        if (simulated := self._any_node()) is None:
+            self._after(0.1, self._connect_stream)
+            return
+        client = self._open_stream(simulated, EVENT_DELAYS_S)
+        self._stream_readers.append(client)
+        self._look_after(client, self.simulation.now_s + self._rng.choice(STAYS_S), self._connect_stream)
+
+    def _open_stream(self, simulated: SimulatedNode, delays_s: Sequence[float] = (0.0,)) -> StreamClient:
+        rounds = self._rounds.setdefault(simulated.address, StreamRounds(self.simulation, simulated))
+        name, prefixes = f"s{self._next_number()}", self._rng.choice(STREAM_PREFIXES)
+        self._streams.append(StreamClient(rounds, name, prefixes, partial(self._rng.choice, delays_s)))
+        return self._streams[-1]
+
+    def _read_by_stream(self) -> None:
+        rng, simulated = self._rng, self._repeats(READ_PAUSE_S, self._read_by_stream)
+        clients = [client for client in self._stream_readers if client.is_open]
+        key = rng.choice([self._key(), rng.choice(self._keys)])
+        if clients and simulated is not None and key not in (client := rng.choice(clients)).copies:
+            self._read_through(client, simulated, key)
+
+    def _read_through(self, client: StreamClient, simulated: SimulatedNode, key: bytes) -> None:
+        request = ReadRequest(key)
+        client.read(simulated, request, partial(self._copy, client, request, self.simulation.now_s), self.stream_copies)
 
     # --- writers ------------------------------------------------------------------------------------------
 
@@ -333,11 +403,15 @@ class TrackingRun(RandomFaults):
         simulation, simulated, key = self.simulation, self._any_node(), b"lone/%04d" % self._next_number()
         if simulated is None:
             return
-        client = self._open(simulated)
+        client = self._open_stream(simulated) if self._has_only_streams else self._open(simulated)
 
         def read() -> None:
-            if client.can_send(key):
+            if not client.can_send(key):
+                return
+            if isinstance(client, NearCache):
                 self._read(client, ReadRequest(key))
+            else:
+                self._read_through(client, simulated, key)
 
         def write_at(node_id: NodeId) -> None:
             if simulation.is_running(node_id):
