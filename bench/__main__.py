@@ -24,6 +24,7 @@ from rich.console import Console
 
 from bench import (
     cached,
+    client,
     commits,
     compression,
     detection,
@@ -31,6 +32,7 @@ from bench import (
     failover,
     felt,
     growth,
+    hits,
     http,
     idle,
     large,
@@ -48,11 +50,13 @@ from bench import (
     store,
     strain,
     turns,
+    workers,
 )  # fmt: skip
 from bench.builds import program_of
 from bench.compare import Comparison
+from bench.python_workers import hiredis
 from bench.report import Finding, print_table, update_document, write_json
-from bench.rows import DOCUMENT, KEYS, MEMBERS, OPTIONS, RELEASE, NotMeasurableError, Row, selected
+from bench.rows import DOCUMENT, KEYS, MEMBERS, OPTIONS, RATE, RELEASE, NotMeasurableError, Row, selected
 from bench.servers import stop_servers
 from zephyr.installation import IS_COMPILED
 
@@ -60,13 +64,16 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
-        cached, near, memory, compression, eviction, detection, idle, members, felt, strain, quiet,
+        cached, client, near, hits, workers, memory, compression, eviction, detection, idle, members, felt, strain,
+        quiet,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
 QUICK_ROUNDS = 3
 NEEDS_NETWORK = {"detection"}
 """Groups that install the programs of their baselines."""
+DOWNLOADS = {"near": near.program, "hits": hiredis, "workers": hiredis}
+"""What some groups fetch before the run leaves the network."""
 CLONE_NEWNET = 0x40000000
 """The flag of unshare(2) for a new network namespace."""
 
@@ -109,6 +116,7 @@ def _measure(row: Row, console: Console) -> Finding:
     "--keys", default=KEYS, type=click.IntRange(10_000), help="Scales size and growth; implies --no-document."
 )
 @click.option("--nodes", default=MEMBERS, type=click.IntRange(8, 200), help="Size of members, in waves of eight.")
+@click.option("--rate", default=RATE, type=click.IntRange(200), help="Operations a second of workers.")
 @click.option("--cases", default="", help="A pattern for the cases of longest-turn or felt; implies --no-document.")
 def main(
     names: tuple[str, ...],
@@ -118,6 +126,7 @@ def main(
     keys: int,
     *,
     nodes: int,
+    rate: int,
     cases: str,
     document: bool,
     quick: bool,
@@ -125,6 +134,7 @@ def main(
     """Measure the cost of ZephyrCache against baselines of the same run."""
     OPTIONS.against, OPTIONS.is_quick, OPTIONS.keys, OPTIONS.cases = against, quick, keys, cases
     OPTIONS.members = -(-nodes // members.WAVE) * members.WAVE
+    OPTIONS.rate = rate
     OPTIONS.rounds = rounds or (QUICK_ROUNDS if quick else OPTIONS.rounds)
     only = [part for name in names for part in name.replace(",", " ").split()]
     try:
@@ -140,9 +150,9 @@ def main(
             program_of("against")  # Compiling it needs the network.
         except NotMeasurableError as error:
             raise click.ClickException(str(error)) from None
-    if any(row.group == "near" for row in rows):
+    for fetch in {DOWNLOADS[row.group] for row in rows if row.group in DOWNLOADS}:
         with contextlib.suppress(NotMeasurableError):  # The rows report it.
-            near.program()
+            fetch()
     if not any(row.group in NEEDS_NETWORK for row in rows):
         _leave_network()
     console = Console(width=None if sys.stdout.isatty() else 200)

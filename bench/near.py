@@ -10,15 +10,15 @@ import functools
 import json
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from bench.compare import FAILED_SHARE_MAX, Side
 from bench.load import CONNECTIONS, ROUND_S, STANDARD, on_load_core
 from bench.resp import ARGUMENTS, SIDES
-from bench.rows import OPTIONS, Measured, NotMeasurableError, median, rounded, row
+from bench.rows import OPTIONS, Measured, NotMeasurableError, in_turns, median, rounded, row
 from bench.servers import Nodes, Redis, Server, System, cpu_s, require
 from tools import releases
 
@@ -28,7 +28,6 @@ MAX_AGE_S = 60
 """The default of `--tracking-max-age`."""
 IDLE_ROUND_S = 3
 THREE, TEN = (Nodes(count, arguments=ARGUMENTS) for count in (3, 10))
-_T = TypeVar("_T")
 
 
 @functools.cache
@@ -110,15 +109,6 @@ def _stop(servers: Sequence[Server]) -> None:
         server.stop()
 
 
-def _in_turns(first: Callable[[], _T], second: Callable[[], _T]) -> tuple[list[_T], list[_T]]:
-    """Return the rounds of two sides."""
-    rounds: tuple[list[_T], list[_T]] = ([], [])
-    for number in range(OPTIONS.rounds):
-        for side in (1, 0) if number % 2 else (0, 1):
-            rounds[side].append((first, second)[side]())
-    return rounds
-
-
 def _by_cpu(near_us: list[float], plain_us: list[float], near: str, plain: str) -> Measured:
     ratios = [mine / theirs for mine, theirs in zip(near_us, plain_us, strict=True)]
     details = {"ratios": rounded(ratios), "cpu_us": [rounded(near_us), rounded(plain_us)]}
@@ -133,7 +123,7 @@ def _of_reads(near: list[Reads], plain: list[Reads]) -> Measured:
 
 def _saturated(system: System, clients: int) -> Measured:
     with _applications(system, clients) as (near, plain):
-        return _of_reads(*_in_turns(near.run, plain.run))
+        return _of_reads(*in_turns(near.run, plain.run))
 
 
 def _register(name: str, title: str, system: System, clients: int, goal: float | None = None) -> None:
@@ -159,7 +149,7 @@ def paced() -> Measured:
     with _applications(THREE, 3) as (near, plain):
         near.run(MAX_AGE_S, PACED_PER_S)
         sides = partial(near.run, MAX_AGE_S / OPTIONS.rounds, PACED_PER_S), partial(plain.run, ROUND_S, PACED_PER_S)
-        return _of_reads(*_in_turns(*sides))
+        return _of_reads(*in_turns(*sides))
 
 
 @row("near-set", "SET, ten nodes that all have tracking clients", baseline="no tracking", unit="x CPU")
@@ -169,7 +159,7 @@ def writes() -> Measured:
     with _applications(TEN, 10) as applications:
         for application in applications:
             side.traffic.prepare(application.servers)
-        near, plain = _in_turns(*[partial(side.run, application.servers) for application in applications])
+        near, plain = in_turns(*[partial(side.run, application.servers) for application in applications])
     rates = [f"{median(item.per_s for item in rounds):,.0f}/s" for rounds in (near, plain)]
     return _by_cpu([item.cpu_us for item in near], [item.cpu_us for item in plain], *rates)
 
@@ -184,7 +174,7 @@ def _idle_share(servers: Sequence[Server]) -> float:
 def idle() -> Measured:
     """Compare the shares of a core. The clients of both sides stay connected, and ping."""
     with _applications(TEN, 10) as applications:
-        near, plain = _in_turns(*[partial(_idle_share, application.servers) for application in applications])
+        near, plain = in_turns(*[partial(_idle_share, application.servers) for application in applications])
     ratios = [mine / theirs for mine, theirs in zip(near, plain, strict=True)]
     near_text, plain_text = (f"{median(shares):.2%} of a core" for shares in (near, plain))
     return Measured(median(ratios), near_text, plain_text, details={"ratios": rounded(ratios)})

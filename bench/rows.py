@@ -11,7 +11,7 @@ import re
 import statistics
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from tools import releases
 
@@ -21,6 +21,8 @@ KEYS = 2_000_000
 """Keys in the cluster of the group `size`."""
 MEMBERS = 64
 """Nodes of the group `members`."""
+RATE = 2000
+"""Reads and writes a second of the group `workers`."""
 RELEASE = releases.PREVIOUS
 DOCUMENT = releases.ROOT / "docs/performance.md"
 SUCCESSORS = {
@@ -31,6 +33,7 @@ SUCCESSORS = {
 """Names of retired rows, and the rows that answer their questions now."""
 SLOW = ("detection", "idle", "members", "memory-node", "felt", "strain", "quiet")
 """Prefixes of the rows that `all` leaves out, because they take most of an hour."""
+_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -42,6 +45,7 @@ class Options:
     is_quick: bool = False
     keys: int = KEYS
     members: int = MEMBERS
+    rate: int = RATE
     cases: str = ""
     """A regular expression for the cases of `longest-turn`, or the systems of `felt`."""
     rows: frozenset[str] = frozenset()
@@ -149,6 +153,15 @@ def selected(only: Iterable[str]) -> list[Row]:
     if unknown := [name for name, rows in found.items() if not rows]:
         raise LookupError(f"there is no row or group called {' or '.join(unknown)}")
     return [item for item in ROWS if any(item in rows for rows in found.values())]
+
+
+def in_turns(first: Callable[[], _T], second: Callable[[], _T], *, count: int = 0) -> tuple[list[_T], list[_T]]:
+    """Return the rounds of two sides: so many, or as many as the command line says."""
+    rounds: tuple[list[_T], list[_T]] = ([], [])
+    for number in range(count or OPTIONS.rounds):
+        for side in (1, 0) if number % 2 else (0, 1):
+            rounds[side].append((first, second)[side]())
+    return rounds
 
 
 def median(values: Iterable[float]) -> float:
