@@ -1,8 +1,8 @@
 """`make django-suite` runs Django's own tests for cache backends on ours, unchanged, against three nodes.
 
 The tests come from the source package of the installed version. Django has none for the async forms of a real backend,
-so they run again with each call going through its async form. Any failure is an error, and so is a skipped test without
-a reason below.
+so they run again with each call going through its async form, and once more with a near cache. Any failure is an error,
+and so is a skipped test without a reason below.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tools.redis_nodes import redis_nodes
 from tools.redis_suites import source_of
 from zephyr.client.django import ZephyrCache
 
-PASSES_MIN = 150
+PASSES_MIN = 223
 SKIPPED = dict.fromkeys(
     ("test_cull", "test_zero_cull", "test_cull_delete_when_store_empty"),
     "nodes evict by memory, and not at MAX_ENTRIES; Django skips this for Redis and memcached too",
@@ -58,6 +58,7 @@ PLAIN: dict[str, Any] = {"BACKEND": "zephyr.client.django.ZephyrCache"}
 VARIANTS = {
     "Plain": PLAIN,
     "Async": {"BACKEND": f"{__name__}.AsyncForms"},
+    "Near": PLAIN | {"OPTIONS": {"near": True}},
 }
 
 

@@ -3,6 +3,8 @@
 import asyncio
 import enum
 import os
+import pickle
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -10,9 +12,10 @@ from types import SimpleNamespace
 import pytest
 from django.core.cache import CacheHandler, CacheKeyWarning
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.asyncio import async_unsafe
 
-from tests.support.clients.lone_client import refusing_url
-from tests.support.waiting import WAIT_MAX_S
+from tests.support.clients.lone_client import ROOT, assemble, python_example, refusing_url, run
+from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.client import Client, OutcomeUnknownError, RejectedError, UnavailableError, UnreachableError
 from zephyr.client import _django_settings as django_settings
 from zephyr.client.django import ZephyrCache
@@ -264,6 +267,8 @@ def test_an_outage_is_neither_a_miss_nor_a_success(call):
         ("1", {"OPTIONS": {"timeout": 0}}, "timeout must be above 0"),
         ("1", {"OPTIONS": {"database": True}}, "database is a whole number, not bool"),
         ("1", {"OPTIONS": {"database": 16}}, "database is a number from 0 to 15"),
+        ("1", {"OPTIONS": {"near": ["flags:"]}}, "near is True or False, for all keys of the alias, not list"),
+        ("1", {"OPTIONS": {"near": True, "near_bytes": 0}}, "near_bytes is a number of bytes"),
         ("1", {"OPTIONS": {"token": b"secret"}}, "token is a string, not bytes$"),
     ],
 )
@@ -275,6 +280,7 @@ def test_a_bad_setting_is_named(location, params, message):
 def test_the_backends_of_all_threads_share_a_client_unless_their_settings_differ():
     same = {"BACKEND": BACKEND, "LOCATION": ["127.0.0.1:1", "127.0.0.1:2"]}
     changes = [{"LOCATION": "127.0.0.1:1"}, {"OPTIONS": {"database": 1}}, {"OPTIONS": {"token": "other"}}]
+    changes += [{"OPTIONS": {"near": True}, "KEY_PREFIX": prefix} for prefix in "xy"]
     caches = CacheHandler(
         {"a": same, "b": same | {"VERSION": 2}} | {f"c{n}": same | change for n, change in enumerate(changes)}
     )
@@ -282,7 +288,7 @@ def test_the_backends_of_all_threads_share_a_client_unless_their_settings_differ
     with ThreadPoolExecutor(4) as pool:
         found = list(pool.map(lambda name: (together.wait(WAIT_MAX_S), caches[name])[1], "aabb"))
     assert (len(set(found)), len({backend._client for backend in found})) == (4, 1)
-    assert len({backend._client for backend in caches.all()}) == 4
+    assert len({backend._client for backend in caches.all()}) == 6
 
 
 def test_the_number_of_shared_clients_is_bounded(monkeypatch):
@@ -318,3 +324,114 @@ def test_an_alias_without_a_location_follows_the_redirection_of_tests(lone_node,
     with redirect(lone_node.http):
         backend.set("k", 5)
     assert cache.get(":1:k") == b"5"
+
+
+# --- the near cache ---
+
+
+@pytest.fixture
+def outdated(alias, cache, monkeypatch):
+    """Return a near backend whose copies say that `k` is 1 and `gone` is missing. The cluster has 2 and 3."""
+    backend = alias(near=True, KEY_PREFIX="near")
+    backend.set_many({"k": 2, "gone": 3})
+    copies = {b"near:1:k": b"1", b"near:1:gone": None}
+
+    def find(_copies, key, *_):
+        return SimpleNamespace(body=copies[key]) if key in copies else None
+
+    monkeypatch.setattr("zephyr.client._near_copies.Copies.find", find)
+    block_until(lambda: backend.get("k") == 1)
+    yield SimpleNamespace(backend=backend, copies=copies)
+    backend._client.close()
+
+
+@pytest.mark.parametrize("form", ["", "a"], ids=["plain", "async"])
+@pytest.mark.parametrize(
+    ("name", "arguments", "result"),
+    [
+        ("get", ["k"], 1),
+        ("get", ["gone", "default"], "default"),
+        ("get_many", [["k", "gone"]], {"k": 1}),
+        ("get_many", [["k", "gone", "unknown"]], {"k": 1}),
+        ("has_key", ["k"], True),
+        ("has_key", ["gone"], False),
+        ("get_or_set", ["k", 9], 1),
+        # The others see what the cluster has.
+        ("get_or_set", ["gone", 9], 3),
+        ("add", ["gone", 9], False),
+        ("add", ["gone", 9, 0], False),
+        ("touch", ["gone"], True),
+        ("delete", ["gone"], True),
+        ("incr", ["k"], 3),
+        ("decr", ["gone"], 2),
+        ("incr_version", ["gone"], 2),
+    ],
+)
+def test_only_plain_reads_take_copies(name, arguments, result, form, outdated):
+    found = getattr(outdated.backend, form + name)(*arguments)
+    assert (asyncio.run(found) if form else found) == result
+
+
+def test_the_function_of_get_or_set_takes_no_copies(outdated):
+    backend = outdated.backend
+    assert backend.get_or_set("a", lambda: backend.get("k")) == 2
+    assert asyncio.run(backend.aget_or_set("b", lambda: backend.get("k"))) == 2
+
+
+def test_an_alias_without_near_takes_no_copies_of_the_same_keys(outdated, alias):
+    assert alias(KEY_PREFIX="near").get("k") == 2
+
+
+async def test_an_async_hit_needs_no_thread(outdated, monkeypatch):
+    backend = outdated.backend
+    monkeypatch.setattr("zephyr.client.django.sync_to_async", None)
+    assert [await backend.aget("k"), await backend.aget_or_set("k", 9), await backend.ahas_key("k")] == [1, 1, True]
+    assert await backend.aget_many(["k", "gone"]) == {"k": 1}
+
+
+@async_unsafe
+def query(result):
+    return result
+
+
+class Queried:
+    def __reduce__(self):
+        return query, ("row",)
+
+
+async def test_code_that_needs_the_database_stays_off_the_event_loop(outdated):
+    backend = outdated.backend
+    outdated.copies[b"near:1:row"] = pickle.dumps(Queried())
+    assert await backend.aget("row") == "row"
+    assert await backend.aget_many(map(query, ["k"])) == {"k": 1}
+    backend.key_func = lambda key, prefix, version: query(f"{prefix}:{version}:{key}")
+    assert await backend.ahas_key("k")
+
+
+SETTINGS = """
+import sys, django.conf
+{settings}
+for alias in CACHES.values():
+    alias["LOCATION"] = sys.argv[1]
+django.conf.settings.configure(CACHES=CACHES)
+load_flags = lambda: {{"dark": True}}
+{usage}
+from django.contrib.sessions.backends.cache import SessionStore
+
+session = SessionStore()
+session["user"] = 7
+session.create()
+while (copies := caches["near"]._from_copies(["flags"], None)) is None:
+    caches["near"].get("flags")
+print(flags, copies["flags"])
+caches["near"].clear()
+print(caches["near"].get("flags"), SessionStore(session.session_key)["user"])
+"""
+
+
+def test_the_settings_of_the_manual_keep_copies_of_flags_beside_sessions(lone_node, cache, tmp_path):
+    assemble(tmp_path)
+    settings = python_example("docs/python.md", "The Django backend")
+    usage = (ROOT / "docs/python.md").read_text().partition(settings)[2].split("```python")[1].partition("```")[0]
+    output = run(sys.executable, "-c", SETTINGS.format(settings=settings, usage=usage), lone_node.http, cwd=tmp_path)
+    assert output == "{'dark': True} {'dark': True}\nNone 7\n"

@@ -13,28 +13,31 @@ CLIENTS_MAX = 256
 """Only a program that keeps making up settings reaches this. A client that is forgotten goes on serving its users."""
 _NUMBER = (int, float), "a number of seconds"
 _COUNT = (int,), "a whole number"
-_SWITCH = (bool,), "True or False"
 OPTIONS: dict[str, tuple[tuple[type, ...], str]] = {
     "token": ((str, type(None)), "a string"),
     "ca": ((str, os.PathLike, ssl.SSLContext, type(None)), "a path or an ssl.SSLContext"),
     "timeout": _NUMBER,
     "retries": _COUNT,
     "max_wait": _NUMBER,
-    "shuffle": _SWITCH,
+    "shuffle": ((bool,), "True or False"),
     "database": _COUNT,
+    "near": ((bool,), "True or False, for all keys of the alias"),
+    "near_bytes": _COUNT,
 }
 """The types of each option, and how an error describes them."""
 
 _clients: dict[object, Client] = {}
 
 
-def shared_client(location: object, options: object) -> Client:
-    """Return this process's client for some settings. Raises ValueError.
+def shared_client(location: object, options: object, prefix: bytes) -> Client:
+    """Return this process's client for an alias whose keys have a prefix. Raises ValueError.
 
     Django makes a backend for each thread, and under ASGI for each request. With a client each, they would share
-    neither connections nor what they have learned about the nodes. No lock is taken, which a fork could inherit.
+    no connections, copies or knowledge of the nodes. No lock is taken, which a fork could inherit.
     """
     urls, arguments = _urls(location), _checked(options)
+    if arguments.pop("near", False):
+        arguments["near"] = (prefix,)
     settings = urls, frozenset(arguments.items())
     if client := _clients.get(settings):
         return client

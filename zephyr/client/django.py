@@ -4,11 +4,15 @@ Keys and values are stored as Django's own Redis backend stores them, so the two
 64 bits as its digits, which a node can increment, and all else as a pickle.
 
 Every stored key begins with `KEY_PREFIX` and a colon, whatever the key function returns. That prefix is what `clear`
-removes.
+removes, and what a near cache follows.
+
+Only `get`, `get_many`, `has_key` and the first read of `get_or_set` take near copies. A read that a write depends on
+goes through `get_entry`, which always asks the cluster.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import logging
 import operator
@@ -20,10 +24,11 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
-from django.core.exceptions import ImproperlyConfigured
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
+from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 
 from zephyr.client._django_settings import shared_client
+from zephyr.client._near_process import Computation
 from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
 from zephyr.client.errors import ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.operations import BATCH_OPERATIONS_MAX
@@ -38,6 +43,8 @@ FOREIGN = b"~"
 COUNTERS = range(-(1 << 63), 1 << 63)
 NOT_A_COUNTER, TOO_MANY_FLUSHES = 409, 429
 TOO_LARGE = (413, 507)
+COLLECTIONS: tuple[type, ...] = (list, tuple, set, frozenset, dict, type({}.keys()))
+"""What can be read on the event loop, and twice, unlike a queryset or a generator."""
 _DIGEST_BYTES = 64
 assert PREFIX_BYTES_MAX + _DIGEST_BYTES < KEY_BYTES_MAX
 _MISSING = object()
@@ -67,7 +74,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         try:
             if len(self._prefix) > PREFIX_BYTES_MAX:
                 raise ValueError(f"KEY_PREFIX must be shorter than {PREFIX_BYTES_MAX} bytes")  # noqa: TRY301
-            self._client = shared_client(location, options)
+            self._client = shared_client(location, options, self._prefix)
         except ValueError as error:
             raise ImproperlyConfigured(f"A ZephyrCache in CACHES cannot be used: {error}") from None
         self._can_flush = not options.get("database")
@@ -102,14 +109,8 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         value = self.get(key, _MISSING, version)
         if value is not _MISSING:
             return value
-        return self._add_and_get(key, _computed(default), timeout, version)
-
-    async def aget_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> Any:
-        """See `get_or_set`. As with Django's backends, `default` is called on the event loop."""
-        value = await self.aget(key, _MISSING, version)
-        if value is not _MISSING:
-            return value
-        return await sync_to_async(self._add_and_get)(key, _computed(default), timeout, version)
+        with Computation():  # Storing belongs to it, because pickling a queryset evaluates it.
+            return self._add_and_get(key, _computed(default), timeout, version)
 
     def _add_and_get(self, key: str, value: Any, timeout: Any, version: Any) -> Any:
         try:
@@ -237,14 +238,60 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         own = b"%b%b:" % (self._prefix, _to_bytes(str(self.version)))
         return tuple(other for other in prefixes if other.startswith(self._prefix) and not own.startswith(other))
 
-    # --- Django's own async forms of these would send a request for each key, or read and then write ---
+    # --- async forms: those of Django would send a request for each key, or read and then write -----
 
-    aget_many = _in_thread("get_many")
-    ahas_key = _in_thread("has_key")
+    async def aget(self, key: str, default: Any = None, version: Any = None) -> Any:
+        """See `get`."""
+        if (values := self._from_copies([key], version)) is not None:
+            return values.get(key, default)
+        return await sync_to_async(self.get)(key, default, version)
+
+    async def aget_many(self, keys: Iterable[str], version: Any = None) -> dict[str, Any]:
+        """See `get_many`."""
+        values = self._from_copies(keys, version) if type(keys) in COLLECTIONS else None
+        return await sync_to_async(self.get_many)(keys, version) if values is None else values
+
+    async def ahas_key(self, key: str, version: Any = None) -> bool:
+        """See `has_key`."""
+        bodies = self._copies([key], version)
+        return await sync_to_async(self.has_key)(key, version) if bodies is None else key in bodies
+
+    async def aget_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> Any:
+        """See `get_or_set`. As with Django's backends, `default` is called on the event loop."""
+        value = await self.aget(key, _MISSING, version)
+        if value is not _MISSING:
+            return value
+        with Computation():
+            return await sync_to_async(self._add_and_get)(key, _computed(default), timeout, version)
+
     aset_many = _in_thread("set_many")
     adelete_many = _in_thread("delete_many")
     aincr = _in_thread("incr")
     aincr_version = _in_thread("incr_version")
+
+    def _from_copies(self, keys: Iterable[str], version: Any) -> dict[str, Any] | None:
+        if (bodies := self._copies(keys, version)) is not None:
+            with contextlib.suppress(SynchronousOnlyOperation):  # Unpickling has queried the database.
+                return {key: _decoded(body) for key, body in bodies.items()}
+        return None
+
+    def _copies(self, keys: Iterable[str], version: Any) -> dict[str, bytes] | None:
+        """Return the values that exist, if the near cache knows all keys. A thread would cost far more than such a hit.
+
+        The application's own key function or subclass stays in the thread, where it may find its tenant, for example.
+        """
+        near = self._client._operations.near  # noqa: SLF001
+        if near is None or self.key_func is not default_key_func or type(self) is not ZephyrCache:
+            return None
+        bodies = {}
+        for key in keys:
+            if (copy := near.find_key(self._stored_key(key, version))) is None:
+                return None
+            if copy.body is not None:
+                bodies[key] = copy.body
+        return bodies
+
+    # --- keys ---------------------------------------------------------------------------------------
 
     def _stored_key(self, key: str, version: Any) -> bytes:
         name, prefix = _to_bytes(self.make_and_validate_key(key, version=version)), self._prefix
