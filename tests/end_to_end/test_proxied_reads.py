@@ -59,7 +59,10 @@ async def slowest_reads_s(folder: Path, node_port: int, fault: Awaitable[None]) 
         proxies = {kind: Proxy(HOSTS, folder / f"{kind}.log") for kind in KINDS}
         for kind, proxy in proxies.items():
             await stack.enter_async_context(running(kind, proxy, node_port))
-        session = await stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(WAIT_MAX_S)))
+        session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0), timeout=aiohttp.ClientTimeout(WAIT_MAX_S)
+        )
+        await stack.enter_async_context(session)
         session._retry_connection = False
         reads = {kind: [] for kind in KINDS}
         async with asyncio.TaskGroup() as tasks:
