@@ -84,6 +84,35 @@ async def test_health_warns_before_a_stop_for_which_the_drain_timeout_is_too_sho
     await until(warns)
 
 
+async def test_a_node_without_room_for_its_file_warns_and_then_hands_off(start_cluster, tmp_path):
+    folder = tmp_path / "state"
+    cluster = await start_cluster(3, "--state-dir", str(folder), etcd=False)
+    first, second, third = cluster.nodes
+    for number in range(40):
+        await cluster.request(first, "PUT", f"/kv/{number}?w=all", incompressible(50_000))
+
+    async def findings():
+        health = json.loads((await cluster.request(first, "GET", "/cluster/health"))[1])
+        found = [(it["code"], it["severity"], it["nodes"], it["evidence"]) for it in health["findings"]]
+        return health["healthy"] and found
+
+    async def warns():
+        evidence = "n2: its --state-dir has room for 1.0 MiB, and its data needs 2.0 MiB."
+        return await findings() == [("cannot-save", "warning", ["n2"], [evidence])]
+
+    resource.prlimit(second.process.pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+    await until(warns)
+    second.signal(signal.SIGTERM)
+    assert await exit_code(second) == 0
+    resource.prlimit(third.process.pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))  # Too late for a regular look.
+    third.signal(signal.SIGTERM)
+    assert await exit_code(third) == 0
+    assert not list(folder.glob("*.state"))
+    for node in (second, third):
+        assert "cannot keep its place: its --state-dir has room for 1.0 MiB" in node.log.read_text()
+    assert {(await cluster.request(first, "GET", f"/kv/{number}"))[0] for number in range(40)} == {200}
+
+
 @pytest.mark.nightly
 async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what_force_has_cost(
     start_cluster, stop_timers, tmp_path

@@ -10,7 +10,7 @@ import pytest
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.membership import ask_slowly, empty_cluster, logged, ring_of_all, values, write_all
 from zephyr.chaos.sim.simulator import Simulation
-from zephyr.protocol.events import EvictionRequested, Started, StateFound, StateSaved, StopRequested
+from zephyr.protocol.events import EvictionRequested, Started, StateFound, StateRoomChanged, StateSaved, StopRequested
 from zephyr.protocol.model import Failure, WriteRequest
 from zephyr.ring.absence import UNRECORDED
 from zephyr.ring.slots import key_slot
@@ -490,3 +490,34 @@ def test_an_operator_cannot_stop_members_that_would_lose_their_data():
     cluster.order("n1", StopRequested())
     cluster.wait(6)
     assert ready(cluster) == THREE
+
+
+# --- a state folder without room ------------------------------------------------------------------------
+
+
+def test_a_node_whose_file_would_not_fit_hands_off_while_others_stay():
+    cluster = saving_headers()
+    cluster.order("n3", StateRoomChanged("its disk is full"))
+    assert stop(cluster, "n3") == LEAVE
+    assert not cluster.headers
+    assert cluster.node("n1").record.ids == ("n1", "n2")
+    assert logged(cluster, "cannot keep its place: its disk is full")
+
+
+def test_a_node_keeps_its_place_again_once_its_file_would_fit():
+    cluster = saving_headers()
+    cluster.order("n3", StateRoomChanged("its disk is full"))
+    cluster.order("n3", StateRoomChanged(""))
+    assert stop(cluster, "n3") == RESTART
+
+
+@pytest.mark.parametrize("gap_s", [0.0, DELAY_S + 0.2], ids=["together", "during its handoff"])
+def test_a_node_whose_file_would_not_fit_saves_what_it_can_if_nobody_stays(gap_s):
+    cluster = saving_headers()
+    cluster.copy_s = 1.0
+    cluster.order("n3", StateRoomChanged("its disk is full"))
+    signal(cluster, "n3")
+    cluster.wait(gap_s)
+    signal(cluster, "n1", "n2")
+    assert exits(cluster, *THREE) == RESTART
+    assert sorted(cluster.headers) == THREE

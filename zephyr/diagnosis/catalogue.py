@@ -130,6 +130,10 @@ KINDS = {
         "warning", "{nodes} [is/are] restarting",
         "Requests work while most owners of each key run.",
         "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
+    "cannot-save": Kind(
+        "warning", "The state [folder/folders] of {nodes} cannot take [its/their] data",
+        "Requests work. A restart of one node hands its data off instead, but a stop of all nodes may lose keys.",
+        "Free space on the disk of --state-dir on {nodes}, or repair what the evidence names."),
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
         "Keys that no other node has may miss.", "Read the log of {nodes}."),

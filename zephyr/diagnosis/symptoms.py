@@ -85,7 +85,9 @@ class Symptoms:
         for node_id, info in self._survey.infos.items():  # Nothing can be done about these any more.
             for loss in info["state_file"]["losses"]:
                 yield self._about("state-file", node_id, f" lost data from its state file: {loss}")
-            yield from (self._about("state-file", node_id, f": {text}") for text in info["state_file"]["notices"])
+            codes = {item["text"]: code for item in info["notice_codes"] if (code := item["code"] or "") in KINDS}
+            for text in info["state_file"]["notices"]:
+                yield self._about(codes.get(text, "state-file"), node_id, f": {text}")
         yield from self._of_errors()
 
     def _about(self, code: str, member: NodeId, predicate: str) -> Symptom:

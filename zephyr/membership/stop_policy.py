@@ -37,6 +37,10 @@ CopiesFact: TypeAlias = Literal["copies unconfirmed", "copies confirmed"]
 """Whether the members that stay have said since the signal that they hold their data."""
 EtcdFact: TypeAlias = Literal["etcd unusable", "etcd usable"]
 """A cluster without etcd can always change its record."""
+RoomFact: TypeAlias = Literal["file does not fit", "file fits"]
+AnyStopFact: TypeAlias = (
+    RingFact | OwnFact | LastStopFact | StayingFact | GoingFact | DataFact | CopiesFact | EtcdFact | RoomFact
+)
 
 StopRecord: TypeAlias = Literal["", "absence", "full stop", "last stop again", "full stop without the silent"]
 Patience: TypeAlias = Literal["none", "short", "long", "short if it can hand off", "to the end"]
@@ -53,12 +57,13 @@ class StopFacts(NamedTuple):
     data: DataFact = "data rests"
     copies: CopiesFact = "copies confirmed"
     etcd: EtcdFact = "etcd usable"
+    room: RoomFact = "file fits"
 
 
 class PlanRule(NamedTuple):
     """One row of `STOP_PLANS`."""
 
-    when: tuple[RingFact | OwnFact | LastStopFact | StayingFact | GoingFact | DataFact | CopiesFact | EtcdFact, ...]
+    when: tuple[AnyStopFact, ...]
     record: StopRecord
     patience: Patience
     obstacle: str
@@ -91,6 +96,7 @@ STOP_PLANS = (
     PlanRule(("ring changes",), "", "short if it can hand off", "the ring is changing"),
     PlanRule(("an unreliable member stays",), "", "short if it can hand off", "{staying}"),
     PlanRule(("no answer yet",), "", "short if it can hand off", "no member that stays has answered"),
+    PlanRule(("file does not fit",), "", "none", "{room}"),
     PlanRule(("several machines go",), "", "none", "{going}"),
     PlanRule(("too many owners go",), "", "none", "some keys would lack a quorum"),
     PlanRule(("etcd unusable",), "", "short if it can hand off", "{etcd}"),

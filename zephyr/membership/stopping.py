@@ -80,18 +80,21 @@ def has_handoff_target(reconciler: Reconciler, view: ClusterView) -> bool:
     return any(row.gossip == "alive" and row.member.state == "serving" for row in running_members(reconciler, view))
 
 
-def plan_stop(reconciler: Reconciler, view: ClusterView, ring: Ring, since_s: float) -> StopPlan:
-    """Decide for this node, whose signal came at the monotonic second `since_s`. `ring` is that of the view."""
+def plan_stop(reconciler: Reconciler, view: ClusterView, ring: Ring, since_s: float, shortage: str = "") -> StopPlan:
+    """Decide for this node, whose signal came at the monotonic second `since_s`.
+
+    `ring` is that of the view. `shortage` says why the state folder could not take the node's file.
+    """
     record = reconciler.record
     if record is None or not record.places:
         return StopPlan(obstacle=plan_rule_for(StopFacts(ring="no ring")).obstacle)
     situation = _Situation(reconciler, record, view)
     facts, sentences = situation.facts(ring, since_s)
-    rule = plan_rule_for(facts)
+    rule = plan_rule_for(facts._replace(room="file does not fit" if shortage else "file fits"))
     patience = rule.patience
     if patience == "short if it can hand off":
         patience = "short" if has_handoff_target(reconciler, view) else "long"
-    obstacle = rule.obstacle.format_map(sentences)
+    obstacle = rule.obstacle.format_map(sentences | {"room": shortage})
     return StopPlan(situation.next_record(rule.record), obstacle, _SHARES[patience], rule.needs_etcd)
 
 

@@ -35,6 +35,7 @@ from zephyr.protocol.events import (
     Effect,
     LeaveRequested,
     SaveState,
+    StateRoomChanged,
     StateSaved,
     Stop,
     StopRequested,
@@ -117,6 +118,8 @@ class Shutdown:
         self._is_dropped = False
         """Whether a full stop has taken back the place that this node was getting. The node stops with the members."""
         self._is_recorded = self._is_saving = False
+        self._shortage = ""
+        """Why the state folder could not take the file."""
 
     @property
     def has_begun(self) -> bool:
@@ -161,6 +164,11 @@ class Shutdown:
             self._command, self._command_until_s, self._due_s = event, now.monotonic_s + ORDER_KEPT_S, now.monotonic_s
         return []
 
+    def on_room_changed(self, event: StateRoomChanged, _now: Instant) -> list[Effect]:
+        """Take note of whether the file would fit."""
+        self._shortage = event.shortage
+        return []
+
     def on_saved(self, event: StateSaved, now: Instant) -> list[Effect]:
         """Take note that nothing is left to do before the exit."""
         self._is_saving = False
@@ -187,9 +195,8 @@ class Shutdown:
     def _make_plan(self, now: Instant) -> StopPlan | None:
         reconciler, view, command = self._reconciler, self._rings.view, self._command
         if self._times is not None:
-            plan = (
-                plan_stop(reconciler, view, self._rings.ring, self._times.signal_s) if self._can_save() else StopPlan()
-            )
+            ring, signal_s = self._rings.ring, self._times.signal_s
+            plan = plan_stop(reconciler, view, ring, signal_s, self._shortage) if self._can_save() else StopPlan()
             self._proposing_s = self._proposing_s if plan.record is not None else inf
             return plan
         if command is None or now.monotonic_s >= self._command_until_s or are_all_stopping(reconciler, view):

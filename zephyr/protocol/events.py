@@ -78,6 +78,13 @@ class StateSpent(Struct, frozen=True):
     """Why a later process may still find the file; empty if none can."""
 
 
+class StateRoomChanged(Struct, frozen=True):
+    """The state folder could no longer take this node's file, or could again."""
+
+    shortage: str
+    """Why the file would not fit; empty if it would."""
+
+
 class StateSaved(Struct, frozen=True):
     """A `SaveState` has ended."""
 
@@ -305,7 +312,8 @@ EtcdEvent: TypeAlias = (
 PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | ForeignRefused | PeerAnswered
 GossipEvent: TypeAlias = DatagramReceived | StreamReceived | StreamReplied | StreamFailed | SeedsResolved | LoopLagged
 OperatorEvent: TypeAlias = EvictionRequested | DrainRequested | UpgradeRequested | StopRequested
-ShellEvent: TypeAlias = Started | TimerFired | LeaveRequested | StateFound | StateSpent | StateSaved | LoopWorked
+StateEvent: TypeAlias = StateFound | StateSpent | StateRoomChanged | StateSaved
+ShellEvent: TypeAlias = Started | TimerFired | LeaveRequested | LoopWorked | StateEvent
 Event: TypeAlias = ShellEvent | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent
 
 # --- effects: etcd ----------------------------------------------------------------------------------

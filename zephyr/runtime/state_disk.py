@@ -17,6 +17,7 @@ from typing import TypeVar
 import structlog
 
 from zephyr.config import Settings
+from zephyr.documents.notices import notice
 from zephyr.runtime.save_time import SaveTime
 from zephyr.system import heap
 from zephyr.system.cgroup import process_limit_bytes
@@ -72,14 +73,20 @@ class StateDisk:
         """Whether `open` has succeeded."""
         return self._folder is not None
 
+    @property
+    def may_save_later(self) -> bool:
+        """Whether there is a usable folder, and `save` has not begun."""
+        return self.is_usable and not self._has_begun_saving
+
     def metrics(self) -> dict[str, int]:
         """Return the gauges by name."""
         return {"zephyr_state_folder_unusable": int(bool(self._settings.state_dir) and not self.is_usable)}
 
     def status(self) -> tuple[list[str], list[str]]:
         """Return what an operator must repair, and what else is worth knowing."""
-        unusable = [f"it loads and saves nothing, because {self._unusable}"] if self._unusable else []
-        return [self.problem] if self.problem else [], unusable + self._notices
+        why = self._unusable
+        unusable = [notice("cannot-save", f"it loads and saves nothing, because {why}")] if why else []
+        return [self.problem] if self.problem else [], [*unusable, *self._notices]
 
     async def open(self) -> None:
         """Claim this node's files, if there is a state folder, and remove those that no node can use any more."""
@@ -208,6 +215,15 @@ class StateDisk:
                     found.close()
         return ""
 
+    async def room_bytes(self) -> float:
+        """Return the size of the largest file that `save` could write now. Raises OSError, and may hang."""
+        assert self._folder is not None
+        free_bytes = await in_thread(self._folder.free_bytes)
+        # The file that was loaded is about to be removed.
+        free_bytes += 0 if self._found is None else self._found.size_bytes
+        room_bytes = min(free_bytes, await in_thread(self._memory_room_bytes))
+        return max(0, room_bytes + (0 if self._reserved is None else self._reserved.reserved_bytes))
+
     async def reserve(self, size_bytes: int) -> tuple[str, str]:
         """Reserve disk space for `save`. Return (why that failed, why it is uncertain); each may be empty."""
         async with self._lock:
@@ -216,7 +232,7 @@ class StateDisk:
             if self._has_begun_saving:
                 return "", ""
             try:
-                if size_bytes > await _call(self._room_bytes):
+                if size_bytes > await _call(self._memory_room_bytes):
                     raise OSError(_IN_MEMORY)  # noqa: TRY301  # as the disk's own refusals
                 self._reserved = self._reserved or await _call(self._folder.create)
                 is_reserved = await _call(partial(self._reserved.reserve, size_bytes))
@@ -270,7 +286,7 @@ class StateDisk:
 
     async def _write(self, writer: FolderWriter, state: Iterator[bytes], progress: _ProgressLog) -> None:
         """Raises OSError, also when time or memory runs out."""
-        room_bytes = max(writer.reserved_bytes, await _call(self._room_bytes))
+        room_bytes = max(writer.reserved_bytes, await _call(self._memory_room_bytes))
         piece = await _next_piece(state)
         while piece:
             if writer.size_bytes + len(piece) > room_bytes:
@@ -280,7 +296,7 @@ class StateDisk:
             if piece and monotonic_s() > self.exit_s - self.time.finish_s:
                 raise OSError("--drain-timeout is too short")
 
-    def _room_bytes(self) -> float:
+    def _memory_room_bytes(self) -> float:
         if not is_in_memory(Path(self._settings.state_dir)):
             return inf
         return (process_limit_bytes() // self._processes - (heap.resident_bytes() or 0)) * HEADROOM_SHARE

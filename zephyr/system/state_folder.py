@@ -17,8 +17,10 @@ import ctypes
 import errno
 import fcntl
 import os
+import resource
 import stat
 import time
+from math import inf
 from pathlib import Path
 
 from zephyr.config import NODE_ID_PATTERN
@@ -168,6 +170,23 @@ class StateFolder:
         """Remove the saved state, so that no crash brings it back."""
         self.path.unlink(missing_ok=True)
         _sync_names(self._folder)
+
+    def free_bytes(self) -> float:
+        """Return the size of the largest file that this process could write. Raises OSError if it could make none."""
+        folder = next(path for path in (self._folder, *self._folder.absolute().parents) if path.exists())
+        disk = os.statvfs(folder)
+        if disk.f_flag & os.ST_RDONLY:
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        if not os.access(folder, os.W_OK | os.X_OK):
+            raise OSError(errno.EACCES, os.strerror(errno.EACCES))
+        if disk.f_files and not disk.f_ffree:
+            raise OSError("its file system has no free inode")
+        free_blocks = disk.f_bavail if os.geteuid() else disk.f_bfree
+        size_max = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
+        return min(
+            free_blocks * disk.f_frsize if disk.f_blocks else inf,  # Some network file systems report no size.
+            inf if size_max == resource.RLIM_INFINITY else size_max,
+        )
 
     def create(self) -> FolderWriter:
         """Begin a new state file."""

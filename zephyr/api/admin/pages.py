@@ -298,7 +298,7 @@ class AdminEndpoints:
             "name": self.collector.names.of(node.view.members).get(self.settings.id, self.settings.id),
             "problems": self.host.problems(),
             "notices": notices,
-            "notice_codes": notice_codes(notices),
+            "notice_codes": notice_codes([*notices, *of_disk]),
             "incident": latest_incident(events),
             **client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s()),
             "redis_port": self.host.redis_port(),

@@ -5,7 +5,8 @@
                       an older one; etcd is wiped; it comes too late; it crashes while it checks
     all nodes stop    the same, with staggered signals and ordered starts. The others go on without a late node, or
                       serve while one stays away. A node has died just before, so that the ring is changing
-    during either     some nodes cannot reach etcd; a node is paused, for a moment or until the others have exited
+    during either     some nodes cannot reach etcd; a node is paused, for a moment or until the others have exited;
+                      a node expects that its file will not fit
     after either      some or all nodes stop once more, at any time after their start
 
 Nodes have so little memory that a mass deletion makes them forget all earlier ones. Two checks judge a run:
@@ -28,6 +29,7 @@ from zephyr.chaos.sim.faults import SETTINGS, FaultyCluster
 from zephyr.chaos.sim.ledger import Ledger
 from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
+from zephyr.protocol.events import StateRoomChanged
 from zephyr.protocol.model import NodeId
 
 SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1), (5, 5), (2, 3))
@@ -48,7 +50,7 @@ CHECK_DELAYS_S = (0.0, 0.0, 0.1, 0.3)
 AGAIN_SHARE = 0.3
 """Share of the episodes with a second restart."""
 HINDERED_SHARE = 0.3
-"""Share of the stops in which nodes cannot reach etcd, and of those in which a node is paused."""
+"""Share of the stops in which nodes cannot reach etcd, and likewise of those with a pause or a full disk."""
 PAUSES_S = (0.3, 1.5, 6.0, 15.0)
 
 
@@ -71,6 +73,7 @@ class RestartsRun(FaultyCluster):
         """`nodes` 0 selects `node_count` of the seed."""
         self._rng = rng = random.Random(f"restarts/{seed}")
         self._hindering_rng = random.Random(f"restarts/{seed}/hindering")
+        self._disk_rng = random.Random(f"restarts/{seed}/disks")
         ids = [f"n{number}" for number in range(1, (nodes or node_count(seed)) + 1)]
         settings = replace(
             SETTINGS, redis="6379", replicas=SHAPES[seed % len(SHAPES)][1], memory=MEMORY_BYTES, state_dir="state",
@@ -265,7 +268,7 @@ class RestartsRun(FaultyCluster):
             simulation.cut_etcd()
 
     def _hinder_stop(self) -> None:
-        """Perhaps cut some nodes off from etcd, and perhaps pause one, within the shutdown delay."""
+        """Perhaps cut some nodes off from etcd, pause one within the shutdown delay, or fill the disk of one."""
         simulation, rng = self.simulation, self._hindering_rng
         running = list(filter(simulation.is_running, self.ids))
         if self._is_rough and rng.random() < HINDERED_SHARE:
@@ -274,6 +277,10 @@ class RestartsRun(FaultyCluster):
         if self._is_rough and rng.random() < HINDERED_SHARE:
             at_s = simulation.now_s + rng.uniform(0, 1.5 * simulation.settings.shutdown_delay)
             simulation.at(at_s, self._pause_for, rng.choice(running), rng.choice(PAUSES_S))
+        if self._is_rough and self._disk_rng.random() < HINDERED_SHARE:
+            node_id = self._disk_rng.choice(running)
+            simulation.record(node_id, "disk full")
+            simulation.order(node_id, StateRoomChanged("its disk is full"))  # `_spoil_file` cuts files short.
 
     def _pause_for(self, node_id: NodeId, lasts_s: float) -> None:
         if self.simulation.is_running(node_id):
