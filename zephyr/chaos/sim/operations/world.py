@@ -214,6 +214,14 @@ class World(Simulation):
         else:
             super()._answer(caller, effect, reply)
 
+    def _arrive(self, caller: SimulatedNode, effect: SendPeer, version: bytes) -> None:
+        """Drop a request that has waited through a pause until its caller gave up, as `zephyr.peer.served` does."""
+        arrive = partial(super()._arrive, caller, effect, version)
+        expires_s = self.now_s + effect.deadline_s - self.instant(caller.host).monotonic_s
+        target = self.nodes.get(effect.node_id)
+        if target is None or not self._is_paused(target, lambda: arrive() if self.now_s <= expires_s else None):
+            arrive()
+
     def _send(self, caller: SimulatedNode, effect: SendPeer) -> None:
         if effect.operation in _PULLS:
             self._pages_asked[caller.host] = self._pages_asked.get(caller.host, 0) + 1
