@@ -233,6 +233,18 @@ def test_a_pool_hands_out_no_connection_of_another_process(monkeypatch):
     assert pool.take("node") is None
 
 
+def test_a_pool_can_be_used_while_it_polls_or_closes_a_connection():
+    """Under gevent, both let another greenlet of the same thread run."""
+    pool, taken, spare = Pool(), [], Mock(has_ended=lambda: False)
+    ended = Mock(has_ended=lambda: not taken.append(pool.take("node")), close=lambda: taken.append(pool.take("node")))
+    pool.give("node", spare)
+    pool.give("node", ended)
+    thread = threading.Thread(target=lambda: taken.append(pool.take("node")), daemon=True)
+    thread.start()
+    thread.join(WAIT_MAX_S)
+    assert taken == [spare, None, None]
+
+
 def test_a_forked_process_opens_its_own_connection_and_no_server_code_is_imported(serve):
     node = serve()
     for _ in range(3):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import socket
 import threading
+from typing import TypeAlias
 
 from zephyr.client._http import Connection
 from zephyr.client.failover import Node
@@ -13,49 +15,55 @@ IDLE_CONNECTIONS_MAX = 128
 IDLE_MAX_S = 15.0
 """Well below a node's `--idle-timeout`, so that no request meets a connection that the node is closing."""
 
+_Use: TypeAlias = tuple[int, Node, int | None]
+"""The process, the node, and perhaps the thread."""
+
 
 class Pool:
-    """Idle connections with their node and the time of their last use, the oldest first."""
+    """Idle connections, the oldest first. Whoever removes one from the dict owns it, and that removal is atomic.
+
+    There is no lock, because a greenlet or a fork that finds a native one held would wait for ever.
+    """
 
     def __init__(self) -> None:
-        self._idle: list[tuple[Node, Connection, float]] = []
-        self._locks = {os.getpid(): threading.Lock()}
+        self._idle: dict[Connection, tuple[_Use, float]] = {}
+        """Each has the `_use` that it is fit for, and the time at which it became idle."""
 
     def take(self, node: Node) -> Connection | None:
-        """Remove the newest open connection to a node."""
-        with self._lock():
-            self._prune()
-            for index in range(len(self._idle) - 1, -1, -1):
-                if self._idle[index][0] == node:
-                    connection = self._idle.pop(index)[1]
-                    if not connection.has_ended():
-                        return connection
-                    connection.close()
+        """Remove the newest open connection to a node. Close those that are old or inherited."""
+        idle, use, oldest_s = self._idle.copy(), _use(node), monotonic_s() - IDLE_MAX_S
+        for connection, (old_use, idle_s) in idle.items():
+            if idle_s >= oldest_s and old_use[0] == use[0]:
+                break
+            self._discard(connection)
+        for connection in reversed(idle):
+            if idle[connection][0] == use and self._idle.pop(connection, None):
+                if not connection.has_ended():
+                    return connection
+                connection.close()
         return None
 
     def give(self, node: Node, connection: Connection) -> None:
         """Keep a connection for the next request."""
         connection.rest()
-        with self._lock():
-            self._idle.append((node, connection, monotonic_s()))
-            if len(self._idle) > IDLE_CONNECTIONS_MAX:
-                self._idle.pop(0)[1].close()
+        self._idle[connection] = _use(node), monotonic_s()
+        if len(self._idle) > IDLE_CONNECTIONS_MAX:
+            for oldest in list(self._idle.copy())[:-IDLE_CONNECTIONS_MAX]:
+                self._discard(oldest)
 
     def close(self) -> None:
         """Close all connections."""
-        with self._lock():
-            while self._idle:
-                self._idle.pop()[1].close()
+        for connection in self._idle.copy():
+            self._discard(connection)
 
-    def _lock(self) -> threading.Lock:
-        """Return the lock of this process, because a fork may inherit one that is held."""
-        pid = os.getpid()
-        return self._locks.get(pid) or self._locks.setdefault(pid, threading.Lock())
+    def _discard(self, connection: Connection) -> None:
+        if self._idle.pop(connection, None):
+            connection.close()
 
-    def _prune(self) -> None:
-        """Close the connections that are old or inherited."""
-        is_forked, oldest_s = len(self._locks) > 1, monotonic_s() - IDLE_MAX_S
-        while self._idle and (is_forked or self._idle[0][2] < oldest_s):
-            self._idle.pop(0)[1].close()
-        if is_forked:
-            self._locks = {os.getpid(): self._lock()}
+
+def _use(node: Node) -> _Use:
+    """Return what must be equal for a connection to be used again.
+
+    A socket of gevent works only in its own thread, and one from before gevent's patch would block all greenlets.
+    """
+    return os.getpid(), node, None if socket.socket.__module__ == "socket" else threading.get_native_id()

@@ -243,7 +243,7 @@ class Client:
 
     def _connect(self, send: Send, watch: Watch | None) -> Connection:
         url, timeout_s = send.url, send.request.timeout_s * CONNECT_SHARE
-        tls = self._operations.tls if url.scheme == "https" else None
+        tls = self._operations.current_tls() if url.scheme == "https" else None
         assert tls is not None or url.scheme == "http"
         return Connection.open(send.address, url.port, timeout_s, tls, url.host, watch=watch)
 

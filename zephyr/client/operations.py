@@ -7,6 +7,7 @@ import json
 import math
 import os
 import re
+import ssl
 import sys
 import warnings
 from base64 import b64decode, b64encode
@@ -134,6 +135,12 @@ class Operations:
             if self._redirected[0] is not urls:
                 self._redirected = urls, self._nodes_at(urls)
         return self._redirected[1]
+
+    def current_tls(self) -> SSLContext | None:
+        """Return `tls`, made anew if gevent has patched `ssl` since then, because the old one can wrap no socket."""
+        if self.tls is not None and self.tls is not self._ca and not isinstance(self.tls, ssl.SSLContext):
+            self.tls = tls_context(self._ca)
+        return self.tls
 
     def _nodes_at(self, urls: list[Url]) -> Router:
         if self.tls is None and any(url.scheme == "https" for url in urls):
