@@ -37,7 +37,7 @@ class Pool:
                 break
             self._discard(connection)
         for connection in reversed(idle):
-            if idle[connection][0] == use and self._idle.pop(connection, None):
+            if idle[connection][0] == use and self._idle.pop(connection, None) is not None:
                 if not connection.has_ended():
                     return connection
                 connection.close()

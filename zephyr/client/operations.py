@@ -138,7 +138,7 @@ class Operations:
 
     def current_tls(self) -> SSLContext | None:
         """Return `tls`, made anew if gevent has patched `ssl` since then, because the old one can wrap no socket."""
-        if self.tls is not None and self.tls is not self._ca and not isinstance(self.tls, ssl.SSLContext):
+        if self.tls not in (None, self._ca) and not issubclass(type(self.tls), ssl.SSLContext):
             self.tls = tls_context(self._ca)
         return self.tls
 
