@@ -164,17 +164,21 @@ async def test_streams_and_their_prefixes_stay_within_half_of_their_account():
         assert (await client.ask("GET", "/changes?prefix=")).problem == "too-many-streams"
 
 
-async def test_a_slow_reader_loses_its_stream_and_holds_no_memory(monkeypatch):
+@pytest.mark.parametrize(("bytes_max", "event_count"), [(8 << 20, 32), (32 << 10, 4)], ids=["socket", "account"])
+async def test_a_slow_reader_loses_its_stream_and_holds_no_memory(monkeypatch, bytes_max, event_count):
     monkeypatch.setattr(changes, "GATHER_S", 0.0)
     async with serving() as node:
+        account = node.served.node.ledger.accounts["invalidations"]
+        account.bytes_max = bytes_max
         await (await node.connect(2048)).open("prefix=")
         quick = await node.stream()
-        for _ in range(16):
-            written = await node.put(os.urandom(KEY_BYTES_MAX))
+        for _ in range(event_count):
+            written = await node.put(os.urandom(4096))
             while not written.items() <= (await quick.news() or written).items():
                 pass
         assert (node.closed["slow-reader"], node.stream_count()) == (1, 1)
         assert "responses" not in node.served.node.ledger.in_use()
+        assert account.used_bytes < 16 << 10
 
 
 async def test_a_token_that_loses_its_role_gets_no_further_event():

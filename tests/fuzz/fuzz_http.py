@@ -115,6 +115,7 @@ HTTP_SEEDS = [
     request(b"POST /batch", b"Connection: Upgrade", b"Upgrade: h2c", b"Content-Length: 2", body=b"[]"),
     request(b"POST /kv/a?incr=-5", b"Origin: http://h", b"Sec-Fetch-Site: none"),
     request(b"GET /scan?prefix=a+%2F&limit=10&cursor=AQAA"),
+    request(b"HEAD /changes?prefix=a&prefix=&database=1"),
     request(b"DELETE /kv/?prefix=a"),
     request(b"GET /cluster/explain/a%0Ab"),
     request(b"GET /debug/ring?key=a"),

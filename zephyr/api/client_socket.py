@@ -456,6 +456,10 @@ class ClientSocket:
             else:
                 self.transport.writelines(output)
 
+    def unsent_bytes(self) -> int:
+        """Return what the client has not received, including the data in the kernel. This takes a system call."""
+        return _unsent_bytes(self.transport)
+
     def release_responses(self) -> None:
         """Give back the memory of the responses so far. Call this when they are written and `unread_bytes` is 0."""
         self.caller.room.release()

@@ -84,7 +84,10 @@ BUFFERS: Final = {
         "The keys and prefixes that clients track, and change streams",
         "The oldest copy is invalidated. New prefixes and streams are refused beyond half of it",
     ),
-    "invalidations": Buffer("Invalidations that clients have not read", "The client is told to drop all copies"),
+    "invalidations": Buffer(
+        "Invalidations that clients have not read",
+        "The client is told to drop all copies. Beyond half of it, change streams with a backlog are closed",
+    ),
 }
 
 

@@ -118,7 +118,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         "zephyr_access_denied": _counter("Requests refused for their token, role or host.", "cause", series_max=5),
         "zephyr_client_secret_files_unusable": _gauge("Token or TLS files that are invalid, and so not in use."),
         "zephyr_connections_closed": _counter(
-            "Client connections closed by this node, by cause.", "cause", series_max=24
+            "Client connections closed by this node, by cause.", "cause", series_max=26
         ),
         "zephyr_requests_in_flight": _gauge("Client requests waiting for peers."),
         "zephyr_hedged_reads": _counter("Reads that asked one more replica because another was slow."),
@@ -161,7 +161,8 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         "zephyr_tracking_clients": _gauge("Connections with `CLIENT TRACKING`."),
         "zephyr_tracking_keys": _gauge("Keys that tracking clients may have cached, without `BCAST`."),
         "zephyr_tracking_invalidations": _counter(
-            "Invalidations for tracking clients, by reason. Dropping all copies counts once for each client.", "reason",
+            "Invalidations for tracking clients, by reason. Dropping all copies counts once for each client. Change "
+            "streams with the same prefixes count as one client.", "reason",
             series_max=len(REASONS),
         ),
         "zephyr_change_streams": _gauge("Open streams of `GET /changes`. `zephyr_connections` includes them."),

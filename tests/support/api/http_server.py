@@ -110,6 +110,10 @@ class TappedNode:
     def dispatch(self, event: Event) -> None:
         self.dispatched.append(event)
 
+    def try_open_stream(self, *_arguments: Any) -> bool:
+        """Have no room for change streams, which need the timers of a driver."""
+        return False
+
     def offer(self, request: type, handler: Callable[..., Any]) -> None:
         self.core.services.add(request, handler)
 

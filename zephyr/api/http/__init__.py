@@ -6,6 +6,7 @@ guard, roles                    the checks of host, token and role
 targets, parameters, headers    the parts of a request, with `conditions` and `cache_control`
 requests, responses, response   from HTTP to a read, write or update, and from its outcome back
 batch, scan                     requests for many keys
+changes                         change streams, for near caches
 page                            forwarding to the admin endpoints
 openapi, request_stats          the API's description; error statistics and the slow log
 """

@@ -5,7 +5,8 @@
 Times count from the moment at which the node began the request. That is after the client has sent it, so a client that
 adds them to its own time of sending never overestimates the watermark.
 
-The node holds nothing for a slow reader: a stream ends as soon as its socket does not take a whole event.
+The process holds nothing for a slow reader: a stream ends as soon as its socket does not take a whole event. What waits
+in the kernel counts in the account `invalidations`, and a stream with a backlog also ends when half of that is used.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import asyncio
 import contextlib
 import random
 import socket
+import struct
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -32,6 +34,8 @@ from zephyr.system.clock import monotonic_s
 
 SEND_BUFFER_BYTES: Final = 2 * EVENT_BYTES_MAX
 """The kernel would otherwise keep megabytes for a client that does not read."""
+UNCOUNTED_BYTES_MAX: Final = 4096
+"""A stream's backlog is measured after this much was written. Less may be on its way to any client."""
 GATHER_S: Final = 0.02
 """An event waits this long, for the other owners' reports of its write, and a heartbeat for the members' replies."""
 GATHER_PER_STREAM_S: Final = 0.0002
@@ -41,6 +45,7 @@ SLICE_S: Final = 0.001
 LIFE_SHARE_MIN: Final = 0.75
 """A stream ends at a random time before the maximum age, so that the workers of a deploy do not reload together."""
 _EVENT: Final = b'data: {"sent_ms":%d,"watermark_ms":%d%b}\n\n'
+_NO_LINGER: Final = struct.pack("ii", 1, 0)
 _RESET: Final = b',"reset":true'
 _CHANGES_BYTES_MAX: Final = EVENT_BYTES_MAX - 128
 
@@ -59,6 +64,12 @@ def _event_fields(event: StreamEvent) -> bytes:
     return b',"changes":{%b}' % ",".join(members).encode() if members else b""
 
 
+def _set_option(connection: ClientSocket, option: int, value: int | bytes) -> None:
+    if (raw := connection.transport.get_extra_info("socket")) is not None:
+        with contextlib.suppress(OSError, ValueError):  # The client may be gone.
+            raw.setsockopt(socket.SOL_SOCKET, option, value)
+
+
 class ChangeStream:
     """One client's stream, from its request to the end of its connection."""
 
@@ -69,6 +80,9 @@ class ChangeStream:
         self.ends_s = ends_s
         self.head = b""
         """The status line and the headers, until they are sent with the first event."""
+        self.backlog_bytes = 0
+        """What the client had not received at the last measurement."""
+        self.unmeasured_bytes = 0
         self.is_closed = False
 
 
@@ -77,6 +91,7 @@ class StreamWriter:
 
     def __init__(self, commands: CommandLayer) -> None:
         self._commands = commands
+        self._account = commands.admission.ledger.accounts["invalidations"]
         self._rng = random.Random()  # noqa: S311  # it only spreads the ends
         self._all: dict[ChangeStream, None] = {}
         self._starting: dict[ChangeStream, None] = {}
@@ -137,9 +152,7 @@ class StreamWriter:
 
     def start(self, stream: ChangeStream, head: bytes) -> None:
         """Send the head and the first event in the next round. That event stands for all that was due before it."""
-        if (raw := stream.connection.transport.get_extra_info("socket")) is not None:
-            with contextlib.suppress(OSError):  # The client may be gone.
-                raw.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        _set_option(stream.connection, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         stream.head = head
         self._starting[stream] = None
         self._wake()
@@ -149,6 +162,7 @@ class StreamWriter:
         if stream.is_closed:
             return
         stream.is_closed = True
+        self._account.add(-stream.backlog_bytes)
         del self._all[stream]
         self._starting.pop(stream, None)
         if (others := self._running.get(stream.scope)) is not None:
@@ -166,9 +180,12 @@ class StreamWriter:
     def _end(self, stream: ChangeStream, cause: str) -> None:
         self.close(stream)
         connection = stream.connection
+        is_behind = connection.unread_bytes > 0 or stream.backlog_bytes > UNCOUNTED_BYTES_MAX
+        if is_behind:  # After an orderly close, the kernel would keep the backlog.
+            _set_option(connection, socket.SO_LINGER, _NO_LINGER)
         if connection.step != "end":
             connection.end(cause)
-        if connection.unread_bytes:
+        if is_behind:
             connection.transport.abort()
 
     # --- rounds -------------------------------------------------------------------------------------
@@ -220,6 +237,15 @@ class StreamWriter:
             self._running.setdefault(stream.scope, {})[stream] = None
             self._writes.append((stream, _RESET, stream.began_s))
 
+    def _try_count_backlog(self, stream: ChangeStream) -> bool:
+        """Count the earlier events that a client has not received. Return False if there is no room for them."""
+        account = self._account
+        if stream.backlog_bytes or stream.unmeasured_bytes > UNCOUNTED_BYTES_MAX:
+            backlog_bytes = stream.connection.unsent_bytes()
+            account.add(backlog_bytes - stream.backlog_bytes)
+            stream.backlog_bytes, stream.unmeasured_bytes = backlog_bytes, 0
+        return stream.backlog_bytes <= UNCOUNTED_BYTES_MAX or account.free_bytes() >= account.bytes_max // 2
+
     def _write(self, stream: ChangeStream, fields: bytes, watermark_s: float, now_s: float) -> None:
         connection = stream.connection
         if stream.is_closed or connection.step == "end" or connection.transport.is_closing():
@@ -228,10 +254,14 @@ class StreamWriter:
             self._end(stream, "revoked-stream")
         elif now_s >= stream.ends_s:
             self._end(stream, "old-stream")
+        elif not self._try_count_backlog(stream):
+            self._end(stream, "slow-reader")
         else:
             sent_ms = int((now_s - stream.began_s) * 1000)
             watermark_ms = int(max(0.0, watermark_s - stream.began_s) * 1000)
-            connection.transport.write(stream.head + _EVENT % (sent_ms, watermark_ms, fields))
+            data = stream.head + _EVENT % (sent_ms, watermark_ms, fields)
+            connection.transport.write(data)
+            stream.unmeasured_bytes += len(data)
             stream.head = b""
             self._counts["reset" if fields == _RESET else "changes" if fields else "heartbeat"] += 1
             if connection.unread_bytes:
