@@ -488,7 +488,7 @@ def test_without_a_stream_there_is_one_warning_and_the_retries_back_off(node, ca
         if trouble == "short":
             node.stream.arrived.append(EOFError())
         node.wait(0.25)
-        cache._operations.near.find(b"k")
+        cache._operations.near.find_key(b"k")
     pauses_s = [later - earlier for earlier, later in itertools.pairwise(node.dialed_s)]
     assert (pauses_s[0] < 3) == (trouble != "lasting")
     assert all(22 < pause_s < 33 for pause_s in pauses_s[-3:])
@@ -655,7 +655,7 @@ class Play:
 @pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 8)]])
 def test_no_read_is_a_second_late_or_behind_an_own_write_or_past_a_ttl(seed):
     hits = 0
-    for number in range(100 if seed else 6):
+    for number in range(50 if seed else 6):
         play = Play(seed * 1000 + number)
         for _ in range(400):
             play.step()

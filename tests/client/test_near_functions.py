@@ -115,7 +115,7 @@ def test_a_key_that_was_read_before_its_prefix_was_followed_has_no_copy(node, ca
     node.write(b"shop:1", b"1")
     cache.get("shop:1")
     cache.get_many(["shop:1"])
-    assert cache._operations.near.find(b"shop:1") is None
+    assert cache._operations.near.find_key(b"shop:1", prefix=b"") is None
 
 
 def test_methods_take_copies(node, cache):

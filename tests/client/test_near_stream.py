@@ -227,7 +227,7 @@ def test_a_token_is_sent_only_to_a_verified_server(streamer, tmp_path):
 def test_a_client_leaves_no_socket_and_no_thread(streamer, response, end):
     server = streamer(response)
     client = Client(server.url, near=[""])
-    client._operations.near.find(b"k")
+    client._operations.near.find_key(b"k")
     block_until(lambda: server.requests)
     if end == "close":
         client.close()

@@ -102,7 +102,7 @@ class NearCache:
         bytes_max: int,
         system: System = System(),  # noqa: B008  # it is immutable
     ) -> None:
-        """`prefixes` are those of `find_key`."""
+        """`prefixes` are those of `get`, `get_many` and `get_or_set`."""
         self._dial, self._bytes_max, self._system = dial, bytes_max, system
         self._monotonic_s, self._unix_s = system.monotonic_s, system.unix_s
         self._key_prefixes = self._prefixes = covering(prefixes)
@@ -130,14 +130,15 @@ class NearCache:
 
     # --- taking copies ------------------------------------------------------------------------------
 
-    def find_key(self, key: object, stale_s: float = 0) -> Copy | None:
-        """Like `find`, for any key that the application passes. Only those under the client's prefixes have copies."""
-        if isinstance(key, str):
-            key = key.encode("utf-8", "surrogateescape")
-        return self.find(key, stale_s) if type(key) is bytes and key.startswith(self._key_prefixes) else None
+    def find_key(self, key: object, stale_s: float = 0.0, prefix: bytes | None = None) -> Copy | None:
+        """Return a copy that may be served now, and has more than `stale_s` of its TTL left.
 
-    def find(self, key: bytes, stale_s: float = 0) -> Copy | None:
-        """Return a copy that may be served now, and has more than `stale_s` of its TTL left."""
+        The key must begin with `prefix`, which is that of a cached function, or else with one of the client's.
+        """
+        if isinstance(key, str):
+            key = key.encode() if key.isascii() else key.encode(errors="surrogateescape")  # The first is quicker.
+        if type(key) is not bytes or not key.startswith(self._key_prefixes if prefix is None else prefix):
+            return None
         now_s = self._monotonic_s()
         if now_s >= self._drain_at_s or self._unix_s() >= self._drain_at_unix_s:
             self._drain()

@@ -39,7 +39,7 @@ class NearCalls:
             key = b""
         if not key and not (key := self._key_of(args, kwargs)).startswith(self._prefix):
             raise ValueError(f"near is {self._prefix!r}, but the key function has returned a key without that prefix")
-        copy = self._near.find(key, self._decoder.aged_below_s)
+        copy = self._near.find_key(key, self._decoder.aged_below_s, self._prefix)
         return key, None if copy is None else self._near.maker(copy, self._decoder, self._is_shared)
 
 

@@ -74,7 +74,7 @@ class Copies:
         self._by_key: OrderedDict[bytes, Copy] = OrderedDict()
         self._lease_ends_s = -inf
 
-    def find(self, key: bytes, now_s: float, stale_s: float = 0) -> Copy | None:
+    def find(self, key: bytes, now_s: float, stale_s: float = 0.0) -> Copy | None:
         """Return a copy that may be served now, and has more than `stale_s` of its TTL left."""
         lease_ends_s = self._lease_ends_s  # First, because another thread may drop the copy and then renew the lease.
         copy = self._by_key.get(key)

@@ -21,7 +21,7 @@ from urllib.parse import quote
 from zephyr.client import _near_session
 from zephyr.client._http import RECEIVE_BYTES, Connection, Watch
 from zephyr.client._near_events import Event, EventParser
-from zephyr.client.credentials import Authorities, names_authorities, tls_context
+from zephyr.client.credentials import Authorities, names_authorities, renewed, tls_context
 from zephyr.client.failover import Failed, Send
 from zephyr.client.messages import Request, Response
 from zephyr.client.urls import REDIRECTS, Url
@@ -143,7 +143,8 @@ class Dialer(NamedTuple):
         if url.scheme != "https":
             return None
         has_say = self.session is not None and not names_authorities(self.ca)
-        return (_near_session.tls_of(self.session) if has_say else None) or self.tls or tls_context(self.ca)
+        of_session = _near_session.tls_of(self.session) if has_say else None
+        return of_session or renewed(self.tls, self.ca) or tls_context(self.ca)
 
     def _headers(self, url: Url, address: str) -> dict[str, str]:
         request = Request("GET", "", None, {**self.credentials, "Accept": "text/event-stream"}, OPEN_TIMEOUT_S)

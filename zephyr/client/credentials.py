@@ -30,6 +30,11 @@ def _path(ca: str | os.PathLike[str] | None) -> str:
     return unquoted(os.environ.get("ZEPHYR_CA", "") if ca is None else os.fspath(ca))
 
 
+def renewed(tls: ssl.SSLContext | None, ca: Authorities | None) -> ssl.SSLContext | None:
+    """Return `tls`, made anew if gevent has patched `ssl` since then, because the old one can wrap no socket."""
+    return tls_context(ca) if tls not in (None, ca) and not issubclass(type(tls), ssl.SSLContext) else tls
+
+
 def tls_context(ca: Authorities | None) -> ssl.SSLContext:
     """Trust a PEM file, or else the system's authorities. None stands for `ZEPHYR_CA`. Raises ValueError."""
     if isinstance(ca, ssl.SSLContext):

@@ -7,7 +7,6 @@ import json
 import math
 import os
 import re
-import ssl
 import sys
 import warnings
 from base64 import b64decode, b64encode
@@ -20,7 +19,7 @@ from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from zephyr.client._near_process import writing
 from zephyr.client._routing import Router
-from zephyr.client.credentials import Authorities, bearer, tls_context
+from zephyr.client.credentials import Authorities, bearer, renewed, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError
 from zephyr.client.failover import Attempts, Steps
 from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, is_miss
@@ -137,9 +136,8 @@ class Operations:
         return self._redirected[1]
 
     def current_tls(self) -> SSLContext | None:
-        """Return `tls`, made anew if gevent has patched `ssl` since then, because the old one can wrap no socket."""
-        if self.tls not in (None, self._ca) and not issubclass(type(self.tls), ssl.SSLContext):
-            self.tls = tls_context(self._ca)
+        """Return `tls` in a form that works now."""
+        self.tls = renewed(self.tls, self._ca)
         return self.tls
 
     def _nodes_at(self, urls: list[Url]) -> Router:

@@ -76,7 +76,7 @@ class ModelNode:
         client._send = lambda send, _watch: self.respond(send)
         if near is not None:
             client._operations.near = NearCache(self.dial, [item.encode() for item in near], near_bytes, self.system)
-            client._operations.near.find(b"")
+            client._operations.near.find_key(b"", prefix=b"")
         return client
 
     def serve_loops(self, monkeypatch):
