@@ -35,6 +35,7 @@ from zephyr.api.http.responses import ResponseBuilder
 from zephyr.api.http.targets import RequestTarget
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.cli.settings_file import parse_settings_file
+from zephyr.client._near_events import EventParser
 from zephyr.client.urls import parse_url, split_urls
 from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
@@ -86,6 +87,26 @@ BATCH_SEEDS = [
     rb'[{"op":"put","key":"a%2F","value":"aGVs\nbG8=","ttl":"1h30m","content_type":"a/b"},{"op":"delete","key":1}]',
     rb'[{"op":"put","key":"a","text":"{\"\u00e9\":[\"\\\"]}","ttl":1.5e1},{"op":"get","key":"a","as":"text"}]',
     '[{"op":"SET","key":"é","value":"-_8","ttl":null}]'.encode("utf-16"),
+]
+
+
+def changes(data: bytes) -> bool:
+    """Parse a near cache's stream, at once and in two pieces. A body that begins with a digit is chunked."""
+    outcomes = []
+    for pieces in ([data], [data[: len(data) // 2], data[len(data) // 2 :]]):
+        parser = EventParser(is_chunked=data[:1].isdigit())
+        try:
+            outcomes.append([event for piece in pieces for event in parser.feed(piece)])
+        except (ValueError, EOFError):
+            outcomes.append([])
+    assert outcomes[0] == outcomes[1]
+    assert all(0 <= event.watermark_s <= event.sent_s < math.inf for event in outcomes[0])
+    return bool(outcomes[0])
+
+
+CHANGES_SEEDS = [
+    b': hello\n\ndata: {"sent_ms":310,"watermark_ms":305,"changes":{"a%%3A":"%032x"}}\r\n\r\n' % 0xABC,
+    b'9;a=b\r\ndata: {"s\r\n2A\r\nent_ms":3,"watermark_ms":0,"reset":true}\n\n\r\n',
 ]
 
 
@@ -359,6 +380,7 @@ class FuzzTarget(NamedTuple):
 TARGETS = {
     "http": FuzzTarget(http, HTTP_SEEDS, 32_000),
     "batch": FuzzTarget(batch, BATCH_SEEDS, 256 << 10),
+    "changes": FuzzTarget(changes, CHANGES_SEEDS, 60_000),
     "readers": FuzzTarget(typed_value, TYPED_SEEDS, readers.LIST_CHARACTERS_MAX),
     "settings": FuzzTarget(settings, SETTINGS_SEEDS, readers.LIST_CHARACTERS_MAX),
     "key-file": FuzzTarget(key_file, KEY_SEEDS, 128 << 10),
