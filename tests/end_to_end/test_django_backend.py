@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 from django.core.cache import CacheHandler, CacheKeyWarning
+from django.core.cache.backends.redis import RedisSerializer
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.asyncio import async_unsafe
 
@@ -68,6 +69,14 @@ def test_a_value_comes_back_with_its_type(backend):
     for found in (backend.get_many([*data, "missing"]), {key: backend.get(key, "missing") for key in data}):
         assert (found, list(map(type, found.values()))) == (data, list(map(type, values)))
     assert (backend.get_or_set("k0", "other"), "k0" in backend, backend.add("k0", 1)) == (None, True, False)
+
+
+@pytest.mark.parametrize("value", [-7, True, "12"])
+def test_keys_and_values_are_those_of_djangos_redis_backend(value, alias, cache):
+    backend, serializer = alias(KEY_PREFIX="a:b", VERSION=2), RedisSerializer()
+    backend.set("k", value)
+    data = serializer.dumps(value)
+    assert cache.get("a:b:2:k") == (data if isinstance(data, bytes) else str(data).encode())
 
 
 def test_a_counter_passes_zero_reaches_both_limits_and_keeps_its_timeout(backend, cache):
