@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 from itertools import pairwise
+from unittest.mock import patch
 from urllib.parse import quote, unquote_to_bytes
 
 import pytest
@@ -76,6 +77,7 @@ class Node:
 @contextlib.asynccontextmanager
 async def serving(node_settings=None, **values):
     async with wire.serving(node_settings=node_settings, **values) as served, contextlib.AsyncExitStack() as stack:
+        stack.enter_context(patch.object(changes, "ROUND_GAP_S", 0.0))
         async with asyncio.timeout(wire.WAIT_MAX_S):
             yield Node(served, stack)
         await stack.aclose()
@@ -200,7 +202,9 @@ async def test_a_stop_ends_the_streams_at_once_and_refuses_new_ones():
         assert node.stream_count() == 0
         assert (await late.ask("GET", "/changes?prefix=")).problem == "not-ready"
         await stream.ended()
-        await until(lambda: not node.served.http.listener.open, "no connection is left to wait for")
+        late.close()
+        listener = node.served.http.listener
+        await until(lambda: not (listener.open or listener.closing), "no connection is left to wait for")
 
 
 async def test_streams_have_their_own_metrics_and_enter_no_latency_of_requests():
@@ -243,3 +247,20 @@ def test_a_stream_beats_with_a_fresh_watermark_until_it_ends_before_the_maximum_
     assert len({version for event in events for version in event.get("changes", {}).values()}) == 1
     assert max(later["sent_ms"] - earlier["watermark_ms"] for earlier, later in pairwise(events)) < 400
     assert len(events) < 20
+
+
+def test_many_writes_share_few_events(monkeypatch):
+    cluster = start_cluster(kind=ServingSimulation)
+
+    async def run(_redis_port, http_port):
+        with contextlib.closing(Stream(*await asyncio.open_connection("127.0.0.1", http_port))) as stream:
+            await stream.open("prefix=")
+            for number in range(50):
+                cluster.at(cluster.now_s + number / 100, cluster.submit, "n2", WriteRequest(b"%d" % number, b""))
+            named, event_count = set(), 0
+            while len(named) < 50:
+                named |= (await stream.news()).keys()
+                event_count += 1
+            return event_count
+
+    assert 8 <= run_served(cluster, "n1", monkeypatch, run) <= 10

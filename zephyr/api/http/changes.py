@@ -19,6 +19,7 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from zephyr.api import errors
@@ -38,8 +39,10 @@ UNCOUNTED_BYTES_MAX: Final = 4096
 """A stream's backlog is measured after this much was written. Less may be on its way to any client."""
 GATHER_S: Final = 0.02
 """An event waits this long, for the other owners' reports of its write, and a heartbeat for the members' replies."""
-GATHER_PER_STREAM_S: Final = 0.0002
-"""With many streams it waits longer, so that changes cause at most 5,000 writes to sockets in a second."""
+ROUND_GAP_S: Final = 0.06
+"""The least time between two rounds, so that their cost does not grow with the rate of writes."""
+GAP_PER_STREAM_S: Final = 0.0002
+"""With many streams it is longer, so that a node writes to at most 5,000 sockets in a second."""
 SLICE_S: Final = 0.001
 """After this time, requests run before the remaining streams get their events."""
 LIFE_SHARE_MIN: Final = 0.75
@@ -104,6 +107,8 @@ class StreamWriter:
         """The streams that get their first event at the end of this round."""
         self._is_busy = False
         """Whether a round is scheduled or running."""
+        self._round_s = -inf
+        """When the last round began."""
         self._is_woken = False
         self._is_stopping = False
         self._counts = {"changes": 0, "reset": 0, "heartbeat": 0}
@@ -195,10 +200,12 @@ class StreamWriter:
         self._is_woken = True
         if not self._is_busy:
             self._is_busy = True
-            wait_s = max(GATHER_S, len(self._all) * GATHER_PER_STREAM_S)
+            gap_s = max(ROUND_GAP_S, len(self._all) * GAP_PER_STREAM_S)
+            wait_s = max(GATHER_S, self._round_s + gap_s - monotonic_s())
             asyncio.get_running_loop().call_later(wait_s, self._begin_round)
 
     def _begin_round(self) -> None:
+        self._round_s = monotonic_s()
         self._events.extend(self._commands.backend.take_stream_events(self._commands.now()))
         self._joining, self._starting = [*self._starting], {}
         self._is_woken = False
