@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.clients.model_cluster import HUNG, ModelCluster
 from zephyr.client import OutcomeUnknownError
+from zephyr.client._hedging import CALM_S
 from zephyr.client.failover import PROBE_EVERY_S, REFRESH_S, Pause
 from zephyr.client.operations import TIMEOUT_S
 
@@ -160,3 +161,22 @@ def test_slow_nodes_get_at_most_a_tenth_more_requests_and_no_write_fails(model, 
     assert cluster.run(*(writes() for _ in range(callers))) == [None] * callers
     assert cluster.asked().total() == count * callers
     assert cluster.asked("/").total() <= 1.1 * count * callers
+
+
+@pytest.mark.parametrize(("latencies_s", "gap_s"), [([0.2, 0.5, 1.5, 4], 0), ([0.2, 0.5, 1.5, 4], 20), ([0.2, 3], 90)])
+def test_a_rare_writer_to_slow_nodes_sends_at_most_a_tenth_more_requests(model, latencies_s, gap_s):
+    cluster, rng, count = model(5), random.Random(1), 150
+    cluster.latency_s = lambda _node: rng.choice(latencies_s)
+    for _ in range(count):
+        cluster.run(after(gap_s, cluster.client.incr("n")))
+    assert cluster.asked("/").total() <= 1.1 * count
+
+
+def test_a_rare_writer_checks_promptly_again_after_a_calm_minute(model):
+    cluster = model(3)
+    for _ in range(5):
+        write(cluster, 3)
+        [home] = cluster.run(after(CALM_S, cluster.client.incr("n")))
+        slow(cluster, home, 3)
+        assert cluster.run(cluster.client.incr("n"), after(0.6, cluster.client.incr("n")))[1] != home
+        slow(cluster, None)

@@ -26,7 +26,8 @@ BORROWED_HEDGES_MAX = 20.0
 SPARE_HEDGE_EVERY_S = 2.0
 EXEMPTION_EVERY_S = 3.0
 CHECKS_PER_WRITE = 0.02
-SPARE_CHECK_EVERY_S = 60.0
+CALM_S = 60.0
+"""After this long without a slow write, a client that rarely writes may check a node again."""
 SAVED_CHECKS_MAX = 2.0
 CHECK_BACKOFF = 4
 PEAK_KEPT_S = 3.0
@@ -101,17 +102,21 @@ class CheckBudget:
 
     def __init__(self) -> None:
         self._tokens = SAVED_CHECKS_MAX
-        self._checked_s = -math.inf
+        self._checked_s = self._slow_s = -math.inf
         self._free_after_s = 0.0
 
-    def earn(self, took_s: float) -> None:
-        """Count a write that has ended."""
+    def earn(self, took_s: float, now_s: float) -> None:
+        """Count a write that has ended. Time alone earns nothing, or the checks could outnumber a few slow writes."""
         self._tokens += CHECKS_PER_WRITE
+        if took_s >= SILENCE_MIN_S:
+            self._slow_s = now_s
+        elif now_s >= max(self._slow_s, self._checked_s) + CALM_S:
+            self._tokens = max(self._tokens, 1.0)
         self._free_after_s = max(self._free_after_s, 2 * took_s)
 
     def try_begin(self, now_s: float, sent_s: float, quiet_s: float) -> bool:
         """Return whether a write may begin a check. One that had been sent before the last check gets no token."""
-        tokens = min(self._tokens + (now_s - self._checked_s) / SPARE_CHECK_EVERY_S, SAVED_CHECKS_MAX)
+        tokens = min(self._tokens, SAVED_CHECKS_MAX)
         is_paid = tokens >= 1 and sent_s > self._checked_s
         if not is_paid and quiet_s < self._free_after_s:
             return False

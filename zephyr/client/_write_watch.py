@@ -66,7 +66,7 @@ class WriteWatch:
             raise result.cause
         now_s = monotonic_s()
         if node is self._table.view().home:  # The pause of a node that was left says nothing about the others.
-            self._budget.earn(now_s - began_s)
+            self._budget.earn(now_s - began_s, now_s)
             if isinstance(result, Response):
                 self._latency.add(now_s - began_s)
                 self._peak.add(now_s - began_s, now_s)
