@@ -4,9 +4,11 @@ import random
 
 import pytest
 
+from tests.support.clients.model_cluster import HUNG
 from tests.support.clients.model_fills import StoringCluster, flattened
 from zephyr.client import Stats
 from zephyr.client._fills import SWEEP_PAUSES_S
+from zephyr.client._hedging import SAVED_LOOKS_FIRST
 from zephyr.client._policy import GRACE_S
 from zephyr.client.messages import MARKER_TYPE
 
@@ -221,3 +223,63 @@ def test_the_fills_of_slow_nodes_take_at_most_a_tenth_more_writes(model, latenci
     cluster.run(*map(calls, range(4)))
     writes = sum(request.is_write for _, request in cluster.requests)
     assert (writes + cluster.asked("/readyz").total() <= 1.1 * 2 * 120, cluster.stats.errors) == (True, 0)
+
+
+@pytest.mark.parametrize("state", ["missing", "aged"])
+@pytest.mark.parametrize(("wakes_s", "lands_s"), [(1, 4), (1, 20), (12, 12)])
+def test_a_claim_that_lands_after_its_timeout_is_released(model, state, wakes_s, lands_s):
+    cluster = model("claim", state, urls="0.test")
+    cluster.later(wakes_s, cluster.hung.clear)
+    cluster.later(lands_s, cluster.land)
+    landed = []
+    cluster.later(lands_s, lambda: landed.extend(cluster.leases()))
+    cluster.start(cluster.call(stale=STALE_S))
+    cluster.wait(lands_s + 5)
+    assert (len(landed), cluster.leases()) == (1, [])
+
+
+def test_the_claim_of_an_interrupted_caller_is_released_when_it_lands(model):
+    """As in `Client`, at a timeout of gevent or Celery: the write ends at once, and then `release` runs."""
+    cluster = model()
+    fill = cluster.fill()
+    steps = fill.find()
+    claim = steps.send(*cluster.run(next(steps).steps))
+    cluster.held.append(next(claim.steps).request)
+    claim.steps.close()
+    cluster.run(flattened(fill.release()))
+    cluster.land()
+    assert cluster.leases() == ["k"]
+    cluster.wait(1)
+    assert cluster.leases() == []
+
+
+@pytest.mark.parametrize(("latency_s", "looks_max"), [(0.001, SAVED_LOOKS_FIRST + 2), (0.2, 4)])
+def test_sweeps_for_claims_that_have_timed_out_add_few_requests(model, latency_s, looks_max):
+    cluster = model(urls="0.test")
+    cluster.latency_s = lambda node: HUNG if node in cluster.hung else latency_s
+    for number in range(30):
+        cluster.hang_at(WRITES["claim"])
+        cluster.later(0.21, cluster.hung.clear)
+        cluster.run(cluster.call(f"k{number}"))
+        cluster.wait(1)
+    cluster.wait(sum(SWEEP_PAUSES_S))
+    looks = sum(request.method == "GET" for _, request in cluster.requests) - 2 * 30
+    assert 0 < looks <= looks_max
+
+
+def test_a_sweep_rarely_looks_at_slow_nodes(model):
+    cluster = model("claim")
+    cluster.run(cluster.call())
+    cluster.requests.clear()
+    cluster.latency_s = lambda _node: 1
+    cluster.wait(100)
+    assert 3 <= cluster.asked().total() <= 8  # Some are hedges.
+
+
+def test_a_look_that_fails_begins_no_outage(model):
+    cluster = model("claim")
+    cluster.run(cluster.call())
+    cluster.hung.update({1, 2})
+    cluster.wait(6)
+    cluster.hung.clear()
+    assert (cluster.run(cluster.call()), len(cluster.computed), cluster.stats.errors) == ([b"old"], 1, 0)

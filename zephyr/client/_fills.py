@@ -24,9 +24,9 @@ each further lease, and has a permit if the number is low enough. That limit dou
 always raises does not fail its callers one by one.
 
 A write at a silent node is abandoned. The caller then reads at another node, and writes again if that is still needed.
-An abandoned fill lease or side key may land at any later time. So the next one has a new token, or else the late one
-could undo an invalidation. The caller adopts the late one if it meets it before it computes. Otherwise it *sweeps*: for
-a while, it looks for that lease in the background, and releases it.
+A fill lease or side key that was abandoned, or has timed out, may land at any later time. So the next one has a new
+token, or else the late one could undo an invalidation. The caller adopts the late one if it meets it before it
+computes. Otherwise it *sweeps*: for a while, it looks for that lease in the background, and releases it.
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ POLL_FIRST_S, POLL_GROWTH, POLL_MAX_S = 0.01, 1.5, 0.2
 POLL_JITTER = 0.5
 """Waiters poll at different moments, so that one of them soon notices when a lease holder has finished."""
 SWEEP_PAUSES_S = (0.5,) * 2 + (1.0,) * 5 + (2.0,) * 4 + (4.0,) * 4
-"""The pauses before each look for an abandoned fill lease. One that lands even later lapses like any other."""
+"""The pauses before each look for a late fill lease. One that lands even later lapses like any other."""
+LOOK_GAP_LATENCIES = 10
+LOOK_GAP_MAX_S = 8.0
+"""After a slow look, a sweep skips those that follow within so many of its latencies, but for at most this long."""
 NO_ROOM = 507
 """The only refusal that is the cluster's own problem, and not the caller's mistake."""
 _RANDOM = random.SystemRandom()
@@ -102,8 +105,10 @@ class Fill:
         self._requests = Requests(outages)
         self._key, self._policy, self._stats = key, policy, stats
         self._claim: _Claim | None = None
-        self._abandoned: tuple[_Claim, ...] = ()
+        self._in_doubt: tuple[_Claim, ...] = ()
         """The claims that may still land, and that neither were adopted nor are being swept. All have one key."""
+        self._has_left_node = False
+        """Whether one of its claims was abandoned at a silent node."""
         self._replaces: str | None = None
         """The ETag that the result may replace. Without one, it must not be stored."""
         self._token = b""
@@ -119,7 +124,7 @@ class Fill:
             if found and isinstance(entry, Entry):
                 if not self._is_aged(entry) or not (yield from self._wins_refresh(entry)):
                     self._stats.hits += 1
-                    if self._abandoned:
+                    if self._in_doubt:
                         yield from self._begin_sweep()
                     return found
                 log.debug("%.200r misses: aged", self._key)
@@ -181,17 +186,23 @@ class Fill:
         """Remove this caller's fill lease, so that the next caller need not wait for it to lapse."""
         claim, self._claim = self._claim, None
         try:
-            if claim is not None:
-                yield Operation(_remove(self._requests, claim.key, [claim.body]), is_write=True)
+            if claim and (yield Operation(_remove(self._requests, claim.key, [claim.body]), is_write=True)):
+                self._settle(claim)
         except ClientError as error:
             log.debug("the fill lease of %.200r stays until it lapses: %r", self._key, str(error))
         yield from self._begin_sweep()
 
     def _begin_sweep(self) -> FillSteps[None]:
-        if claims := self._abandoned:
+        """Begin a sweep, if its first look is free or can be paid now. That bounds the number of sweeps."""
+        if (claims := self._in_doubt) and (self._has_left_node or self._outages.looks.try_spend(1)):
+            sweep = _sweep(self._outages, claims, is_free=self._has_left_node)
             with contextlib.suppress(ClientError):
-                yield Operation(_in_background(_sweep(self._outages, claims)), is_write=False)
-            self._abandoned = ()
+                yield Operation(_in_background(sweep), is_write=False)
+        self._in_doubt = ()
+
+    def _settle(self, claim: _Claim) -> None:
+        """Note that a claim has landed."""
+        self._in_doubt = tuple(other for other in self._in_doubt if other != claim)
 
     # --- the right to store -------------------------------------------------------------------------
 
@@ -223,10 +234,10 @@ class Fill:
 
     def _try_adopt(self, lease: Entry) -> bool:
         """Make a stored lease this caller's present claim, if it is one that this caller has sent."""
-        own = [claim for claim in (self._claim, *self._abandoned) if claim and claim.body == lease.value]
+        own = [claim for claim in (self._claim, *self._in_doubt) if claim and claim.body == lease.value]
         if own:
             self._claim = own[0]
-            self._abandoned = tuple(claim for claim in self._abandoned if claim not in own)
+            self._settle(own[0])
         return bool(own)
 
     def _is_held(self, lease: Entry, first_seen_s: float) -> bool:
@@ -260,8 +271,9 @@ class Fill:
         self._claim = claim
         try:
             return (yield from self._requests.put(claim.key, claim.body, MARKER_TYPE, ttl_s, etag))
-        except AbandonedWriteError:
-            self._abandoned += (claim,)
+        except (OutcomeUnknownError, GeneratorExit) as error:
+            self._in_doubt += (claim,)
+            self._has_left_node |= isinstance(error, AbandonedWriteError)
             raise
 
     def _is_aged(self, entry: Entry) -> bool:
@@ -282,7 +294,7 @@ class Fill:
         for _ in range(WRITES_MAX):
             claim = _Claim(key, _new_token())
             etag = yield from _write(self._put_claim(claim, self._policy.lease_s, None))
-            if etag or not self._abandoned:
+            if etag or not self._has_left_node:
                 return etag
             if lease := _fill_lease((yield from self._read(key))):
                 return lease.etag if self._try_adopt(lease) else None
@@ -355,15 +367,22 @@ def _remove(requests: Requests, key: Key, bodies: Collection[bytes]) -> Steps[by
     return None
 
 
-def _sweep(outages: Outages, claims: Collection[_Claim]) -> Steps[None]:
-    """Release abandoned claims of one key as they land."""
+def _sweep(outages: Outages, claims: Collection[_Claim], *, is_free: bool) -> Steps[None]:
+    """Release claims of one key as they land. Unless one silent node was the cause, the looks need tokens."""
     [key], bodies = {claim.key for claim in claims}, {claim.body for claim in claims}
+    price, due_s = 0, 0.0
     for pause_s in SWEEP_PAUSES_S:
         yield Pause(pause_s)
+        if (began_s := monotonic_s()) < due_s or outages.cover(key) or not (is_free or outages.looks.try_spend(price)):
+            continue
         with contextlib.suppress(ClientError):
-            bodies -= {(yield from _remove(Requests(outages), key, bodies))}
+            bodies -= {(yield from _remove(Requests(outages, opens_breakers=False), key, bodies))}
+        took_s = monotonic_s() - began_s
+        if not is_free:
+            outages.looks.charge(took_s)
         if not bodies:
             return
+        price, due_s = 1, began_s + min(LOOK_GAP_LATENCIES * took_s, LOOK_GAP_MAX_S)
 
 
 def _in_background(steps: Steps[None]) -> Steps[None]:

@@ -1,4 +1,4 @@
-"""After what silence a read asks a second node, or a write has its node checked, and how often that may happen.
+"""After what silence a read asks a second node, or a write has its node checked, and the budgets of extra requests.
 
 Threads share these objects without a lock. A lost update only makes a figure less exact.
 
@@ -31,6 +31,11 @@ CALM_S = 60.0
 SAVED_CHECKS_MAX = 2.0
 CHECK_BACKOFF = 4
 PEAK_KEPT_S = 3.0
+LOOKS_PER_REQUEST = 0.02
+SAVED_LOOKS_FIRST = 15.0
+"""Enough for one whole sweep."""
+SAVED_LOOKS_MAX = 100.0
+SLOW_LOOK_TOKENS = 8
 
 
 class Latency:
@@ -124,3 +129,26 @@ class CheckBudget:
         self._checked_s = now_s
         self._free_after_s = CHECK_BACKOFF * quiet_s
         return True
+
+
+class LookBudget:
+    """A token bucket for the looks for fill leases that may have landed late. Overload leaves many of them in doubt."""
+
+    def __init__(self) -> None:
+        self._tokens = SAVED_LOOKS_FIRST
+
+    def earn(self) -> None:
+        """Count a request of a fill."""
+        self._tokens += LOOKS_PER_REQUEST
+
+    def try_spend(self, tokens: int) -> bool:
+        """Take so many tokens, if they are there. Even 0 fails while the bucket is in debt."""
+        if self._tokens < tokens:
+            return False
+        self._tokens = min(self._tokens, SAVED_LOOKS_MAX) - tokens
+        return True
+
+    def charge(self, took_s: float) -> None:
+        """Count a look that has ended. A slow one costs more, so that an overload soon stops them."""
+        if took_s >= SILENCE_MIN_S:
+            self._tokens -= SLOW_LOOK_TOKENS

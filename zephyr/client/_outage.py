@@ -15,6 +15,7 @@ import logging
 import os
 from typing import Any
 
+from zephyr.client._hedging import LookBudget
 from zephyr.client._write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Steps
@@ -103,13 +104,18 @@ class Outage:
 
 
 class Outages:
-    """A client's two circuit breakers: one for reads, and one for writes."""
+    """A client's two circuit breakers: one for reads, and one for writes. Its fills also share the budget of sweeps."""
 
     def __init__(self, operations: Operations) -> None:
         self.operations = operations
         self.of_reads = Outage(operations, of_writes=False)
         self.of_writes = Outage(operations, of_writes=True)
+        self.looks = LookBudget()
         self._nodes = operations.nodes
+
+    def cover(self, key: Key) -> bool:
+        """Return whether the reads or the writes of this key bypass the cluster."""
+        return self.of_reads.covers(key) or self.of_writes.covers(key)
 
     def follow_redirect(self) -> None:
         """Reset the breakers if `testing.redirect` has switched to another cluster."""
@@ -129,9 +135,9 @@ class Requests:
     Their failures together take at most one timeout. Each method may raise ClientError.
     """
 
-    def __init__(self, outages: Outages) -> None:
+    def __init__(self, outages: Outages, *, opens_breakers: bool = True) -> None:
         outages.follow_redirect()
-        self._outages = outages
+        self._outages, self._opens_breakers = outages, opens_breakers
         self._lost_s = 0.0
 
     def read(self, key: Key) -> Steps[Entry | Miss]:
@@ -156,6 +162,7 @@ class Requests:
         outage = self._outages.of_reads if method == "GET" else self._outages.of_writes
         if outage.covers(key) or self._lost_s >= operations.timeout_s:
             raise UnavailableError("the cache is unavailable")
+        self._outages.looks.earn()
         since_s = monotonic_s()
         give_up_at_s = since_s + operations.timeout_s - self._lost_s
         try:
@@ -168,7 +175,7 @@ class Requests:
         except ClientError as error:
             took_s = monotonic_s() - since_s
             self._lost_s += took_s
-            if not isinstance(error, AbandonedWriteError):
+            if self._opens_breakers and not isinstance(error, AbandonedWriteError):
                 yield from outage.failed(key, error, took_s)
             raise
         outage.answered()
