@@ -109,19 +109,21 @@ async def test_what_is_normal_or_over_is_no_cause(new_page):
     backend.pages["/debug/history"] = {"nodes": []}
     page, _ = await open_page(new_page, backend)
     await expect(page.locator(".troubles tbody tr")).to_have_text([re.compile(r"XADD\s+unknown command\s+0\s+18\s")])
-    await expect(page.locator(".slowest tbody tr")).to_contain_text(["mostly running"] * 2)
+    await expect(page.locator(".slowest tbody tr")).to_contain_text(["mostly on reading or writing"] * 2)
     await expect(page.locator(".status b")).to_have_text("Healthy")
     await expect(page.locator(".causes li")).to_have_text(["No refused, slow or huge request was seen."])
 
 
-async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
+@pytest.mark.parametrize("command", ["MGET", "POST /batch"])
+async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page, command):
     evicting = {"recent": steps(evictions=100), "troubles": [trouble("XADD")], "slow": [slow(None)]}
     missing = {
         "recent": steps(requests=100, hits=10, misses=90),
+        "miss_causes_recent": {"evicted": 900},
         "troubles": [trouble("XADD", age_s=0.5, client_name="worker")],
         "slow": [
             slow("k", command="INCR", is_large=False, took_s=2.0, wait_s=1.9),
-            *(slow(key, command="MGET") for key in "mn"),
+            *(slow(key, command=command) for key in "mn"),
         ],
     }
     page, _ = await open_page(new_page, Backend(with_infos(evicting, missing, {})))
@@ -130,11 +132,11 @@ async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
             "XADD fails: unknown command. 8 times in the last minute, last from worker (10.0.0.7:5) at n2.",
             "A request is huge. GET read 1.0 MiB in 20 ms",
             "One of its keys is m.",
-            "INCR of k was slow. It took 2.0 s at n2, mostly waiting.",
+            "INCR of k was slow. It took 2.0 s at n2, and spent most of that waiting for its turn.",
         ]
     )
     await expect(page.locator(".banner.watch[data-code=thrashing]")).to_contain_text(
-        "Memory is full at 256 MiB, 50 entries are evicted each second, and only 10% of the reads through n2 hit"
+        "About 90% of all reads miss a recently evicted key"
     )
     assert (await page.title()).startswith("! ")
 
@@ -225,7 +227,7 @@ async def test_memory_is_advised_while_recent_misses_are_of_evicted_keys(new_pag
     counts = {"evicted": 30, "expired": 70}
     backend = Backend(with_infos({}, {}, {}, misses=misses_summary([{"miss_causes_recent": counts}])))
     page, _ = await open_page(new_page, backend)
-    await expect(page.locator(".causes li")).to_contain_text(["More memory would help. 30 % of the last minute's 100"])
+    await expect(page.locator(".causes li")).to_contain_text(["Some reads miss evicted keys. 30 % of the last minute's"])
     await expect(page.locator(".status b")).to_have_text("Healthy")
     backend.pages["/debug/cluster"]["misses"] = misses_summary([{"miss_causes": counts}])
     await expect(page.locator(".causes")).not_to_contain_text("More memory")

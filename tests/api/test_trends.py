@@ -8,6 +8,7 @@ from tools.monitoring.__main__ import ROOT
 from zephyr.api.admin import trends
 from zephyr.api.admin.history import MINUTE_STEPS
 from zephyr.api.admin.trends import of_events, of_load
+from zephyr.diagnosis import memory
 from zephyr.protocol.model import TimelineEntry
 
 MINUTE_MS = 60_000
@@ -21,16 +22,10 @@ def events(kind, detail, *minutes, member="n3"):
     return [TimelineEntry(minute * MINUTE_MS, kind, member, "gossip", "", (detail,)) for minute in minutes]
 
 
-@pytest.mark.parametrize(
-    ("troubled", "words"),
-    [
-        (step(durations={"0.1": 89, "0.25": 6, "+Inf": 5}), "11% of its requests"),
-        (step(evictions=500, hits=4, misses=5), "evicts all of its entries within"),
-    ],
-)
-def test_a_problem_with_the_load_is_named_for_a_minute(troubled, words):
+def test_slow_requests_are_named_for_a_minute():
+    troubled = step(durations={"0.1": 89, "0.25": 6, "+Inf": 5})
     [sentence] = of_load([troubled, *[step()] * (MINUTE_STEPS - 1)], 1000)
-    assert words in sentence
+    assert "11% of its requests" in sentence
     assert list(of_load([troubled, *[step()] * MINUTE_STEPS], 1000)) == []
 
 
@@ -41,8 +36,7 @@ def test_a_problem_with_the_load_is_named_for_a_minute(troubled, words):
         [step(seconds=0.0)],
         [step(durations={"1.0": 10})],
         [step(durations={"0.1": 2000, "1.0": 20})],
-        [step(evictions=500, hits=5, misses=5)],
-        [step(evictions=6, misses=5)],
+        [step(evictions=500, hits=4, misses=5)],
     ],
 )
 def test_an_ordinary_load_is_not_named(steps):
@@ -69,7 +63,7 @@ def test_restarts_are_named_while_an_hour_has_more_than_three_of_one_member():
         f'le="{trends.SLOW_S}"',
         f"record: zephyr:slow:budget .* expr: vector({trends.SLOW_SHARE})",
         f"zephyr:slow:increase1h > {trends.SLOW_COUNT} ",
-        f"> 0) < {trends.LIFETIME_S} ",
+        f"> 0) < {memory.LIFETIME_S} ",
         f"refutations_total[30m]) > {trends.SUSPICIONS} ",
         f"process_start_time_seconds[1h]) > {trends.RESTARTS} ",
     ],

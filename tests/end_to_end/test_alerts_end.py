@@ -252,8 +252,8 @@ async def test_the_alerts_about_requests_end(watched):
         await cluster.request(first, "GET", f"/kv/{number - 1000}")
 
     async with repeated(overfill):
-        await alerts.fires("MemoryFarTooSmall", "evicts all of its entries")
-    await alerts.ends("MemoryFarTooSmall", "evicts all of its entries")
+        await alerts.fires("MemoryFarTooSmall", "evicted before they are read")
+    await alerts.ends("MemoryFarTooSmall", "evicted before they are read")
 
     async def write_while_paused(_number):
         with paused(second):

@@ -109,7 +109,7 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await running.enter_async_context(application(n3, "crawler", crawl, 0.005))
         await named(
             "a thrashing cache",
-            r"n1, n2, n3 and n4 evict .*Memory is full at [\d.]+ MiB.* through .*n3 hit",
+            r"The cache has too little memory.*Memory is full at [\d.]+ MiB in total",
             part="#health",
         )
         n4.kill()

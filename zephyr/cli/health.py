@@ -72,8 +72,9 @@ def _print_cluster_health(document: dict[str, Any]) -> None:
     if not document["healthy"]:
         raise CliError("the cluster is not healthy", EXIT_ERROR)
     ring = document["ring"]
+    owners = "1 owner" if ring["owners"] == 1 else f"{ring['owners']} owners"
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
-    click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners{_copies(document)}{drained}")
+    click.echo(f"healthy: ring {ring['epoch']} has {owners}{_copies(document)}{drained}")
 
 
 def _copies(document: dict[str, Any]) -> str:
@@ -84,6 +85,8 @@ def _copies(document: dict[str, Any]) -> str:
         return ""
     if document["ring"]["owners"] < document.get("replicas", 0):
         return f", too few for {document['replicas']} copies of each key"
+    if document.get("evicting") and min(document["ring"]["owners"], document["replicas"]) > 1:
+        return f", and keys have up to {document['replicas']} copies, because full nodes have evicted some"
     return ", and all data is fully replicated"
 
 

@@ -6,7 +6,8 @@
     network     members that are reached badly: blocked ports, broken links, lost packets and stalls
     services    etcd and the clocks
     requests    requests that fail or are refused
-    load        the rates of the last seconds, and a cache that thrashes
+    load        the requests of the last seconds, in total and at each node
+    memory      a cache that thrashes, and nodes that are too small
     losses      the reports of lost data
     catalogue   the codes, with their meaning for applications and their next steps
     findings    runs the rules, and lets each cause absorb its symptoms

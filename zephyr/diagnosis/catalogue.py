@@ -137,9 +137,13 @@ KINDS = {
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
         "Keys that no other node has may miss.", "Read the log of {nodes}."),
+    "node-too-small": Kind(
+        "warning", "{nodes} [has/have] too little memory",
+        "Requests work, but many keys of {nodes} lack a copy, so that a failure of another node may lose some.",
+        "Restart {nodes} with as much --memory as the other nodes have, or with a lower --weight."),
     "thrashing": Kind(
-        "warning", "{nodes} [evicts/evict] entries before they are read",
-        "Most reads miss.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall"),
+        "warning", "The cache has too little memory: entries are evicted before they are read",
+        "Many reads miss.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall"),
     "memory-short": Kind(
         "warning", "{nodes} [is/are] near the memory limit of the container or machine",
         "Entries are evicted early, and the process may be killed.",

@@ -8,8 +8,8 @@ from typing import NamedTuple, get_args
 
 from zephyr.diagnosis.absences import of_absences, of_startup_waits
 from zephyr.diagnosis.catalogue import KINDS, Cause, finding
-from zephyr.diagnosis.load import of_thrashing
 from zephyr.diagnosis.losses import of_losses
+from zephyr.diagnosis.memory import of_small_nodes, of_thrashing
 from zephyr.diagnosis.network import of_network
 from zephyr.diagnosis.requests import of_requests
 from zephyr.diagnosis.services import of_clocks, of_etcd
@@ -30,12 +30,13 @@ _EXPLAINED_BY = {
     "requests-failing": (_ABSENCES | _NETWORK | {"wrong-clock"}) - {"udp-blocked"},
     "etcd-address-silent": {"etcd-unavailable", "node-without-etcd", "cut-off"},
     "wrong-clock": {"wrong-clock"},
-    "thrashing": {"thrashing"},
+    "copies-left-out": {"node-too-small"},
 }
 """The symptoms that these faults explain on every member."""
 _BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy", "etcd-address-silent"}
 """The symptoms that healthy members show too, when the fault is elsewhere."""
-_NOTICED = (_ABSENCES | _NETWORK | {"wrong-clock", "value-too-large"}) - {"node-exited", "members-awaited"}
+_OF_MEMORY = {"thrashing", "node-too-small"}
+_NOTICED = (_ABSENCES | _NETWORK | _OF_MEMORY | {"wrong-clock", "value-too-large"}) - {"node-exited", "members-awaited"}
 """The faults that may show no symptom, and so get a notice of their own."""
 
 
@@ -71,7 +72,8 @@ def _causes(survey: Survey) -> list[Cause]:
     causes += of_network(survey, absent)
     is_cut_off = any(found["code"] == "cut-off" for found in current)
     causes += (cause for cause in of_etcd(survey) if cause.finding["nodes"] or not is_cut_off)
-    return [*causes, *of_clocks(survey), *of_requests(survey), *of_thrashing(survey), *of_losses(survey)]
+    causes += (*of_small_nodes(survey), *of_thrashing(survey))
+    return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
 
 
 def _rank(found: Finding) -> tuple[bool, int, int]:

@@ -1,64 +1,121 @@
-"""The load of the last seconds: its sums, and whether the cache thrashes."""
+"""The load of the last seconds: its sums, each node's figures, and the figures that stand out."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from statistics import median_low
 from typing import NamedTuple
 
-from zephyr.diagnosis.catalogue import Cause, finding
 from zephyr.diagnosis.survey import Survey
-from zephyr.documents.overview import Load
+from zephyr.documents.info import Info, LoadCounts
+from zephyr.documents.overview import Load, NodeLoad, Outlier
 from zephyr.protocol.model import NodeId
 
-RATE_MIN = 5
-"""Fewer misses or evictions in a second prove nothing."""
+LATENCY_MAX_S = 10.0
+"""The last bound of the nodes' histogram. It also stands for longer durations, because JSON has no infinity."""
+SLOW_FACTOR, SLOW_MIN_S = 4.0, 0.025
+"""A latency stands out at this multiple of the usual one, which is two bounds of the histogram, and at this minimum."""
+BUSY_FACTOR, BUSY_MIN_PER_S = 3.0, 20.0
+REQUESTS_MIN = 10
+"""The latency of fewer requests is left to chance."""
 
 
-class _Rates(NamedTuple):
-    """Events per second at one node."""
+class Counts(NamedTuple):
+    """The events at one node in some seconds."""
 
-    requests: float
-    hits: float
-    misses: float
-    evictions: float
+    seconds: float
+    hits: int
+    misses: int
+    evictions: int
+
+
+def recent_counts(info: Info) -> Counts | None:
+    """Return what a node has counted in its last samples, unless it has none."""
+    return _summed(*info["recent"])
+
+
+def minute_counts(info: Info) -> Counts | None:
+    """Return what a node has counted in the last minute. Releases up to 0.7.0 tell only their last samples."""
+    return _summed(info["last_minute"]) or recent_counts(info)
 
 
 def total_load(survey: Survey) -> Load:
     """Return the sums over all nodes that have answered."""
-    infos, rates = survey.infos.values(), _rates(survey).values()
+    infos = survey.infos.values()
+    counts = list(filter(None, map(recent_counts, infos)))
+    hits_per_s = sum(item.hits / item.seconds for item in counts)
+    reads_per_s = hits_per_s + sum(item.misses / item.seconds for item in counts)
     return {
         "nodes_reporting": len(infos),
         "bytes": sum(info["bytes"] or 0 for info in infos),
         "bytes_max": sum(info["bytes_max"] or 0 for info in infos),
-        "hit_ratio": _hit_ratio(rates),
-        "requests_per_s": sum(item.requests for item in rates) if rates else None,
+        "hit_ratio": hits_per_s / reads_per_s if reads_per_s else None,
+        "requests_per_s": sum(_requests_per_s(info) or 0 for info in infos) if counts else None,
     }
 
 
-def of_thrashing(survey: Survey) -> Iterator[Cause]:
-    """Yield a finding if owners evict while most reads miss. A miss is counted where the client asks, at any node."""
-    rates = _rates(survey)
-    evicting = {node: item.evictions for node, item in rates.items() if item.evictions >= RATE_MIN}
-    missing = {node: item for node, item in rates.items() if item.misses >= RATE_MIN and item.misses > item.hits}
-    if evicting and missing:
-        limit_mib = min(survey.infos[node]["bytes_max"] or 0 for node in evicting) / 2**20
-        evidence = (
-            f"Memory is full at {limit_mib:.0f} MiB, {sum(evicting.values()):.0f} entries are evicted each second, "
-            f"and only {_hit_ratio(missing.values()) or 0:.0%} of the reads through {survey.names(missing)} hit"
-        )
-        yield Cause(finding(survey, "thrashing", evicting, [evidence]))
+def node_loads(survey: Survey) -> dict[NodeId, NodeLoad]:
+    """Return the figures of each node that has answered."""
+    rates = {node: rate for node, info in survey.infos.items() if (rate := _requests_per_s(info)) is not None}
+    durations = {node: _durations(info) for node, info in survey.infos.items()}
+    p99s_s = {node: _p99_s(counts) for node, counts in durations.items() if counts}
+    telling_s = {node: p99_s for node, p99_s in p99s_s.items() if durations[node].total() >= REQUESTS_MIN}
+    outliers: dict[Outlier, list[NodeId]] = {
+        "requests": list(_far_above(rates, BUSY_FACTOR, BUSY_MIN_PER_S)),
+        "latency": list(_far_above(telling_s, SLOW_FACTOR, SLOW_MIN_S)),
+    }
+    return {
+        node: {
+            "bytes": info["bytes"],
+            "bytes_max": info["bytes_max"],
+            "requests_per_s": rates.get(node),
+            "p99_s": p99s_s.get(node),
+            "outliers": [name for name, nodes in outliers.items() if node in nodes],
+        }
+        for node, info in survey.infos.items()
+    }
 
 
-def _rates(survey: Survey) -> dict[NodeId, _Rates]:
-    rates = {}
-    for node, info in survey.infos.items():
-        steps = info["recent"]
-        if (seconds := sum(step["seconds"] or 0 for step in steps)) >= 1:
-            counts = [(step["requests"], step["hits"], step["misses"], step["evictions"]) for step in steps]
-            rates[node] = _Rates(*(sum(filter(None, column)) / seconds for column in zip(*counts, strict=True)))
-    return rates
+def _summed(*parts: LoadCounts) -> Counts | None:
+    counts = Counts(
+        seconds=sum(part["seconds"] or 0 for part in parts),
+        hits=sum(max(0, part["hits"] or 0) for part in parts),
+        misses=sum(max(0, part["misses"] or 0) for part in parts),
+        evictions=sum(max(0, part["evictions"] or 0) for part in parts),
+    )
+    return counts if counts.seconds >= 1 else None
 
 
-def _hit_ratio(rates: Collection[_Rates]) -> float | None:
-    reads = sum(item.hits + item.misses for item in rates)
-    return sum(item.hits for item in rates) / reads if reads else None
+def _requests_per_s(info: Info) -> float | None:
+    counts = recent_counts(info)
+    return sum(step["requests"] or 0 for step in info["recent"]) / counts.seconds if counts else None
+
+
+def _durations(info: Info) -> Counter[float]:
+    """Return the recent requests by the upper bound of their duration."""
+    counts = Counter[float]()
+    for step in info["recent"]:
+        for name, count in step["durations"].items():
+            try:
+                bound_s = min(LATENCY_MAX_S, float(name))  # NaN loses this comparison.
+            except ValueError:
+                continue
+            counts[max(0.0, bound_s)] += count
+    return +counts
+
+
+def _p99_s(durations: Counter[float]) -> float:
+    left = 0.99 * durations.total()
+    for bound_s in sorted(durations):
+        left -= durations[bound_s]
+        if left <= 0:
+            break
+    return bound_s
+
+
+def _far_above(values: Mapping[NodeId, float], factor: float, minimum: float) -> Iterator[NodeId]:
+    """Yield the nodes whose value is many times the median."""
+    if values:
+        limit = max(minimum, factor * median_low(values.values()))
+        yield from (node for node, value in values.items() if value >= limit)

@@ -6,11 +6,12 @@ from collections.abc import Sequence
 
 from zephyr.config import SLOTS
 from zephyr.diagnosis.findings import Diagnosis
-from zephyr.diagnosis.load import total_load
+from zephyr.diagnosis.load import node_loads, total_load
+from zephyr.diagnosis.memory import evicting_owners
 from zephyr.diagnosis.story import incident_period, story
 from zephyr.diagnosis.survey import Survey
 from zephyr.documents.cluster import Finding
-from zephyr.documents.overview import CopyState, Overview, OverviewRow, Redundancy, RingRole, Status
+from zephyr.documents.overview import CopyState, NodeLoad, Overview, OverviewRow, Redundancy, RingRole, Status
 from zephyr.documents.views import MemberRow, Views
 
 DEAD_SHOWN_S = 300.0
@@ -19,7 +20,7 @@ _NOTES = {
     "cut-off": "cut off", "partition": "running, unreachable", "crash-loop": "keeps crashing", "node-exited": "exited",
     "node-silent": "silent", "tcp-blocked": "TCP blocked", "udp-blocked": "UDP blocked",
     "unreliable-node": "lossy or stalling", "node-without-etcd": "cannot reach etcd", "node-restarting": "stopped",
-    "members-awaited": "awaited",
+    "members-awaited": "awaited", "node-too-small": "too little memory", "thrashing": "full",
 }  # fmt: skip
 """What the row of a blamed member says, where the code itself does not read well."""
 
@@ -31,7 +32,8 @@ def overview(survey: Survey, diagnosis: Diagnosis, slots_by_copies: Sequence[int
     """
     faults = [found for found in diagnosis.findings if not found["past"] and found["severity"] != "info"]
     members = [row for row in survey.rows.values() if _is_shown(row, faults)]
-    rows = sorted((_row(survey, row, faults) for row in members), key=_rank)
+    loads = node_loads(survey)
+    rows = sorted((_row(survey, row, faults, loads.get(row["id"])) for row in members), key=_rank)
     up = sum(_is_up(survey, row) for row in members)
     redundancy = _redundancy(survey, faults, slots_by_copies, needed)
     states = {state for state, slots in zip(redundancy["copy_states"], slots_by_copies, strict=False) if slots}
@@ -81,7 +83,7 @@ def _is_up(survey: Survey, row: MemberRow) -> bool:
     return (seems_up or row["id"] in survey.views) and row["id"] not in survey.restarting
 
 
-def _row(survey: Survey, row: MemberRow, faults: Sequence[Finding]) -> OverviewRow:
+def _row(survey: Survey, row: MemberRow, faults: Sequence[Finding], load: NodeLoad | None) -> OverviewRow:
     member, gossip, etcd = row["id"], row["gossip"]["state"] or "unknown", row["etcd"]["state"] or "unreachable"
     fault = next((found for found in faults if member in found["nodes"]), None)
     ring: RingRole = "owner" if row["in_ring"] else "drained" if member in survey.own["ring"]["drained"] else "out"
@@ -96,6 +98,7 @@ def _row(survey: Survey, row: MemberRow, faults: Sequence[Finding]) -> OverviewR
         "disagrees": is_comparable and (gossip == "alive") != (etcd == "registered"),
         "severity": fault["severity"] if fault else None,
         "note": _NOTES.get(fault["code"], fault["code"].replace("-", " ")) if fault else _remark(survey, row, faults),
+        "load": load,
     }
 
 
@@ -152,6 +155,15 @@ def _redundancy(survey: Survey, faults: Sequence[Finding], slots_by_copies: Sequ
         percent = 100 * slots_by_copies[fewest] // SLOTS
         remark = f"while {f'{percent} %' if percent else slots_by_copies[fewest]} of the slots have {held}"
     else:
-        remark = "while a node is in doubt" if doubtful else f"at once; each slot has {held}"
+        remark = "while a node is in doubt" if doubtful else f"at once; {_copies_of_keys(survey, faults, fewest)}"
     states = [state(copies) for copies in range(len(slots_by_copies))]
     return {"failures_tolerated": max(0, spare), "redundancy": remark, "copy_states": states}
+
+
+def _copies_of_keys(survey: Survey, faults: Sequence[Finding], copies: int) -> str:
+    """Say what is known of the copies while each slot has all its owners. Each owner evicts by itself."""
+    if copies == 1:
+        return "each slot has 1 copy"
+    if any(found["code"] == "node-too-small" for found in faults):
+        return f"many keys have fewer than {copies} copies"
+    return f"keys have up to {copies} copies" if evicting_owners(survey) else f"each slot has {copies} copies"

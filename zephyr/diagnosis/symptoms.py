@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from zephyr.diagnosis.catalogue import KINDS
+from zephyr.diagnosis.memory import RETIRED_NOTICE
 from zephyr.diagnosis.requests import is_mistake, recent_errors
 from zephyr.diagnosis.survey import Survey, is_starting, ring_of
 from zephyr.diagnosis.zones import overloaded
@@ -173,7 +174,8 @@ class Symptoms:
         }
         for text, ids in self._reporters(lambda info: info["notices"]):
             code, member = coded.get(text, ("node-notice", None))
-            yield Symptom(code, [member] if member else ids, f"{self._all(ids)}: {text}")
+            if not text.startswith(RETIRED_NOTICE):
+                yield Symptom(code, [member] if member else ids, f"{self._all(ids)}: {text}")
 
     def _of_keyrings(self) -> Iterator[Symptom]:
         """Yield the remaining steps of enabling peer encryption or rotating a key. There are none without a keyring."""

@@ -151,6 +151,8 @@ class Health(TypedDict):
     data_loss: DataLoss
     copies_missing: int
     copies_left_out: int
+    evicting: list[Id]
+    """The owners that have evicted entries since their start. Each evicts by itself, so keys may lack a copy."""
     copying: dict[str, int]
     drained: list[Id]
     restarting: list[Id]

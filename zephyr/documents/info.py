@@ -8,15 +8,20 @@ ABOVE_VALUE_MAX = "value above --value-max"
 """A `summary` of errors on which the diagnosis relies, also in the documents of older releases."""
 
 
-class LoadStep(TypedDict):
-    """One sample of a node's load."""
+class LoadCounts(TypedDict):
+    """A node's reads and evictions in some seconds."""
 
-    until_unix_ms: Reported[int]
     seconds: Reported[float]
-    requests: Reported[int]
     hits: Reported[int]
     misses: Reported[int]
     evictions: Reported[int]
+
+
+class LoadStep(LoadCounts):
+    """One sample of a node's load."""
+
+    until_unix_ms: Reported[int]
+    requests: Reported[int]
     bytes: Reported[int]
     durations: dict[str, int]
 
@@ -180,7 +185,7 @@ class CoreInfo(TypedDict):
     resident_bytes: int | None
     tombstones: Reported[int]
     tombstone_bytes: NotRequired[int]
-    ghosts: NotRequired[int]
+    ghosts: Reported[int]
     slots_pending: Reported[int]
     slots_pending_first: Reported[int]
     copies_left_out: Reported[int]
@@ -210,4 +215,5 @@ class Info(CoreInfo, ClientStats, SecurityInfo):
     incident: Incident
     redis_port: NotRequired[int | None]
     recent: list[LoadStep]
+    last_minute: LoadCounts
     miss_causes_recent: dict[str, int]

@@ -7,6 +7,19 @@ from zephyr.documents.fields import Id
 Status: TypeAlias = Literal["critical", "warning", "info", "healthy"]
 RingRole: TypeAlias = Literal["owner", "restarting", "drained", "out"]
 CopyState: TypeAlias = Literal["full", "reduced", "no-quorum", "none"]
+Outlier: TypeAlias = Literal["requests", "latency"]
+
+
+class NodeLoad(TypedDict):
+    """One node's memory, and the requests that clients sent to it in the last seconds."""
+
+    bytes: int | None
+    bytes_max: int | None
+    requests_per_s: float | None
+    p99_s: float | None
+    """Rounded up to a bound of the histogram, and at most its last."""
+    outliers: list[Outlier]
+    """The figures that are far above those of most nodes."""
 
 
 class OverviewRow(TypedDict):
@@ -23,6 +36,8 @@ class OverviewRow(TypedDict):
     severity: str | None
     """That of the worst current fault for which it is blamed."""
     note: str
+    load: NodeLoad | None
+    """Null if it has not reported its figures."""
 
 
 class Story(TypedDict):

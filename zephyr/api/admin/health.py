@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from zephyr.diagnosis.findings import diagnose
+from zephyr.diagnosis.memory import evicting_owners
 from zephyr.diagnosis.survey import Survey
 from zephyr.documents.cluster import Health, NodeEntry
 from zephyr.protocol.model import NodeId
@@ -29,6 +30,7 @@ def health_page(
         "data_loss": survey.own["data_loss"],
         "copies_missing": sum(copying.values()),
         "copies_left_out": sum(info["copies_left_out"] or 0 for info in survey.infos.values()),
+        "evicting": evicting_owners(survey),
         "copying": copying,
         "drained": ring["drained"],
         "restarting": survey.restarting,

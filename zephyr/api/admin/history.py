@@ -14,7 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from zephyr.documents.info import LoadStep
+from zephyr.documents.info import LoadCounts, LoadStep
 from zephyr.node.view import NodeView, StoreUsage
 from zephyr.protocol.model import Instant
 from zephyr.telemetry.request_counts import RequestCounts
@@ -55,6 +55,16 @@ class LoadHistory:
     def recent(self) -> list[LoadStep]:
         """Return the last few samples."""
         return list(self.steps)[-RECENT_STEPS:]
+
+    def last_minute(self) -> LoadCounts:
+        """Return the sums of the last minute's samples."""
+        steps = list(self.steps)[-MINUTE_STEPS:]
+        return {
+            "seconds": round(sum(step["seconds"] or 0.0 for step in steps), 3),
+            "hits": sum(step["hits"] or 0 for step in steps),
+            "misses": sum(step["misses"] or 0 for step in steps),
+            "evictions": sum(step["evictions"] or 0 for step in steps),
+        }
 
     def compact(self) -> None:
         """Reallocate the samples for active defragmentation. Each was made in a different arena, and would pin it."""

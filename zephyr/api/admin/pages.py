@@ -289,7 +289,7 @@ class AdminEndpoints:
         events = node.timeline().entries
         notices = [
             *self.host.notices(),
-            *of_load(self.history.steps, page["items"] or 0),
+            *of_load(self.history.steps),
             *of_events(events, now.unix_ms),
             *node.tracking_notices(now),
         ]
@@ -303,6 +303,7 @@ class AdminEndpoints:
             **client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s()),
             "redis_port": self.host.redis_port(),
             "recent": self.history.recent(),
+            "last_minute": self.history.last_minute(),
             "miss_causes_recent": self.history.recent_causes(),
             **self.host.security_status(),
         }

@@ -1,6 +1,7 @@
 """Health notices for the alerts on counts of requests or events. `zephyr.telemetry.causes` covers alerts on states.
 
-The thresholds are those of deploy/monitoring/rules.yml. The module is pure.
+The thresholds are those of deploy/monitoring/rules.yml. Only the whole cluster shows a lack of memory, so that is left
+to `zephyr.diagnosis.memory`. The module is pure.
 """
 
 from __future__ import annotations
@@ -16,13 +17,12 @@ from zephyr.protocol.model import TimelineEntry
 SLOW_S = 0.1
 SLOW_SHARE = 0.01
 SLOW_COUNT = 10
-LIFETIME_S = 300
 SUSPICIONS = 10
 RESTARTS = 3
 
 
-def of_load(steps: Iterable[LoadStep], items: int) -> Iterator[str]:
-    """Yield what is wrong with the last minute of a node's history. `items` is the number of its entries."""
+def of_load(steps: Iterable[LoadStep], items: int = 0) -> Iterator[str]:  # noqa: ARG001  # a released parameter
+    """Yield a notice if many requests in the last minute of a node's history were slow."""
     minute = list(steps)[-MINUTE_STEPS:]
     durations = sum((Counter(step["durations"]) for step in minute), Counter[str]())
     slow = sum(count for bound, count in durations.items() if float(bound) > SLOW_S)
@@ -30,13 +30,6 @@ def of_load(steps: Iterable[LoadStep], items: int) -> Iterator[str]:
         share = slow / durations.total()
         text = f"{share:.0%} of its requests in the last minute took over {SLOW_S * 1000:.0f} ms; see zephyr top"
         yield notice("busy", text)
-    seconds = sum(step["seconds"] or 0 for step in minute)
-    hits = sum(step["hits"] or 0 for step in minute)
-    misses = sum(step["misses"] or 0 for step in minute)
-    evictions = sum(step["evictions"] or 0 for step in minute)
-    if misses > hits and items * seconds < LIFETIME_S * evictions:
-        text = f"it evicts all of its entries within {LIFETIME_S // 60} minutes, and most reads miss; add memory"
-        yield notice("thrashing", text)
 
 
 def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:

@@ -40,12 +40,12 @@ export function causes(known) {
   </section>`;
 }
 
-/** A full cache misses some evicted keys however well it works, so this is only a tip. */
+/** A full cache misses some evicted keys however well it works, so only a finding advises more memory. */
 function evictedMisses(summary) {
   if (!summary?.is_recent || !summary.needs_memory) return [];
   const all = Object.values(summary.causes).reduce((sum, number) => sum + number, 0);
   const text = `${share(summary.causes.evicted / all)} of the last minute's ${count(all)} misses were of evicted keys.`;
-  return [{ title: "More memory would help", text }];
+  return [{ title: "Some reads miss evicted keys", text }];
 }
 
 function refusals(troubles) {

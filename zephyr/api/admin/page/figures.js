@@ -2,14 +2,12 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { chart } from "./charts.js";
-import { STEP_S, hitRatio, numberAt, p99S, present, total } from "./history.js";
+import { LATENCY_S_MAX, STEP_S, hitRatio, numberAt, p99S, present, total } from "./history.js";
 import { nameOf } from "./names.js";
 import { head, keyName, named, quiet } from "./parts.js";
 import { count, duration, latency, observers, perSecond, share, size } from "./words.js";
 
 const HOT_KEYS_MAX = 5;
-/** The last bound of the nodes' histogram. */
-const LATENCY_S_MAX = 10;
 
 /** The columns: the value of a point, its text, and the top of its chart where the values do not decide that. */
 const MEASURES = [

@@ -7,6 +7,8 @@
 
 /** As in history.py. */
 export const STEP_S = 2;
+/** The last bound of the nodes' histogram. */
+export const LATENCY_S_MAX = 10;
 const STEPS_MAX = 150;
 const RECENT_STEPS = 3;
 /** The charts show the shortest of these that holds all points. */

@@ -2,12 +2,14 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { lookOf } from "./findings.js";
+import { LATENCY_S_MAX } from "./history.js";
 import { nameOf } from "./names.js";
 import { SIGNS, fact, head, quiet, spoken, why } from "./parts.js";
-import { GOSSIP, duration, perSecond, share, size } from "./words.js";
+import { GOSSIP, duration, latency, perSecond, share, size } from "./words.js";
 
 const NO_VALUE = "–";
 const ETCD_WORDS = { absent: "no lease", unreachable: "unknown", off: "not used" };
+const OUTLIER_WORDS = { requests: "busy", latency: "slow" };
 
 export function keyFigures(overview) {
   if (!overview) return nothing;
@@ -25,6 +27,8 @@ export function keyFigures(overview) {
 
 export function nodeTable(overview, { link }) {
   if (!overview) return nothing;
+  const peak = (name) => Math.max(0, ...overview.members.map(({ load }) => load?.[name] ?? 0));
+  const peaks = { bytes: peak("bytes_max"), requests: peak("requests_per_s") };
   return html`<section class="panel nodes">
     <div class="panel-head">
       <h2 id="nodes-title">Nodes, as ${nameOf(link.observer)} sees them</h2>
@@ -34,22 +38,24 @@ export function nodeTable(overview, { link }) {
       <table>
         <thead>
           <tr>
-            ${head("node")}${head("gossip")}${head("etcd")}${head("ring")}${head(spoken("note"), "note")}
+            ${head("node")}${head("gossip")}${head("etcd")}${head("ring")}${head("memory", "load memory")}
+            ${head("requests", "load")}${head("p99 latency", "load number")}${head(spoken("note"), "note")}
           </tr>
         </thead>
         <tbody>
-          ${overview.members.map((row) => nodeRow(row, link.observer))}
+          ${overview.members.map((row) => nodeRow(row, peaks, link.observer))}
         </tbody>
       </table>
     </div>
   </section>`;
 }
 
-function nodeRow(row, observer) {
+function nodeRow(row, peaks, observer) {
   const level = row.severity ? lookOf(row.severity).level : "";
   const name = nameOf(row.id);
   const age = row.gossip === "alive" || row.gossip_since_s === null ? "" : duration(row.gossip_since_s);
   const differs = row.disagrees ? html`<b class="differs" aria-hidden="true">≠</b>${spoken("but")}` : nothing;
+  const outliers = (row.load?.outliers ?? []).map((name) => OUTLIER_WORDS[name] ?? name);
   return html`<tr class=${level}>
     <th scope="row" title="${name}, id ${row.id}">
       <span class="name">${name}</span> ${name === row.id ? nothing : html`<code class="wide">${row.id}</code>`}
@@ -57,11 +63,36 @@ function nodeRow(row, observer) {
     <td><span class="pill gossip-${row.gossip}">${GOSSIP[row.gossip]?.word ?? row.gossip}</span> <small class="wide">${age}</small></td>
     <td>${differs}<span class="pill etcd-${row.etcd}">${ETCD_WORDS[row.etcd] ?? row.etcd}</span></td>
     <td class=${row.ring === "owner" ? "" : "no-owner"}>${row.ring}</td>
+    ${loadCells(row.load, peaks)}
     <td class="note">
-      ${level ? html`<b aria-hidden="true">${SIGNS[level]}</b>` : nothing} ${row.note}
+      ${level ? html`<b aria-hidden="true">${SIGNS[level]}</b>` : nothing} ${row.note || outliers.join(", ")}
       ${row.id === observer ? quiet("(this node)") : nothing}
     </td>
   </tr>`;
+}
+
+/** The bars of a column share one scale, so that the nodes can be compared. A node of 0.7.0 sends no figures. */
+function loadCells(load, peaks) {
+  const { bytes = null, bytes_max: limit = null, requests_per_s: rate = null, p99_s: p99S = null, outliers = [] } = load ?? {};
+  const cell = (name, value, content, kind = "") =>
+    html`<td class="load ${name} ${kind} ${outliers.includes(name) ? "outlier" : ""} ${value === null ? "unknown" : ""}">
+      ${value === null ? NO_VALUE : content()}
+    </td>`;
+  const memory = () => html`${bar(bytes, limit, peaks.bytes)}${size(bytes)} ${limit ? quiet(`of ${size(limit)}`) : nothing}`;
+  return [
+    cell("memory", bytes, memory),
+    cell("requests", rate, () => html`${bar(rate, peaks.requests, peaks.requests)}${perSecond(rate)}`),
+    cell("latency", p99S, () => html`${p99S >= LATENCY_S_MAX ? "≥ " : ""}${latency(p99S)}`, "number"),
+  ];
+}
+
+/** A value within its limit. Even the least of either stays visible. */
+function bar(value, limit, peak) {
+  const width = (part) => (part > 0 ? Math.max(0.04, part / Math.max(peak, part)) : 0);
+  return html`<svg class="bar" viewBox="0 0 1 1" preserveAspectRatio="none" aria-hidden="true">
+    <rect class="limit" width=${peak ? width(limit) : 1} height="1"></rect>
+    <rect width=${width(value)} height="1"></rect>
+  </svg>`;
 }
 
 export function lastIncident(story, known) {
