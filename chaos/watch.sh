@@ -94,6 +94,7 @@ mend() {
     broken=""
     find_ports
     watch_until is_back "${nodes[@]}" || problems+=("the views do not agree $limit_s s after the fault was undone")
+    [ -n "$verbose" ] || return 0
     # If the command zephyr is installed, it shows the final state as well.
     ! command -v zephyr >/dev/null || zephyr views --url "${url[${nodes[0]}]}" || true
 }

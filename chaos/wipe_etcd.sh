@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Kills the etcd of the Compose cluster, and starts it again at once without its data. No ring may shrink.
 #
-#     chaos/wipe_etcd.sh [--keep] [--limit SECONDS]
+#     chaos/wipe_etcd.sh [--keep] [--limit SECONDS] [--verbose]
 #
 # --keep        leave etcd dead and empty
 # --limit       longest wait for the views to agree, in seconds; default: 60
+# --verbose     also show each node's view whenever it changes
 # --token       access token, of the role write to check keys; default: ZEPHYR_TOKEN
 # --ca          PEM file of CAs, for nodes that serve https; default: ZEPHYR_CA
 # COMPOSE_PROJECT_NAME    the Compose project; default: that of deploy/

@@ -2,7 +2,7 @@
 # The command line of a script.
 
 limit_s=60  # Longest wait for each state of the cluster.
-wanted="" keep=""
+wanted="" keep="" verbose=""
 
 show_help() {
     sed -n '2,/^[^#]/s/^# \{0,1\}//p' "$0"
@@ -18,6 +18,7 @@ understand() {  # Parse the arguments. $1: name of the operand in the usage, or 
         case "$1" in
             -h | --help) show_help; exit 0 ;;
             --keep) keep=yes ;;
+            -v | --verbose) verbose=yes ;;
             --token | --ca)
                 [ -n "${2:-}" ] || fail 64 "$1 needs a value"
                 if [ "$1" = --ca ]; then export ZEPHYR_CA="$2"; else export ZEPHYR_TOKEN="$2"; fi
@@ -32,7 +33,7 @@ understand() {  # Parse the arguments. $1: name of the operand in the usage, or 
                 ;;
             *)
                 if [[ "$1" = -* || -z "$1" || -z "$operand" || -n "$wanted" ]]; then
-                    fail 64 "unknown argument '$1'; usage: $0 [--keep] [--limit SECONDS]${operand:+ [$operand]}"
+                    fail 64 "unknown argument '$1'; usage: $0 [--keep] [--limit SECONDS] [--verbose]${operand:+ [$operand]}"
                 fi
                 wanted="$1"
                 ;;

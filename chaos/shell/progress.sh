@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Waits for a state of the cluster, and shows the views meanwhile. The lines have no times: polling sees an event late,
-# by seconds on a busy machine. timeline.sh has the true times.
+# Waits for a state of the cluster, and tells its steps. The lines have no times: polling sees an event late, by
+# seconds on a busy machine. timeline.sh has the true times.
 
 declare -A told shown  # Results and lines that were printed already.
 lines_up=0
@@ -45,16 +45,17 @@ retry() {  # Repeat a command until it succeeds. Fail after limit_s.
     done
 }
 
-watch_once() {  # Like `sees`, and show the nodes.
+watch_once() {  # Like `sees`, and show the nodes with --verbose.
     local code=0
     sees "$@" || code=1
-    draw "${@:2}"
+    [ -z "$verbose" ] || draw "${@:2}"
     return "$code"
 }
 
 watch_until() {  # The same, until it succeeds. Fail after limit_s.
     local code=0
     retry watch_once "$@" || code=1
+    [ "$code" = 0 ] || draw "${@:2}"  # The views say why the wait has failed.
     lines_up=0
     return "$code"
 }

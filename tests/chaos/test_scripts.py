@@ -98,3 +98,22 @@ def test_bash_reads_of_a_page_what_python_reads(tmp_path):
         assert line[:4] == ["forgotten", "absent", "false", "false"]
     for line in read(""):  # Etcd is the victim, so the script reads whether the node has a connection to it.
         assert line[:4] == ["", "connected", "", ""]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "outcome", "has_views"), [("", "true", False), ("--verbose", "true", True), ("", "false", True)]
+)
+def test_a_script_tells_its_steps_and_shows_the_views_only_if_asked_or_if_a_wait_fails(arguments, outcome, has_views):
+    program = f"""
+        set -euo pipefail
+        . "{CHAOS}/watch.sh"
+        understand NODE {arguments}
+        declare -A name=([a]=node-1)
+        limit_s=0 victim=""
+        look() {{ ring[a]=0123456789 number[a]=7 size[a]=3 etcd[a]=connected authority[a]=both; }}
+        is_there() {{ tell "a step"; {outcome}; }}
+        watch_until is_there a || true
+    """
+    done = subprocess.run(["bash", "-c", program], capture_output=True, text=True, check=True)
+    views = ["      node-1: etcd connected, ring 7 (01234567) of 3, authority both"]
+    assert done.stdout.splitlines() == ["  a step", *views * has_views]

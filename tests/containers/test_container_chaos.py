@@ -150,7 +150,7 @@ async def test_a_cluster_that_runs_is_broken_measured_and_left_as_it_was(start_c
     await assert_is_as(cluster, before, said)
 
     await cluster.put(before[1], "zephyr-chaos", "a user's")
-    async with started(CHAOS / "kill_node.sh", before[0].name, project=cluster.project) as process:
+    async with started(CHAOS / "kill_node.sh", "--verbose", before[0].name, project=cluster.project) as process:
         said = await ended(process, 0, r"PASS: none of \d+ keys lost")
     victim = f"{before[0].name} (node {before[0].id})"
     happened = [
@@ -172,6 +172,7 @@ async def test_one_replica_excuses_the_keys_of_the_victim_but_no_changed_key(sta
     first, second, _ = await start_with(replicas="1")
     async with started(CHAOS / "kill_node.sh", "3") as process:
         said = await ended(process, 0, r"PASS: [1-9]\d+ of \d+ keys lost, which the guarantees allow; \d+ of")
+    assert ", authority " not in said
     assert re.search(r"allowed: \d+ had their only replica on \S+3 \(--replicas 1\)", said)
 
     async with started(CHAOS / "kill_node.sh", "--keep", "2") as process:
@@ -236,7 +237,7 @@ async def test_ctrl_c_in_the_middle_undoes_what_was_done(start_cluster, docker):
     async with started(*RUN, "disconnect-one", "--driver", "docker", project=cluster.project) as process:
         said = await interrupted(process, "gossip suspect")
     await assert_is_as(cluster, before, said)
-    async with started(CHAOS / "pause_node.sh", project=cluster.project) as process:
+    async with started(CHAOS / "pause_node.sh", "--verbose", project=cluster.project) as process:
         said = await interrupted(process, "gossip suspect")
     ours = f"label=com.docker.compose.project={cluster.project}"
     assert "Paused" not in await docker("ps", "--filter", ours, "--format", "{{.Status}}")
