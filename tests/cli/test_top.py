@@ -145,7 +145,7 @@ def test_errors_and_slow_requests_are_summed_over_the_nodes_and_large_ones_come_
     assert [" ".join(line.split()) for line, _ in table.lines(24)][-5:] == [
         "Errors/min Ago Command Reason Last client",
         "12 1 s LPOP unknown-command 10.0.0.7:7 shop",
-        "Slow Ago Mostly Size Times Request",
+        "Slow Ago Phase Size Times Request",
         "4.0 ms 1 s run 3 MiB 8 HGETALL big%1B%5B2J%E2%80%AE (database 2)",
         "1.5 s 9 s wait 0 B 2 PUT /kv",
     ]

@@ -11,6 +11,7 @@ one line on stderr. The end of this file registers the commands. Most modules ar
     setting_warnings, redis_config_hints        advice on likely mistakes in settings
     client, local_node, urls                    requests to nodes
     group, setting_groups                       the layout of `--help`
+    names                                       the display names of members
     options, lists, output                      option types, tables and exit codes
 """
 
@@ -68,10 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except ConfigError as error:
         return _complain(str(error), EXIT_USAGE)
     except click.UsageError as error:
-        where = error.ctx.command_path if error.ctx is not None else "zephyr"
-        is_argument = isinstance(error, click.NoSuchOption) and error.option_name[1:2].isdecimal()
-        hint = f" Put -- before {error.option_name}." if is_argument else ""  # type: ignore[attr-defined]
-        return _complain(f"{error.format_message()}{hint} See {where} --help.", EXIT_USAGE)
+        return _complain(_usage_problem(error), EXIT_USAGE)
     except (ZephyrError, click.ClickException) as error:
         return _complain(str(error), EXIT_ERROR)
     except (KeyboardInterrupt, click.Abort):
@@ -86,6 +84,27 @@ def main(arguments: Sequence[str] | None = None) -> int:
             raise
         _drop_output()
         return _complain("the disk is full: the output is not complete", EXIT_ERROR)
+
+
+def _usage_problem(error: click.UsageError) -> str:
+    where = error.ctx.command_path if error.ctx is not None else "zephyr"
+    text = error.format_message()
+    if isinstance(error, click.NoSuchOption):
+        if error.option_name[1:2].isdecimal():
+            text += f" Put -- before {error.option_name}."
+        elif advice := _port_advice(error):
+            text = f"No such option: {error.option_name}. {advice}"
+    return f"{text} See {where} --help."
+
+
+def _port_advice(error: click.NoSuchOption) -> str:
+    """Return what replaces the --port of other tools. click would suggest options that only look like it."""
+    if error.option_name not in ("--port", "-p") or error.ctx is None:
+        return ""
+    flags = {flag for parameter in error.ctx.command.params for flag in parameter.opts}
+    if flags >= {"--http", "--redis"}:
+        return "Use --http PORT for HTTP, or --redis PORT for Redis clients."
+    return "Use --url PORT, with the node's HTTP port." if "--url" in flags else ""
 
 
 def _replace_closed_streams() -> None:

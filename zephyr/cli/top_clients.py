@@ -101,7 +101,7 @@ def slow_lines(slow: list[Slow]) -> list[tuple[str, str]]:
             f"{row.command} {reprinted(row.key) if row.key else ''}{database}"
         )
         lines.append((text.rstrip(), "yellow" if row.is_large else ""))
-    return [("      Slow   Ago Mostly     Size Times Request", "reverse"), *lines] if lines else []
+    return [("      Slow   Ago Phase      Size Times Request", "reverse"), *lines] if lines else []
 
 
 def _ago(age_s: float) -> str:

@@ -17,7 +17,7 @@ const ALIKE_MAX = 2;
 /** A request that takes this long is a cause by itself. */
 const SLOW_S = 0.25;
 /** These can be huge although each key is small. */
-const OF_MANY_KEYS = new Set("MGET MSET DEL UNLINK EXISTS TOUCH EXEC SUNION SINTER SDIFF".split(" "));
+const OF_MANY_KEYS = /^(MGET|MSET|MSETNX|DEL|UNLINK|EXISTS|TOUCH|WATCH|EXEC|EVAL.*|[SZ](UNION|INTER|DIFF).*|\w+ \/(batch|scan))$/;
 /** Summaries of errors (experience.py). */
 const NOT_SUPPORTED = "not supported";
 const ABOVE_VALUE_MAX = "value above --value-max";
@@ -69,7 +69,7 @@ function refusalTitle(row) {
 /** The write of a huge key and its reads are one cause. The command that is sent most often tells it. */
 function hugeKeys(slow, known) {
   const large = slow.filter((row) => row.is_large).sort((one, other) => other.count - one.count);
-  const isOfOneKey = (row) => row.key && !OF_MANY_KEYS.has(row.command);
+  const isOfOneKey = (row) => row.key && !OF_MANY_KEYS.test(row.command);
   const culprit = (row) => (isOfOneKey(row) ? `${row.database} ${row.key}` : row.command);
   const first = large.filter((row) => row === large.find((other) => culprit(other) === culprit(row)));
   return first.slice(0, ALIKE_MAX).map((row) => {
@@ -90,7 +90,7 @@ function slowRequests(slow, known) {
   return [
     {
       title: html`${outside(row.command)}${row.key ? html` of ${keyOf(row, known)}` : ""} was slow`,
-      text: `It took ${latency(row.took_s)} at ${nameOf(row.node)}, mostly ${longestPhase(row)}.`,
+      text: `It took ${latency(row.took_s)} at ${nameOf(row.node)}, and spent most of that ${longestPhase(row)}.`,
     },
   ];
 }

@@ -12,11 +12,11 @@ const ROWS_MAX = 20;
 const TEXT_CHARACTERS_MAX = 300;
 /** A node keeps only the beginning of a long key, which cannot be looked up. */
 const SHORTENED_KEY = /\.\.\.\d+-bytes-[0-9a-f]{8}$/;
-/** Where the time of a request goes, in order: the field, its name and its meaning. */
+/** Where the time of a request goes, in order: the field, its name, its meaning, and how a sentence says it. */
 const PHASES = [
-  ["wait_s", "waiting", "for admission, its body or earlier commands"],
-  ["run_s", "running", "here and on the replicas"],
-  ["reply_s", "replying", "encoding, and earlier replies"],
+  ["wait_s", "waiting", "for admission, its body or earlier commands", "waiting for its turn"],
+  ["run_s", "running", "here and on the replicas", "on reading or writing"],
+  ["reply_s", "replying", "encoding, and earlier replies", "on its reply"],
 ];
 
 /** An older release does not merge the tables of its members. */
@@ -42,9 +42,9 @@ export function keyOf(row, known) {
   return html`<button type="button" class="plain" @click=${ask}>${name}</button>${database}`;
 }
 
-/** The phase that took the longest, as a word. */
+/** The phase that took the longest, as the words that follow "spent". */
 export function longestPhase(row) {
-  return PHASES.reduce((longest, phase) => (row[phase[0]] > row[longest[0]] ? phase : longest))[1];
+  return PHASES.reduce((longest, phase) => (row[phase[0]] > row[longest[0]] ? phase : longest))[3];
 }
 
 const COMMAND = ["command", "", (row) => outside(row.command)];
