@@ -128,3 +128,13 @@ async def test_the_documents_have_the_name_beside_the_id(monkeypatch):
         monkeypatch.setattr(served.api.pages.collector.names, "of", lambda _rows: {"n1": "web"})
         [entry] = json.loads((await (await served.connect()).ask("GET", "/debug/cluster")).body)["nodes"]
     assert [(item["id"], item["name"]) for item in (entry["info"], *entry["views"]["members"])] == [("n1", "web")] * 2
+
+
+async def test_an_admin_request_may_give_a_member_by_its_name(monkeypatch):
+    async with serving(real_node=a_lonely_node()) as served:
+        monkeypatch.setattr(served.api.pages.collector.names, "of", lambda _rows: {"n1": "web/1"})
+        client = await served.connect()
+        for method, route in (("DELETE", "/cluster/drain/"), ("GET", "/debug/cluster/certificate/")):
+            by_id, by_name = [await client.ask(method, route + member) for member in ("n1", "web%2F1")]
+            assert "n1" in json.loads(by_name.body)["detail"]
+            assert by_name.body == by_id.body

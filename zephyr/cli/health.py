@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path, PurePath
 from typing import Any
 
@@ -14,6 +15,7 @@ from zephyr.cli.dev import dev
 from zephyr.cli.findings import print_earlier_deaths, print_finding, warnings_of
 from zephyr.cli.lists import ListOption
 from zephyr.cli.local_node import ask_local_node
+from zephyr.cli.names import MemberNames
 from zephyr.cli.output import EXIT_ERROR, CliError, printable
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
@@ -56,7 +58,14 @@ def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[st
         response = ask_nodes(nodes, "/readyz" if ready else "/healthz")
         click.echo(response.body.decode(errors="replace").rstrip())
     if is_whole:
-        _print_cluster_health(document_of(ask_nodes(nodes, "/cluster/health"), "healthy", "problems", "ring"))
+        document = document_of(ask_nodes(nodes, "/cluster/health"), "healthy", "problems", "ring")
+        _print_cluster_health(_with_names(document, MemberNames(partial(ask_nodes, nodes))))
+
+
+def _with_names(health: dict[str, Any], names: MemberNames) -> dict[str, Any]:
+    """Return the document with names in its sentences. Those of its findings already have them."""
+    lists = [field for field in ("problems", "notices", "drained") if field in health]
+    return health | {field: [names.within(text) for text in health[field]] for field in lists}
 
 
 def _print_cluster_health(document: dict[str, Any]) -> None:

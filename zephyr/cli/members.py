@@ -10,11 +10,11 @@ import click
 
 from zephyr.cli.client import ask, client_options, connect, document_of, member_urls
 from zephyr.cli.findings import print_finding, warnings_of
+from zephyr.cli.names import MemberNames
 from zephyr.cli.output import (
     EXIT_UNHEALTHY,
     CliError,
     print_json,
-    print_table,
 )
 from zephyr.client import ClientError, Response
 
@@ -45,15 +45,17 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
         print_json(document)
     else:
         columns = ("id", "state", "in ring", "routable", "http", "verdict", "reason", "release")
+        names = MemberNames.of_views(document)
         table = [[row.get(name.replace(" ", "_")) for name in columns] for row in rows]
         for cells, row in zip(table, rows, strict=True):
             cells[1] = _state_cell(row)
+            cells[columns.index("reason")] = names.within(row.get("reason") or "")
             cells.insert(2, _sync_cell(row["slots_pending"], row["copied_in_s"]))
         titles = [*columns[:2], "in sync", *columns[2:]]
         if any(map(_redis_cell, rows)):  # It comes last, because scripts count the columns before it.
             titles.append("redis")
             table = [[*cells, _redis_cell(row)] for cells, row in zip(table, rows, strict=True)]
-        print_table(titles, table)
+        names.print_table(titles, table)
         for found in warnings_of(cluster):
             if found["nodes"] or found["sides"]:
                 print_finding(found)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -16,6 +17,7 @@ from click.core import ParameterSource
 
 from zephyr.cli.client import ask, client_options, document_of, follow, member_urls
 from zephyr.cli.members import check_agreement
+from zephyr.cli.names import MemberNames
 from zephyr.cli.options import seconds
 from zephyr.cli.output import (
     EXIT_NOT_FOUND,
@@ -25,12 +27,12 @@ from zephyr.cli.output import (
     print_json,
     print_json_line,
     print_row,
-    print_table,
+    printable,
     ring_summary,
 )
 
 EVENT_COLUMNS = ("time", "kind", "member", "source", "detail")
-EVENT_WIDTHS = (24, 18, 12, 9, 0)
+EVENT_WIDTHS = (24, 18, 14, 9, 0)
 """Widths on a terminal. They are fixed, because later events are not known when the first one is printed."""
 
 
@@ -50,15 +52,16 @@ def views(urls: list[str], timeout_s: float, output: str) -> int:
     if output == "json":
         print_json(document)
     else:
-        click.echo(_summary(document), err=True)
+        names = MemberNames.of_views(document)
+        click.echo(printable(names.within(_summary(document))), err=True)
         rows = [
             (
                 row.get("id"), row.get("gossip", {}).get("state"), row.get("etcd", {}).get("state"), row.get("in_ring"),
-                row.get("routable"), row.get("verdict"), row.get("reason"),
+                row.get("routable"), row.get("verdict"), names.within(row.get("reason") or ""),
             )
             for row in document["members"]
         ]  # fmt: skip
-        print_table(("id", "gossip", "etcd", "in ring", "routable", "verdict", "reason"), rows)
+        names.print_table(("id", "gossip", "etcd", "in ring", "routable", "verdict", "reason"), rows)
     check_agreement(document)
     return 0
 
@@ -111,21 +114,23 @@ def drain(*, node_id: str, is_undone: bool, urls: list[str], timeout_s: float, o
 def events(*, is_followed: bool, since_s: float | None, urls: list[str], timeout_s: float, output: str) -> None:
     """List the events that one node saw, the oldest first."""
     since_unix_ms = 0 if since_s is None else round(max(0, time.time() - since_s) * 1000)
+    names = MemberNames.at(urls, timeout_s)
     if not is_followed:
         document = document_of(ask(urls, timeout_s, "GET", f"/debug/timeline?since={since_unix_ms}"), "events")
         if output == "json":
             print_json(document)
         else:
-            for row in (EVENT_COLUMNS, *map(_event_cells, document["events"])):
+            for row in (EVENT_COLUMNS, *(_event_cells(event, names) for event in document["events"])):
                 print_row(row, EVENT_WIDTHS)
         return
     with contextlib.suppress(KeyboardInterrupt):
-        _print_events(follow(urls, timeout_s, "/debug/events", last_id=0), since_unix_ms, output)
+        _print_events(follow(urls, timeout_s, "/debug/events", last_id=0), since_unix_ms, output, names)
 
 
-def _print_events(happening: Iterator[tuple[str, Any]], since_unix_ms: int, output: str) -> None:
+def _print_events(happening: Iterator[tuple[str, Any]], since_unix_ms: int, output: str, names: MemberNames) -> None:
     """Print events and changed views as they arrive. Report the number of lost events on stderr."""
     is_first = True
+    began_unix_ms = time.time() * 1000
     for kind, data in happening:
         if kind == "overflow":
             click.echo(f"zephyr: {data['lost']} earlier events are no longer kept", err=True)
@@ -138,11 +143,19 @@ def _print_events(happening: Iterator[tuple[str, Any]], since_unix_ms: int, outp
         if is_first:
             print_row(EVENT_COLUMNS, EVENT_WIDTHS)
             is_first = False
-        print_row(_event_cells(data) if kind != "view" else _view_cells(data), EVENT_WIDTHS)
+        if data.get("at_unix_ms", 0) >= began_unix_ms:
+            names.expect(data.get("member"))
+        print_row(_event_cells(data, names) if kind != "view" else _view_cells(data), EVENT_WIDTHS)
 
 
-def _event_cells(event: dict[str, Any]) -> tuple[Any, ...]:
-    return (moment(event.get("at_unix_ms")), *(event.get(name) for name in EVENT_COLUMNS[1:]))
+def _event_cells(event: dict[str, Any], names: MemberNames) -> tuple[Any, ...]:
+    """In a pipe, the column `member` keeps the id, and the detail begins with the name."""
+    member, detail = event.get("member") or "", names.within(event.get("detail") or "")
+    if sys.stdout.isatty():
+        member = names.of(member)
+    elif (name := names.of(member)) != member:
+        detail = f"{name}: {detail}" if detail else name
+    return moment(event.get("at_unix_ms")), event.get("kind"), member, event.get("source"), detail
 
 
 def _view_cells(view: dict[str, Any]) -> tuple[Any, ...]:
@@ -161,6 +174,7 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
     path = f"/debug/cluster/certificate/{_quoted_id(node_id)}"
     names = ("member", "accuser", "accuser_url", "declared_at_unix_ms")
     response = ask(urls, timeout_s, "GET", path)
+    named = MemberNames.at(urls, timeout_s).within
     document = document_of(response, *names)
     failure: CliError | None = None
     if "suspicion" not in document and document["accuser_url"]:
@@ -171,12 +185,12 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
     if output == "json":
         print_json(document)
     else:
-        click.echo("\n".join(_explanation(document)))
+        click.echo(printable(named("\n".join(_explanation(document)))))
     if "suspicion" not in document:
         where = document["accuser_url"] or "an unknown address"
         because = f" ({failure})" if failure is not None else ""
         code = EXIT_NOT_FOUND if failure is None else failure.exit_code
-        raise CliError(f"{document['accuser']} holds the death certificate, at {where}{because}", code)
+        raise CliError(f"{named(document['accuser'] or '')} holds the death certificate, at {where}{because}", code)
 
 
 def _explanation(document: dict[str, Any]) -> Iterator[str]:

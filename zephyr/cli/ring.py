@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import sys
+
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
 from zephyr.cli.key_arguments import key_argument
 from zephyr.cli.keys import reprinted
+from zephyr.cli.names import MemberNames
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import (
     EXIT_USAGE,
     CliError,
     print_json,
     print_table,
+    printable,
 )
 
 
@@ -32,7 +36,7 @@ def ring_show(urls: list[str], timeout_s: float, output: str) -> None:
     rows = [
         (row["id"], f"{row['share']:.4f}", f"{row['replica_share']:.4f}", row["tokens"]) for row in document["owners"]
     ]
-    print_table(("id", "share", "replica share", "tokens"), rows)
+    MemberNames.at(urls, timeout_s).print_table(("id", "share", "replica share", "tokens"), rows)
 
 
 @ring.command("plan")
@@ -54,11 +58,12 @@ def ring_plan(*, added: int | None, removed: tuple[str, ...], urls: list[str], t
     columns = ("id", "slots now", "slots then", "gained", "lost", "to copy")
     names = ("id", "slots_before", "slots_after", "gained", "lost")
     rows = document["members"]
-    print_table(columns, [(*(row[name] for name in names), _size(row["bytes_gained"])) for row in rows])
+    members = MemberNames.at(urls, timeout_s)
+    members.print_table(columns, [(*(row[name] for name in names), _size(row["bytes_gained"])) for row in rows])
     size = _size(document["bytes_gained"]) or "an unknown size"
     click.echo(
-        f"{document['gained']} copies of slots would be made, about {size} in total; {document['node']} estimates the "
-        "size from its own slots",
+        f"{document['gained']} copies of slots would be made, about {size} in total; "
+        f"{printable(members.of(document['node']))} estimates the size from its own slots",
         err=True,
     )
 
@@ -82,7 +87,10 @@ def ring_owner(key: bytes, *, database: int, urls: list[str], timeout_s: float, 
     document = document_of(ask(urls, timeout_s, "GET", f"/debug/ring?key={quoted(key)}"), "key", "slot", "owners")
     if output == "json":
         print_json(document)
-    else:
-        print_table(
-            ("key", "slot", "owners"), [(reprinted(document["key"]), document["slot"], ",".join(document["owners"]))]
-        )
+        return
+    ids = ",".join(document["owners"])
+    names = ",".join(map(MemberNames.at(urls, timeout_s).of, document["owners"]))
+    cells = {"key": reprinted(document["key"]), "slot": document["slot"], "owners": ids}
+    if names != ids:
+        cells["owners" if sys.stdout.isatty() else "names"] = names
+    print_table(list(cells), [list(cells.values())])

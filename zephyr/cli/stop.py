@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from zephyr.cli.client import ask, client_options, document_of
+from zephyr.cli.names import MemberNames
 from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, printable
 from zephyr.client import Response
 
@@ -23,10 +24,12 @@ def stop(*, is_held: bool, is_forced: bool, urls: list[str], timeout_s: float, o
     if output == "json":
         print_json(document)
     else:
+        names = MemberNames(known=document.get("names", {}))
         for warning in document.get("warnings", ["this node runs a release that reserves no disk space"]):
-            click.echo(printable(f"warning: {warning}"), err=True)
+            click.echo(printable(f"warning: {names.within(warning)}"), err=True)
         then = "wait for SIGTERM" if document["hold"] else "exit"
-        click.echo(printable(f"stopping {', '.join(document['members'])}: they save their data and {then}"), err=True)
+        members = ", ".join(map(names.of, document["members"]))
+        click.echo(printable(f"stopping {members}: they save their data and {then}"), err=True)
 
 
 def _request_stop(urls: list[str], timeout_s: float, parameters: list[str]) -> Response:

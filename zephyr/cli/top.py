@@ -21,12 +21,13 @@ import click
 
 from zephyr.cli.client import ask, client_options, document_of, duration_s
 from zephyr.cli.keys import reprinted
+from zephyr.cli.names import MemberNames
 from zephyr.cli.options import AnyCaseChoice
-from zephyr.cli.output import CliError, print_json, print_table, printable, ring_summary
+from zephyr.cli.output import CliError, print_json, printable, ring_summary
 from zephyr.cli.top_clients import Errors, Slow, error_lines, errors_of, slow_lines, slow_of
 from zephyr.cli.top_figures import number, percent, seconds
 from zephyr.documents.cluster import Cluster, NodeEntry
-from zephyr.documents.views import MemberGossip
+from zephyr.documents.views import MemberGossip, Views
 from zephyr.text.redact import redact
 
 DATA_OPERATIONS = ("get", "head", "put", "delete", "incr", "patch", "batch", "scan")
@@ -40,6 +41,8 @@ DEATH_SHOWN_S = 600.0
 KEY_WAIT_S = 0.1
 ESCAPE, ENTER, BACKSPACE = "\x1b", ("\r", "\n"), ("\x7f", "\b")
 ID_WIDTH = 14
+NAME_WIDTH_MAX = 21
+"""The column of the nodes grows to this width for long names, which fills 80 characters."""
 HELP = "keys: a letter sorts, again reverses; / filters; space pauses; q quits"
 
 
@@ -157,6 +160,10 @@ def hot_keys_of(now: Cluster) -> list[tuple[float, str, str]]:
     return sorted(found.values(), reverse=True)[:HOT_KEYS]
 
 
+def _own_views(now: Cluster) -> Views | None:
+    return next((entry["views"] for entry in now["nodes"] if entry["id"] == now["node"]), None)
+
+
 def _has_died_lately(gossip: MemberGossip) -> bool:
     return gossip["state"] == "dead" and (gossip["since_s"] or 0) < DEATH_SHOWN_S
 
@@ -171,6 +178,7 @@ class NodeTable:
 
     def __init__(self) -> None:
         self.rows: list[NodeRow] = []
+        self.names = MemberNames()
         self.summary = "asking ..."
         self.hot_keys = ""
         """The hottest keys. Each has its share of the work of its hottest owner."""
@@ -204,17 +212,18 @@ class NodeTable:
         """Replace the contents with a new response of `/debug/cluster`."""
         self.rows, self.errors, self.slow = rows_of(now, before), errors_of(now), slow_of(now)
         self.misses = miss_lines(now)
+        views = _own_views(now)
+        self.names = MemberNames.of_views(views)
         self.hot_keys = ", ".join(
-            f"{_hot_key_text(key)} ({percent(share)} at {node})" for share, key, node in hot_keys_of(now)
+            f"{_hot_key_text(key)} ({percent(share)} at {self.names.of(node)})" for share, key, node in hot_keys_of(now)
         )
         answered = [row for row in self.rows if not row.silence]
         requests_s = sum(row.requests_s or 0 for row in answered)
         missing = sum(row.copies_missing or 0 for row in answered)
-        views = next((entry["views"] for entry in now["nodes"] if entry["id"] == now["node"]), None)
         ring = f"{ring_summary(views['ring'])}; " if views else ""
         not_asked = f", {len(now['not_asked'])} not asked" if now["not_asked"] else ""
         members = views.get("members", []) if views else []
-        dead = [row["id"] for row in members if _has_died_lately(row["gossip"])]
+        dead = [self.names.of(row["id"]) for row in members if _has_died_lately(row["gossip"])]
         died = f", {dead[0] if len(dead) == 1 else len(dead)} died" if dead else ""
         self.summary = (
             f"{len(answered)} of {len(self.rows)} nodes respond{not_asked}{died}; {ring}"
@@ -224,9 +233,12 @@ class NodeTable:
     def shown(self) -> list[NodeRow]:
         """Return the rows that pass the filter, sorted. Rows without a value in that column come last."""
         column = COLUMNS[self._sorted_by]
-        rows = [row for row in self.rows if self._filter in row.node or self._filter in row.ring]
+        rows = [row for row in self.rows if self._filter in f"{row.node}\n{self.names.of(row.node)}\n{row.ring}"]
         known = [row for row in rows if getattr(row, self._sorted_by) not in (None, "")]
-        known.sort(key=lambda row: getattr(row, self._sorted_by), reverse=column.is_largest_first != self._is_reversed)
+        known.sort(
+            key=lambda row: self.names.of(row.node) if self._sorted_by == "node" else getattr(row, self._sorted_by),
+            reverse=column.is_largest_first != self._is_reversed,
+        )
         return known + [row for row in rows if getattr(row, self._sorted_by) in (None, "")]
 
     def lines(self, height: int, width: int = 80) -> Iterator[tuple[str, str]]:
@@ -234,16 +246,18 @@ class NodeTable:
         yield self.summary[:width], "bold"
         state = f"filter: {self._filter}{'_' if self._is_typing else ''}" if self._filter or self._is_typing else HELP
         yield ("paused; " * self.is_paused + state)[:width], "dim"
-        yield " ".join(_heading(field, column, self._sorted_by) for field, column in COLUMNS.items()), "reverse"
-        rows = self.shown()
+        name_width = min(NAME_WIDTH_MAX, max([ID_WIDTH, *(len(self.names.of(row.node)) for row in self.rows)]))
+        columns = COLUMNS | {"node": COLUMNS["node"]._replace(width=name_width)}
+        yield " ".join(_heading(field, column, self._sorted_by) for field, column in columns.items()), "reverse"
+        rows = [row._replace(node=self.names.of(row.node)[-name_width:]) for row in self.shown()]  # Their ends differ.
         lists = self.lists(max(height - 5 - len(self.misses) - len(rows), min(2 * LIST_LINES_MIN, height // 3)))
         room = max(1, height - 5 - len(self.misses) - len(lists))
         for row in rows[:room]:
             if row.silence:
                 style = "yellow" if row.silence == "restarting" else "red"
-                yield f"{row.node[:ID_WIDTH]:<{ID_WIDTH}} {row.silence}"[:width], style
+                yield f"{row.node:<{name_width}} {self.names.within(row.silence)}"[:width], style
             else:
-                yield " ".join(_cells(row)), "yellow" if row.copies_missing or row.ring == "none" else ""
+                yield " ".join(_cells(row, columns)), "yellow" if row.copies_missing or row.ring == "none" else ""
         if len(rows) > room:
             yield f"and {len(rows) - room} more", "dim"
         yield from ((line[:width], "") for line in self.misses)
@@ -263,8 +277,8 @@ def _heading(field: str, column: Column, sorted_by: str) -> str:
     return f"{title:<{column.width}}" if field == "node" else f"{title:>{column.width}}"
 
 
-def _cells(row: NodeRow) -> Iterator[str]:
-    for field, column in COLUMNS.items():
+def _cells(row: NodeRow, columns: Mapping[str, Column]) -> Iterator[str]:
+    for field, column in columns.items():
         value = getattr(row, field)
         text = "-" if value is None else column.write(value)[: column.width]
         yield f"{text:<{column.width}}" if field == "node" else f"{text:>{column.width}}"
@@ -290,17 +304,18 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
         return cast("Cluster", document_of(response, "node", "nodes", "now_unix_ms", "not_asked"))
 
     first = look()
+    names = MemberNames.of_views(_own_views(first))
     if show == "errors":
-        _print(Errors._fields, errors_of(first), output)
+        _print(Errors._fields, errors_of(first), output, names)
     elif show == "slow":
-        _print(Slow._fields, slow_of(first), output)
+        _print(Slow._fields, slow_of(first), output, names)
     elif show is None and output == "table" and _has_terminal():
         _show_live(first, look, interval_s)
     else:
         time.sleep(interval_s)
         table = NodeTable()
         table.take(look(), first)
-        _print(NodeRow._fields, table.shown(), output)
+        _print(NodeRow._fields, table.shown(), output, table.names)
         if show is None and output == "table":  # Programs expect one table on stdout.
             for line in table.misses + [line for line, _ in table.lists(2 * LIST_LINES_MIN)]:
                 click.echo(line, err=True)
@@ -311,11 +326,11 @@ def _has_terminal() -> bool:
     return sys.stdin.isatty() and sys.stdout.isatty() and find_spec("termios") is not None
 
 
-def _print(fields: Sequence[str], rows: Sequence[Sequence[Any]], output: str) -> None:
+def _print(fields: Sequence[str], rows: Sequence[Sequence[Any]], output: str, names: MemberNames) -> None:
     if output == "json":
         print_json([dict(zip(fields, row, strict=True)) for row in rows])
     else:
-        print_table(fields, rows)
+        names.print_table(fields, rows, fields.index("node"))
 
 
 def _show_live(first: Cluster, look: Callable[[], Cluster], interval_s: float) -> None:

@@ -8,7 +8,8 @@ from typing import Any
 import click
 
 from zephyr.cli.client import ask, client_options, document_of
-from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, print_table, printable
+from zephyr.cli.names import MemberNames
+from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, printable
 from zephyr.system.clock import monotonic_s
 
 FINISH_WAIT_S = 15.0
@@ -30,8 +31,9 @@ def status(urls: list[str], timeout_s: float, output: str) -> None:
         print_json(document)
         return
     rows = [(row["id"], row["release"], row["version_max"], row["gossip"]) for row in document["members"]]
-    print_table(("id", "release", "highest version", "gossip"), rows)
-    click.echo(printable(document["summary"]), err=True)
+    names = MemberNames.at(urls, timeout_s)
+    names.print_table(("id", "release", "highest version", "gossip"), rows)
+    click.echo(printable(names.within(document["summary"])), err=True)
 
 
 @upgrade.command()
@@ -45,13 +47,14 @@ def finish(urls: list[str], timeout_s: float, output: str) -> None:
     deadline_s = monotonic_s() + FINISH_WAIT_S
     while document["state"] != "finished":
         if monotonic_s() >= deadline_s:
-            raise CliError(f"not confirmed after {FINISH_WAIT_S:g} s: {document['summary']}", EXIT_ERROR)
+            summary = MemberNames.at(urls, timeout_s).within(document["summary"])
+            raise CliError(f"not confirmed after {FINISH_WAIT_S:g} s: {summary}", EXIT_ERROR)
         time.sleep(POLL_S)
         document = _request(urls, timeout_s, "GET")
     if output == "json":
         print_json(document)
     else:
-        click.echo(printable(document["summary"]), err=True)
+        click.echo(printable(MemberNames.at(urls, timeout_s).within(document["summary"])), err=True)
 
 
 def _request(urls: list[str], timeout_s: float, method: str) -> dict[str, Any]:

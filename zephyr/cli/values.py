@@ -34,6 +34,7 @@ from zephyr.cli.keys import (
     readable,
     reprinted,
 )
+from zephyr.cli.names import MemberNames
 from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -43,7 +44,6 @@ from zephyr.cli.output import (
     moment,
     print_json,
     print_json_line,
-    print_table,
     print_warnings,
     printable,
 )
@@ -395,16 +395,18 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
     if output == "json":
         print_json(document)
         return
-    click.echo(f"{readable(key)}: slot {document.get('slot')}, owners {', '.join(document['owners'])}", err=True)
+    names = MemberNames.at(urls, timeout_s)
+    owners = printable(", ".join(map(names.of, document["owners"])))
+    click.echo(f"{readable(key)}: slot {document.get('slot')}, owners {owners}", err=True)
     hint_at_other_databases(key, document, urls, timeout_s)
-    rows = [_replica_cells(row) for row in document["replicas"]]
-    print_table(("node", "owner", "in sync", "state", "version", "expires", "hints for"), rows)
+    rows = [_replica_cells(row, names) for row in document["replicas"]]
+    names.print_table(("node", "owner", "in sync", "state", "version", "expires", "hints for"), rows)
     losses = document.get("data_loss", {}).get("reports", ())
     if miss := document.get("miss"):
-        click.echo(f"a read misses: {_miss_text(miss, has_losses=bool(losses))}", err=True)
+        click.echo(printable(names.within(f"a read misses: {_miss_text(miss, has_losses=bool(losses))}")), err=True)
     for loss in losses:
         state = "lost all its copies" if loss.get("slot_state") == "lost" else "may have lost writes"
-        click.echo(f"this key's slot {state}. {printable(str(loss.get('summary')))}", err=True)
+        click.echo(f"this key's slot {state}. {printable(names.within(str(loss.get('summary'))))}", err=True)
 
 
 def _miss_text(miss: Mapping[str, Any], *, has_losses: bool) -> str:
@@ -415,8 +417,8 @@ def _miss_text(miss: Mapping[str, Any], *, has_losses: bool) -> str:
     return f"{miss['cause']} at {moment(miss['unix_ms'])}{node}"
 
 
-def _replica_cells(row: Mapping[str, Any]) -> tuple[Any, ...]:
+def _replica_cells(row: Mapping[str, Any], names: MemberNames) -> tuple[Any, ...]:
     return (
         row.get("node"), row.get("owner"), row.get("in_sync"), row.get("state"), row.get("version"),
-        moment(row.get("expires_unix_ms")), ", ".join(row.get("hinted", ())),
+        moment(row.get("expires_unix_ms")), ", ".join(map(names.of, row.get("hinted", ()))),
     )  # fmt: skip

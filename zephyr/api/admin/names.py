@@ -21,12 +21,11 @@ from zephyr.node.view import NodeView
 from zephyr.protocol.model import MemberView, NodeId
 from zephyr.system.clock import monotonic_s
 from zephyr.system.dns import Resolver, is_literal
+from zephyr.text.containers import CONTAINER_ID
 
 ROUND_S = 1.0
 ROUND_LOOKUPS_MAX = 32
 RETRY_MAX_S = 300.0
-_CONTAINER_ID = re.compile(r"[0-9a-f]{12}(?:-([0-9]{1,4}))?")
-"""`--processes` appends the number of the process."""
 _LABEL = re.compile(r"(?:[0-9a-f]{12}_)?((?=.*[A-Za-z])[A-Za-z0-9][A-Za-z0-9_-]{0,62})")
 """While Compose replaces a container, it puts an id before the name."""
 
@@ -44,7 +43,7 @@ class _Container:
     def take_name(self, labels: Iterable[str]) -> bool:
         """Use the first label that is a readable name. Return whether there is one."""
         for label in labels:
-            if (found := _LABEL.fullmatch(label)) and not _CONTAINER_ID.fullmatch(found[1]):
+            if (found := _LABEL.fullmatch(label)) and not CONTAINER_ID.fullmatch(found[1]):
                 self.name = f"{found[1]}/{self.process}" if self.process else found[1]
                 return True
         return False
@@ -67,6 +66,10 @@ class DisplayNames:
                 taken.add(name)
         return names
 
+    def id_of(self, text: str, rows: Sequence[MemberView]) -> str:
+        """Return the id of the member with this name. Any other text stays as it is. No name is another's id."""
+        return next((member for member, name in self.of(rows).items() if name == text), text)
+
     def learn(self, rows: Iterable[MemberRow]) -> None:
         """Take the missing names from a peer's view."""
         for row in rows:
@@ -85,7 +88,7 @@ class DisplayNames:
         self._containers = {
             row.member.id: self._containers.get(row.member.id) or _Container(found[1])
             for row in rows
-            if (found := _CONTAINER_ID.fullmatch(row.member.id))
+            if (found := CONTAINER_ID.fullmatch(row.member.id))
         }
         due = []
         for row in rows:

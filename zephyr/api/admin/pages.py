@@ -257,7 +257,7 @@ class AdminEndpoints:
 
     async def _cluster_certificate(self, request: web.Request) -> web.Response:
         """Serve the accuser's own death certificate if it is available, and otherwise fall back on `_certificate`."""
-        node, node_id = self.served_node(), _named(request)
+        node, node_id = self.served_node(), self._member(request.match_info["id"])
         held = node.death_certificate(node_id)
         if isinstance(held, ReportedDeath) and (
             original := await self.collector.certificate(node.view, held.accuser, node_id)
@@ -356,7 +356,7 @@ class AdminEndpoints:
         node = self.served_node()
         added = parse_count("add", request.query["add"], MEMBERS_MAX) if "add" in request.query else 0
         names = [name for text in request.query.getall("remove", ()) for name in split_list(text) or [text]]
-        removed = dict.fromkeys(map(parse_node_id, names))
+        removed = dict.fromkeys(map(self._member, names))
         if not added and not removed:
             raise RefusedError(
                 errors.BAD_PARAMETER, "say what to plan: add=NUMBER of new members, remove=ID of one, or both"
@@ -396,7 +396,7 @@ class AdminEndpoints:
         return self._json(debug.timeline_page(node, parse_unix_ms(since) if since else 0))
 
     async def _certificate(self, request: web.Request) -> web.Response:
-        node_id = _named(request)
+        node_id = self._member(request.match_info["id"])
         held = self.served_node().death_certificate(node_id)
         if held is None:
             raise RefusedError(errors.NO_CERTIFICATE, f"this node has no death certificate for {node_id}")
@@ -454,7 +454,7 @@ class AdminEndpoints:
     _release = staticmethod(old_routes.release)
 
     async def _evict(self, request: web.Request) -> web.Response:
-        node_id, node = _named(request), self.served_node()
+        node_id, node = self._member(request.match_info["id"]), self.served_node()
         objection = node.eviction_objection(node_id)
         if objection:
             is_unknown = node_id not in node.view.owners
@@ -464,7 +464,7 @@ class AdminEndpoints:
 
     async def _drain(self, request: web.Request) -> web.Response:
         """Propose to drain a member, or to undo that, unless the ring record already says so."""
-        is_drained, node_id, node = request.method == "POST", _named(request), self.served_node()
+        is_drained, node_id, node = request.method == "POST", self._member(request.match_info["id"]), self.served_node()
         drained = node.record.admin_commands.drained if node.record is not None else ()
         if node_id not in drained and (not is_drained or all(row.member.id != node_id for row in node.view.members)):
             what = "no such member is known here" if is_drained else f"{node_id} is not drained"
@@ -494,7 +494,10 @@ class AdminEndpoints:
                     reason = node.stop_objection(force=force) or "etcd has not confirmed it, and may still do so"
                     raise RefusedError(errors.CANNOT_STOP, f"the full stop has not begun: {reason}")
                 await asyncio.sleep(STOP_LOOK_S)
-        return self._json({"members": list(absence.ids), "hold": absence.hold, "warnings": warnings}, 202)
+        document = {"members": list(absence.ids), "hold": absence.hold, "warnings": warnings}
+        if names := {item: name for item, name in self.collector.names.of(node.view.members).items() if name != item}:
+            document["names"] = names  # Afterwards, no node is left to tell them.
+        return self._json(document, 202)
 
     async def _prepare_stop(self, node: NodeView, *, force: bool) -> list[str]:
         """Have all members reserve disk space. Return warnings of possible data loss. Raises `RefusedError`."""
@@ -522,6 +525,10 @@ class AdminEndpoints:
             raise RefusedError(errors.CANNOT_UPGRADE, "; ".join(upgrade.obstacles))
         self.backend.dispatch(UpgradeRequested())
         return self._json(debug.upgrade_page(upgrade), 202)
+
+    def _member(self, text: str) -> NodeId:
+        """Return the id of a member that a request gives by its id or its display name. Raises `RefusedError` (404)."""
+        return parse_node_id(self.collector.names.id_of(text, self.served_node().view.members))
 
     def _json(self, document: Mapping[str, object], status: int = 200) -> web.Response:
         return self._page(json.dumps(document).encode() + b"\n", b"application/json", status)
@@ -553,8 +560,3 @@ def _caller(request: web.Request) -> Caller:
 
 def _sees_keys(request: web.Request) -> bool:
     return _caller(request).token.role >= KEY_NAMES_ROLE
-
-
-def _named(request: web.Request) -> NodeId:
-    """Return the id at the end of a path. Raises `RefusedError` (404)."""
-    return parse_node_id(request.match_info["id"])
