@@ -61,15 +61,38 @@ async def test_a_laptop_shows_the_fault_an_earlier_loss_and_ten_nodes_with_disag
     await expect(page.locator(".banner .past")).to_contain_text("Data was lost")
     rows = page.locator(".nodes tbody tr")
     order = [count - 1, count, *range(1, count - 1)]
-    await expect(rows.locator("th")).to_have_text([f"deploy-node-{number} {id_of(number)}" for number in order])
+    await expect(rows.locator("th")).to_have_text([f"deploy-node-{number}" for number in order])
     await expect(rows.first.locator("td")).to_contain_text(["dead", "≠", "out", "running, unreachable"])
     await expect(rows.nth(9)).to_be_in_viewport(ratio=0.99)
-    assert (await page.locator("main").inner_text()).count(id_of(1)) == 1, "elsewhere, it has its name"
+    assert id_of(1) not in await page.locator("main").inner_text()
     await expect(page.locator(".matrix .upright")).to_have_count(0)
     for width in (LAPTOP[0], 1120, 700, 390):
         await page.set_viewport_size({"width": width, "height": 844})
         assert await cut_off_cells(page, ".nodes") == [], width
         await expect(rows.first).to_be_in_viewport(ratio=0.99)
+    assert seen.complaints == []
+
+
+async def test_each_row_has_its_load_and_a_slow_or_busy_node_is_marked(new_page):
+    gathered = composed(10, bytes=123 << 20)
+    for number, node in enumerate(gathered["nodes"], 1):
+        requests, bound = {2: (200, "0.25"), 3: (24_690, "0.001")}.get(number, (200, "0.001"))
+        node["info"]["recent"] = [{"seconds": 2, "requests": requests, "durations": {bound: requests}}]
+    backend = Backend(gathered)
+    page, seen = await open_page(new_page, backend, LAPTOP[0], height=LAPTOP[1])
+    await take_pictures(page, "uneven")
+    rows = page.locator(".nodes tbody tr")
+    await expect(rows.first.locator(".load")).to_have_text(["123 MiB of 256 MiB", "100/s", "1 ms"])
+    await expect(page.locator(".nodes .outlier")).to_have_text(["250 ms", "12\u202f345/s"])
+    await expect(rows.locator(".note")).to_contain_text(["(this node)", "slow", "busy"])
+    await expect(rows.nth(9)).to_be_in_viewport(ratio=0.99)
+    for width in (1250, 910, 390):
+        await page.set_viewport_size({"width": width, "height": 844})
+        assert await cut_off_cells(page, ".nodes") == [], width
+
+    for row in backend.pages["/debug/cluster"]["overview"]["members"]:  # A proxy has switched to a node of 0.7.0.
+        del row["load"]
+    await expect(rows.first.locator(".load")).to_have_text(["\u2013"] * 3)
     assert seen.complaints == []
 
 

@@ -227,7 +227,9 @@ async def test_memory_is_advised_while_recent_misses_are_of_evicted_keys(new_pag
     counts = {"evicted": 30, "expired": 70}
     backend = Backend(with_infos({}, {}, {}, misses=misses_summary([{"miss_causes_recent": counts}])))
     page, _ = await open_page(new_page, backend)
-    await expect(page.locator(".causes li")).to_contain_text(["Some reads miss evicted keys. 30 % of the last minute's"])
+    await expect(page.locator(".causes li")).to_contain_text(
+        ["Some reads miss evicted keys. 30 % of the last minute's"]
+    )
     await expect(page.locator(".status b")).to_have_text("Healthy")
     backend.pages["/debug/cluster"]["misses"] = misses_summary([{"miss_causes": counts}])
     await expect(page.locator(".causes")).not_to_contain_text("More memory")

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.cli.test_cli_operators import CERTIFICATE, EVENT, WITNESSED
+from tests.support.cli.documents import CERTIFICATE, EVENT, WITNESSED
 from tests.support.cli.scripted_node import run
 from zephyr.cli.names import MemberNames
 

@@ -1,12 +1,13 @@
 """The findings on memory, and each node's figures: on simulated clusters, and on made-up documents."""
 
 import random
+import re
 from dataclasses import replace
 
 import pytest
 
-from tests.diagnosis.test_findings import Documents
-from tests.support.simulation.cluster import start_cluster
+from tests.support.api.page_documents import info, member, views
+from tests.support.simulation.cluster import node_ids, start_cluster
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import STEP_S, LoadHistory
 from zephyr.chaos.sim.admin import debug_cluster
@@ -16,6 +17,8 @@ from zephyr.diagnosis.load import node_loads
 from zephyr.diagnosis.overview import overview
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.zones import shares
+from zephyr.documents.cluster import NodeEntry
+from zephyr.documents.peers import passed_on
 from zephyr.node.view import NodeView
 from zephyr.protocol.requests import ReadRequest, WriteRequest
 from zephyr.ring.ring import RingMember
@@ -146,6 +149,7 @@ def test_a_node_with_far_too_little_memory_is_named_until_it_has_more(is_joining
     found, shown, health = cluster.look()
     assert (found, shown["status"], health["healthy"]) == (["node-too-small n4"], "warning", True)
     assert (shown["redundancy"], health["evicting"]) == ("at once; many keys have fewer than 3 copies", ["n4"])
+    assert re.fullmatch(r"n4 has too little memory, and holds only [2-4]\d% of its keys", shown["summary"])
     assert (shown["members"][0]["id"], shown["members"][0]["note"]) == ("n4", "too little memory")
 
     cluster.own_settings["n4"] = {}
@@ -156,16 +160,37 @@ def test_a_node_with_far_too_little_memory_is_named_until_it_has_more(is_joining
         assert "node-too-small" not in [item["code"] for item in debug_cluster(cluster, "n1")["findings"]]
 
 
+class Documents:
+    """What n1 collects from a healthy cluster, until a test changes the `infos`."""
+
+    def __init__(self, size=5):
+        self.ids = node_ids(size)
+        self.infos = {node: info(node) for node in self.ids}
+
+    def survey(self):
+        rows = list(map(member, self.ids))
+        entries = [
+            {"id": node, "took_ms": 0, "views": views(node, *rows), "info": self.infos[node]} for node in self.ids
+        ]
+        return Survey("n1", [passed_on(entry, NodeEntry) for entry in entries])
+
+    def diagnosis(self):
+        return diagnose(self.survey())
+
+    def found(self):
+        return [" ".join([item["code"], *item["nodes"]]) for item in self.diagnosis().findings]
+
+
 def filled(members, keys):
     """Return documents in which each member holds as many of its keys as fit. A member is (MiB, weight, zone)."""
     documents = Documents(len(members))
     ring = [RingMember(node, weight, zone) for node, (_, weight, zone) in zip(documents.ids, members, strict=True)]
-    for member, (mib, *_), share in zip(ring, members, shares(ring, 3), strict=True):
+    for owner, (mib, *_), share in zip(ring, members, shares(ring, 3), strict=True):
         items = min(mib * 1000, round(share * keys))
-        documents.infos[member.id].update(
+        documents.infos[owner.id].update(
             items=items, bytes=items * MIB // 1000, bytes_max=mib * MIB, evictions=round(share * keys) - items
         )
-        documents.infos[member.id].update(weight=member.weight, zone=member.zone)
+        documents.infos[owner.id].update(weight=owner.weight, zone=owner.zone)
     return documents
 
 
@@ -210,12 +235,12 @@ def test_a_node_that_lacks_keys_for_another_reason_is_not_too_small(state):
 def loaded(*, hits=0, evictions=0, is_full=True, has_causes=True, **causes):
     """Return three owners of 100,000 small entries. The reads of six seconds go through n1."""
     documents = Documents(3)
-    for node, info in documents.infos.items():
+    for node, figures in documents.infos.items():
         step = {"seconds": 6, "evictions": evictions}
         if node == "n1":
             step |= {"hits": hits, "misses": sum(causes.values())}
-            info["miss_causes_recent"] = causes if has_causes else {}
-        info.update(items=100_000, ghosts=15_000, evictions=10**7, bytes=MIB * is_full, bytes_max=MIB, recent=[step])
+            figures["miss_causes_recent"] = causes if has_causes else {}
+        figures.update(items=100_000, ghosts=15_000, evictions=10**7, bytes=MIB * is_full, bytes_max=MIB, recent=[step])
     return documents
 
 
@@ -261,9 +286,9 @@ def test_each_node_has_its_figures_and_those_far_above_the_usual_stand_out():
     infos = [
         entry("usual", **{"0.001": 99, "1.0": 1}),
         entry("near", **{"0.01": 100}),
-        entry("slow", **{"0.001": 98, "+Inf": 2}),
+        entry("slow", **{"0.001": 97, "+Inf": 3}),
         entry("busy", **{"0.001": 400}),
-        entry("idle", **{"1.0": 2}),
+        entry("idle", **{"0.001": 8, "1.0": 2}),
         entry("garbled", **{"x": 50, "nan": 0, "-inf": 50}),
         entry("old"),
     ]
@@ -273,7 +298,7 @@ def test_each_node_has_its_figures_and_those_far_above_the_usual_stand_out():
         "near": (50, 0.01),
         "slow": (50, 10.0, "latency"),
         "busy": (200, 0.001, "requests"),
-        "idle": (1, 1.0),
+        "idle": (5, 1.0),
         "garbled": (50, 0.0),
         "old": (None, None),
     }

@@ -17,8 +17,8 @@ LATENCY_MAX_S = 10.0
 SLOW_FACTOR, SLOW_MIN_S = 4.0, 0.025
 """A latency stands out at this multiple of the usual one, which is two bounds of the histogram, and at this minimum."""
 BUSY_FACTOR, BUSY_MIN_PER_S = 3.0, 20.0
-REQUESTS_MIN = 10
-"""The latency of fewer requests is left to chance."""
+CHANCE_REQUESTS = 2
+"""So many slow requests are no sign of a slow node, although they decide the percentile of a light load."""
 
 
 class Counts(NamedTuple):
@@ -60,7 +60,9 @@ def node_loads(survey: Survey) -> dict[NodeId, NodeLoad]:
     rates = {node: rate for node, info in survey.infos.items() if (rate := _requests_per_s(info)) is not None}
     durations = {node: _durations(info) for node, info in survey.infos.items()}
     p99s_s = {node: _p99_s(counts) for node, counts in durations.items() if counts}
-    telling_s = {node: p99_s for node, p99_s in p99s_s.items() if durations[node].total() >= REQUESTS_MIN}
+    telling_s = {
+        node: _p99_s(counts, CHANCE_REQUESTS) for node, counts in durations.items() if counts.total() > CHANCE_REQUESTS
+    }
     outliers: dict[Outlier, list[NodeId]] = {
         "requests": list(_far_above(rates, BUSY_FACTOR, BUSY_MIN_PER_S)),
         "latency": list(_far_above(telling_s, SLOW_FACTOR, SLOW_MIN_S)),
@@ -105,8 +107,9 @@ def _durations(info: Info) -> Counter[float]:
     return +counts
 
 
-def _p99_s(durations: Counter[float]) -> float:
-    left = 0.99 * durations.total()
+def _p99_s(durations: Counter[float], ignored: int = 0) -> float:
+    """Return the 99th percentile, or less if that leaves out fewer than the `ignored` slowest requests."""
+    left = min(0.99 * durations.total(), durations.total() - ignored)
     for bound_s in sorted(durations):
         left -= durations[bound_s]
         if left <= 0:

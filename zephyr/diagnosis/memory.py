@@ -188,11 +188,13 @@ def of_small_nodes(survey: Survey) -> Iterator[Cause]:
             limit = info["bytes_max"] or 0
             evidence.append(
                 f"{survey.name(node)} holds {info['items']} keys instead of about {expected:.0f}. It has room for "
-                f"{_size(limit)}, and its peers for {_size(limit * usual_bytes / own.bytes_per_weight)} at its weight"
+                f"{_size(limit)}, where its peers have {_size(limit * usual_bytes / own.bytes_per_weight)} for the "
+                "same weight"
             )
     if held:
         percent = f"{max(0.01, *held.values()):.0%}"
-        summary = f"{{nodes}} [has/have] too little memory, and [holds only/hold at most] {percent} of [its/their] keys"
+        holds = f"holds only {percent} of its keys" if len(held) == 1 else f"hold at most {percent} of their keys"
+        summary = f"{{nodes}} [has/have] too little memory, and {holds}"
         yield Cause(finding(survey, "node-too-small", held, evidence, summary=summary))
 
 

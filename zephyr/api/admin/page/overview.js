@@ -8,6 +8,7 @@ import { SIGNS, fact, head, quiet, spoken, why } from "./parts.js";
 import { GOSSIP, duration, latency, perSecond, share, size } from "./words.js";
 
 const NO_VALUE = "–";
+const FULL_SHARE = 0.9;
 const ETCD_WORDS = { absent: "no lease", unreachable: "unknown", off: "not used" };
 const OUTLIER_WORDS = { requests: "busy", latency: "slow" };
 
@@ -16,10 +17,11 @@ export function keyFigures(overview) {
   const { nodes_up: up, nodes_total: total, nodes_reporting: reporting, hit_ratio: ratio, requests_per_s: rate } = overview;
   const figure = (name, value, remark) => fact(name, html`<b>${value}</b> ${quiet(remark)}`);
   const scope = reporting < total ? `on ${reporting} ${reporting === 1 ? "node" : "nodes"}` : "";
+  const isJustFull = overview.status === "healthy" && overview.bytes > FULL_SHARE * overview.bytes_max;
   return html`<dl class="panel key-figures">
     ${figure("Nodes up", `${up} of ${total}`, up < total ? "seen from here" : "")}
     ${figure("Further failures tolerated", overview.failures_tolerated ?? NO_VALUE, overview.redundancy)}
-    ${figure("Memory", size(overview.bytes), `of ${size(overview.bytes_max)}`)}
+    ${figure("Memory", size(overview.bytes), `of ${size(overview.bytes_max)}${isJustFull ? "; full is normal" : ""}`)}
     ${figure("Hit ratio", ratio === null ? NO_VALUE : share(ratio), ratio === null ? "no reads" : "")}
     ${figure("Requests", rate === null ? NO_VALUE : perSecond(rate), scope)}
   </dl>`;
@@ -39,7 +41,7 @@ export function nodeTable(overview, { link }) {
         <thead>
           <tr>
             ${head("node")}${head("gossip")}${head("etcd")}${head("ring")}${head("memory", "load memory")}
-            ${head("requests", "load")}${head("p99 latency", "load number")}${head(spoken("note"), "note")}
+            ${head("requests", "load")}${head(html`p99 <span class="wide">latency</span>`, "load number")}${head(spoken("note"), "note")}
           </tr>
         </thead>
         <tbody>
@@ -57,9 +59,7 @@ function nodeRow(row, peaks, observer) {
   const differs = row.disagrees ? html`<b class="differs" aria-hidden="true">≠</b>${spoken("but")}` : nothing;
   const outliers = (row.load?.outliers ?? []).map((name) => OUTLIER_WORDS[name] ?? name);
   return html`<tr class=${level}>
-    <th scope="row" title="${name}, id ${row.id}">
-      <span class="name">${name}</span> ${name === row.id ? nothing : html`<code class="wide">${row.id}</code>`}
-    </th>
+    <th scope="row" title="${name}, id ${row.id}"><span class="name">${name}</span></th>
     <td><span class="pill gossip-${row.gossip}">${GOSSIP[row.gossip]?.word ?? row.gossip}</span> <small class="wide">${age}</small></td>
     <td>${differs}<span class="pill etcd-${row.etcd}">${ETCD_WORDS[row.etcd] ?? row.etcd}</span></td>
     <td class=${row.ring === "owner" ? "" : "no-owner"}>${row.ring}</td>
