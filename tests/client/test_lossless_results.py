@@ -401,7 +401,9 @@ def row_nestings(row):
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("names", [("lon", "lat"), ("longitude", "latitude"), ("lat", "height"), ("lon", "avg_1")])
+@pytest.mark.parametrize(
+    "names", [("lon", "lat"), ("LON", "LAT"), ("longitude", "latitude"), ("lat", "height"), ("lon", "avg_1")]
+)
 def test_a_row_with_other_names_does_not_become_a_named_tuple(library, names):
     for row in rows_of(*names):
         for annotation, result in row_nestings(row):
@@ -410,7 +412,8 @@ def test_a_row_with_other_names_does_not_become_a_named_tuple(library, names):
 
 
 def test_a_row_with_the_same_names_or_generated_ones_is_stored_as_before(library):
-    for row in [*rows_of("lat", "lon"), *rows_of("max", "avg_1"), DriverRow(("min(a)", "?column?"), (1.5, 2.5))]:
+    named = [*rows_of("lat", "lon"), *rows_of("LAT", "Lon"), *rows_of("MAX", "avg_1")]
+    for row in [*named, DriverRow(("min(a)", "?column?"), (1.5, 2.5))]:
         for case in [*row_nestings(row), (tuple[float, float], row)]:
             assert today(*case) == released(*case), case
     assert today(Place, rows_of("lat", "lon")[0]) == Outcome(Place(1.5, 2.5), "[1.5,2.5]")

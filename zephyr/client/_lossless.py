@@ -221,6 +221,8 @@ def _may_become(old: Any, container: Any) -> bool:
     fields = getattr(container, "_fields", ())
     if not fields or (names := _column_names(old)) == fields:
         return True
+    if len({*map(str.lower, fields)}) == len(fields):  # Some databases spell all names in capitals.
+        names, fields = tuple(map(str.lower, names)), tuple(map(str.lower, fields))
     pairs = zip(names, fields, strict=False)
     return all(name == field or (name not in fields and _GENERATED_NAME.search(name)) for name, field in pairs)
 
