@@ -160,6 +160,21 @@ def test_a_node_with_far_too_little_memory_is_named_until_it_has_more(is_joining
         assert "node-too-small" not in [item["code"] for item in debug_cluster(cluster, "n1")["findings"]]
 
 
+@pytest.mark.nightly
+def test_a_full_cluster_lacks_no_memory_while_a_heavier_node_joins_or_another_restarts():
+    cluster = started({f"n{number}": {"zone": zone} for number, zone in enumerate("abc", 1)})
+    for number in range(3 * HELD):
+        cluster.write(b"%d" % number)
+    cluster.own_settings["n4"] = {"zone": "a", "weight": 4.0, "memory": 4 * MIB}
+    for change in (lambda: cluster.start("n4"), lambda: (cluster.crash("n2"), cluster.start("n2"))):
+        change()
+        for wait_s in (0.2, 0.5, 1, 3, 15):
+            cluster.wait(wait_s)
+            shown = debug_cluster(cluster, "n1")
+            assert {"node-too-small", "thrashing"}.isdisjoint(item["code"] for item in shown["findings"])
+        assert shown["overview"]["status"] == "healthy"
+
+
 class Documents:
     """What n1 collects from a healthy cluster, until a test changes the `infos`."""
 
@@ -265,10 +280,27 @@ def test_more_memory_is_advised_only_where_it_would_prevent_many_misses(load, is
     assert loaded(**load).found() == ["thrashing n1 n2 n3"] * is_short
 
 
-def test_a_burst_of_misses_is_named_for_a_minute():
+def after_a_minute(causes, evictions=0):
     documents = loaded()
-    documents.infos["n1"].update(last_minute={"seconds": 60, "misses": 90}, miss_causes_recent={"evicted": 90})
-    assert documents.found() == ["thrashing n1 n2 n3"]
+    for figures in documents.infos.values():
+        figures["last_minute"] = {"seconds": 60, "evictions": evictions}
+    documents.infos["n1"]["last_minute"]["misses"] = sum(causes.values())
+    documents.infos["n1"]["miss_causes_recent"] = causes
+    return documents
+
+
+def test_a_burst_of_misses_is_named_for_a_minute():
+    assert after_a_minute({"evicted": 90}).found() == ["thrashing n1 n2 n3"]
+
+
+def test_lookups_of_unwritten_keys_after_a_bulk_load_are_healthy():
+    assert after_a_minute({"unknown": 9000}, evictions=90_000).found() == []
+
+
+def test_the_minute_of_some_nodes_is_not_compared_with_the_seconds_of_an_earlier_release():
+    documents = after_a_minute({"evicted": 90})
+    del documents.infos["n3"]["last_minute"]  # It may have had any number of hits.
+    assert documents.found() == []
 
 
 @pytest.mark.parametrize("has_codes", [False, True])

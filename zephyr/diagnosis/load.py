@@ -36,8 +36,8 @@ def recent_counts(info: Info) -> Counts | None:
 
 
 def minute_counts(info: Info) -> Counts | None:
-    """Return what a node has counted in the last minute. Releases up to 0.7.0 tell only their last samples."""
-    return _summed(info["last_minute"]) or recent_counts(info)
+    """Return what a node has counted in the last minute. Releases up to 0.7.0 do not tell."""
+    return _summed(info["last_minute"])
 
 
 def total_load(survey: Survey) -> Load:

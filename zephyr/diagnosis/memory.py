@@ -86,13 +86,17 @@ def of_thrashing(survey: Survey) -> Iterator[Cause]:
     The last seconds show that soon, and the last minute also shows it of a load that is light, or comes in bursts.
     """
     owners = _owners(survey)
-    for window in (recent_counts, minute_counts):
+    has_minute = all(minute_counts(info) for info in survey.infos.values() if recent_counts(info))
+    for window in (recent_counts, minute_counts) if has_minute else (recent_counts,):
         evictions_per_s = {node: it.evictions / it.seconds for node, info in owners.items() if (it := window(info))}
         full = [node for node, info in owners.items() if evictions_per_s.get(node) or _is_full(info)]
         reads = _reads(survey, window)
         if not full or reads.evicted + reads.unknown < MISSES_MIN:
             continue
-        if reason := _evicted_misses(survey, reads) or _brief_lives(survey, reads, evictions_per_s):
+        reason = _evicted_misses(survey, reads)
+        if not reason and (reads.evicted or window is recent_counts):  # In a minute, lookups may follow a bulk load.
+            reason = _brief_lives(survey, reads, evictions_per_s)
+        if reason:
             limit = _size(sum(owners[node]["bytes_max"] or 0 for node in full))
             rate = sum(evictions_per_s.values())
             evicted = f", and {rate:.0f} entries are evicted each second" if rate >= 2 else ""
