@@ -14,6 +14,7 @@ import pytest
 
 from tests.support.network_faults import NETWORK_SCENARIOS, assert_named_and_cleared
 from zephyr.chaos.drivers.containers import find_compose
+from zephyr.chaos.drivers.simulated import SimulatedDriver
 from zephyr.chaos.live.repeat import Report
 from zephyr.cli import main
 
@@ -60,6 +61,14 @@ def test_progress_has_a_line_for_each_node_whenever_it_shows_something_else(run_
         assert shown[-1].startswith("gossip alive, etcd registered, ring ")
         assert all(one != two for one, two in itertools.pairwise(shown))
     assert f" {victim}: no answer" in err
+
+
+def test_progress_calls_the_nodes_by_their_display_names(run_command, monkeypatch):
+    monkeypatch.setattr(
+        SimulatedDriver, "display_names", lambda self: {node: f"web-{node[1]}" for node in self.node_ids}
+    )
+    lines = [line for line in run_command("run", "kill-one", *SIMULATED)[2].splitlines() if line.startswith("1/1 ")]
+    assert {bool(re.match(r"1/1 web-\d, [^:]+: web-\d: ", line)) for line in lines} == {True}
 
 
 def test_json_is_the_document_and_etcd_has_nothing_to_be_unroutable(run_command):

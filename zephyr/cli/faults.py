@@ -19,6 +19,7 @@ from click.core import ParameterSource
 
 from zephyr.cli.chaos import print_report, report_document
 from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
+from zephyr.cli.names import MemberNames
 from zephyr.cli.options import AnyCaseChoice, WholeNumber, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -136,12 +137,12 @@ def run_scenario(
     display = _Terminal(repeat) if sys.stderr.isatty() else _Lines(repeat)
     try:
         with display:
-            report = run(driver, scenario, plan, display.tell, display.say)
+            report = run(driver, scenario, plan, lambda progress: display.tell(_named(progress, driver)), display.say)
     except FaultUnavailableError as error:
         raise CliError(str(error), EXIT_USAGE) from None
     except ClusterUnavailableError as error:
         raise CliError(str(error), EXIT_UNREACHABLE) from None
-    _print(report, output)
+    _print(report, output, MemberNames(known=driver.display_names()))
     if history is not None and report.history is not None:
         with _writing(history):
             write_history(history, report.history)
@@ -172,16 +173,24 @@ def _writing(path: Path) -> Iterator[None]:
         raise CliError(f"cannot write {path}: {error.strerror}", EXIT_ERROR) from None
 
 
-def _print(report: Report, output: str) -> None:
+def _named(progress: Progress, driver: Driver) -> Progress:
+    """Return the progress with display names in place of ids."""
+    names = MemberNames(known=driver.display_names())
+    states = [state._replace(node=names.of(state.node)) for state in progress.states]
+    return progress._replace(victim=names.of(progress.victim), states=states)
+
+
+def _print(report: Report, output: str, names: MemberNames) -> None:
     if output == "json":
         print_json(report.document() | ({} if report.checks is None else {"checks": report_document(report.checks)}))
         return
-    print_table(*_table(report))
+    columns, rows = _table(report)
+    names.print_table(columns, rows, columns.index("victim"))
     for text in [text for item in report.repetitions for text in item.failures][:FAILURES_SHOWN]:
-        click.echo(f"failed: {text}", err=True)
+        click.echo(f"failed: {names.within(text)}", err=True)
     for number, repetition in enumerate(report.repetitions, 1):
         for line in (*_diagnosis(number, repetition), *_requests(number, repetition)):
-            click.echo(printable(line), err=True)
+            click.echo(printable(names.within(line)), err=True)
     if report.checks is not None:
         click.echo()
         print_report(report.checks)

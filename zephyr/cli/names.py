@@ -68,11 +68,11 @@ class MemberNames:
 
     def print_table(self, columns: Sequence[str], rows: Sequence[Sequence[Any]], column: int = 0) -> None:
         """Print a table that has a member's id in this column."""
-        names = [self.of(row[column] or "") for row in rows]
+        names = [self.within(row[column] or "") for row in rows]
         if names == [row[column] or "" for row in rows]:
             print_table(columns, rows)
         elif sys.stdout.isatty():
-            titles = ["node" if index == column else title for index, title in enumerate(columns)]
+            titles = ["node" if title == "id" else title for title in columns]
             named = [[*row[:column], name, *row[column + 1 :]] for row, name in zip(rows, names, strict=True)]
             print_table(titles, named)
         else:

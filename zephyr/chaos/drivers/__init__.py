@@ -103,6 +103,10 @@ class Driver(abc.ABC):
         """Return the event loop whose clock is that of this cluster."""
         return asyncio.new_event_loop()
 
+    def display_names(self) -> dict[NodeId, str]:
+        """Return the names of the nodes that `/debug` does not call by their ids. Known after `open`."""
+        return {}
+
     @abc.abstractmethod
     async def open(self) -> str:
         """Open or start a cluster, and return a short description. Raises DriverError. `close` must always follow."""

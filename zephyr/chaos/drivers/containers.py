@@ -183,6 +183,7 @@ class ContainerDriver(Driver):
         self._given_access = access
         self._session: aiohttp.ClientSession | None = None
         self._containers: dict[NodeId, Container] = {}
+        self._names: dict[NodeId, str] = {}
         self._etcd = ""
         self._undo: dict[tuple[str, str], Undo] = {}
         """Functions that undo changes, by (change, container), in the order of the changes."""
@@ -198,6 +199,7 @@ class ContainerDriver(Driver):
         self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_MAX_S))
         await self._look_up()
         self.node_ids = list(self._containers)
+        self._names = {node_id: container.name for node_id, container in self._containers.items()}
         etcds = await self._project.containers_of("etcd")
         if len(etcds) != 1:
             raise DriverError(
@@ -207,6 +209,10 @@ class ContainerDriver(Driver):
         await self._until_ready()
         whose = "started for this run" if self._is_ours else "which already ran and stays"
         return f"{len(self.node_ids)} containers of the Compose project {self._project.project}, {whose}"
+
+    def display_names(self) -> dict[NodeId, str]:
+        """Return the names of the containers."""
+        return self._names
 
     async def _is_running(self) -> bool:
         """Return whether the selected cluster already runs. Raises DriverError if it is not as the user asked for."""
