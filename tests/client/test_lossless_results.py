@@ -402,17 +402,18 @@ def row_nestings(row):
 
 
 @pytest.mark.parametrize(
-    "names", [("lon", "lat"), ("LON", "LAT"), ("longitude", "latitude"), ("lat", "height"), ("lon", "avg_1")]
+    "names", [("lon", "lat"), ("LON", "LAT"), ("longitude", "latitude"), ("p_lon", "p_lat"), ("lon", "avg_1")]
 )
-def test_a_row_with_other_names_does_not_become_a_named_tuple(library, names):
+def test_a_row_in_another_order_does_not_become_a_named_tuple(library, names):
     for row in rows_of(*names):
         for annotation, result in row_nestings(row):
             new = today(annotation, result)
             assert new.result is result or new.error is TypeError, (annotation, row)
 
 
-def test_a_row_with_the_same_names_or_generated_ones_is_stored_as_before(library):
+def test_a_row_whose_names_do_not_contradict_its_order_is_stored_as_before(library):
     named = [*rows_of("lat", "lon"), *rows_of("LAT", "Lon"), *rows_of("MAX", "avg_1")]
+    named += [*rows_of("latitude", "longitude"), *rows_of("shop_lat", "shop_lon"), *rows_of("north", "east")]
     for row in [*named, DriverRow(("min(a)", "?column?"), (1.5, 2.5))]:
         for case in [*row_nestings(row), (tuple[float, float], row)]:
             assert today(*case) == released(*case), case
