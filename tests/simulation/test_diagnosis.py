@@ -171,6 +171,21 @@ def test_elections_that_keep_the_lease_of_a_dead_machine_make_no_partition():
     assert current(last["n1"]) == [("node-silent", ["n3"])]
 
 
+@pytest.mark.parametrize(("lease_ttl", "has_election"), [(3.0, False), (10.0, True)])
+def test_an_etcd_with_slow_elections_makes_no_killed_node_look_alive(lease_ttl, has_election):
+    cluster = start_cluster(0, kind=MachineSimulation, lease_ttl=lease_ttl)
+    cluster.etcd.election_timeout_s = 6
+    cluster.start_nodes(*node_ids(3))
+    cluster.wait(14)
+    cluster.crash("n3")
+    if has_election:
+        cluster.wait(2)
+        cluster.etcd.elect(cluster.now_s)
+    while any(row.etcd_revision for row in cluster.node("n1").view.members if row.member.id == "n3"):
+        cluster.wait(0.5)
+        assert not cluster.node("n1").status(cluster.instant("n1")).partitioned_members
+
+
 # --- no fault: each function yields the seconds to watch before its next step -----------------------------
 
 

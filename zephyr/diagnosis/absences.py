@@ -188,7 +188,8 @@ def _split_evidence(survey: Survey, here: set[NodeId], there: set[NodeId]) -> It
     renewing = _renewing(survey, there)
     if renewing:
         yield f"etcd still gets lease renewals from {survey.names(renewing)}"
-    if heard := [member for member in renewing if survey.is_heard_within(member, STILL_HEARD_S)]:
+    lost_s = {member: _age_s(survey, {member}) or STILL_HEARD_S for member in renewing}
+    if heard := [member for member in renewing if survey.is_heard_within(member, min(lost_s[member], STILL_HEARD_S))]:
         yield f"Packets from {survey.names(heard)} still arrive, so only one direction is blocked"
     if unknown := [member for member in there if survey.rows[member]["gossip"]["state"] == "unknown"]:
         yield f"Gossip has never heard {survey.names(unknown)}, so a wrong --advertise fits as well"

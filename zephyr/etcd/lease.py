@@ -52,7 +52,9 @@ NO_REVISION = -1
 LEAVE_MAX_S = 1.0
 """Time that a leaving node waits for etcd. If etcd does not answer, the lease still ends after its TTL."""
 EXPIRY_LATE_S = 2.0
-"""Time by which a lease may outlast its TTL. etcd looks twice a second, and a new leader adds its election time-out."""
+"""Time by which a lease may outlast its TTL. etcd looks twice a second, and must then commit the revocation."""
+ELECTION_SHARE_MAX = 2 / 3
+"""A new leader adds its election time-out to each lease. etcd grants no TTL of which that is more than this share."""
 SILENCE_MIN_S = 4.0
 """Shortest time after which gossip declares a silent member dead: one probe interval and the shortest suspicion."""
 
@@ -168,10 +170,12 @@ class EtcdMembership:
     def renewed_after_s(self, node_id: NodeId) -> float:
         """Return a monotonic second after which a member must have renewed its lease; -inf without such proof.
 
-        The member's TTL is taken to be that of this node.
+        The member's TTL is taken to be the one that etcd granted to this node.
         """
-        at_s = self.verified_sent_s - self.settings.lease_ttl_s - EXPIRY_LATE_S
-        return at_s if self.reachable and at_s > self.mirror.leased_since_s(node_id) else -inf
+        ttl_s = self.session.granted_ttl_s
+        at_s = self.verified_sent_s - ttl_s - EXPIRY_LATE_S
+        extended_s = self.mirror.leased_since_s(node_id) + ELECTION_SHARE_MAX * ttl_s
+        return at_s if self.reachable and at_s > extended_s else -inf
 
     def status(self) -> EtcdStatus:
         """Return the state of this node's contact with etcd, for views and admin endpoints."""

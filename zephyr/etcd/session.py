@@ -45,6 +45,8 @@ class EtcdSession:
         """Id and version of this node's cluster."""
         self.lease_id = 0
         self.lease_deadline_s: float | None = None
+        self.granted_ttl_s = settings.lease_ttl_s
+        """The TTL of the latest lease. etcd grants more than was asked for if its elections are slow."""
         self.grant, self.keep_alive, self.register, self.revoke = (
             RetriedCall(),
             RetriedCall(),
@@ -131,6 +133,7 @@ class EtcdSession:
         """Use a new lease."""
         self.grant.succeed()
         self.lease_id, self.lease_deadline_s = event.lease_id, event.sent_s + event.ttl_s
+        self.granted_ttl_s = event.ttl_s
         self.keep_alive.cancel()
         self.keep_alive.want(now.monotonic_s + self._period_s)
 

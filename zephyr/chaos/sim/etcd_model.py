@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from math import ceil
 
 from zephyr.protocol.events import (
     CheckKeys,
@@ -52,6 +53,8 @@ class EtcdModel:
     """Watcher's name -> the function that gets its events. Each name has one watch."""
     lease_count: int = 0
     raft_term: int = 1
+    election_timeout_s: float = 0.0
+    """A new leader adds it to each lease, and no lease is shorter than one and a half times as long."""
     is_read_only: bool = False
     """Whether it refuses writes, like an etcd without space."""
     compacted: int = 0
@@ -70,7 +73,8 @@ class EtcdModel:
             case WatchKeys(watch_id, revision):
                 self._watch(name, watch_id, revision, deliver)
                 return None
-            case GrantLease(ttl_s):
+            case GrantLease(asked_s):
+                ttl_s = max(asked_s, ceil(1.5 * self.election_timeout_s))
                 self.lease_count += 1
                 self.leases[self.lease_count] = (ttl_s, now_s + ttl_s)
                 return LeaseGranted(self.lease_count, ttl_s, sent_s)
@@ -132,7 +136,8 @@ class EtcdModel:
     def elect(self, now_s: float) -> None:
         """Elect a new leader, which gives every lease its full time again."""
         self.raft_term += 1
-        self.leases = {lease_id: (ttl_s, now_s + ttl_s) for lease_id, (ttl_s, _) in self.leases.items()}
+        from_s = now_s + self.election_timeout_s
+        self.leases = {lease_id: (ttl_s, from_s + ttl_s) for lease_id, (ttl_s, _) in self.leases.items()}
 
     def wipe(self) -> None:
         """Lose all keys, all leases and the revision."""
