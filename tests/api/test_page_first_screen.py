@@ -23,6 +23,7 @@ from tests.support.api.page_documents import (
     silence,
     views,
 )
+from tests.support.api.turnover_script import Script
 from tests.support.processes.debug_browser import LAPTOP, take_pictures
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
@@ -106,6 +107,22 @@ async def test_a_past_loss_is_a_dated_line_without_a_colour(new_page, values, te
     await expect(page.locator(".banner.calm .past")).to_contain_text(f"Jan 15, 08:00 UTC {text}")
     await expect(page.locator(":is(.banner, .finding):is(.alarm, .watch)")).to_have_count(0)
     assert ("<i>slots</i> are gone" in await page.locator("#health").inner_text()) == ("lost" in text)
+
+
+async def test_nodes_that_are_down_are_blue_and_no_fault_is_behind_a_link(new_page):
+    backend = Backend(Script("kill n4, kill n5").document())
+    page, seen = await open_page(new_page, backend)
+    await expect(page.locator(".banner.down h2")).to_have_text("Healed, but 2 of 5 nodes are down")
+    await expect(page.locator(".nodes tr.down .name")).to_have_text(["n4", "n5"])
+    await page.locator(".banner .runbook summary").click()
+    await expect(page.locator(".banner .runbook p").last).to_be_visible()
+    await expect(page.locator(".banner .runbook p").last).to_contain_text("Fix by starting or resuming them")
+
+    document = backend.pages["/debug/cluster"]
+    [death] = document["findings"]
+    document["findings"] = [death | {"summary": f"fault {number}", "past": number > 3} for number in range(7)]
+    await expect(page.locator(".banner .finding .summary")).to_have_text([f"fault {number}" for number in range(7)])
+    assert seen.complaints == []
 
 
 async def test_a_name_stays_text(new_page):

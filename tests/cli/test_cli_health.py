@@ -120,6 +120,27 @@ def test_a_healed_cluster_still_names_its_dead_member(node, capfdbinary, code):
     )
 
 
+def test_nodes_that_are_down_lead_as_on_the_page_and_leave_the_exit_code_alone(node, capfdbinary):
+    found = {"code": "node-exited", "severity": "info", "summary": "n5 died", "past": True, "since_unix_ms": None}
+    found |= {"present": True, "still_down": True}
+    lead = found | {"code": "nodes-down", "summary": "Healed, but", "evidence": [], "impact": "Felt."}
+    lead |= {"next_step": "Start it.", "runbook": "nodes-down"}
+    well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 1}}
+    node.will_answer(200, {**well, "findings": [found], "lead": lead})
+    code, out, err = run(capfdbinary, "health", "--cluster", "--url", node.url)
+    assert (code, out) == (0, b"healthy: ring 7 has 1 owner, and all data is fully replicated\n")
+    assert err.startswith("degraded: Healed, but [nodes-down]\n  Felt.\n  Next: Start it.\n")
+    assert "\ndown: n5 died [node-exited]" in err
+
+
+@pytest.mark.parametrize("has_url", [False, True])
+def test_an_error_says_when_the_variable_was_ignored(nobody, first_process, capfdbinary, monkeypatch, has_url):
+    monkeypatch.setenv("ZEPHYR_URL", nobody)
+    where = ("--url", nobody) if has_url else ("--http", nobody.removeprefix("http://"))
+    code, _, err = run(capfdbinary, "health", *where)
+    assert (code, "ignores ZEPHYR_URL" in err) == (1, not has_url)
+
+
 def test_a_cluster_that_left_copies_out_does_not_claim_that_all_are_made(node, first_process, capfdbinary):
     node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "copies_left_out": 9})
     result = run(capfdbinary, "health", "--cluster", "--http", str(node.server.server_port))

@@ -119,6 +119,7 @@ async def test_the_first_screen_names_a_kill_a_pause_a_partition_and_an_empty_st
     async with light_load(cluster, first):
         await docker("kill", killed.name)
         await shows("kill", first, blames("node-exited", "warning", [killed]), f"{killed.name} crashed", "runbook.md#")
+        await shows("down", first, lambda seen: seen["overview"]["status"] == "degraded", f"1 of {NODES} nodes is down")
         await docker("start", killed.name)
         await diagnosis(cluster, first, is_whole)
 

@@ -45,7 +45,7 @@ async def test_a_killed_container_is_named_known_to_all_removed_and_then_all_agr
     for node in (serving, *survivors):
         row = page.locator(".matrix tbody tr").filter(has=page.locator("th", has_text=re.compile(f"^{node.name}")))
         await expect(row.locator("td").nth(column)).to_have_text(re.compile("dead"))
-    await expect(verdict).to_contain_text(f"{NODES - 1} nodes are serving")
+    await expect(verdict).to_contain_text(f"Healed, but 1 of {NODES} nodes is down")
     figure("all agree again", time.monotonic() - killed_s)
     story = rf"^{victim.name} died .* Gossip noticed after .*, etcd after .* No slot lost its data, .* Healed in"
     await expect(page.locator(".story p")).to_have_text(re.compile(story))

@@ -6,86 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.simulation.cluster import node_ids
+from tests.support.api.surveys import NOW_MS, Documents
 from zephyr.diagnosis.catalogue import KINDS
-from zephyr.diagnosis.findings import diagnose
-from zephyr.diagnosis.survey import Survey
-from zephyr.documents.cluster import NodeEntry
 from zephyr.documents.info import ABOVE_VALUE_MAX
 from zephyr.documents.notices import notice_codes
-from zephyr.documents.peers import passed_on
 from zephyr.telemetry.causes import causes
 
-NOW_MS = 1_000_000
 RUNBOOK = (Path(__file__).parents[2] / "docs/runbook.md").read_text()
-
-
-class Documents:
-    """What n1 collects from a healthy cluster, until a test changes it."""
-
-    def __init__(self, size=5):
-        self.ids = node_ids(size)
-        self.ring = {"epoch": "7", "owners": [*self.ids], "step": "settled"}
-        self.rows = {
-            node: {
-                "id": node, "state": "serving", "in_ring": True, "routable": True, "verdict": "agree",
-                "gossip": {"state": "alive"}, "etcd": {"state": "registered", "revision": 1},
-            }
-            for node in self.ids
-        }  # fmt: skip
-        self.views = {
-            node: {
-                "now_unix_ms": NOW_MS, "ring": self.ring, "etcd": {"state": "connected", "since_s": 99},
-                "observations": {"peers": [], "probes": []},
-            }
-            for node in self.ids
-        }  # fmt: skip
-        self.infos = {node: {"slots_pending": 0, "ready": True, "replicas": 3} for node in self.ids}
-        self.took_ms = {}
-
-    def sees(self, observer, member, **signs):
-        self.views[observer]["observations"]["peers"].append({"id": member, **signs})
-        return self
-
-    def lose(self, *members, **signs):
-        for member in members:
-            del self.views[member], self.infos[member]
-            self.rows[member].update(gossip={"state": "dead", "since_s": 20}, routable=False, verdict="gossip-first")
-            self.sees("n1", member, **signs)
-        return self
-
-    def remove(self, member, *, has_lease):
-        self.ring["owners"].remove(member)
-        self.rows[member].update(in_ring=False, verdict="agree")
-        if not has_lease:
-            self.rows[member]["etcd"] = {"state": "absent", "revision": 0}
-        return self
-
-    def probe(self, delay_s):
-        """Let each node probe the others in turn for a minute. `delay_s` gets the prober, the target and the age."""
-        for index, node in enumerate(self.ids):
-            for age_s in range(60):
-                target = self.ids[(index + 1 + age_s % (len(self.ids) - 1)) % len(self.ids)]
-                probe = {"id": target, "age_s": age_s, "delay_s": delay_s(node, target, age_s)}
-                self.views[node]["observations"]["probes"].append(probe)
-        return self
-
-    def diagnosis(self, **options):
-        for node, views in self.views.items():
-            views["members"] = [row for row in self.rows.values() if node == "n1" or row["verdict"] != "agree"]
-        entries = [
-            {
-                "id": node,
-                "took_ms": self.took_ms.get(node, 0),
-                "views": self.views.get(node),
-                "info": self.infos.get(node),
-            }
-            for node in self.ids
-        ]
-        return diagnose(Survey("n1", [passed_on(entry, NodeEntry) for entry in entries], **options))
-
-    def found(self):
-        return [" ".join(["past"] * it["past"] + [it["code"], *it["nodes"]]) for it in self.diagnosis().findings]
 
 
 @pytest.mark.parametrize("code", KINDS)
@@ -253,6 +180,47 @@ def test_too_few_nodes_are_a_warning_only_after_a_death(dead_s, code, severity):
     documents.infos["n2"].update(notices=notices)
     [found] = documents.diagnosis().findings
     assert (found["code"], found["severity"]) == (code, severity)
+
+
+def test_packets_from_before_the_verdict_do_not_count_as_still_arriving():
+    for unheard_s, is_one_way in ((0.5, True), (6, False)):
+        documents = Documents().lose("n5", outlived_verdict=True, unheard_s=unheard_s)
+        documents.rows["n5"]["gossip"]["since_s"] = 5
+        assert ("still arrive" in str(documents.diagnosis().findings[0]["evidence"])) == is_one_way
+
+
+@pytest.mark.parametrize(
+    ("verdicts_s", "end"),
+    [
+        ({"n4": 70, "n5": 65}, "slots, but they came back with their memory"),
+        ({"n4": 700, "n5": 65}, "slots, but n5 came back with its memory"),
+        ({"n4": 20}, "slots"),
+    ],
+)
+def test_a_report_of_loss_says_who_is_back_with_the_memory_that_was_missed(verdicts_s, end):
+    documents = Documents()
+    report = {"nodes": ["n4", "n5"], "at_unix_ms": NOW_MS - 60_000, "lost_share": 0, "at_risk_share": 0.3}
+    documents.views["n1"]["data_loss"] = {"reports": [report]}
+    documents.infos["n4"]["uptime_s"] = documents.infos["n5"]["uptime_s"] = 600
+    returns = [{"id": node, "verdict_ages_s": [age_s]} for node, age_s in verdicts_s.items()]
+    documents.views["n2"]["observations"]["returns"] = returns
+    [found] = documents.diagnosis().findings
+    assert found["summary"].endswith(end)
+    assert ("Flush" in found["next_step"]) == ("they" not in end)
+
+
+def test_nothing_is_left_to_flush_after_a_loss_of_all_slots():
+    documents = Documents()
+    documents.views["n1"]["data_loss"] = {"reports": [{"lost_share": 1, "at_risk_share": 0}]}
+    [found] = documents.diagnosis().findings
+    assert not re.search("Flush|older value", found["next_step"] + found["impact"])
+
+
+def test_the_headline_on_a_state_file_has_the_reason():
+    documents = Documents()
+    documents.infos["n2"]["state_file"] = {"notices": ["its last save was incomplete: No space left on device"]}
+    [found] = documents.diagnosis().findings
+    assert found["summary"] == "n2: its last save was incomplete: No space left on device"
 
 
 def test_a_notice_with_an_unknown_code_is_still_shown():

@@ -69,6 +69,32 @@ def test_the_story_claims_only_what_the_nodes_know():
         assert text in f"{story['subject']} {story['text']}"
 
 
+ACCUSING = KILL | {"kind": "silence", "members": ["n1"]}
+
+
+@pytest.mark.parametrize(
+    ("observed", "of_n5", "subject"),
+    [
+        ({}, None, "n4 and n5 went silent"),
+        ({"peers": [{"id": "n4", "exit_ages_s": [12]}]}, None, "n4 died and n5 went silent"),
+        ({"peers": [{"id": "n4", "exit_ages_s": [600]}]}, None, "n4 and n5 went silent"),
+        ({"returns": [{"id": "n5", "partition_ended_s": 2}]}, None, "n4 went silent and n5 was cut off by a network"),
+        ({"returns": [{"id": "n5", "partition_ended_s": 600}]}, None, "n4 and n5 went silent"),
+        ({}, ACCUSING, "n4 went silent and n5 was cut off by a network"),
+        ({}, ACCUSING | {"began_unix_ms": NOW_MS - 2000}, "n4 and n5 went silent"),
+    ],
+)
+def test_each_member_keeps_its_own_story(observed, of_n5, subject):
+    rows = [member(f"n{number}") for number in range(1, 6)]
+    incident = KILL | {"kind": "silence", "members": ["n4", "n5"], "back_s": 10}
+    told = {"n1": incident, "n2": incident, "n3": incident, "n4": None, "n5": of_n5}
+    nodes = (
+        answer(views(name, *rows, now_unix_ms=NOW_MS, observations=observed), info(name, incident=own))
+        for name, own in told.items()
+    )
+    assert diagnosed(cluster(*nodes))["overview"]["story"]["subject"].startswith(subject)
+
+
 def test_the_period_of_an_incident_ends_with_its_last_event():
     period = diagnosed(after_a_kill())["overview"]["incident_period"]
     assert period == {"from_unix_ms": NOW_MS - 12_000, "until_unix_ms": NOW_MS - 3000}

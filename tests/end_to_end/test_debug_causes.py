@@ -120,8 +120,8 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await take_picture_of_keys(page, n1)
 
     warned_s = MINUTE_STEPS * STEP_S  # The warning of thrashing outlasts the load by this time.
-    await expect(page.locator(".banner.calm")).to_be_visible(timeout=(warned_s + DEADLINE_S) * 1000)
-    late, seen_late = await show(new_page, n2)
+    await expect(page.locator(".banner.down")).to_be_visible(timeout=(warned_s + DEADLINE_S) * 1000)
+    late, seen_late = await show(new_page, n2, level="down")
     await expect(late.locator(".story")).to_contain_text("n4 died")
     await expect(late.locator(".troubles tr", has_text="XREAD")).to_contain_text("not supported")
     await expect(late.locator(".slowest tr", has_text=HUGE_KEY).first).to_contain_text("900 KiB")

@@ -113,9 +113,9 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await expect(page.locator(".live-copies")).to_contain_text(re.compile(r"2 live copies: (9|10)\u202f\d{3}"))
     assert (await page.title()).startswith("! ")
 
-    await expect(verdict(page)).to_contain_text("4 nodes are serving")
+    await expect(verdict(page)).to_contain_text("Healed, but 1 of 5 nodes is down")
     figure("all agree again", time.monotonic() - began_s)
-    await expect(verdict(small)).to_contain_text("4 nodes are serving")
+    await expect(verdict(small)).to_contain_text("Healed, but 1 of 5 nodes is down")
     await expect(cell(page, "etcd", 4)).to_have_text(re.compile("not registered"))
     await expect(cell(page, "ring", 4)).to_have_text(re.compile("not in the ring"))
     await expect(page.locator(".ring .shares tbody tr")).to_have_count(4)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
-from zephyr.chaos.sim.admin import cluster_health
+from zephyr.chaos.sim.admin import cluster_health, debug_cluster
 from zephyr.chaos.sim.machines import MachineSimulation
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
@@ -171,19 +171,44 @@ def test_elections_that_keep_the_lease_of_a_dead_machine_make_no_partition():
     assert current(last["n1"]) == [("node-silent", ["n3"])]
 
 
-@pytest.mark.parametrize(("lease_ttl", "has_election"), [(3.0, False), (10.0, True)])
+@pytest.mark.parametrize(
+    ("lease_ttl", "has_election"), [(3.0, False), pytest.param(18.0, True, marks=pytest.mark.nightly)]
+)
 def test_an_etcd_with_slow_elections_makes_no_killed_node_look_alive(lease_ttl, has_election):
     cluster = start_cluster(0, kind=MachineSimulation, lease_ttl=lease_ttl)
-    cluster.etcd.election_timeout_s = 6
-    cluster.start_nodes(*node_ids(3))
-    cluster.wait(14)
-    cluster.crash("n3")
+    cluster.etcd.election_timeout_s = 12
+    cluster.start_nodes(*node_ids(2))
+    cluster.wait(20)
+    cluster.crash("n2")
     if has_election:
         cluster.wait(2)
         cluster.etcd.elect(cluster.now_s)
-    while any(row.etcd_revision for row in cluster.node("n1").view.members if row.member.id == "n3"):
+    while cluster.node("n1").view.members[1].etcd_revision:
         cluster.wait(0.5)
         assert not cluster.node("n1").status(cluster.instant("n1")).partitioned_members
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("name", "subject"),
+    [("partition", "n4 and n5 were cut off by a network partition"), ("pause", "n4 and n5 went silent")],
+)
+def test_a_healed_fault_keeps_its_story_and_says_that_the_memory_is_back(name, subject):
+    cluster = settled(5)
+    if name == "partition":
+        cluster.split("n4", "n5")
+    else:
+        cluster.stop("n4")
+        cluster.stop("n5")
+    cluster.wait(25)
+    cluster.repair()
+    cluster.wait(25)
+    for side in ("n1", "n5"):
+        document = debug_cluster(cluster, side)
+        assert document["overview"]["story"]["subject"].startswith(subject)
+        assert [found["summary"].partition(", but ")[2] for found in document["findings"]] == [
+            "they came back with their memory"
+        ]
 
 
 # --- no fault: each function yields the seconds to watch before its next step -----------------------------
@@ -253,3 +278,4 @@ def test_routine_is_no_fault_and_leaves_no_warning(change, size):
     for seconds in change(cluster, ids):
         watch(cluster, sides, seconds, look_s=1, never=never)
     assert list(watch(cluster, sides, 18, never=never).values()) == [[], []]
+    assert debug_cluster(cluster, ids[0])["overview"]["status"] == "healthy"

@@ -1,4 +1,4 @@
-"""Write docs/settings.md and some tables of other pages from the code: `make reference`."""
+"""Write docs/settings.md, some tables of other pages, and the page's copy of the runbook: `make reference`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 from tools.reference.command_rows import with_cli_rows
 from tools.reference.memory_rows import with_memory_rows
 from tools.reference.redis_rows import with_command_rows
+from tools.reference.runbook_entries import runbook_script
 from tools.reference.settings_page import settings_page
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -19,6 +20,7 @@ def generated() -> dict[str, str]:
         "docs/cli.md": with_cli_rows((ROOT / "docs/cli.md").read_text()),
         "docs/memory.md": with_memory_rows((ROOT / "docs/memory.md").read_text()),
         "docs/redis-reference.md": with_command_rows((ROOT / "docs/redis-reference.md").read_text()),
+        "zephyr/api/admin/page/runbook.js": runbook_script((ROOT / "docs/runbook.md").read_text()),
     }
 
 

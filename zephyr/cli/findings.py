@@ -20,15 +20,21 @@ def warnings_of(document: Mapping[str, Any]) -> list[Finding]:
 
 def print_finding(found: Finding, *, told: Container[str] = ()) -> None:
     """Print a finding to stderr, because scripts read stdout. Leave out the evidence that is `told` elsewhere."""
-    click.echo(printable(f"{found['severity']}: {found['summary']} [{found['code']}]"), err=True)
+    status = "degraded" if found.get("still_down") else found["severity"]
+    click.echo(printable(f"{status}: {found['summary']} [{found['code']}]"), err=True)
     evidence = (sentence for sentence in found["evidence"] if sentence.removesuffix(".") not in told)
-    for line in (*evidence, found["impact"], f"Next: {found['next_step']}", f"See docs/runbook.md#{found['runbook']}"):
+    also = ', or "Runbook" on /debug' if "present" in found else ""  # Older releases do not have the text.
+    entry = f"See docs/runbook.md#{found['runbook']}{also}"
+    for line in (*evidence, found["impact"], f"Next: {found['next_step']}", entry):
         click.echo(f"  {printable(line)}", err=True)
 
 
 def print_earlier_deaths(document: Mapping[str, Any]) -> None:
     """Name the members that are still dead after the cluster has healed. A client may still use their addresses."""
+    if (lead := document.get("lead")) and lead["still_down"]:
+        print_finding(lead)
     for found in document.get("findings", ()):
         if found["past"] and found["code"] in ("node-exited", "node-silent"):
-            line = f"earlier: {found['summary']} [{found['code']}] {moment(found['since_unix_ms'])}"
+            word = "down" if found.get("present") else "earlier"
+            line = f"{word}: {found['summary']} [{found['code']}] {moment(found['since_unix_ms'])}"
             click.echo(printable(line.rstrip()), err=True)

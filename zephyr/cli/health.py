@@ -16,7 +16,7 @@ from zephyr.cli.findings import print_earlier_deaths, print_finding, warnings_of
 from zephyr.cli.lists import ListOption
 from zephyr.cli.local_node import ask_local_node
 from zephyr.cli.names import MemberNames
-from zephyr.cli.output import EXIT_ERROR, CliError, printable
+from zephyr.cli.output import EXIT_ERROR, EXIT_UNREACHABLE, CliError, printable
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
 from zephyr.client import Response
@@ -28,6 +28,7 @@ TIMEOUT_S = 2.0
 FIRST_PROCESS = Path("/proc/1/cmdline")
 _WHOLE = "*"
 """Value of `--cluster` without a name. No cluster can have this name."""
+_URL_HINT = '; this check ignores ZEPHYR_URL and asks the node on this machine, unless you add --url "$ZEPHYR_URL"'
 
 
 @click.command(context_settings={"ignore_unknown_options": True})
@@ -106,7 +107,9 @@ def ask_nodes(nodes: Sequence[str] | Settings, path: str) -> Response:
             return ask_local_node(nodes, TIMEOUT_S, path)
         return ask(nodes, TIMEOUT_S, "GET", path)
     except CliError as error:
-        raise CliError(str(error), EXIT_ERROR) from None  # Docker accepts only 0 and 1 from a health check.
+        is_passed_over = isinstance(nodes, Settings) and os.environ.get("ZEPHYR_URL")
+        hint = _URL_HINT if is_passed_over and error.exit_code == EXIT_UNREACHABLE else ""
+        raise CliError(f"{error}{hint}", EXIT_ERROR) from None  # Docker accepts only 0 and 1 from a health check.
 
 
 def settings_here(flags: Sequence[str]) -> Settings:

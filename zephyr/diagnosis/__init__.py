@@ -3,6 +3,7 @@
     survey      the documents, indexed for the rules
     symptoms    each thing that is wrong, in one sentence: the `problems` and `notices` of health
     absences    members that are out of reach: exits, crash loops, silence and partitions
+    vacancies   dead members that are still down after healing, and those that were replaced
     network     members that are reached badly: blocked ports, broken links, lost packets and stalls
     services    etcd and the clocks
     requests    requests that fail or are refused
@@ -11,6 +12,7 @@
     losses      the reports of lost data
     catalogue   the codes, with their meaning for applications and their next steps
     findings    runs the rules, and lets each cause absorb its symptoms
+    ranking     the order of the findings, and the one that leads
     overview    the figures and the table of members on the first screen of `/debug`
     story       the latest incident in a few sentences
 

@@ -7,7 +7,8 @@
     its lease has ended                            node-silent             node-silent
     none of these                                  node-silent             node-silent, without blame
 
-A small side that has also lost etcd is called cut off. A death becomes a past finding once the cluster has healed.
+A small side that has also lost etcd is called cut off. A death becomes a past finding once the cluster has healed,
+and then says whether its member is still down (`zephyr.diagnosis.vacancies`).
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from collections.abc import Iterator
 
 from zephyr.diagnosis.catalogue import Cause, finding
 from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.vacancies import PRESENT_S, vacancies
 from zephyr.documents.cluster import Finding
 from zephyr.documents.views import MemberRow
 from zephyr.protocol.model import NodeId
@@ -28,6 +30,7 @@ LOOP_WINDOW_S = 900.0
 LOOP_OVER_S = 50.0
 """A loop is past if the member runs, and its last exit is so long ago."""
 STILL_HEARD_S = 10.0
+_DEATHS = {"node-exited": "{nodes} crashed or [was/were] killed", "node-silent": "{nodes} went silent"}
 
 
 def of_absences(survey: Survey) -> Iterator[Cause]:
@@ -44,6 +47,7 @@ def of_absences(survey: Survey) -> Iterator[Cause]:
         yield split
         silent -= may_run
     yield from _of_deaths(survey, "node-silent", {item for item in silent if _is_dead(survey.rows[item])}, lost)
+    yield from _of_old_vacancies(survey)
 
 
 def of_startup_waits(survey: Survey) -> Iterator[Cause]:
@@ -222,10 +226,42 @@ def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) 
     if code == "node-silent" and survey.own["etcd"]["state"] == "off":
         current = set(dead)
         impact = "This side serves. Without etcd, a side that is only cut off serves too, with diverging data."
-    for members in filter(None, (current, dead - current)):
-        evidence = _death_evidence(survey, members)
-        found = finding(survey, code, members, evidence, age_s=_age_s(survey, members), impact=impact)
-        yield Cause(_with_quorum(survey, found, lost), members) if members is current else _past(found)
+    if current:
+        evidence = _death_evidence(survey, current)
+        found = finding(survey, code, current, evidence, age_s=_age_s(survey, current), impact=impact)
+        yield Cause(_with_quorum(survey, found, lost), current)
+    yield from _of_healed_deaths(survey, code, dead - current)
+
+
+def _of_old_vacancies(survey: Survey) -> Iterator[Cause]:
+    """Yield the members that are still down, although their deaths are too old to be told otherwise."""
+    rows = (survey.rows[member] for member in vacancies(survey).open)
+    old = {row["id"] for row in rows if not _is_listed(row) and (row["gossip"]["since_s"] or 0) >= TOLD_S}
+    exited = {member for member in old if _exit_observers(survey, member)}
+    yield from _of_healed_deaths(survey, "node-exited", exited)
+    yield from _of_healed_deaths(survey, "node-silent", old - exited)
+
+
+def _of_healed_deaths(survey: Survey, code: str, dead: set[NodeId]) -> Iterator[Cause]:
+    ages_s, filled = vacancies(survey)
+    down = dead & ages_s.keys()
+    recent = {member for member in down if ages_s[member] < PRESENT_S}
+    for members in filter(None, (recent, down - recent)):
+        summary, age_s = f"{_DEATHS[code]}, and [is/are] still down", max(ages_s[member] for member in members)
+        found = finding(survey, code, members, _death_evidence(survey, members), age_s=age_s, summary=summary)
+        found["still_down"] = True
+        found["present"] = members is recent
+        yield _past(found)
+    if replaced := dead & filled:
+        yield _past(
+            finding(
+                survey, code, replaced, _death_evidence(survey, replaced), age_s=_age_s(survey, replaced),
+                summary=f"{_DEATHS[code]}, and [has/have] been replaced",
+                next_step="If you do not know why, read the log of {nodes}.",
+            )
+        )  # fmt: skip
+    if others := dead - down - filled:
+        yield _past(finding(survey, code, others, _death_evidence(survey, others), age_s=_age_s(survey, others)))
 
 
 def _is_healing(survey: Survey, member: NodeId) -> bool:

@@ -24,6 +24,8 @@ class Kind(NamedTuple):
     next_step: str
     alert: str = ""
     """The alert whose entry in the runbook it shares. Without one, the entry is named after the code."""
+    blocked: str = ""
+    """Why the cluster cannot heal during this fault. Empty if it can."""
 
 
 # Among findings of one severity, this is the order: causes come before consequences.
@@ -55,10 +57,15 @@ KINDS = {
         "warning", "{nodes} went silent: dead, paused or unreachable",
         "The other owners serve, but some keys lack a copy until the cluster has healed.",
         "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them]."),
+    "nodes-down": Kind(
+        "info", "Healed, but {nodes} [is/are] down",
+        "Requests to the running nodes work, and all keys have their copies again. The cache has less memory and CPU.",
+        "Start or replace {nodes}."),
     "tcp-blocked": Kind(
         "warning", "TCP between {nodes} and the other nodes is blocked",
         "Requests through {nodes} may fail, and [its/their] copies miss writes.",
-        "Open the peer port of {nodes} (by default TCP 7846) in both directions, or correct --advertise."),
+        "Open the peer port of {nodes} (by default TCP 7846) in both directions, or correct --advertise.",
+        blocked="The lost copies cannot be made without those connections."),
     "broken-link": Kind(
         "warning", "A network link is broken between {nodes}",
         "Requests through these nodes may be slow or fail. The others are not affected.",
@@ -75,7 +82,8 @@ KINDS = {
     "etcd-unavailable": Kind(
         "warning", "etcd is down or unreachable",
         "Reads and writes work, but flushes fail, no new node can join, and dead nodes are not replaced.",
-        "Check etcd, and the network to it. Nodes reconnect by themselves.", "ZephyrEtcdAway"),
+        "Get etcd running, or repair the network to it. Nodes reconnect by themselves.", "ZephyrEtcdAway",
+        blocked="Without etcd, no node can take over a dead one's keys, and flushes fail."),
     "node-without-etcd": Kind(
         "warning", "{nodes} cannot reach etcd, although other nodes can",
         "Requests work as long as {nodes} [hears/hear] most members.",
@@ -83,7 +91,8 @@ KINDS = {
     "etcd-unusable": Kind(
         "warning", "etcd answers, but {nodes} cannot use it as configured",
         "Requests work, but the ring may be frozen.",
-        "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly"),
+        "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly",
+        blocked="While the ring is frozen, no node can take over a dead one's keys."),
     "etcd-address-silent": Kind(
         "info", "An address in the --etcd of {nodes} does not answer",
         "Requests work, but a node that restarts knows only those addresses.",
@@ -136,7 +145,8 @@ KINDS = {
         "Free space on the disk of --state-dir on {nodes}, or repair what the evidence names."),
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
-        "Keys that no other node has may miss.", "Read the log of {nodes}."),
+        "Keys that no other node has may miss.",
+        "Check the disk and the folder of --state-dir on {nodes}. [Its/Their] log has the details."),
     "node-too-small": Kind(
         "warning", "{nodes} [has/have] too little memory",
         "Requests work, but many keys of {nodes} lack a copy, so that a failure of another node may lose some.",
@@ -184,7 +194,8 @@ KINDS = {
     "started-empty": Kind(
         "info", "Started empty, after all nodes were stopped",
         "Keys from before the stop miss until they are written again.",
-        "To keep the data across a full stop, set --state-dir."),
+        "To keep the data next time, give each node a --state-dir that outlasts the stop. "
+        "With Compose, add deploy/keep-state.yml, and use `stop` instead of `down`."),
 }  # fmt: skip
 
 
@@ -221,4 +232,7 @@ def finding(
         "runbook": kind.alert.lower() or code,
         "since_unix_ms": survey.moment(age_s),
         "past": False,
+        "present": False,
+        "still_down": False,
+        "blocks_healing": False,
     }

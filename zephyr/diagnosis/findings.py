@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple, get_args
+from typing import NamedTuple
 
 from zephyr.diagnosis.absences import of_absences, of_startup_waits
-from zephyr.diagnosis.catalogue import KINDS, Cause, finding
+from zephyr.diagnosis.catalogue import Cause, finding
 from zephyr.diagnosis.losses import of_losses
 from zephyr.diagnosis.memory import of_small_nodes, of_thrashing
 from zephyr.diagnosis.network import of_network
+from zephyr.diagnosis.ranking import rank, ranked
 from zephyr.diagnosis.requests import of_requests
 from zephyr.diagnosis.services import of_clocks, of_etcd
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.symptoms import Symptom, Symptoms
-from zephyr.documents.cluster import Finding, Severity
+from zephyr.documents.cluster import Finding
 
 _ABSENCES = {"cut-off", "partition", "crash-loop", "node-exited", "node-silent", "members-awaited"}
 _NETWORK = {"tcp-blocked", "broken-link", "udp-blocked", "unreliable-node"}
@@ -44,7 +45,7 @@ class Diagnosis(NamedTuple):
     """The conclusions from one survey."""
 
     findings: list[Finding]
-    """Current ones before past ones, and the worst first."""
+    """In the order of `zephyr.diagnosis.ranking`."""
     problems: list[str]
     notices: list[str]
     """The symptoms, which call members by their ids, and then the summaries of the faults in `_NOTICED`."""
@@ -53,15 +54,13 @@ class Diagnosis(NamedTuple):
 def diagnose(survey: Survey) -> Diagnosis:
     """Return all that is wrong with the cluster, as far as one node can tell."""
     causes = _causes(survey)
-    faults = _with_failures_explained(sorted((cause.finding for cause in causes), key=_rank))
+    faults = _with_failures_explained(sorted((cause.finding for cause in causes), key=rank))
+    noticed = [found["summary"] for found in faults if found["code"] in _NOTICED and not found["past"]]
     symptoms = Symptoms(survey, name=str)
     return Diagnosis(
-        findings=sorted([*faults, *_of_unexplained(survey, causes)], key=_rank),
+        findings=ranked(survey, [*faults, *_of_unexplained(survey, causes)]),
         problems=[symptom.text for symptom in symptoms.problems()],
-        notices=[
-            *(symptom.text for symptom in symptoms.notices()),
-            *(found["summary"] for found in faults if found["code"] in _NOTICED and not found["past"]),
-        ],
+        notices=[*(symptom.text for symptom in symptoms.notices()), *noticed],
     )
 
 
@@ -74,10 +73,6 @@ def _causes(survey: Survey) -> list[Cause]:
     causes += (cause for cause in of_etcd(survey) if cause.finding["nodes"] or not is_cut_off)
     causes += (*of_small_nodes(survey), *of_thrashing(survey))
     return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
-
-
-def _rank(found: Finding) -> tuple[bool, int, int]:
-    return found["past"], get_args(Severity).index(found["severity"]), list(KINDS).index(found["code"])
 
 
 def _with_failures_explained(faults: list[Finding]) -> list[Finding]:
@@ -110,6 +105,9 @@ def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding
         found = finding(survey, code, {item for each in alike for item in each.nodes}, evidence)
         if alike[0] in problems or (code == "too-few-nodes" and has_deaths):  # A small cluster may be intended.
             found["severity"] = "warning"
+        if code == "state-file":  # Its symptoms have little in common, and each names its reason.
+            more = f", and {len(alike) - 1} more like it" if len(alike) > 1 else ""
+            found["summary"] = alike[0].text + more
         if code in _BLAMELESS:
             found["nodes"] = []
         found["past"] = code == "member-flapped"

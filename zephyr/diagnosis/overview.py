@@ -8,14 +8,13 @@ from zephyr.config import SLOTS
 from zephyr.diagnosis.findings import Diagnosis
 from zephyr.diagnosis.load import node_loads, total_load
 from zephyr.diagnosis.memory import evicting_owners
+from zephyr.diagnosis.ranking import lead
 from zephyr.diagnosis.story import incident_period, story
-from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.survey import Survey, is_member
 from zephyr.documents.cluster import Finding
 from zephyr.documents.overview import CopyState, NodeLoad, Overview, OverviewRow, Redundancy, RingRole, Status
 from zephyr.documents.views import MemberRow, Views
 
-DEAD_SHOWN_S = 300.0
-"""How long a dead member keeps its row, and counts as down, if neither the ring nor etcd lists it."""
 _NOTES = {
     "cut-off": "cut off", "partition": "running, unreachable", "crash-loop": "keeps crashing", "node-exited": "exited",
     "node-silent": "silent", "tcp-blocked": "TCP blocked", "udp-blocked": "UDP blocked",
@@ -30,17 +29,18 @@ def overview(survey: Survey, diagnosis: Diagnosis, slots_by_copies: Sequence[int
 
     `slots_by_copies` counts the slots with no live copy, with one, and so on. A slot serves with `needed` copies.
     """
-    faults = [found for found in diagnosis.findings if not found["past"] and found["severity"] != "info"]
-    members = [row for row in survey.rows.values() if _is_shown(row, faults)]
+    present = [found for found in diagnosis.findings if found["present"]]
+    faults = [found for found in present if not found["past"]]
+    members = [row for row in survey.rows.values() if _is_shown(row, present)]
     loads = node_loads(survey)
-    rows = sorted((_row(survey, row, faults, loads.get(row["id"])) for row in members), key=_rank)
+    rows = sorted((_row(survey, row, present, loads.get(row["id"])) for row in members), key=_rank)
     up = sum(_is_up(survey, row) for row in members)
     redundancy = _redundancy(survey, faults, slots_by_copies, needed)
     states = {state for state, slots in zip(redundancy["copy_states"], slots_by_copies, strict=False) if slots}
     status: Status = "healthy"
     summary = f"{'All ' if 1 < up == len(rows) else ''}{up} {'node is' if up == 1 else 'nodes are'} serving"
-    if faults:
-        status, summary = faults[0]["severity"], faults[0]["summary"]
+    if first := lead(survey, diagnosis.findings):
+        status, summary = "degraded" if first["still_down"] else first["severity"], first["summary"]
     elif unconfirmed := [node for node, views in survey.views.items() if not _has_all_sources(views)]:
         status, summary = "info", f"Gossip and etcd do not both confirm the ring of {survey.names(unconfirmed)}"
     elif diagnosis.problems or states != {"full"} or any(row["disagrees"] for row in rows):
@@ -67,14 +67,7 @@ def _has_all_sources(views: Views) -> bool:
 
 
 def _is_shown(row: MemberRow, faults: Sequence[Finding]) -> bool:
-    gossip = row["gossip"]
-    return bool(
-        row["in_ring"]
-        or row["etcd"]["state"] == "registered"
-        or gossip["state"] in ("alive", "suspect")
-        or (gossip["state"] == "dead" and (gossip["since_s"] or 0) < DEAD_SHOWN_S)
-        or any(row["id"] in found["nodes"] for found in faults)
-    )
+    return is_member(row) or any(row["id"] in found["nodes"] for found in faults)
 
 
 def _is_up(survey: Survey, row: MemberRow) -> bool:
@@ -96,7 +89,8 @@ def _row(survey: Survey, row: MemberRow, faults: Sequence[Finding], load: NodeLo
         "etcd": etcd,
         "ring": "restarting" if member in survey.restarting else ring,
         "disagrees": is_comparable and (gossip == "alive") != (etcd == "registered"),
-        "severity": fault["severity"] if fault else None,
+        "severity": fault["severity"] if fault and not fault["past"] else None,
+        "still_down": fault is not None and fault["still_down"],
         "note": _NOTES.get(fault["code"], fault["code"].replace("-", " ")) if fault else _remark(survey, row, faults),
         "load": load,
     }

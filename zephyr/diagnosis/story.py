@@ -5,6 +5,7 @@ The times are those of one observer, by its own clock. What the nodes cannot kno
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 
 from zephyr.diagnosis.requests import FAILURES
@@ -23,7 +24,12 @@ UNNOTICED_S = 3
 """A request can fail, and another node can report a loss, this long before the observer sees the first sign."""
 SAME_INCIDENT_MS = 30_000
 """Two nodes see the first signs of one incident within this time."""
-_VERBS = {"exit": "died", "silence": "went silent", "restart": "crashed"}
+_VERBS = {
+    "exit": "died",
+    "silence": "went silent",
+    "restart": "crashed",
+    "partition": "{were} cut off by a network partition",
+}
 
 
 def story(survey: Survey, faults: Sequence[Finding], *, lacks_copies: bool) -> Story | None:
@@ -92,12 +98,40 @@ class _Narrator:
         seen = "" if is_own else f", as {survey.name(self._observer)} saw it"
         is_healing = incident["healed_s"] is None and (lacks_copies or not self._are_ready())
         end = "Not healed yet" if is_awaited or is_healing else self._healing()
-        verb = _VERBS.get(incident["kind"] or "", "failed")
         return {
-            "subject": f"{survey.names(self._members)} {verb} {self._when()}{seen}.",
+            "subject": f"{self._what_happened()} {self._when()}{seen}.",
             "text": _sentences(self._detection(), back, self._cost(), end),
             "accused": self._members[0] if is_own and incident["gossip_s"] is not None else None,
         }
+
+    def _what_happened(self) -> str:
+        by_verb: defaultdict[str, list[NodeId]] = defaultdict(list)
+        for member in self._members:
+            by_verb[_VERBS.get(self._fate(member), "failed")].append(member)
+        return " and ".join(
+            f"{self._survey.names(members)} {verb.format(were='were' if len(members) > 1 else 'was')}"
+            for verb, members in by_verb.items()
+        )
+
+    def _fate(self, member: NodeId) -> str:
+        """An incident has one kind for all its members, which is `silence` unless each exit was seen in time."""
+        survey, kind = self._survey, self._incident["kind"] or ""
+        if kind != "silence":
+            return kind
+        ends_s = (item["partition_ended_s"] for item in survey.returns(member))
+        if any(end_s is not None and end_s < self._age_s for end_s in ends_s) or self._has_accused_observers(member):
+            return "partition"
+        exits_s = (age_s for signs in survey.signs[member].values() for age_s in signs["exit_ages_s"])
+        is_exited = any(signs["exited"] for signs in survey.signs[member].values())
+        return "exit" if is_exited or any(age_s < self._age_s + UNNOTICED_S for age_s in exits_s) else kind
+
+    def _has_accused_observers(self, member: NodeId) -> bool:
+        """Return whether a member missed the observers while they missed it, which a paused one cannot."""
+        info, back_s = self._survey.infos.get(member), self._incident["back_s"]
+        if info is None or back_s is None or set(info["incident"]["members"]).isdisjoint(self._observers):
+            return False
+        age_s = ((self._survey.views[member]["now_unix_ms"] or 0) - _began(info["incident"])) / 1000
+        return -SAME_INCIDENT_MS / 1000 < self._age_s - age_s < back_s - SAME_MOMENT_S
 
     def _is_down(self, row: MemberRow) -> bool:
         return row["gossip"]["state"] in ("dead", "left") or row["id"] in self._survey.restarting

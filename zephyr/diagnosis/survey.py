@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from zephyr.documents.cluster import NodeEntry
 from zephyr.documents.merges import merged_errors
+from zephyr.documents.peers import passed_on
 from zephyr.documents.redaction import for_monitor
-from zephyr.documents.views import PeerSigns, Views
+from zephyr.documents.views import MemberRow, PeerSigns, Return, Views
 from zephyr.etcd.lease import REASON_AT_START
 from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
 
@@ -47,6 +48,10 @@ class Survey:
         self.infos = {node["id"]: info for node in nodes if (info := node["info"])}
         self.own = self.views[node_id]
         self.rows = {row["id"]: row for row in self.own["members"]}
+        """This node's rows, and one for each dead member that only other nodes remember."""
+        self.deaths: dict[NodeId, float] = {}
+        """The owners that some node misses, each with the age of the last packet that any of those has had."""
+        self._recall_deaths()
         self.restarting = [member for member, row in self.rows.items() if row["verdict"] == VERDICT_RESTARTING]
         self.replicas = (self.infos[node_id]["replicas"] if node_id in self.infos else None) or 1
         self.signs: defaultdict[NodeId, dict[NodeId, PeerSigns]] = defaultdict(dict)
@@ -63,6 +68,24 @@ class Survey:
             )
         self.probes.sort(key=lambda probe: probe.age_s)
         self._probed_s = {probe.target: probe.age_s for probe in reversed(self.probes)}
+
+    def _recall_deaths(self) -> None:
+        names: dict[NodeId, str | None] = {}
+        for views in self.views.values():
+            for change in views["observations"]["turnover"]:
+                if change["is_death"] and (age_s := change["age_s"]) is not None:
+                    self.deaths[change["id"]] = min(age_s, self.deaths.get(change["id"], inf))
+                    names[change["id"]] = change["name"]
+        etcd = "absent" if self.own["etcd"]["state"] == "connected" else self.own["etcd"]["state"]
+        for member in sorted(self.deaths.keys() - self.rows.keys()):
+            gossip = {"state": "dead", "since_s": self.deaths[member]}
+            row = {"id": member, "name": names[member], "gossip": gossip, "etcd": {"state": etcd}}
+            self.rows[member] = passed_on(row, MemberRow)
+
+    def returns(self, member: NodeId) -> list[Return]:
+        """Return what the nodes have seen of a member's returns from the dead."""
+        seen = (item for views in self.views.values() for item in views["observations"]["returns"])
+        return [item for item in seen if item["id"] == member]
 
     def name(self, member: NodeId) -> str:
         """Return a member's display name."""
@@ -81,6 +104,13 @@ class Survey:
         """Return whether any node has had a sign of life from a member after an event of this age."""
         ages_s = [signs["unheard_s"] for signs in self.signs[member].values() if signs["unheard_s"] is not None]
         return member in self.views or min([self._probed_s.get(member, inf), *ages_s]) < age_s - APART_MAX_S
+
+
+def is_member(row: MemberRow) -> bool:
+    """Return whether the ring, etcd or gossip still counts on a node."""
+    return (
+        bool(row["in_ring"]) or row["etcd"]["state"] == "registered" or row["gossip"]["state"] in ("alive", "suspect")
+    )
 
 
 def ring_of(views: Views) -> tuple[str, str]:

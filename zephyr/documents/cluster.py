@@ -60,6 +60,13 @@ class Finding(TypedDict):
     """The anchor of its entry in the runbook."""
     since_unix_ms: int | None
     past: bool
+    """The cluster has got over it, although a member may be `still_down`."""
+    present: bool
+    """It needs someone now: a current warning or worse, or a member that has been down for less than an hour."""
+    still_down: bool
+    """The cluster has healed, but these members have neither returned nor been replaced."""
+    blocks_healing: bool
+    """The cluster must heal, and cannot until this is repaired."""
 
 
 class Misses(TypedDict):
@@ -118,6 +125,8 @@ class ClusterSummary(TypedDict):
     slow: list[MergedSlow]
     took_ms: float
     not_asked: list[Id]
+    lead: Finding | None
+    """The first present finding. If only nodes are down, it sums those findings up, with the code `nodes-down`."""
     findings: list[Finding]
     overview: Overview
     problems: list[str]
@@ -143,6 +152,8 @@ class Health(TypedDict):
 
     node: Id
     healthy: bool
+    lead: Finding | None
+    """As in `ClusterSummary`."""
     findings: list[Finding]
     problems: list[str]
     notices: list[str]

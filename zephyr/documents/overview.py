@@ -4,7 +4,7 @@ from typing import Literal, TypeAlias, TypedDict
 
 from zephyr.documents.fields import Id
 
-Status: TypeAlias = Literal["critical", "warning", "info", "healthy"]
+Status: TypeAlias = Literal["critical", "warning", "degraded", "info", "healthy"]
 RingRole: TypeAlias = Literal["owner", "restarting", "drained", "out"]
 CopyState: TypeAlias = Literal["full", "reduced", "no-quorum", "none"]
 Outlier: TypeAlias = Literal["requests", "latency"]
@@ -35,6 +35,7 @@ class OverviewRow(TypedDict):
     """Only one of gossip and etcd says that it runs."""
     severity: str | None
     """That of the worst current fault for which it is blamed."""
+    still_down: bool
     note: str
     load: NodeLoad | None
     """Null if it has not reported its figures."""
@@ -80,9 +81,9 @@ class Overview(Load, Redundancy):
     """The whole field."""
 
     status: Status
-    """`info` means that no fault is known, although the cluster is not at rest."""
+    """`degraded`: the cluster has healed, but nodes are down. `info`: no fault is known, but it is not at rest."""
     summary: str
-    """The headline. With a fault, it is that of the first finding."""
+    """The headline. With a fault, it is that of the document's `lead`."""
     nodes_up: int
     nodes_total: int
     agreement: str

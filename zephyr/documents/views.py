@@ -142,6 +142,26 @@ class Probe(TypedDict):
     """Time until its direct ack by UDP. Null if it answered only by TCP, or through another member."""
 
 
+class Change(TypedDict):
+    """The death of an owner that is not back, or the arrival of a new one."""
+
+    id: Id
+    name: Reported[str]
+    is_death: Reported[bool]
+    age_s: Reported[float]
+    """That of the dead member's last packet, or of the new one's first appearance."""
+
+
+class Return(TypedDict):
+    """A member that gossip had declared dead, and that is back."""
+
+    id: Id
+    verdict_ages_s: list[float]
+    """The latest of those verdicts, the oldest first."""
+    partition_ended_s: float | None
+    """The age of its latest return from an absence in which it renewed its lease."""
+
+
 class Observations(TypedDict):
     """The evidence for the diagnosis."""
 
@@ -149,6 +169,9 @@ class Observations(TypedDict):
     """Only the members that show any sign."""
     probes: list[Probe]
     """Those of the last minute."""
+    turnover: list[Change]
+    """The oldest first, from the first death on."""
+    returns: list[Return]
 
 
 class Views(TypedDict):

@@ -20,6 +20,7 @@ from zephyr.membership.trust import ClusterTrust
 from zephyr.membership.turns import ASK_AGAIN_S
 from zephyr.membership.warm_restart import WarmRestart
 from zephyr.node.links import Links
+from zephyr.node.turnover import Turnover
 from zephyr.protocol.events import (
     DrainRequested,
     Effect,
@@ -93,6 +94,7 @@ class ControlPlane:
         self.exchange = RingRecordExchange(node.calls, self.on_answered)
         self.ownership = OwnershipLease(settings, self.etcd, self.swim, self.reconciler.progress, now)
         self.links = Links(settings.id)
+        self.turnover = Turnover(self.swim, self.etcd)
         self.warm_restart = WarmRestart(settings)
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
@@ -276,6 +278,7 @@ class ControlPlane:
         self._changes_seen, self._urgent_seen = changes, self._urgent()
         is_asking = self.exchange.is_asking or self.trust.awaits_stranger(now)
         view, proposed, notes = self.reconciler.reconcile(self.links.connected, now, is_asking=is_asking)
+        self.turnover.follow(view, now.monotonic_s)
         pause_s = VIEW_PAUSE_PER_MEMBER_S * len(view.members) * self.swim.slowness
         self._paused_until_s = now.monotonic_s + min(pause_s, VIEW_PAUSE_MAX_S)
         effects += notes

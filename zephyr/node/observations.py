@@ -13,7 +13,7 @@ EXITS_KEPT_S: Final = 3600.0
 
 
 def observe(control: ControlPlane, view: ClusterView, now: Instant) -> Observations:
-    """Return the signs of trouble with each member that shows any, and the latest probes."""
+    """Return the signs of trouble with each member that shows any, the latest probes, and who has come and gone."""
     now_s = now.monotonic_s
     peers = [_signs(control, row, now_s) for row in view.members]
     probes: list[Probe] = []
@@ -22,7 +22,12 @@ def observe(control: ControlPlane, view: ClusterView, now: Instant) -> Observati
         if delay_s is not None or sent_s >= control.links.since_s(target, is_up=True, default=-inf):
             delay = None if delay_s is None else round(delay_s, 3)
             probes.append({"id": target, "age_s": round(now_s - sent_s, 3), "delay_s": delay})
-    return {"peers": [signs for signs in peers if _is_remarkable(signs)], "probes": probes}
+    return {
+        "peers": [signs for signs in peers if _is_remarkable(signs)],
+        "probes": probes,
+        "turnover": control.turnover.changes(now_s),
+        "returns": control.turnover.returns(now_s),
+    }
 
 
 def is_partitioned(control: ControlPlane, row: MemberView) -> bool:

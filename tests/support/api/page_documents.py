@@ -11,6 +11,7 @@ from zephyr.api.admin.assets import assets
 from zephyr.config import SLOTS
 from zephyr.diagnosis.findings import diagnose
 from zephyr.diagnosis.overview import overview
+from zephyr.diagnosis.ranking import lead
 from zephyr.diagnosis.survey import Survey
 from zephyr.documents.info import Info
 from zephyr.documents.merges import merged_errors, merged_slow
@@ -101,6 +102,7 @@ def diagnosed(gathered: dict[str, Any]) -> dict[str, Any]:
     slots_by_copies = gathered.get("slots_by_copies", [0, 0, 0, SLOTS])
     return gathered | {
         **diagnosis._asdict(),
+        "lead": lead(survey, diagnosis.findings),
         "overview": overview(survey, diagnosis, slots_by_copies, needed=min(2, len(survey.own["ring"]["owners"]))),
         "troubles": merged_errors(nodes),
         "slow": merged_slow(nodes),

@@ -23,10 +23,10 @@ def expect(target: Any) -> Any:
     return expect_of_playwright(target)
 
 
-async def show(new_page, node, **options: Any) -> tuple[Any, Any]:
+async def show(new_page, node, *, level: str = "calm", **options: Any) -> tuple[Any, Any]:
     page, seen = await new_page(**options)
     await page.goto(f"http://{node.http}/debug")
-    await expect(page.locator(".banner.calm")).to_be_visible()
+    await expect(page.locator(f".banner.{level}")).to_be_visible()
     await expect(page.locator("header")).to_contain_text("live")
     return page, seen
 

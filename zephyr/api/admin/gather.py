@@ -33,6 +33,7 @@ from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.compat.http_pages import HttpPages
 from zephyr.diagnosis.findings import diagnose
 from zephyr.diagnosis.overview import overview
+from zephyr.diagnosis.ranking import lead
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.symptoms import disputed_members
 from zephyr.documents.certificate import Certificate
@@ -215,6 +216,7 @@ class StatusCollector:
                 "slow": merged_slow(shown),
                 "took_ms": took_ms,
                 "not_asked": left_out,
+                "lead": lead(survey, diagnosis.findings),
                 "findings": diagnosis.findings,
                 "overview": overview(survey, diagnosis, slots_by_copies, copies.needed()),
                 "problems": diagnosis.problems,

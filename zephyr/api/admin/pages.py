@@ -317,6 +317,8 @@ class AdminEndpoints:
         names = self.collector.names.of(node.view.members)
         for row in views["members"]:
             row["name"] = names[row["id"]]
+        for change in views["observations"]["turnover"]:
+            change["name"] = names.get(change["id"], change["id"])
         return views
 
     async def _info(self, request: web.Request) -> web.Response:

@@ -1,5 +1,5 @@
 /**
- * The top of the page: the worst finding with its next step, and a line for each of a few others.
+ * The top of the page: the leading finding with its next step, a line for each other present fault, and a few more.
  *
  * The node makes the diagnosis. The page knows only one thing better: that it has none, or an outdated one.
  */
@@ -11,7 +11,7 @@ import { SIGNS, quiet } from "./parts.js";
 import { sectionLink } from "./sections.js";
 import { dated, duration } from "./words.js";
 
-/** More of these would push the nodes off the first screen. The section "Health" has everything. */
+/** More of these would push the nodes off the first screen. The section "Health" has everything. A fault is never left out. */
 const CURRENT_LINES_MAX = 2;
 const PAST_LINES_MAX = 2;
 const EVIDENCE_MAX = 2;
@@ -27,7 +27,7 @@ export function headline(link) {
   if (link.isLockedOut) return unknown("token", `${node} does not accept this browser's token`, "Reload the page to sign in.");
   if (link.outdatedS !== null) {
     const text = `${node} has not responded for ${duration(link.outdatedS)}`;
-    const fault = gathered?.findings?.find(({ past }) => !past);
+    const fault = gathered?.lead ?? gathered?.findings?.find(({ past }) => !past);
     const last = fault ? `, which said: ${fault.summary}` : "";
     return unknown("outdated", text, `This page shows its last response${last}. Open /debug on another node.`);
   }
@@ -37,7 +37,7 @@ export function headline(link) {
     return unknown("older", text, "Open /debug on an upgraded node, or reload for this node's own page.");
   }
   const { status, summary } = gathered.overview;
-  const finding = gathered.findings.find((each) => each.summary === summary);
+  const finding = gathered.findings.find((each) => each.summary === summary) ?? gathered.lead;
   const topic = finding ? [status, finding.code, ...finding.nodes].join(" ") : summary;
   return { ...lookOf(status), text: summary, topic, finding };
 }
@@ -64,9 +64,12 @@ export function findingsOf(gathered) {
 /** The present and the past have their own room, so that neither hides the other. */
 function otherLines(gathered, worst) {
   const findings = findingsOf(gathered).filter((finding) => finding !== worst);
+  const faults = findings.filter(({ present }) => present);
+  const rest = findings.filter(({ present }) => !present);
   const shown = [
-    ...findings.filter(({ past }) => !past).slice(0, CURRENT_LINES_MAX),
-    ...findings.filter(({ past }) => past).slice(0, PAST_LINES_MAX),
+    ...faults,
+    ...rest.filter(({ past }) => !past).slice(0, Math.max(0, CURRENT_LINES_MAX - faults.length)),
+    ...rest.filter(({ past }) => past).slice(0, PAST_LINES_MAX),
   ];
   if (!shown.length) return nothing;
   const hidden = findings.length - shown.length;

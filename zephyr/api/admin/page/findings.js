@@ -2,12 +2,14 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { SIGNS, fact, spoken } from "./parts.js";
+import { RUNBOOK } from "./runbook.js";
 import { dated, visible } from "./words.js";
 
-/** The look of each severity, and of the status "healthy". */
+/** The look of each severity, and of the statuses "degraded" and "healthy". */
 const LOOKS = {
   critical: { level: "alarm", word: "Critical" },
   warning: { level: "watch", word: "Warning" },
+  degraded: { level: "down", word: "Degraded" },
   info: { level: "info", word: "Notice" },
   healthy: { level: "calm", word: "Healthy" },
 };
@@ -18,9 +20,9 @@ export function lookOf(severity) {
   return LOOKS[severity] ?? LOOKS.warning;
 }
 
-/** Colours describe the present, so a past finding has its date instead. */
+/** Colours describe the present, so a past finding has its date instead, unless its nodes are still down. */
 export function findingLine(finding, more = nothing) {
-  const { level, word } = finding.past ? PAST : lookOf(finding.severity);
+  const { level, word } = finding.past ? (finding.present ? LOOKS.degraded : PAST) : lookOf(finding.severity);
   const date = finding.past && finding.since_unix_ms ? html`<time>${dated(finding.since_unix_ms)}</time> ` : nothing;
   return html`<li class="finding ${level}" data-code=${finding.code}>
     <span class="sign" title=${word}><span aria-hidden="true">${SIGNS[level]}</span>${spoken(word)}</span>
@@ -29,13 +31,23 @@ export function findingLine(finding, more = nothing) {
 }
 
 export function findingDetails({ next_step: step, impact, evidence, runbook }, evidenceMax = Infinity) {
-  const entry = runbook ? html`<p class="runbook">Runbook: <code>docs/runbook.md#${runbook}</code></p>` : nothing;
   const sentences = evidence.slice(0, evidenceMax).map((text) => html`<li>${prose(text)}</li>`);
   return html`<dl class="details">
-    ${step ? fact("Next step", html`<p>${prose(step)}</p>${entry}`, "next-step") : nothing}
+    ${step ? fact("Next step", html`<p>${prose(step)}</p>${runbookEntry(runbook)}`, "next-step") : nothing}
     ${impact ? fact("For applications", prose(impact), "impact") : nothing}
     ${sentences.length ? fact("Evidence", html`<ul>${sentences}</ul>`, "evidence") : nothing}
   </dl>`;
+}
+
+/** The page has its own copy of the runbook, because an operator may have neither the source nor the internet. */
+function runbookEntry(anchor) {
+  if (!anchor) return nothing;
+  const title = html`Runbook: <code>docs/runbook.md#${anchor}</code>`;
+  if (!Object.hasOwn(RUNBOOK, anchor)) return html`<p class="runbook">${title}</p>`; // A later release has made the finding.
+  return html`<details class="runbook">
+    <summary>${title}</summary>
+    ${RUNBOOK[anchor].map(([label, text]) => html`<p><b>${label}</b> ${prose(text)}</p>`)}
+  </details>`;
 }
 
 /** A sentence, with what it has in backticks set as code. */

@@ -32,7 +32,7 @@ const TICK_MS = 1000;
 /** Colours of members; beyond so many they are used again, and the names tell. */
 const COLOURS = 10;
 const SHORTCUTS = ["Matrix", "Health", "Timeline", "Ring", "Load", "Errors", "Slow", "Keys"];
-const TITLE_SIGNS = { calm: "", info: "", watch: "! ", alarm: "!! ", lost: "? " };
+const TITLE_SIGNS = { calm: "", info: "", down: "↓ ", watch: "! ", alarm: "!! ", lost: "? " };
 
 const root = document.getElementById("page");
 root.replaceChildren();

@@ -53,7 +53,7 @@ export function nodeTable(overview, { link }) {
 }
 
 function nodeRow(row, peaks, observer) {
-  const level = row.severity ? lookOf(row.severity).level : "";
+  const level = row.severity || row.still_down ? lookOf(row.severity ?? "degraded").level : "";
   const name = nameOf(row.id);
   const age = row.gossip === "alive" || row.gossip_since_s === null ? "" : duration(row.gossip_since_s);
   const differs = row.disagrees ? html`<b class="differs" aria-hidden="true">≠</b>${spoken("but")}` : nothing;

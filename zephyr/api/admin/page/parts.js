@@ -8,7 +8,7 @@ const KEY_CHARACTERS_MAX = 1024;
 const KEY_END_CHARACTERS = 100;
 
 /** The sign of each level. */
-export const SIGNS = { calm: "✓", watch: "!", alarm: "!!", lost: "?", past: "i", info: "i" };
+export const SIGNS = { calm: "✓", down: "↓", watch: "!", alarm: "!!", lost: "?", past: "i", info: "i" };
 
 /** A member's name beside its colour. */
 export function named(id, known, name = nameOf(id)) {
