@@ -134,7 +134,8 @@ class Play:
             world.hold(moment)
         if moment != STOPPING:  # It cannot be held, and would be over after the writes.
             world.missing.clear()
-            self.keys.read(self.record if moment == SETTLED and self._can_confirm() else None)
+            must_serve = moment == SETTLED and self._can_confirm() and not self._is_check_held_up()
+            self.keys.read(self.record if must_serve else None)
             self.keys.write_round()
 
     def finish(self) -> None:
@@ -389,6 +390,11 @@ class Play:
             return self.world.all_reach_etcd
         members = () if self.record is None else self.record.ids
         return 2 * len(set(members) & set(self.world.running())) > len(members)
+
+    def _is_check_held_up(self) -> bool:
+        """Return whether the check of a file waits for a paused member, which has yet to be removed."""
+        is_member_paused = self.record is not None and not self.world.paused.isdisjoint(self.record.ids)
+        return is_member_paused and any(node.restore.is_checking for node in self.world.running().values())
 
     def _has_unconfirmed(self) -> bool:
         """Return whether an owner has yet to reconnect to etcd. Requests wait for that, but not the short ones here."""
