@@ -109,9 +109,10 @@ def test_a_finding_is_printed_as_text_and_leaves_the_format_of_stdout_and_the_ex
     )
 
 
-@pytest.mark.parametrize("code", ["node-silent", "node-exited"])
+@pytest.mark.parametrize("code", ["node-silent", "node-exited", "data-loss"])
 def test_a_healed_cluster_still_names_its_dead_member(node, capfdbinary, code):
     found = {"code": code, "severity": "info", "summary": "n\x1b5 is gone", "past": True, "since_unix_ms": 1000}
+    found["returned"] = ["n5"] * (code == "data-loss")
     node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 4}, "findings": [found]})
     assert run(capfdbinary, "health", "--cluster", "--url", node.url) == (
         0,

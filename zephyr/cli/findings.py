@@ -30,11 +30,11 @@ def print_finding(found: Finding, *, told: Container[str] = ()) -> None:
 
 
 def print_earlier_deaths(document: Mapping[str, Any]) -> None:
-    """Name the members that are still dead after the cluster has healed. A client may still use their addresses."""
+    """Name the members that are still dead after the cluster has healed, and those that are back after a loss."""
     if (lead := document.get("lead")) and lead["still_down"]:
         print_finding(lead)
     for found in document.get("findings", ()):
-        if found["past"] and found["code"] in ("node-exited", "node-silent"):
+        if found["past"] and (found["code"] in ("node-exited", "node-silent") or found.get("returned")):
             word = "down" if found.get("present") else "earlier"
             line = f"{word}: {found['summary']} [{found['code']}] {moment(found['since_unix_ms'])}"
             click.echo(printable(line.rstrip()), err=True)

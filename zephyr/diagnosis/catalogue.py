@@ -59,7 +59,7 @@ KINDS = {
         "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them]."),
     "nodes-down": Kind(
         "info", "Healed, but {nodes} [is/are] down",
-        "Requests to the running nodes work, and all keys have their copies again. The cache has less memory and CPU.",
+        "The running nodes have taken over, and serve all requests. The cache has less memory and CPU than before.",
         "Start or replace {nodes}."),
     "tcp-blocked": Kind(
         "warning", "TCP between {nodes} and the other nodes is blocked",
@@ -235,4 +235,5 @@ def finding(
         "present": False,
         "still_down": False,
         "blocks_healing": False,
+        "returned": [],
     }

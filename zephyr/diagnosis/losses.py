@@ -51,6 +51,7 @@ def _has_kept_memory(survey: Survey, member: NodeId, report: Loss) -> bool:
 def _add_return(survey: Survey, found: Finding, back: list[NodeId], *, are_all: bool) -> None:
     names, their = survey.names(back), "their" if len(back) > 1 else "its"
     who = ("they" if len(back) > 1 else "it") if are_all else names
+    found["returned"] = back
     found["summary"] += f", but {who} came back with {their} memory"
     found["evidence"].insert(0, f"{names} rejoined without a restart.")
     if are_all:

@@ -143,7 +143,8 @@ class _Narrator:
     def _when(self) -> str:
         apart_s = ((self._incident["last_began_unix_ms"] or 0) - _began(self._incident)) / 1000
         first, last = _duration(self._age_s), _duration(self._age_s - apart_s)
-        return f"{first} ago" if apart_s < SAME_MOMENT_S or first == last else f"between {first} and {last} ago"
+        is_one_event = apart_s < SAME_MOMENT_S or {*map(self._fate, self._members)} == {"partition"}
+        return f"{first} ago" if is_one_event or first == last else f"between {first} and {last} ago"
 
     def _detection(self) -> str:
         """Nobody knows when a silence began, so its times count from the suspicion."""

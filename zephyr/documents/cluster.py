@@ -67,6 +67,8 @@ class Finding(TypedDict):
     """The cluster has healed, but these members have neither returned nor been replaced."""
     blocks_healing: bool
     """The cluster must heal, and cannot until this is repaired."""
+    returned: list[Id]
+    """Of a loss: those of its members that have come back with their memory."""
 
 
 class Misses(TypedDict):

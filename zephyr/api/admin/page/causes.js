@@ -18,6 +18,8 @@ const ALIKE_MAX = 2;
 const SLOW_S = 0.25;
 /** These can be huge although each key is small. */
 const OF_MANY_KEYS = /^(MGET|MSET|MSETNX|DEL|UNLINK|EXISTS|TOUCH|WATCH|EXEC|EVAL.*|[SZ](UNION|INTER|DIFF).*|\w+ \/(batch|scan))$/;
+/** After this time, an error is told in the past tense, as the node's diagnosis no longer counts it. */
+const FAILING_S = 10;
 /** Summaries of errors (experience.py). */
 const NOT_SUPPORTED = "not supported";
 const ABOVE_VALUE_MAX = "value above --value-max";
@@ -63,7 +65,8 @@ function refusalTitle(row) {
   const command = outside(row.command);
   if (row.reason === "no-keyspace-events") return html`${command} waits for keyspace events, which are never sent`;
   if (row.summary === ABOVE_VALUE_MAX) return html`A value above --value-max was refused (${command})`;
-  return row.summary === NOT_SUPPORTED ? html`${command} is not supported` : html`${command} fails: ${reasonOf(row)}`;
+  if (row.summary === NOT_SUPPORTED) return html`${command} is not supported`;
+  return html`${command} ${row.age_s < FAILING_S ? "fails" : "failed"}: ${reasonOf(row)}`;
 }
 
 /** The write of a huge key and its reads are one cause. The command that is sent most often tells it. */
