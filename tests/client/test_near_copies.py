@@ -5,6 +5,8 @@ import itertools
 import logging
 import os
 import random
+import sys
+import threading
 import tracemalloc
 from math import inf
 
@@ -12,7 +14,7 @@ import pytest
 
 from tests.support.clients.near_model import ModelNode
 from zephyr.client import AsyncClient, Client, ClientError
-from zephyr.client._near import LIFE_MAX_S, OPEN_MAX_S
+from zephyr.client._near import LIFE_MAX_S, OPEN_MAX_S, System
 from zephyr.client._near_copies import Copies, Reading
 from zephyr.client._near_events import Event
 from zephyr.client._near_process import caches
@@ -534,6 +536,18 @@ def test_a_forked_process_gets_its_own_stream_and_lock(node, cache, monkeypatch)
     assert not node.is_local(cache.get, "k")
     assert [stream.is_closed for stream in node.streams] == [True, False]
     assert len(node.streams[0].arrived) == 1, "the parent's events are left to it"
+
+
+def test_a_finalizer_at_exit_waits_neither_for_a_frozen_threads_lock_nor_for_a_new_thread(node, cache, monkeypatch):
+    near = cache._operations.near
+    near._locks = {os.getpid(): None}
+    near._system = near._system._replace(begin=System().begin)
+    monkeypatch.setattr(sys, "is_finalizing", lambda: True)
+    monkeypatch.setattr(threading, "Thread", None)
+    node.run()
+    assert not node.is_local(cache.get, "k")
+    cache.delete("k")
+    cache.close()
 
 
 def test_a_redirect_drops_all_copies_when_it_begins_and_ends(node, cache):

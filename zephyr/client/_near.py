@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import sys
 import threading
 import time
 from _thread import RLock
@@ -67,6 +68,8 @@ class Source(Protocol):
 
 
 def _in_thread(work: Callable[[], None]) -> None:
+    if sys.is_finalizing():  # Before Python 3.12, `start` would wait for ever.
+        return
     with contextlib.suppress(RuntimeError):  # No thread can start, as while the interpreter exits.
         threading.Thread(target=work, name="zephyr-near", daemon=True).start()
 
@@ -110,9 +113,8 @@ class NearCache:
         self._attempt: Leash | None = None
         self._retries = Retries()
         self._open_at_s = self._drain_at_s = self._drain_at_unix_s = -inf
-        self._locks = {
-            os.getpid(): RLock()
-        }  # Unlike `threading.RLock`, it is the same before and after gevent's patch.
+        self._locks = {os.getpid(): RLock()}
+        """Unlike `threading.RLock`, this one is the same before and after gevent's patch."""
         register(self)
 
     def follow(self, prefix: bytes) -> None:
@@ -308,8 +310,11 @@ class NearCache:
             log.log(level, "%s", message)
 
     def _lock(self) -> RLock:
-        """Return the lock of this process. A fork may inherit one that is held, and gets its own stream."""
-        pid = os.getpid()
+        """Return the lock of this process. A fork may inherit one that is held, and gets its own stream.
+
+        An interpreter that exits counts as a new process, because it freezes a daemon thread that holds the lock.
+        """
+        pid = 0 if sys.is_finalizing() else os.getpid()
         lock = self._locks.get(pid) or self._locks.setdefault(pid, RLock())
         if len(self._locks) > 1:
             with lock:
