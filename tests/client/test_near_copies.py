@@ -416,6 +416,13 @@ def test_the_etag_of_a_compressing_proxy_compares_like_the_nodes(node):
 # --- memory -------------------------------------------------------------------------------------------
 
 
+def test_a_new_copy_is_not_the_one_to_go_when_all_others_were_used(node):
+    cache = node.client(near_bytes=4096)
+    for number in range(20):
+        cache.get(f"k{number}")
+        assert node.is_local(cache.get, f"k{number}")
+
+
 def test_a_hot_copy_survives_a_scan_and_a_huge_value(node):
     cache = node.client(near_bytes=8192)
     node.write(b"huge", bytes(8000))

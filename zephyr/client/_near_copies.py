@@ -135,13 +135,13 @@ class Copies:
         self._by_key, self.size_bytes = OrderedDict(), 0
 
     def _resize(self, copy: Copy, size_bytes: int) -> None:
-        """Make room by evicting the oldest copies. One that was used since its last turn gets a second chance."""
+        """Make room by evicting the oldest copies. This one, and those used since their turn, get a second chance."""
         self.size_bytes += size_bytes - copy.size_bytes
         copy.size_bytes = size_bytes
         chances = len(self._by_key)
         while self.size_bytes > self._bytes_max and self._by_key:
             key, oldest = next(iter(self._by_key.items()))
-            if oldest.is_used and chances:
+            if (oldest.is_used or oldest is copy) and chances:
                 oldest.is_used, chances = False, chances - 1
                 self._by_key.move_to_end(key)
             else:
