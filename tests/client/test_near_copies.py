@@ -2,13 +2,16 @@
 
 import gc
 import itertools
+import json
 import logging
 import os
+import pickle
 import random
 import sys
 import threading
 import tracemalloc
 from math import inf
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -435,16 +438,26 @@ def test_a_hot_copy_survives_a_scan_and_a_huge_value(node):
     assert not node.is_local(cache.get, "huge")
 
 
-@pytest.mark.parametrize("result", ["text", [{"a": [1.5]}] * 9, [{}] * 300], ids=["text", "small", "large"])
+class Row:
+    def __init__(self):
+        self.cells, self.log = [[] for _ in range(9)], logging.getLogger()
+
+
+@pytest.mark.parametrize(
+    ("result", "serializer"),
+    [("text", json), ([{"a": [1.5]}] * 9, json), ([{}] * 300, json), ([Row() for _ in range(12)], pickle)],
+    ids=["text", "small", "large", "objects"],
+)
 @pytest.mark.parametrize("shared", [False, True])
-def test_copies_and_their_decoded_forms_take_no_more_than_near_bytes(node, result, shared):
+def test_copies_and_their_decoded_forms_take_no_more_than_near_bytes(node, result, serializer, shared):
     cache = node.client(near_bytes=96 << 10)
-    function = cache.cached(key=lambda number: f"f{number}", near="f", shared=shared)(lambda _: result)
+    options = {"near": "f", "shared": shared, "serializer": serializer}
+    function = cache.cached(key=lambda number: f"f{number}", **options)(lambda _: result)
     function(0)
-    body = node.values[b"f0"][0]
+    body, content_type = node.values[b"f0"][:2]
     numbers = range(min(200, 40_000 // len(body)))
     for number in numbers:
-        node.write(b"f%d" % number, body)
+        node.write(b"f%d" % number, body, content_type=content_type)
     node.requests = type("Nothing", (), {"append": bool})()
     tracemalloc.start()
     try:
@@ -455,6 +468,24 @@ def test_copies_and_their_decoded_forms_take_no_more_than_near_bytes(node, resul
         tracemalloc.stop()
     assert function.stats().near_hits >= len(numbers) - 1
     assert sum(item.size for item in snapshot.statistics("filename")) < 96 << 10
+
+
+def test_what_a_shared_result_only_refers_to_is_not_counted(node, monkeypatch):
+    monkeypatch.setattr(logging.getLogger(), "ballast", bytes(1 << 20), raising=False)
+    function = node.client().cached(key=lambda: "f", near="f", shared=True, serializer=pickle)(lambda: Row())  # noqa: PLW0108
+    function(), function()
+    assert function() is function()
+
+
+def test_a_result_that_is_too_large_to_share_is_decoded_once_for_each_hit(node):
+    serializer = Mock(wraps=json)
+    cached = node.client(near_bytes=32 << 10).cached(key=lambda: "f", near="f", shared=True, serializer=serializer)
+    function = cached(lambda: [[]] * 300)
+    function(), function(), function()
+    serializer.reset_mock()
+    with patch("gc.get_referents", None), patch("sys.getsizeof", None):
+        assert node.is_local(function)
+    assert serializer.loads.call_count == 1
 
 
 # --- the stream's life --------------------------------------------------------------------------------

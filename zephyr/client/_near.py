@@ -31,7 +31,7 @@ from zephyr.client._http import Watch
 from zephyr.client._near_copies import CLOCK_JUMP_S, Copies, Copy, Reading
 from zephyr.client._near_events import Event
 from zephyr.client._near_process import COMPUTATIONS, register
-from zephyr.client._near_results import Decoder, maker_of
+from zephyr.client._near_results import MAKER_BYTES, Decoder, maker_of
 from zephyr.client._near_retries import Retries
 from zephyr.client._near_stream import NoStreamError, covering
 from zephyr.client._race import AbandonedError, Leash
@@ -167,8 +167,12 @@ class NearCache:
         except Exception:  # noqa: BLE001  # each serializer has its own, and the fill reports it
             return None
         with self._lock():
-            if self._followed is not None and self._followed.copies.try_grow(copy, size_bytes):
+            if (followed := self._followed) is None:
+                return make
+            if followed.copies.try_grow(copy, size_bytes):
                 copy.decoded = reader, make
+            elif followed.copies.try_grow(copy, MAKER_BYTES):  # Measuring it at each hit would cost more than decoding.
+                copy.decoded = reader, partial(decoder.decode, copy.body, copy.content_type)
         return make
 
     # --- keeping and dropping copies ----------------------------------------------------------------

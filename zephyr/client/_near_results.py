@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import marshal
 import sys
@@ -10,13 +11,15 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Protocol
 
-from zephyr.client._records import ATOMS, attributes_of, is_record
+from zephyr.client._records import ATOMS
 
 IMMUTABLE = ATOMS | {float}
 SMALL_BYTES_MAX = 1024
 """JSON up to this size is copied container by container, which is fastest, but keeps all its objects in memory."""
 MAKER_BYTES = 400
 """The memory of a function that makes results."""
+SLACK_BYTES = 16
+"""What `sys.getsizeof` leaves out for each object, and for each attribute of an instance."""
 
 
 class Decoder(Protocol):
@@ -36,13 +39,16 @@ class Decoder(Protocol):
 
 def maker_of(body: bytes, content_type: str, decoder: Decoder, *, is_shared: bool) -> tuple[Callable[[], Any], int]:
     """Return what makes a caller's result, and its memory. Raises what the serializer raises."""
-    result = decoder.decode(body, content_type)
-    if is_shared or type(result) in IMMUTABLE:
-        return repeat(result).__next__, MAKER_BYTES + (0 if result is body else _size_bytes(result))
+    decode = partial(decoder.decode, body, content_type)
+    result = decode()
+    if type(result) in IMMUTABLE:
+        return repeat(result).__next__, MAKER_BYTES + (0 if result is body else sys.getsizeof(result))
+    if is_shared:
+        return repeat(result).__next__, MAKER_BYTES + _size_bytes(result, decode())
     if decoder.serializer is not json:
-        return partial(decoder.decode, body, content_type), MAKER_BYTES
+        return decode, MAKER_BYTES
     if len(body) <= SMALL_BYTES_MAX:
-        return _copier(result), MAKER_BYTES * (body.count(b"{") + body.count(b"[")) + _size_bytes(result)
+        return _copier(result), MAKER_BYTES * (body.count(b"{") + body.count(b"[")) + _size_bytes(result, decode())
     frozen = marshal.dumps(result)  # These bytes never leave the process.
     return partial(marshal.loads, frozen), MAKER_BYTES + len(frozen)
 
@@ -61,22 +67,27 @@ def _copier(container: Any) -> Callable[[], Any]:
     return copy if nested else container.copy
 
 
-def _size_bytes(result: object) -> int:
-    """Estimate the memory of a result, with what its containers and records hold."""
-    pending: list[Any] = [result]
+def _size_bytes(result: object, twin: object) -> int:
+    """Estimate the memory of a result of any class. `twin` was decoded from the same value.
+
+    What both refer to, such as a class or a logger, exists without them and does not count.
+    """
+    pending: list[tuple[Any, Any]] = [(result, twin)]
     seen: set[int] = set()
     size_bytes = 0
     while pending:
-        if id(item := pending.pop()) in seen:
+        item, other = pending.pop()
+        if item is other or id(item) in seen:
             continue
         seen.add(id(item))
-        size_bytes += sys.getsizeof(item)
-        if isinstance(item, dict):
-            pending += [*item, *item.values()]
-        elif isinstance(item, list | tuple | set | frozenset):
-            pending += item
-        elif type(item) not in IMMUTABLE and is_record(item):
-            attributes = attributes_of(item)
-            size_bytes += sys.getsizeof(attributes)
-            pending += attributes.values()
+        size_bytes += sys.getsizeof(item) + SLACK_BYTES
+        if type(item) is type(other) and type(item) not in IMMUTABLE:
+            parts = _parts(item)
+            size_bytes += 0 if type(item) in (dict, list, tuple) else SLACK_BYTES * len(parts)
+            pending += zip(parts, _parts(other), strict=False)
     return size_bytes
+
+
+def _parts(item: object) -> list[object]:
+    """Return what an object refers to. The garbage collector overlooks a dict's keys if they are all strings."""
+    return [*gc.get_referents(item), *(dict.keys(item) if issubclass(type(item), dict) else ())]  # type: ignore[arg-type]
