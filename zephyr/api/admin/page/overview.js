@@ -81,16 +81,16 @@ function loadCells(load, peaks) {
   const memory = () => html`${bar(bytes, limit, peaks.bytes)}${size(bytes)} ${limit ? quiet(`of ${size(limit)}`) : nothing}`;
   return [
     cell("memory", bytes, memory),
-    cell("requests", rate, () => html`${bar(rate, peaks.requests, peaks.requests)}${perSecond(rate)}`),
+    cell("requests", rate, () => html`${bar(rate, 0, peaks.requests)}${perSecond(rate)}`),
     cell("latency", p99S, () => html`${p99S >= LATENCY_S_MAX ? "≥ " : ""}${latency(p99S)}`, "number"),
   ];
 }
 
-/** A value within its limit. Even the least of either stays visible. */
+/** A value within its limit, if it has one. Even the least of either stays visible. */
 function bar(value, limit, peak) {
   const width = (part) => (part > 0 ? Math.max(0.04, part / Math.max(peak, part)) : 0);
   return html`<svg class="bar" viewBox="0 0 1 1" preserveAspectRatio="none" aria-hidden="true">
-    <rect class="limit" width=${peak ? width(limit) : 1} height="1"></rect>
+    <rect class="limit" width=${width(limit)} height="1"></rect>
     <rect width=${width(value)} height="1"></rect>
   </svg>`;
 }
