@@ -1,4 +1,6 @@
-"""The build backend of the lone client, which has no source of its own (docs/decisions/client.md#standalone-package).
+"""The build backend of the lone client, which has no source of its own.
+
+See docs/internals/decisions/client.md#standalone-package.
 
 Each hook assembles a plain setuptools project in a temporary folder, and lets setuptools build that. The source
 distribution is that project, so it needs neither this file nor the repository.

@@ -226,7 +226,7 @@ services:
             server any node:8080 backup resolve-opts allow-dup-ip
         .endif
       # Takes reads from a silent node, then marks it down, and at last closes its connections.
-      # docs/decisions/deployment.md#compose-proxy says why no setting does.
+      # docs/internals/decisions/deployment.md#compose-proxy says why no setting does.
       WATCHDOG: |
         local FIRST_READ_MAX_MS = 1000
         local LAG_MAX_MS = 1000  -- behind the fastest node

@@ -39,7 +39,7 @@ def add_navigation(_app: Sphinx, document: str, source: list[str]) -> None:
         for title, links in rows:
             pages = [f"{name} <{path}>" for name, path in LINK.findall(links)]
             source[0] += _tree(f":caption: {title.capitalize()}", *pages)
-    elif document == "docs/decisions/README":
+    elif document == "docs/internals/decisions/README":
         source[0] += _tree(*(path for _, path in LINK.findall(source[0])))
 
 

@@ -55,7 +55,7 @@ jobs:
           cache-dependency-path: tests/redis_clients/go/go.sum
       - run: .ci/nightly redis-java-php
 
-  # What docs/development.md offers there, with the system's own make. The scripts of .ci need Linux.
+  # What docs/install.md offers there, with the system's own make. The scripts of .ci need Linux.
   on-macos:
     runs-on: macos-15
     timeout-minutes: 30

@@ -1,4 +1,4 @@
-"""The commands of the README and of docs/development.md, as printed, in a clone whose image does not exist yet."""
+"""The commands of the README and of docs/install.md, as printed, in a clone whose image does not exist yet."""
 
 import json
 import os
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(2
 each_compose = pytest.mark.parametrize("version", [1, 2], ids="compose{}".format)
 
 
-def block_with(words: str, page: str = "docs/development.md") -> str:
+def block_with(words: str, page: str = "docs/install.md") -> str:
     (block,) = (text for text in re.findall(r"(?s)```\w+\n(.*?)```", (ROOT / page).read_text()) if words in text)
     return block
 

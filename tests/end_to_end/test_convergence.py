@@ -1,4 +1,4 @@
-"""How soon all views agree again after each fault: real nodes and etcd, a test per row of docs/testing.md.
+"""How soon all views agree again after each fault: real nodes and etcd, a test per row of docs/internals/testing.md.
 
 The promises are about defaults and long faults, and those tests run at night; where less can show that it works,
 there is a short version; a wiped etcd is in test_cluster.py, too, and one that lost its leader in

@@ -1,7 +1,7 @@
 """The cost of joins, leaves, deaths and restarts with much data: no lost key, no failed request, and a measured time.
 
-`.venv/bin/python -m pytest --tier nightly -k much_data tests/end_to_end` prints the figures of docs/testing.md.
-ZEPHYRCACHE_KEYS=20000 is a quick run.
+`.venv/bin/python -m pytest --tier nightly -k much_data tests/end_to_end` prints the figures of
+docs/internals/testing.md. ZEPHYRCACHE_KEYS=20000 is a quick run.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ def test_the_record_has_the_last_word_while_a_node_serves():
 
 
 def test_the_diagram_of_the_manual_has_each_change_of_state():
-    manual = (Path(__file__).parents[2] / "docs/restarts.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/internals/restarts.md").read_text()
     drawn = {line.strip() for line in manual.splitlines() if " --> " in line and "[*]" not in line}
     names = [(row.state.replace(" ", "_"), row.following.replace(" ", "_"), row.event) for row in RESTARTS]
     assert drawn == {f"{state} --> {following}: {event}" for state, following, event in names if state != following}

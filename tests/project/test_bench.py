@@ -1,4 +1,4 @@
-"""The benchmarks select, send and report what docs/benchmarks.md says. No speed is asserted."""
+"""The benchmarks select, send and report what docs/internals/benchmarks.md says. No speed is asserted."""
 
 import asyncio
 import http.server

@@ -12,12 +12,13 @@ import pytest
 from zephyr.cli import zephyr
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted(ROOT.glob("docs/*.md"))]
+MANUAL = sorted([*ROOT.glob("docs/*.md"), *ROOT.glob("docs/internals/*.md")])
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *MANUAL]
 CODE = re.compile(r"```.*?```|(?<=\n\n)(?:    [^\n]*\n+)+|`[^`]+`", re.DOTALL)
 """Fenced blocks, indented blocks and words in backquotes."""
 TAKE_FLAGS_OF_NODES = ("node", "config show", "doctor", "health")
-ARCHITECTURE = (ROOT / "docs/architecture.md").read_text()
-CODE_LINKS = sorted(set(re.findall(r"\[`([\w.]+)`]\(\.\./([\w/]+\.py)\)", ARCHITECTURE)))
+ARCHITECTURE = (ROOT / "docs/internals/architecture.md").read_text()
+CODE_LINKS = sorted(set(re.findall(r"\[`([\w.]+)`]\(\.\./\.\./([\w/]+\.py)\)", ARCHITECTURE)))
 
 
 def test_each_name_that_the_architecture_links_to_is_defined_in_that_file():
@@ -74,7 +75,7 @@ def test_python_programs_are_those_that_make_installed(page):
 
 
 def test_each_row_of_the_page_about_convergence_names_a_test():
-    rows = re.findall(r"\| `(\w+)` \|$", (ROOT / "docs/testing.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"\| `(\w+)` \|$", (ROOT / "docs/internals/testing.md").read_text(), re.MULTILINE)
     files = ("end_to_end/test_convergence.py", "containers/test_container_convergence.py")
     names = re.findall(r"def (test_\w+)", "".join((ROOT / "tests" / file).read_text() for file in files))
     assert len(rows) > 5
@@ -83,7 +84,7 @@ def test_each_row_of_the_page_about_convergence_names_a_test():
 
 def test_all_pages_are_in_the_table_of_the_readme():
     text = (ROOT / "README.md").read_text()
-    assert not [page.name for page in ROOT.glob("docs/*.md") if f"(docs/{page.name})" not in text]
+    assert not [page.name for page in MANUAL if f"({page.relative_to(ROOT)})" not in text]
 
 
 def anchors(page):

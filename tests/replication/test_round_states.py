@@ -140,12 +140,12 @@ def test_any_other_transition_is_refused():
 
 
 def test_the_manual_has_the_same_table():
-    text = (Path(__file__).parents[2] / "docs/write-protocol.md").read_text()
+    text = (Path(__file__).parents[2] / "docs/internals/write-protocol.md").read_text()
     assert re.findall(r"^\| \*([a-z ]+)\* \| \*([a-z ]+)\* \| (.+) \|$", text, re.MULTILINE) == ROWS
 
 
 def test_the_manual_has_the_table_of_a_takeover():
-    manual = (Path(__file__).parents[2] / "docs/write-protocol.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/internals/write-protocol.md").read_text()
     for state, row in TAKEOVER_TRANSITIONS.items():
         for following, when in row.items():
             assert f"| `{state}` | `{following}` | {when} |" in manual

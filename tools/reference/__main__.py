@@ -18,7 +18,7 @@ def generated() -> dict[str, str]:
     return {
         "docs/settings.md": settings_page(),
         "docs/cli.md": with_cli_rows((ROOT / "docs/cli.md").read_text()),
-        "docs/memory.md": with_memory_rows((ROOT / "docs/memory.md").read_text()),
+        "docs/internals/memory.md": with_memory_rows((ROOT / "docs/internals/memory.md").read_text()),
         "docs/redis-reference.md": with_command_rows((ROOT / "docs/redis-reference.md").read_text()),
         "zephyr/api/admin/page/runbook.js": runbook_script((ROOT / "docs/runbook.md").read_text()),
     }

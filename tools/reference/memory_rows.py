@@ -1,4 +1,4 @@
-"""The tables of memory in docs/memory.md."""
+"""The tables of memory in docs/internals/memory.md."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def formula_bytes(memory_bytes: int) -> int:
-    """Return what docs/memory.md allows the process."""
+    """Return what docs/internals/memory.md allows the process."""
     return 100 * MIB + memory_bytes * 4 // 3
 
 

@@ -1,4 +1,7 @@
-"""Reports unexpected exceptions in the code that serves clients (docs/decisions/core.md#unexpected-exceptions)."""
+"""Reports unexpected exceptions in the code that serves clients.
+
+See docs/internals/decisions/core.md#unexpected-exceptions.
+"""
 
 from __future__ import annotations
 

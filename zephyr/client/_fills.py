@@ -1,4 +1,6 @@
-"""One call of `get_or_set`, without I/O: cache-aside with stampede protection (docs/decisions/client.md#fill-leases).
+"""One call of `get_or_set`, without I/O: cache-aside with stampede protection.
+
+See docs/internals/decisions/client.md#fill-leases.
 
 The technique is that of the leases in Facebook's memcache, but the client builds it from conditional writes. Before it
 computes, a caller stores a fill lease (a value of `MARKER_TYPE`) in the key itself, and its result may replace only

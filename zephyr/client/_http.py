@@ -1,4 +1,4 @@
-"""The HTTP/1.1 connection of `Client` (docs/decisions/client.md#http-connection).
+"""The HTTP/1.1 connection of `Client` (docs/internals/decisions/client.md#http-connection).
 
 It carries one request at a time, to a node or to a proxy in front of one. Every failure is an OSError, after which the
 connection must be closed.

@@ -1,4 +1,6 @@
-"""The copies that one stream of changes keeps fresh, without I/O or a clock (docs/decisions/client.md#near-cache).
+"""The copies that one stream of changes keeps fresh, without I/O or a clock.
+
+See docs/internals/decisions/client.md#near-cache.
 
 A copy is served only within `LEASE_S` of the later of two moments: the start of its read, and the stream's watermark.
 That one rule bounds staleness, whatever dies, hangs or is delayed.

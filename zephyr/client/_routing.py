@@ -1,4 +1,6 @@
-"""Chooses the nodes for strict reads of keys, which any node answers alike (docs/decisions/client.md#routing-of-reads).
+"""Chooses the nodes for strict reads of keys, which any node answers alike.
+
+See docs/internals/decisions/client.md#routing-of-reads.
 
 A read of one key first goes to an owner, if the client has the address of one. If that fails, the read goes on like any
 other request, with all its retries, at the *home* node: the first one in failover order.

@@ -1,4 +1,4 @@
-"""Notices a silent node by the writes that wait for it (docs/decisions/client.md#writes-at-a-silent-node).
+"""Notices a silent node by the writes that wait for it (docs/internals/decisions/client.md#writes-at-a-silent-node).
 
 A write cannot be hedged. So when one has waited for a silence in which its node has answered nobody, the client
 *checks* that node in the background: first with a probe, and then with a question to another node.

@@ -1,7 +1,8 @@
 """What a replica remembers of recent plain writes after their records are gone.
 
-A plain write that competes with other writes must find out whether anyone has seen it (docs/write-protocol.md). The
-store cannot tell, because it keeps only the newest record. Versions are unique, so no key is needed.
+A plain write that competes with other writes must find out whether anyone has seen it
+(docs/internals/write-protocol.md). The store cannot tell, because it keeps only the newest record. Versions are unique,
+so no key is needed.
 """
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ class WriteHistory:
         """Return whether a record is a recent plain write below a promised ballot.
 
         If it were copied, reads would find it at a majority, although its coordinator may still repeat it
-        (docs/write-protocol.md).
+        (docs/internals/write-protocol.md).
         """
         version = record[:VERSION_BYTES]
         return is_fresh_write(version, unix_ms) and self.promises.of(key) > version

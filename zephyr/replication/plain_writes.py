@@ -6,7 +6,7 @@ restamp), because the competing write may have finished before this one began. B
 if anyone has seen its first version.
 
 `zephyr.replication.write_states.next_step` decides, and this module acts. The only shortcut is in `begin_here`.
-docs/write-protocol.md has the whole rule.
+docs/internals/write-protocol.md has the whole rule.
 
 A write gets no version after its client's deadline. It goes to a Paxos round instead
 (`zephyr.replication.paxos.late_writes`).

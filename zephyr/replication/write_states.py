@@ -1,8 +1,8 @@
 """The state machine of a write: what each owner has answered, and what the coordinator does next.
 
-docs/write-protocol.md explains the rules. `zephyr.replication.writes` sets the states, and takes the steps. The column
-*acknowledges* says whether the owner counts towards the quorum. A plain write that has met a newer version first goes
-through `_overtaken_step`.
+docs/internals/write-protocol.md explains the rules. `zephyr.replication.writes` sets the states, and takes the steps.
+The column *acknowledges* says whether the owner counts towards the quorum. A plain write that has met a newer version
+first goes through `_overtaken_step`.
 
     state             the owner                                              acknowledges    gets a hint
     ASKED             has not answered yet                                   perhaps

@@ -1,4 +1,4 @@
-"""Schedules long work cooperatively, by fair queueing of work classes (docs/decisions/core.md#time-slices).
+"""Schedules long work cooperatively, by fair queueing of work classes (docs/internals/decisions/core.md#time-slices).
 
 A turn of the event loop has one allowance of work. While `has_time`, a caller runs its first slice inline, and reports
 it with `spend`. Most requests end there. Work that has found no time, or needs further slices, becomes a `Task`.

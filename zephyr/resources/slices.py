@@ -1,4 +1,4 @@
-"""Cooperative time slicing: long work pauses so that other requests run (docs/decisions/core.md#time-slices).
+"""Cooperative time slicing: long work pauses so that other requests run (docs/internals/decisions/core.md#time-slices).
 
 A function whose work grows with its input is a generator. It counts that work on a `Meter`, and pauses when a slice is
 full:

@@ -1,4 +1,4 @@
-"""Fail-fast: an unexpected exception exits the process: see docs/decisions/core.md#unexpected-exceptions."""
+"""Fail-fast: an unexpected exception exits the process: see docs/internals/decisions/core.md#unexpected-exceptions."""
 
 from __future__ import annotations
 

@@ -15,7 +15,8 @@ invalidates:
 5. everything, when W journals fail together, after a flush, or when no member confirms the ring
 
 An invalidation that may overtake its reply is repeated after it (`readers`). An invalidation of everything is followed
-by the names of the keys (`forgotten`). docs/decisions/redis.md#client-tracking says why these rules are enough.
+by the names of the keys (`forgotten`). docs/internals/decisions/redis.md#client-tracking says why these rules are
+enough.
 
 The change streams of HTTP are `BCAST` readers too (`streams`).
 """

@@ -40,7 +40,7 @@ LIFEGUARD_CRASH_S = 60.0
 LIFEGUARD_LOSSES = (0.01, 0.03, 0.05)
 LIFEGUARD_STARVED = (0.01, 0.05, 0.10)
 LIFEGUARD_NODES = (50, 200)
-"""Together, these are the eighteen cells of the Lifeguard scenario in docs/testing.md."""
+"""Together, these are the eighteen cells of the Lifeguard scenario in docs/internals/testing.md."""
 LIFEGUARD_ARMS = {"lifeguard": (True, True), "udp": (True, False), "swim": (False, False)}
 """Variants: name -> (Lifeguard, kept connections). They are the full protocol, Lifeguard over UDP, and plain SWIM."""
 

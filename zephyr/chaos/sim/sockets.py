@@ -3,7 +3,7 @@
 Gossip draws conclusions from how a connection ends or is refused, so its scenarios need more of a kernel than those of
 whole nodes. Any subclass of `SocketProcess` can use these sockets.
 
-Each fault looks from outside like the real one (docs/membership.md, "Exit evidence"):
+Each fault looks from outside like the real one (docs/internals/membership.md, "Exit evidence"):
 
 - When a process exits, all its peers read the end of their connections. After that, its port refuses new ones
   (`process`), or refuses them for 50 to 200 ms and is then silent (`container`). A machine without power is `silent` at

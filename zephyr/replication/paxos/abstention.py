@@ -2,7 +2,7 @@
 
 The proposer stores its record last. A promise to a rival before then would cost it its own vote, and leave its
 proposal in doubt. With that vote safe and three owners, one acknowledgement decides a round, and two refusals prove
-that nobody has the record. So rival rounds cause retries, and no unknown outcomes (docs/write-protocol.md).
+that nobody has the record. So rival rounds cause retries, and no unknown outcomes (docs/internals/write-protocol.md).
 """
 
 from __future__ import annotations

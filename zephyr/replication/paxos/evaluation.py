@@ -1,4 +1,4 @@
-"""Evaluates the updates of a Paxos round in time slices (docs/decisions/core.md#time-slices).
+"""Evaluates the updates of a Paxos round in time slices (docs/internals/decisions/core.md#time-slices).
 
 For its first `SHORT_TURNS_MAX` turns of the event loop, the round keeps its promises, and its updates keep their
 deadlines. After that, the round counts as long:

@@ -1,4 +1,4 @@
-"""Guards against late writes, which would get their versions after their deadlines (docs/write-protocol.md).
+"""Guards against late writes, which would get their versions after their deadlines (docs/internals/write-protocol.md).
 
 The client of such a write may have given up, and written again by another connection. So the write runs as an update,
 and its round refuses it if another connection may have changed the key since the deadline.

@@ -1,7 +1,7 @@
 """Finds out whether an earlier write is part of the value that a Paxos round has read, so that none applies twice.
 
 A round asks this about contested plain writes. The origin field of the record that it found usually tells
-(`zephyr.store.record`); docs/write-protocol.md has the cases.
+(`zephyr.store.record`); docs/internals/write-protocol.md has the cases.
 
 If a newer plain write, a ghost or a flush hides that, the round makes a lineage query. A round that succeeded has
 written to a majority, so an owner that answered this round's read remembers that earlier round. A recovering round

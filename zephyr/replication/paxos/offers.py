@@ -1,4 +1,4 @@
-"""Offers: their ids, and the receipts that an accept carries for them (docs/write-protocol.md#takeover).
+"""Offers: their ids, and the receipts that an accept carries for them (docs/internals/write-protocol.md#takeover).
 
 An *offer* is one forwarding of an update. It names its *witnesses*: the other owners that its coordinator can reach.
 Its id has 16 bytes, and the ids of one series rise:

@@ -1,4 +1,4 @@
-"""The two phases of Paxos: prepare is a quorum read, and accept is a quorum write (docs/write-protocol.md).
+"""The two phases of Paxos: prepare is a quorum read, and accept is a quorum write (docs/internals/write-protocol.md).
 
 `zephyr.replication.paxos.states` runs them. The fast path saves a round trip. `Prepare.read_locally` asks only this
 node's replica, and `FastAccept` has each peer do both phases in one call.

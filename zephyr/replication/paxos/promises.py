@@ -2,8 +2,8 @@
 
 A round chooses its ballot before it reads the key (`zephyr.replication.paxos`). Each replica that answers the read (the
 prepare) promises to accept no write with a lower version. Two updates that run at the same time on different nodes can
-therefore not both build on the same value, and no update replaces a write that it has not seen. docs/write-protocol.md
-says what becomes of a plain write that is refused.
+therefore not both build on the same value, and no update replaces a write that it has not seen.
+docs/internals/write-protocol.md says what becomes of a plain write that is refused.
 
 Unlike in classic Paxos, promises are kept only in memory. So a new process inherits one promise for all keys, with its
 start time as the ballot: the node's previous generation may have promised any lower ballot. The inherited promise holds

@@ -1,4 +1,4 @@
-"""A Paxos proposal, and how a round recovers it after another prepare phase (docs/write-protocol.md).
+"""A Paxos proposal, and how a round recovers it after another prepare phase (docs/internals/write-protocol.md).
 
 A proposal is *in doubt* from the moment at which its record is sent, because other rounds may build on that record. The
 proposal's updates and their outcomes then stay as they are. The round drops it only if every owner is known to have

@@ -1,4 +1,4 @@
-"""The Paxos proposer: all updates that wait for a key share one round of CASPaxos (docs/write-protocol.md).
+"""The Paxos proposer: all updates that wait for a key share one round of CASPaxos (docs/internals/write-protocol.md).
 
 1. The round chooses its ballot, and `Prepare` reads the key from a quorum.
 2. The `Updater` computes the new record and the outcomes, if need be in slices.

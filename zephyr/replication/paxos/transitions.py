@@ -1,4 +1,4 @@
-"""The state machines of a Paxos round and of a takeover (docs/write-protocol.md).
+"""The state machines of a Paxos round and of a takeover (docs/internals/write-protocol.md).
 
 `zephyr.replication.paxos.states` does the work of a round:
 

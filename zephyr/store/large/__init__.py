@@ -2,7 +2,8 @@
 
 The record of such a key is a small *head*, which is replicated like any other record. The head names a *revision*, one
 immutable content of the collection, and carries the *delta* from the previous revision. The members are kept beside the
-record in a *body*, a copy-on-write B+ tree. See docs/decisions/writes.md#large-collections. Start with `bodies`.
+record in a *body*, a copy-on-write B+ tree. See docs/internals/decisions/writes.md#large-collections. Start with
+`bodies`.
 
     bodies      keeps each body up to date with its head, and accounts for the memory
     head        the format of heads and deltas
