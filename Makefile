@@ -106,7 +106,16 @@ $(WHEEL_MADE): build/wheel-sources
 wheel: $(WHEEL_MADE)
 	@cat $<
 
-$(INSTALLED)-runtime: setup.cfg pyproject.toml $(CONSTRAINTS) $(if $(ON_WHEEL),$(WHEEL_MADE))
+# The package zephyr_client is a copy of these files, so it cannot be editable. client/backend.py assembles it.
+CLIENT_SOURCES := $(wildcard client/*.* zephyr/client/*.py zephyr/text/*.py) \
+	zephyr/__init__.py zephyr/errors.py zephyr/system/clock.py
+$(INSTALLED)-client: $(CLIENT_SOURCES)
+	@deploy/create-venv.sh $(VENV) $(PYTHONS)
+	@echo "Installing the Python client into $(VENV) ..." >&2
+	@$(PIP) uv && $(UV) --reinstall ./client || $(PIP) --force-reinstall ./client
+	@touch $@
+
+$(INSTALLED)-runtime: setup.cfg pyproject.toml $(CONSTRAINTS) $(if $(ON_WHEEL),$(WHEEL_MADE)) | $(INSTALLED)-client
 	@deploy/create-venv.sh $(VENV) $(PYTHONS)
 	@echo "Installing ZephyrCache into $(VENV) ..." >&2
 ifdef ON_WHEEL
