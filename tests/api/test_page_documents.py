@@ -76,7 +76,7 @@ VERDICTS = {
     ),
     "killed": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *KILLED)), silence("n3", "connection refused")),
-        "watch", "n3 went silent",
+        "watch", "n3 stopped responding",
     ),
     "restarting": (
         cluster(answer(views("n1", *RESTARTING)), answer(views("n2", *RESTARTING)), silence("n3", "restarting")),
@@ -84,7 +84,7 @@ VERDICTS = {
     ),
     "not known to all": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *THREE)), silence("n3", "connection refused")),
-        "watch", "The state of n3 is unsettled",
+        "watch", "The cluster does not agree on the state of n3",
     ),
     "known to others alone": (
         cluster(answer(views("n1", *THREE)), answer(views("n2", *KILLED)), silence("n3", "no response within 1 s")),
@@ -167,7 +167,7 @@ async def test_the_verdict_says_what_there_is_to_be_said(show):
 async def test_nothing_is_spoken_again_because_time_has_passed(show):
     backend = Backend(VERDICTS["killed"][0])
     page, _ = await show(backend)
-    await expect(page.locator("#spoken")).to_contain_text("Warning: n3 went silent")
+    await expect(page.locator("#spoken")).to_contain_text("Warning: n3 stopped responding")
     await page.evaluate(
         "() => { window.spokenTimes = 0; new MutationObserver(() => { window.spokenTimes += 1; })"
         ".observe(document.getElementById('spoken'), {childList: true, characterData: true, subtree: true}); }"

@@ -124,7 +124,7 @@ async def test_the_first_screen_names_a_kill_a_pause_a_partition_and_an_empty_st
         await diagnosis(cluster, first, is_whole)
 
         await docker("pause", paused.name)
-        await shows("pause", first, blames("node-silent", "warning", [paused]), f"{paused.name} went silent")
+        await shows("pause", first, blames("node-silent", "warning", [paused]), f"{paused.name} stopped responding")
         await docker("unpause", paused.name)
         await diagnosis(cluster, first, is_whole)
 

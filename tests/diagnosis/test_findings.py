@@ -192,8 +192,8 @@ def test_packets_from_before_the_verdict_do_not_count_as_still_arriving():
 @pytest.mark.parametrize(
     ("verdicts_s", "end"),
     [
-        ({"n4": 70, "n5": 65}, "slots, but they came back with their memory"),
-        ({"n4": 700, "n5": 65}, "slots, but n5 came back with its memory"),
+        ({"n4": 70, "n5": 65}, "slots, but they came back with their data"),
+        ({"n4": 700, "n5": 65}, "slots, but n5 came back with its data"),
         ({"n4": 20}, "slots"),
     ],
 )

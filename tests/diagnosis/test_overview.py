@@ -63,7 +63,7 @@ def test_no_failure_is_tolerated_from_the_first_suspicion_until_the_copies_are_m
     cluster.wait(30)
     shown = overview(cluster)
     assert (shown["status"], shown["nodes_total"], shown["failures_tolerated"]) == ("degraded", 5, 1)
-    assert table(shown)[0] == ("n4", "dead", "absent", "out", "silent")
+    assert table(shown)[0] == ("n4", "dead", "absent", "out", "unresponsive")
 
 
 def test_the_small_side_of_a_partition_judges_neither_the_copies_nor_the_others():

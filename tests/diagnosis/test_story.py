@@ -62,7 +62,7 @@ def test_the_story_claims_only_what_the_nodes_know():
         (after_a_kill(incident=KILL | {"owners_left": 2}), "The ring settled in 6.0 s."),
         (
             after_a_kill(incident=KILL | {"kind": "silence"}),
-            "n4 went silent 12 s ago. Counting from the first suspicion",
+            "n4 stopped responding 12 s ago. Counting from the first suspicion",
         ),
     ):
         story = diagnosed(document)["overview"]["story"]
@@ -75,13 +75,13 @@ ACCUSING = KILL | {"kind": "silence", "members": ["n1"]}
 @pytest.mark.parametrize(
     ("observed", "of_n5", "subject"),
     [
-        ({}, None, "n4 and n5 went silent"),
-        ({"peers": [{"id": "n4", "exit_ages_s": [12]}]}, None, "n4 died and n5 went silent"),
-        ({"peers": [{"id": "n4", "exit_ages_s": [600]}]}, None, "n4 and n5 went silent"),
-        ({"returns": [{"id": "n5", "partition_ended_s": 2}]}, None, "n4 went silent and n5 was cut off by a network"),
-        ({"returns": [{"id": "n5", "partition_ended_s": 600}]}, None, "n4 and n5 went silent"),
-        ({}, ACCUSING, "n4 went silent and n5 was cut off by a network"),
-        ({}, ACCUSING | {"began_unix_ms": NOW_MS - 2000}, "n4 and n5 went silent"),
+        ({}, None, "n4 and n5 stopped responding"),
+        ({"peers": [{"id": "n4", "exit_ages_s": [12]}]}, None, "n4 died and n5 stopped responding"),
+        ({"peers": [{"id": "n4", "exit_ages_s": [600]}]}, None, "n4 and n5 stopped responding"),
+        ({"returns": [{"id": "n5", "partition_ended_s": 2}]}, None, "n4 stopped responding and n5 was cut off"),
+        ({"returns": [{"id": "n5", "partition_ended_s": 600}]}, None, "n4 and n5 stopped responding"),
+        ({}, ACCUSING, "n4 stopped responding and n5 was cut off by a network"),
+        ({}, ACCUSING | {"began_unix_ms": NOW_MS - 2000}, "n4 and n5 stopped responding"),
     ],
 )
 def test_each_member_keeps_its_own_story(observed, of_n5, subject):

@@ -70,7 +70,7 @@ def test_a_new_container_replaces_the_one_whose_name_it_has():
 def test_after_an_hour_a_dated_line_still_says_that_the_node_is_down():
     document = Script("kill n5, wait 4000").document()
     [found] = document["findings"]
-    assert (found["summary"], found["present"]) == ("n5 went silent, and is still down", False)
+    assert (found["summary"], found["present"]) == ("n5 stopped responding, and is still down", False)
     assert document["now_unix_ms"] - found["since_unix_ms"] == pytest.approx(4_000_000, abs=5000)
     assert document["overview"]["summary"] == "All 4 nodes are serving"
 

@@ -191,7 +191,7 @@ def test_an_etcd_with_slow_elections_makes_no_killed_node_look_alive(lease_ttl, 
 @pytest.mark.nightly
 @pytest.mark.parametrize(
     ("name", "subject"),
-    [("partition", "n4 and n5 were cut off by a network partition"), ("pause", "n4 and n5 went silent")],
+    [("partition", "n4 and n5 were cut off by a network partition"), ("pause", "n4 and n5 stopped responding")],
 )
 def test_a_healed_fault_keeps_its_story_and_says_that_the_memory_is_back(name, subject):
     cluster = settled(5)
@@ -207,7 +207,7 @@ def test_a_healed_fault_keeps_its_story_and_says_that_the_memory_is_back(name, s
         document = debug_cluster(cluster, side)
         assert document["overview"]["story"]["subject"].startswith(subject)
         assert [found["summary"].partition(", but ")[2] for found in document["findings"]] == [
-            "they came back with their memory"
+            "they came back with their data"
         ]
 
 

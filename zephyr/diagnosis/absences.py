@@ -30,7 +30,7 @@ LOOP_WINDOW_S = 900.0
 LOOP_OVER_S = 50.0
 """A loop is past if the member runs, and its last exit is so long ago."""
 STILL_HEARD_S = 10.0
-_DEATHS = {"node-exited": "{nodes} crashed or [was/were] killed", "node-silent": "{nodes} went silent"}
+_DEATHS = {"node-exited": "{nodes} crashed or [was/were] killed", "node-silent": "{nodes} stopped responding"}
 
 
 def of_absences(survey: Survey) -> Iterator[Cause]:
@@ -196,7 +196,7 @@ def _split_evidence(survey: Survey, here: set[NodeId], there: set[NodeId]) -> It
     if heard := [member for member in renewing if survey.is_heard_within(member, min(lost_s[member], STILL_HEARD_S))]:
         yield f"Packets from {survey.names(heard)} still arrive, so only one direction is blocked"
     if unknown := [member for member in there if survey.rows[member]["gossip"]["state"] == "unknown"]:
-        yield f"Gossip has never heard {survey.names(unknown)}, so a wrong --advertise fits as well"
+        yield f"Gossip has never heard {survey.names(unknown)}, so the cause may also be a wrong --advertise"
 
 
 # --- deaths -----------------------------------------------------------------------------------------------
@@ -220,12 +220,12 @@ def _of_crash_loops(survey: Survey, looping: set[NodeId], lost: set[NodeId]) -> 
 def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) -> Iterator[Cause]:
     current = {member for member in dead if _is_listed(survey.rows[member]) or _is_healing(survey, member)}
     is_short = len(survey.own["ring"]["owners"]) < survey.replicas
-    impact = "The others serve, but each key lacks a copy until another node joins." if is_short else ""
+    impact = "The other nodes keep working, but each key lacks a copy until another node joins." if is_short else ""
     if not any(survey.rows[member]["in_ring"] or _is_healing(survey, member) for member in dead):
         impact = "The other nodes have taken over [its/their] keys."
     if code == "node-silent" and survey.own["etcd"]["state"] == "off":
         current = set(dead)
-        impact = "This side serves. Without etcd, a side that is only cut off serves too, with diverging data."
+        impact = "This side keeps working. Without etcd, so does a side that is only cut off, and their data diverges."
     if current:
         evidence = _death_evidence(survey, current)
         found = finding(survey, code, current, evidence, age_s=_age_s(survey, current), impact=impact)
@@ -275,9 +275,9 @@ def _is_healing(survey: Survey, member: NodeId) -> bool:
 
 def _death_evidence(survey: Survey, dead: set[NodeId]) -> Iterator[str]:
     if observers := {observer for member in dead for observer in _exit_observers(survey, member)}:
-        yield f"{survey.names(observers)} saw connections close, and new ones refused"
+        yield f"{survey.names(observers)} saw the connections close, and new ones being refused"
     else:
-        yield "Gossip gets no answer by UDP or TCP, and no node saw an exit"
+        yield "Pings get no answer by UDP or TCP, and no node saw a process exit"
     for state, words in (("registered", "still lists"), ("absent", "no longer lists")):
         if members := [member for member in dead if survey.rows[member]["etcd"]["state"] == state]:
             yield f"etcd {words} {survey.names(members)}"
@@ -299,5 +299,5 @@ def _with_quorum(survey: Survey, found: Finding, lost: set[NodeId]) -> Finding:
     missing_max = len({row.get("zone") for row in missing}) if has_one_in_each_zone else len(missing)
     if missing and 2 * missing_max >= copies:
         found["severity"] = "critical"
-        found["impact"] = "Some keys have too few live copies. Their requests fail until the ring changes."
+        found["impact"] = "Some keys have too few live copies. Their requests fail until other nodes take over."
     return found

@@ -41,21 +41,21 @@ KINDS = {
         "Start {nodes}. To go on without [its/their] data instead, run `zephyr evict {id}`."),
     "partition": Kind(
         "warning", "Network partition: {nodes} [is/are] running, but unreachable",
-        "This side serves. Requests through {nodes} fail.",
+        "The nodes on this side keep working. Requests through {nodes} fail.",
         f"Repair the network between the two sides ({_PORTS}). The nodes then rejoin by themselves.",
         "ZephyrPartition"),
     "crash-loop": Kind(
         "warning", "{nodes} [keeps/keep] crashing",
-        "The other owners serve. Each crash drops the node's connections and its copies.",
+        "The other nodes keep working. Each crash drops the node's connections and its data.",
         "Read the log of {nodes} before each start. Exit code 137 usually means a lack of memory.",
         "ZephyrNodeRestarts"),
     "node-exited": Kind(
         "warning", "{nodes} crashed or [was/were] killed",
-        "The other owners serve, but some keys lack a copy until the cluster has healed.",
+        "The other nodes keep working, but some keys lack a copy until the cluster has healed.",
         "Find the reason in the log of {nodes}, and start [it/them] again."),
     "node-silent": Kind(
-        "warning", "{nodes} went silent: dead, paused or unreachable",
-        "The other owners serve, but some keys lack a copy until the cluster has healed.",
+        "warning", "{nodes} stopped responding: dead, paused or unreachable",
+        "The other nodes keep working, but some keys lack a copy until the cluster has healed.",
         "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them]."),
     "nodes-down": Kind(
         "info", "Healed, but {nodes} [is/are] down",
@@ -65,14 +65,14 @@ KINDS = {
         "warning", "TCP between {nodes} and the other nodes is blocked",
         "Requests through {nodes} may fail, and [its/their] copies miss writes.",
         "Open the peer port of {nodes} (by default TCP 7846) in both directions, or correct --advertise.",
-        blocked="The lost copies cannot be made without those connections."),
+        blocked="The missing copies cannot be restored without those connections."),
     "broken-link": Kind(
         "warning", "A network link is broken between {nodes}",
         "Requests through these nodes may be slow or fail. The others are not affected.",
         f"Check the routes and firewalls between {{nodes}} ({_PORTS})."),
     "udp-blocked": Kind(
         "warning", "UDP between {nodes} and the other nodes is blocked",
-        "Requests work. Gossip falls back on TCP, and notices changes later.",
+        "Requests work. Gossip falls back to TCP, and notices changes later.",
         "Open the gossip port of {nodes} (by default UDP 7946) in both directions."),
     "unreliable-node": Kind(
         "warning", "{nodes} [is/are] losing packets",
@@ -86,13 +86,13 @@ KINDS = {
         blocked="Without etcd, no node can take over a dead one's keys, and flushes fail."),
     "node-without-etcd": Kind(
         "warning", "{nodes} cannot reach etcd, although other nodes can",
-        "Requests work as long as {nodes} [hears/hear] most members.",
+        "Requests work as long as {nodes} can reach most other nodes.",
         "Run `zephyr doctor` on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway"),
     "etcd-unusable": Kind(
         "warning", "etcd answers, but {nodes} cannot use it as configured",
-        "Requests work, but the ring may be frozen.",
+        "Requests work, but nodes may be unable to join or leave.",
         "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly",
-        blocked="While the ring is frozen, no node can take over a dead one's keys."),
+        blocked="Until etcd is usable, no node can take over a dead one's keys."),
     "etcd-address-silent": Kind(
         "info", "An address in the --etcd of {nodes} does not answer",
         "Requests work, but a node that restarts knows only those addresses.",
@@ -113,10 +113,10 @@ KINDS = {
         "Applications get errors, which their libraries may hide.",
         "Run `zephyr top --show errors`.", "ZephyrRequestsRefused"),
     "too-few-nodes": Kind(
-        "info", "The ring has fewer nodes than --replicas",
+        "info", "The cluster has fewer nodes than --replicas",
         "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes"),
     "views-disagree": Kind(
-        "warning", "The state of {nodes} is unsettled",
+        "warning", "The cluster does not agree on the state of {nodes}",
         "Some requests may be slow.",
         "Wait half a minute: this is normal while nodes join or leave. Then run `zephyr views`.",
         "ZephyrViewsDisagree"),
@@ -126,7 +126,7 @@ KINDS = {
         "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags"),
     "rings-differ": Kind(
         "warning", "The nodes use different rings",
-        "Requests through a node with an older ring may be late.",
+        "Requests through a node with an older ring may be slow.",
         "Wait a few seconds. If this stays, check the connections to etcd and to peers.", "ZephyrRingsDiffer"),
     "not-ready": Kind(
         "warning", "{nodes} [is/are] not ready",
@@ -137,15 +137,15 @@ KINDS = {
         "Wait before you stop another node.", "ZephyrCopiesMissing"),
     "node-restarting": Kind(
         "warning", "{nodes} [is/are] restarting",
-        "Requests work while most owners of each key run.",
+        "Requests work as long as a majority of each key's replicas is running.",
         "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
     "cannot-save": Kind(
-        "warning", "The state [folder/folders] of {nodes} cannot take [its/their] data",
-        "Requests work. A restart of one node hands its data off instead, but a stop of all nodes may lose keys.",
-        "Free space on the disk of --state-dir on {nodes}, or repair what the evidence names."),
+        "warning", "The state [folder/folders] of {nodes} cannot store [its/their] data",
+        "Requests work. A node that stops alone hands its data to the others, but stopping all nodes may lose keys.",
+        "Make sure that the --state-dir of {nodes} is writable, and that its disk has enough free space."),
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
-        "Keys that no other node has may miss.",
+        "Keys that no other node holds may be missing.",
         "Check the disk and the folder of --state-dir on {nodes}. [Its/Their] log has the details."),
     "node-too-small": Kind(
         "warning", "{nodes} [has/have] too little memory",
@@ -184,16 +184,16 @@ KINDS = {
         "Entries may be evicted early.", "Give the zones equal weight, or give {nodes} more --memory."),
     "node-drained": Kind(
         "info", "{nodes} [is/are] drained", "Applications are not affected.",
-        "To end that, run `zephyr drain {id} --undo`."),
+        "To give [it/them] keys again, run `zephyr drain {id} --undo`."),
     "node-notice": Kind(
         "info", "{nodes} [has/have] a notice", "See the evidence.", "Run `zephyr doctor` on {nodes}."),
     "data-loss": Kind(
         "critical", "Data was lost",
-        "Those keys miss, or have an older value, until they are written again.",
+        "Those keys are missing, or have an older value, until they are written again.",
         "Flush the prefixes in which an older value would do harm.", "ZephyrDataLost"),
     "started-empty": Kind(
         "info", "Started empty, after all nodes were stopped",
-        "Keys from before the stop miss until they are written again.",
+        "Keys from before the stop are missing until they are written again.",
         "To keep the data next time, give each node a --state-dir that outlasts the stop. "
         "With Compose, add deploy/keep-state.yml, and use `stop` instead of `down`."),
 }  # fmt: skip

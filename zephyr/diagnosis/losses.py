@@ -31,7 +31,7 @@ def _of_report(survey: Survey, report: Loss) -> Finding:
     if not report["lost_share"]:
         found["severity"] = "warning"
     if not report["at_risk_share"]:
-        found["impact"] = "Those keys miss until they are written again."
+        found["impact"] = "Those keys are missing until they are written again."
         found["next_step"] = "Let the applications fill the cache again, and find out why the nodes failed together."
     elif back := [member for member in report["nodes"] if _has_kept_memory(survey, member, report)]:
         _add_return(survey, found, back, are_all=len(back) == len(report["nodes"]) and not report["lost_share"])
@@ -52,8 +52,8 @@ def _add_return(survey: Survey, found: Finding, back: list[NodeId], *, are_all: 
     names, their = survey.names(back), "their" if len(back) > 1 else "its"
     who = ("they" if len(back) > 1 else "it") if are_all else names
     found["returned"] = back
-    found["summary"] += f", but {who} came back with {their} memory"
+    found["summary"] += f", but {who} came back with {their} data"
     found["evidence"].insert(0, f"{names} rejoined without a restart.")
     if are_all:
-        found["impact"] = "Most likely none. A key may have had an older value while those nodes were away."
+        found["impact"] = "Most likely no harm. A read may have returned an older value during the outage."
         found["next_step"] = "Usually nothing is left to do."

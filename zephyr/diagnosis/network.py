@@ -90,7 +90,7 @@ def _of_connections(survey: Survey, down: dict[Link, float], size: int, probes: 
     if broken := {link: age_s for link, age_s in lasting.items() if not link & hubs}:
         evidence = [f"{survey.names(link)} both run, but TCP between them fails" for link in broken]
         if size == 2:
-            evidence.append("With two nodes, a closed port or a wrong --advertise fits as well")
+            evidence.append("With two nodes, the cause may also be a closed port or a wrong --advertise")
         yield _broken_links(survey, broken, evidence, max(broken.values()))
 
 
@@ -127,8 +127,8 @@ def _spread(probes: Sequence[SeenProbe]) -> int:
 
 
 def _share_lost(survey: Survey, members: Iterable[NodeId], probes: Sequence[SeenProbe], word: str) -> str:
-    lost = sum(map(_is_lost, probes))
-    return f"{lost} of the last {len(probes)} UDP pings {word} {survey.names(members)} were lost, but detours worked"
+    lost, names = sum(map(_is_lost, probes)), survey.names(members)
+    return f"{lost} of the last {len(probes)} UDP pings {word} {names} were lost, but indirect pings worked"
 
 
 def _by_member(probes: list[SeenProbe]) -> dict[NodeId, list[SeenProbe]]:

@@ -17,7 +17,7 @@ from zephyr.documents.views import MemberRow, Views
 
 _NOTES = {
     "cut-off": "cut off", "partition": "running, unreachable", "crash-loop": "keeps crashing", "node-exited": "exited",
-    "node-silent": "silent", "tcp-blocked": "TCP blocked", "udp-blocked": "UDP blocked",
+    "node-silent": "unresponsive", "tcp-blocked": "TCP blocked", "udp-blocked": "UDP blocked",
     "unreliable-node": "lossy or stalling", "node-without-etcd": "cannot reach etcd", "node-restarting": "stopped",
     "members-awaited": "awaited", "node-too-small": "too little memory", "thrashing": "evicts early",
 }  # fmt: skip
@@ -149,7 +149,7 @@ def _redundancy(survey: Survey, faults: Sequence[Finding], slots_by_copies: Sequ
         percent = 100 * slots_by_copies[fewest] // SLOTS
         remark = f"while {f'{percent} %' if percent else slots_by_copies[fewest]} of the slots have {held}"
     else:
-        remark = "while a node is in doubt" if doubtful else f"at once; {_copies_of_keys(survey, faults, fewest)}"
+        remark = "while a node is suspected" if doubtful else f"at once; {_copies_of_keys(survey, faults, fewest)}"
     states = [state(copies) for copies in range(len(slots_by_copies))]
     return {"failures_tolerated": max(0, spare), "redundancy": remark, "copy_states": states}
 

@@ -37,7 +37,7 @@ def of_etcd(survey: Survey) -> Iterator[Cause]:
     if blamed and max(connected_s.values(), default=0.0) >= ETCD_NOTICED_S:
         yield Cause(finding(survey, "node-without-etcd", blamed, evidence, age_s=max(away_s.values())), away_s)
         return
-    summary = "etcd is failing, or some nodes have lost their way to it" if connected_s else ""
+    summary = "etcd is failing, or some nodes cannot reach it" if connected_s else ""
     found = finding(survey, "etcd-unavailable", (), evidence, age_s=max(away_s.values()), summary=summary)
     if not survey.own["ring"]["owners"]:
         found["severity"] = "critical"

@@ -26,7 +26,7 @@ SAME_INCIDENT_MS = 30_000
 """Two nodes see the first signs of one incident within this time."""
 _VERBS = {
     "exit": "died",
-    "silence": "went silent",
+    "silence": "stopped responding",
     "restart": "crashed",
     "partition": "{were} cut off by a network partition",
 }
