@@ -43,6 +43,11 @@ def add_navigation(_app: Sphinx, document: str, source: list[str]) -> None:
         source[0] += _tree(*(path for _, path in LINK.findall(source[0])))
 
 
+def keep_anchors(_app: Sphinx, _document: str, source: list[str]) -> None:
+    """Turn each HTML anchor, which a Git host understands, into a target that Sphinx can check links against."""
+    source[0] = re.sub(r'^<a id="([\w-]+)"></a>$', r"(\1)=", source[0], flags=re.MULTILINE)
+
+
 def _tree(*lines: str) -> str:
     return "\n".join(["", "", "```{toctree}", ":hidden:", *lines, "```", ""])
 
@@ -50,3 +55,4 @@ def _tree(*lines: str) -> str:
 def setup(app: Sphinx) -> None:
     """Connect to Sphinx."""
     app.connect("source-read", add_navigation)
+    app.connect("source-read", keep_anchors)

@@ -88,10 +88,11 @@ def test_all_pages_are_in_the_table_of_the_readme():
 
 
 def anchors(page):
-    """Return the anchors that a Git host gives the headings of a page."""
+    """Return the anchors that a Git host gives the headings of a page, and those that the page sets itself."""
     prose = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
     titles = re.findall(r"^#+ (.+)", prose, re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in titles}
+    explicit = re.findall(r'^<a id="([\w-]+)"></a>$', prose, re.MULTILINE)
+    return set(explicit) | {re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in titles}
 
 
 def references():
