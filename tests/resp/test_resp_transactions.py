@@ -1,10 +1,10 @@
 """Long transactions, such as the default pipelines of redis-py."""
 
 import re
-from pathlib import Path
 
 import pytest
 
+from tests.support.manual import section
 from tests.support.resp.wire import serving
 from tests.support.waiting import until
 from tools.sweep.between import SPLITTING, transactions
@@ -83,7 +83,7 @@ async def test_replies_stay_in_step_after_a_bug_in_a_later_part(served, monkeypa
     assert await redis.read(6) == [b"1", b"2", failed, failed, b"3", "+PONG"]
 
 
-async def test_only_the_commands_that_the_table_and_guarantee_8_name_split_the_commands_on_a_key(served, monkeypatch):
+async def test_only_the_commands_that_the_table_and_the_manual_name_split_the_commands_on_a_key(served, monkeypatch):
     monkeypatch.setattr(parts, "PART_COMMANDS_USUAL", 1)
     redis, found = await served.connect(), set()
     for name in {*SHAPES} - OF_THE_CONNECTION:
@@ -93,10 +93,8 @@ async def test_only_the_commands_that_the_table_and_guarantee_8_name_split_the_c
             await redis(*commands)
             found |= {name} if served.asked.count(counter) > 1 else set()
     assert found == SPLITTING == {spec.name for spec in TABLE.values() if spec.splits}
-    guarantee = (
-        (Path(__file__).parents[2] / "docs/guarantees.md").read_text().partition("8. **Atomic")[2].partition("9. **")[0]
-    )
-    assert {name.lower() for name in re.findall("`([A-Z]+)`", guarantee)} == SPLITTING
+    listed = section("docs/limits.md", "Commands that divide a transaction")
+    assert {name.lower() for name in re.findall("`([A-Z]+)`", listed)} == SPLITTING
 
 
 @pytest.mark.parametrize("keys", [["a", "b"], []])

@@ -12,7 +12,7 @@ from tools.sweep.small import FIRST, arguments
 from tools.sweep.wire import Wire, Words, words_of
 
 SPLITTING = {"rename", "renamenx", "copy", "scan", "keys", "randomkey", "dbsize", "flushdb", "flushall"}
-"""The commands that guarantee 8 names."""
+"""The commands that divide a transaction, as exceptions to guarantee 8."""
 TRIES = 3
 
 
