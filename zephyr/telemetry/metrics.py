@@ -123,14 +123,14 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         "zephyr_requests_in_flight": _gauge("Client requests waiting for peers."),
         "zephyr_hedged_reads": _counter("Reads that asked one more replica because another was slow."),
         "zephyr_updates": _counter("Atomic read-modify-writes, such as INCR, that this node ran for clients or peers."),
-        "zephyr_update_rounds": _counter("Completed Paxos rounds. Each runs all updates that wait for a key."),
+        "zephyr_update_rounds": _counter("Completed Paxos rounds. Each runs a key's waiting read-modify-writes."),
         "zephyr_update_retries": _counter("Paxos rounds retried because of another write or a ring change."),
-        "zephyr_unfit_owners": _gauge("Live members that outlier detection skips for updates."),
+        "zephyr_unfit_owners": _gauge("Live members skipped for read-modify-writes by outlier detection."),
         "zephyr_takeovers": _counter(
-            "Updates that this node tried to take from a silent or dead owner.", "result", series_max=7
+            "Read-modify-writes that this node tried to take over from a failed owner.", "result", series_max=7
         ),
         "zephyr_unconfirmed": _counter(
-            "Requests delayed or rejected because this node had no valid ownership lease."
+            "Requests delayed or rejected because neither etcd nor a majority confirmed this node's ring."
         ),
         "zephyr_queued_requests": _gauge("Client requests waiting for admission, by queue.", "queue", series_max=4),
         "zephyr_queue_delay_seconds": _gauge(
@@ -140,7 +140,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Client requests refused or dropped while they waited for admission, by cause.", "cause", series_max=3
         ),
         "zephyr_saturation_ratio": _gauge(
-            "Utilisation of each bounded resource. At 1, requests wait or are rejected.", "resource", series_max=8
+            "Utilisation of each limited resource. At 1, requests wait or are rejected.", "resource", series_max=8
         ),
         "zephyr_buffer_bytes": _gauge("Memory of data in flight, by account.", "account", series_max=len(BUFFERS)),
         "zephyr_buffer_bytes_max": _gauge("Limit shared by all accounts of `zephyr_buffer_bytes`."),
@@ -208,7 +208,8 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         "zephyr_ring_changes": _counter("Changes of slot ownership."),
         "zephyr_other_ring": _counter("Peer requests rejected because of a ring mismatch."),
         "zephyr_authority": _gauge(
-            "Membership authority: 1 for the current mode, else 0.", "mode", series_max=len(get_args(Authority))
+            "Source of membership: `both`, `etcd`, `gossip` or `none`. 1 for the one in use, else 0.", "mode",
+            series_max=len(get_args(Authority)),
         ),
         "zephyr_views_disagreeing_members": _gauge("Members on which gossip and etcd disagree."),
         "zephyr_partitioned_members": _gauge("Members that gossip cannot reach, but that keep renewing their lease."),
