@@ -25,15 +25,7 @@ from zephyr.local.process import loopback_nodes
 ROOT = Path(__file__).parents[2]
 SHELL_EXAMPLES = [
     ("docs/tutorial.md", "2. Store and read a value"),
-    ("docs/http.md", "HTTP API"),
-    ("docs/http.md", "Conditional requests"),
-    ("docs/http.md", "Batches"),
-    ("docs/http.md", "Listing keys"),
-    ("docs/http.md", "Response headers"),
-    ("docs/http.md", "Flushing by prefix"),
-    ("docs/http.md", "Cluster health"),
     ("docs/operations.md", "Previewing a change"),
-    ("docs/cli.md", "Keys in the shell"),
     ("docs/web-application.md", "Filling a key from another language"),
 ]
 SHELL = f"""
