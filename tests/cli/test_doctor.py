@@ -6,6 +6,8 @@ import asyncio
 import json
 import re
 import socket
+import subprocess
+import sys
 from datetime import UTC, datetime
 
 import pytest
@@ -176,3 +178,16 @@ async def test_the_advice_mentions_tls_when_a_plain_node_meets_an_etcd_with_tls(
     async with server:
         [item] = await found("etcd", etcd=(f"127.0.0.1:{server.sockets[0].getsockname()[1]}",))
     assert "set --etcd-ca" in item.advice
+
+
+async def test_the_log_of_the_etcd_client_stays_out_of_the_json():
+    etcd = EmbeddedEtcd()
+    await etcd.start()
+    try:
+        alias = etcd.endpoint.replace("127.0.0.1", "localhost")  # The client logs the address that it learns.
+        ports = [f"--{name}={free_port()}" for name in ("http", "peer", "gossip")]
+        command = [sys.executable, "-m", "zephyr", "doctor", "--output=json", f"--etcd={alias}", *ports]
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+    finally:
+        await etcd.close()
+    assert [item["result"] for item in json.loads(done.stdout) if item["check"] == "etcd"] == ["ok"]

@@ -45,7 +45,8 @@ def doctor(output: str, flags: tuple[str, ...]) -> int:
             return document_of(ask_nodes(settings, "/debug/cluster"), "node", "nodes")
         return {}
 
-    findings = asyncio.run(examination.examine(settings, is_running, health))
+    with contextlib.redirect_stdout(sys.stderr):  # The etcd client logs, and structlog's default is stdout.
+        findings = asyncio.run(examination.examine(settings, is_running, health))
     if output == "json":
         print_json([finding._asdict() for finding in findings])
     elif sys.stdout.isatty():
