@@ -1,5 +1,7 @@
 """No public name of any release disappears."""
 
+from importlib import import_module
+
 from tools import releases
 from tools.public_names import collect, probe, read_list
 from zephyr.api.resp.table import TABLE
@@ -12,6 +14,21 @@ def test_every_listed_command_flag_variable_and_python_name_exists():
     listed = {name for name in read_list() if name.startswith(("command ", "flag ", "variable ", "python "))}
     assert "flag zephyr node --hold-max" in listed
     assert not sorted(listed - {*probe.command_names(zephyr, "zephyr"), *probe.python_names()}), ADVICE
+
+
+def test_zephyr_client_has_all_public_names_of_the_servers_client():
+    def names(package):
+        modules = {"": import_module(package).__all__, ".testing": ["redirect"], ".django": ["ZephyrCache"]}
+        return {
+            name
+            for suffix, exported in modules.items()
+            for item in exported
+            for name in probe._object_names(f"{suffix}.{item}", getattr(import_module(package + suffix), item))
+        }
+
+    ours = names("zephyr.client")
+    assert {".Client.cached(typed)", ".testing.redirect(url)", ".django.ZephyrCache.incr"} <= ours
+    assert names("zephyr_client") == ours, "if .venv has an outdated client, any target of make reinstalls it"
 
 
 def test_every_listed_redis_command_and_subcommand_exists():
