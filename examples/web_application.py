@@ -1,10 +1,10 @@
-"""A web application that keeps slow results in ZephyrCache. docs/web-application.md explains it.
+"""A web application that keeps slow results in ZephyrCache. docs/python.md explains the client.
 
-    python examples/web_application.py http://127.0.0.1:8080 http://127.0.0.1:8081
+    .venv/bin/python examples/web_application.py http://127.0.0.1:8080 http://127.0.0.1:8081
     curl http://127.0.0.1:8000/reports/42
     curl -X PUT -d 'Annual report' http://127.0.0.1:8000/reports/42
 
-One process makes a missing report while the others wait. A report that a change has overtaken is not stored.
+One caller makes a missing report while the others wait. If its title changes meanwhile, that report is not stored.
 """
 
 from __future__ import annotations
@@ -14,11 +14,7 @@ import logging
 import sys
 
 from aiohttp import web
-
-try:
-    from zephyr_client import AsyncClient, ClientError
-except ModuleNotFoundError:  # The server's package has the same client.
-    from zephyr.client import AsyncClient, ClientError
+from zephyr_client import AsyncClient, ClientError
 
 log = logging.getLogger(__name__)
 

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import zephyr_client
 from aiohttp.test_utils import TestClient, TestServer
 
 from tests.support.clients.both_clients import CLIENTS
@@ -398,7 +399,7 @@ async def test_the_example_leaves_no_stale_value_after_a_slow_fill(cache, lone_n
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="CURL IS MISSING")
 def test_the_manuals_fill_with_curl_stores_nothing_without_the_fill_lease(cache, lone_node):
-    [script] = re.findall(r"```sh\n(token=.*?)```", (ROOT / "docs/web-application.md").read_text(), re.DOTALL)
+    [script] = re.findall(r"```sh\n(token=.*?)```", (ROOT / "docs/python-reference.md").read_text(), re.DOTALL)
     command = ["/bin/sh", "-c", script.replace("127.0.0.1:8080", lone_node.http)]
     cache.set("report:42", "another caller's")
     subprocess.run(command, check=False)
@@ -411,15 +412,15 @@ def test_the_manuals_fill_with_curl_stores_nothing_without_the_fill_lease(cache,
 def run_the_recipe_for_groups(cache):
     names = {"cache": cache, "__name__": "shop"}
     recipe = python_example("docs/web-application.md", "Invalidating a group of keys")
-    exec(recipe.replace("zephyr_client", "zephyr.client"), names)  # noqa: S102
+    exec(recipe, names)  # noqa: S102
     return names
 
 
 async def test_the_example_and_the_recipe_for_groups_only_log_that_the_cache_is_down(caplog):
     names = runpy.run_path(str(ROOT / "examples/web_application.py"))["application"].__globals__
-    names["AsyncClient"] = partial(AsyncClient, retries=0)
+    names["AsyncClient"] = partial(zephyr_client.AsyncClient, retries=0)
     with refusing_url() as url:
-        run_the_recipe_for_groups(Client(url, retries=0))
+        run_the_recipe_for_groups(zephyr_client.Client(url, retries=0))
         async with TestClient(TestServer(names["application"]([url]))) as client:
             assert ((await client.put("/reports/1", data="new")).status, names["TITLES"]) == (204, {"1": "new"})
     assert re.findall(r"may be stale for (\d+) minutes", caplog.text) == ["10", "11"]

@@ -15,7 +15,7 @@ from django.core.cache.backends.redis import RedisSerializer
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.asyncio import async_unsafe
 
-from tests.support.clients.lone_client import ROOT, assemble, python_example, refusing_url, run
+from tests.support.clients.lone_client import python_example, refusing_url, run
 from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.client import Client, OutcomeUnknownError, RejectedError, UnavailableError, UnreachableError
 from zephyr.client import _django_settings as django_settings
@@ -439,8 +439,7 @@ print(caches["near"].get("flags"), SessionStore(session.session_key)["user"])
 
 
 def test_the_settings_of_the_manual_keep_copies_of_flags_beside_sessions(lone_node, cache, tmp_path):
-    assemble(tmp_path)
-    settings = python_example("docs/python.md", "The Django backend")
-    usage = (ROOT / "docs/python.md").read_text().partition(settings)[2].split("```python")[1].partition("```")[0]
+    settings = python_example("docs/web-application.md", "Django")
+    usage = python_example("docs/web-application.md", "Caching single values")
     output = run(sys.executable, "-c", SETTINGS.format(settings=settings, usage=usage), lone_node.http, cwd=tmp_path)
     assert output == "{'dark': True} {'dark': True}\nNone 7\n"

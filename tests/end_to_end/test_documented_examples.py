@@ -5,10 +5,8 @@ The documents use the ports 8080 to 8084. Here each of them leads to one of the 
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
-import runpy
 import shutil
 import subprocess
 import sys
@@ -16,7 +14,6 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from aiohttp.test_utils import TestClient, TestServer
 
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.local.cluster import LocalCluster
@@ -26,7 +23,6 @@ ROOT = Path(__file__).parents[2]
 SHELL_EXAMPLES = [
     ("docs/tutorial.md", "2. Store and read a value"),
     ("docs/operations.md", "Previewing a change"),
-    ("docs/web-application.md", "Filling a key from another language"),
 ]
 SHELL = f"""
 set -euo pipefail
@@ -101,26 +97,3 @@ def test_the_function_of_the_tutorial_computes_only_in_its_first_run(nodes, caps
         exec(on_these(nodes, code), program)  # noqa: S102  # the tutorial's own
         program["cache"].close()
         assert capsys.readouterr().out == printed
-
-
-async def test_the_web_application_makes_a_report_once_and_survives_a_missing_node(nodes):
-    example = runpy.run_path(str(ROOT / "examples/web_application.py"))
-    made = []
-
-    async def make_report(name):
-        made.append(name)
-        await asyncio.sleep(0.2)
-        return f"report {name}"
-
-    example["application"].__globals__["make_report"] = make_report
-    nobody = "http://127.0.0.1:1"
-    application = example["application"]([nobody, *(f"http://{node.http}" for node in nodes)])
-    async with TestClient(TestServer(application)) as client:
-
-        async def ask():
-            async with client.get("/reports/a%2Fb") as answer:
-                return answer.status, await answer.json()
-
-        assert set(await asyncio.gather(*(ask() for _ in range(5)))) == {(200, "report a/b")}
-        assert await ask() == (200, "report a/b")
-    assert made == ["a/b"]

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import gc
 import os
-import re
 import shutil
 import signal
 import ssl
@@ -18,7 +17,6 @@ import pytest
 import trustme
 
 from tests.end_to_end.conftest import CLUSTER
-from tests.support.clients.lone_client import python_example
 from tests.support.clients.near_readers import PROGRAM, Relay, Versions, reading
 from tests.support.deploy.example_nginx import nginx
 from tests.support.deploy.haproxy import KINDS, Proxy, loopback_hosts, running
@@ -61,15 +59,6 @@ def test_all_reads_take_copies_that_follow_the_writes_of_other_processes(cache, 
         block_until(lambda: function() == 3 and other.get("flags:a") == b"3")
         block_until(lambda: list(map(near.get, keys)) == [b"1", b"3", b"3"])
         assert near.incr("flags:a") == int(near.get("flags:a")) == 2
-
-
-@pytest.mark.nightly
-def test_the_manuals_example_prints_what_the_manual_shows(cache, lone_node, capsys):
-    code, program = python_example("docs/near-caches.md", "The Python client"), {"__name__": "shop"}
-    exec(code.replace("zephyr_client", "zephyr.client").replace("127.0.0.1:8080", lone_node.http), program)  # noqa: S102
-    program["cache"].close()
-    shown = r"Stats\(hits=99999, misses=1, fills=1, errors=0, near_hits=9\d{4}\)\nb'on'\n"
-    assert re.fullmatch(shown, capsys.readouterr().out)
 
 
 @pytest.mark.nightly

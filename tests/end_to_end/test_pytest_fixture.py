@@ -95,9 +95,15 @@ def test_a_run_that_does_not_use_it_imports_nothing_else_of_ours(tmp_path):
     assert " 1 passed" in run_pytest(tmp_path, UNUSED)
 
 
-def test_the_manuals_fixture_does_the_same_with_a_node_from_elsewhere(lone_package, lone_node, tmp_path):
+@pytest.mark.nightly
+def test_the_manuals_test_gets_an_empty_node_each_time(tmp_path):
+    tests = python_example("docs/python.md", "Testing") + "\ntest_again = test_counter\n"
+    assert " 2 passed" in run_pytest(tmp_path, tests, ZEPHYR_URL="http://127.0.0.1:1")
+
+
+def test_the_manuals_fixture_does_the_same_with_a_node_from_elsewhere(lone_node, tmp_path):
     (tmp_path / "conftest.py").write_text(python_example("docs/python.md", "With a node from elsewhere"))
     tests = python_example("docs/python.md", "Testing")
     tests += "\ntest_again = test_counter\n"
-    variables = {"PYTHONPATH": lone_package, "TEST_CACHE_URL": lone_node.http, "ZEPHYR_URL": "http://127.0.0.1:1"}
+    variables = {"TEST_CACHE_URL": lone_node.http, "ZEPHYR_URL": "http://127.0.0.1:1"}
     assert " 2 passed" in run_pytest(tmp_path, tests, "-p", "no:zephyrcache", **variables)

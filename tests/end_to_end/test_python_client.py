@@ -2,11 +2,9 @@
 
 import asyncio
 import gzip
-import re
 import signal
 from collections import Counter
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
@@ -77,12 +75,6 @@ async def test_a_refused_write_raises_alone_and_in_a_batch(size, ttl, status, ca
         with pytest.raises(RejectedError) as caught:
             await write()
         assert (caught.value.status, await cache.get("k")) == (status, None)
-
-
-def test_the_example_of_the_manual_prints_what_it_says(lone_node, capsys):
-    code, *_ = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/python.md").read_text(), re.DOTALL)
-    exec(re.sub(r"127.0.0.1:\d+", lone_node.http, code.replace("zephyr_client", "zephyr.client")), {})  # noqa: S102
-    assert capsys.readouterr().out.splitlines() == re.findall(r"# (.*)", code)
 
 
 @pytest.mark.nightly

@@ -11,10 +11,10 @@ from types import ModuleType, SimpleNamespace
 import fastapi.testclient
 import flask
 import pytest
+import zephyr_client
+from zephyr_client.testing import redirect
 
-import zephyr.client
 from tests.support.clients.lone_client import TYPED_APPLICATION, assemble, python_example, refusing_url, run
-from zephyr.client.testing import redirect
 
 pytestmark = pytest.mark.clients
 PYRIGHT = Path(__file__).parent / "node/node_modules/.bin/pyright"
@@ -45,7 +45,6 @@ def recipe(monkeypatch):
     def load(heading, **names):
         module = ModuleType("shop")
         vars(module).update(names)
-        monkeypatch.setitem(sys.modules, "zephyr_client", zephyr.client)
         monkeypatch.setitem(sys.modules, "shop", module)
         exec(python_example("docs/web-application.md", heading), vars(module))  # noqa: S102
         return module
@@ -68,7 +67,7 @@ def test_fastapi_takes_times_and_a_session_and_returns_a_model(database, recipe)
 
 
 def test_an_invalidation_does_not_take_a_dependency_for_its_value():
-    @zephyr.client.Client("1").cached()
+    @zephyr_client.Client("1").cached()
     def items(shop, paging=fastapi.Depends()): ...  # noqa: B008
 
     with pytest.raises(TypeError, match=r"argument paging .* holds a Depends"):
@@ -91,7 +90,7 @@ def test_async_views_of_flask_share_one_client(database, caplog):
     app = flask.Flask("shop")
 
     @app.get("/<int:product>")
-    @zephyr.client.AsyncClient(timeout=60).cached(typed=True)
+    @zephyr_client.AsyncClient(timeout=60).cached(typed=True)
     async def price(product) -> dict[str, Decimal]:
         return {"price": database.read(product)}
 
@@ -121,10 +120,9 @@ print(*map(repr, prices), repr(Product.price_of(product.pk)), Product.price_of.s
 
 
 def run_django(tmp_path, url):
-    assemble(tmp_path)
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop/__init__.py").touch()
-    (tmp_path / "shop/models.py").write_text(python_example("docs/web-application.md", "Django"))
+    (tmp_path / "shop/models.py").write_text(python_example("docs/web-application.md", "Caching a query"))
     return run(sys.executable, "-c", DJANGO, cwd=tmp_path, env={"ZEPHYR_URL": url})
 
 

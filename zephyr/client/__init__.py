@@ -1,5 +1,7 @@
 """The Python client of ZephyrCache (docs/python.md).
 
+    from zephyr_client import Client
+
     with Client(["http://cache-1:8080", "http://cache-2:8080"]) as cache:
         cache.set("greeting", "hello", ttl=600)
         cache.get("greeting")

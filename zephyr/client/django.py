@@ -1,4 +1,4 @@
-"""A cache backend for Django (docs/python.md#the-django-backend). Nothing else in the client imports Django.
+"""A cache backend for Django (docs/web-application.md#django). Nothing else in the client imports Django.
 
 Keys and values are stored as Django's own Redis backend stores them, so the two can share a cluster: an integer of
 64 bits as its digits, which a node can increment, and all else as a pickle.

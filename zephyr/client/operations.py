@@ -58,7 +58,7 @@ AnyKey = TypeVar("AnyKey", bound=Key)
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of both clients. docs/python.md describes them."""
+    """The keyword arguments of both clients. docs/python-reference.md describes them."""
 
     token: str | None
     ca: Authorities | None
