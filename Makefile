@@ -55,7 +55,7 @@ help:
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 20, Go 1.21)"
 	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
-	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel and Redisson (also needs Java 17, Maven and Debian's apt)"
+	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Redisson and the manual's examples (also needs Java 17, Maven, Ruby with redis-rb, and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
 	@echo "make django-suite   run Django's own tests for cache backends on ours"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
