@@ -94,6 +94,7 @@ async def test_each_row_has_its_load_and_a_slow_or_busy_node_is_marked(new_page)
     for row in backend.pages["/debug/cluster"]["overview"]["members"]:  # A proxy has switched to a node of 0.7.0.
         del row["load"]
     await expect(rows.first.locator(".load")).to_have_text(["\u2013"] * 3)
+    await expect(rows.first.locator(".load").first).to_be_hidden()  # A narrow screen has no room for dashes.
     assert seen.complaints == []
 
 

@@ -334,3 +334,11 @@ def test_each_node_has_its_figures_and_those_far_above_the_usual_stand_out():
         "garbled": (50, 0.0),
         "old": (None, None),
     }
+
+
+def test_a_node_is_not_marked_as_slow_beside_peers_that_show_a_similar_latency():
+    documents = Documents(3)
+    for node, slowest in zip(documents.ids, ({"0.05": 5}, {"0.025": 1}, {"0.025": 1}), strict=True):
+        documents.infos[node]["recent"] = [{"seconds": 2, "requests": 45, "durations": {"0.005": 40} | slowest}]
+    loads = node_loads(documents.survey()).values()
+    assert [(load["p99_s"], load["outliers"]) for load in loads] == [(0.05, []), (0.025, []), (0.025, [])]

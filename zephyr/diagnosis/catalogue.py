@@ -142,14 +142,14 @@ KINDS = {
     "cannot-save": Kind(
         "warning", "The state [folder/folders] of {nodes} cannot store [its/their] data",
         "Requests work. A node that stops alone hands its data to the others, but stopping all nodes may lose keys.",
-        "Make sure that the --state-dir of {nodes} is writable, and that its disk has enough free space."),
+        "Free up disk space for the --state-dir of {nodes}. If there is enough, check that the folder is writable."),
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
         "Keys that no other node holds may be missing.",
         "Check the disk and the folder of --state-dir on {nodes}. [Its/Their] log has the details."),
     "node-too-small": Kind(
         "warning", "{nodes} [has/have] too little memory",
-        "Requests work, but many keys of {nodes} lack a copy, so that a failure of another node may lose some.",
+        "Requests work, but many keys of {nodes} lack a copy, so they survive fewer failures.",
         "Restart {nodes} with as much --memory as the other nodes have, or with a lower --weight."),
     "thrashing": Kind(
         "warning", "The cache has too little memory: entries are evicted before they are read",
@@ -186,7 +186,7 @@ KINDS = {
         "info", "{nodes} [is/are] drained", "Applications are not affected.",
         "To give [it/them] keys again, run `zephyr drain {id} --undo`."),
     "node-notice": Kind(
-        "info", "{nodes} [has/have] a notice", "See the evidence.", "Run `zephyr doctor` on {nodes}."),
+        "info", "{nodes} [has/have] a notice", "Requests usually work.", "Run `zephyr doctor` on {nodes}."),
     "data-loss": Kind(
         "critical", "Data was lost",
         "Those keys are missing, or have an older value, until they are written again.",

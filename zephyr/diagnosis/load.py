@@ -63,9 +63,10 @@ def node_loads(survey: Survey) -> dict[NodeId, NodeLoad]:
     telling_s = {
         node: _p99_s(counts, CHANCE_REQUESTS) for node, counts in durations.items() if counts.total() > CHANCE_REQUESTS
     }
+    shown_slow = set(_far_above(p99s_s, SLOW_FACTOR, SLOW_MIN_S))  # The mark must fit the figures beside it.
     outliers: dict[Outlier, list[NodeId]] = {
         "requests": list(_far_above(rates, BUSY_FACTOR, BUSY_MIN_PER_S)),
-        "latency": list(_far_above(telling_s, SLOW_FACTOR, SLOW_MIN_S)),
+        "latency": [node for node in _far_above(telling_s, SLOW_FACTOR, SLOW_MIN_S) if node in shown_slow],
     }
     return {
         node: {

@@ -58,7 +58,7 @@ function nodeRow(row, peaks, observer) {
   const age = row.gossip === "alive" || row.gossip_since_s === null ? "" : duration(row.gossip_since_s);
   const differs = row.disagrees ? html`<b class="differs" aria-hidden="true">≠</b>${spoken("but")}` : nothing;
   const outliers = (row.load?.outliers ?? []).map((name) => OUTLIER_WORDS[name] ?? name);
-  return html`<tr class=${level}>
+  return html`<tr class=${level} ?data-unreported=${!row.load}>
     <th scope="row" title="${name}, id ${row.id}"><span class="name">${name}</span></th>
     <td><span class="pill gossip-${row.gossip}">${GOSSIP[row.gossip]?.word ?? row.gossip}</span> <small class="wide">${age}</small></td>
     <td>${differs}<span class="pill etcd-${row.etcd}">${ETCD_WORDS[row.etcd] ?? row.etcd}</span></td>
@@ -97,8 +97,14 @@ function bar(value, limit, peak) {
 
 export function lastIncident(story, known) {
   if (!story || known.link.outdatedS !== null) return nothing;
+  const evidence = story.accused ? why(story.accused, known, "Evidence") : nothing;
   return html`<section class="panel story">
     <h2>Last incident</h2>
-    <p><b>${story.subject}</b> ${story.text} ${story.accused ? why(story.accused, known, "Evidence") : nothing}</p>
+    <p><b>${unbrokenDurations(story.subject)}</b> ${unbrokenDurations(story.text)} ${evidence}</p>
   </section>`;
+}
+
+/** A line does not break between a number and its unit. */
+function unbrokenDurations(text) {
+  return text.split(/(\d[\d.]* (?:s|min|h)\b[.,]?)/).map((part, index) => (index % 2 ? html`<span class="word">${part}</span>` : part));
 }
