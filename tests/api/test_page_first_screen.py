@@ -117,7 +117,8 @@ async def test_nodes_that_are_down_are_blue_and_no_fault_is_behind_a_link(new_pa
     await expect(page.locator(".nodes tr.down .name")).to_have_text(["n4", "n5"])
     await page.locator(".banner .runbook summary").click()
     await expect(page.locator(".banner .runbook p").last).to_be_visible()
-    await expect(page.locator(".banner .runbook p").last).to_contain_text("Fix by starting or resuming them")
+    await expect(page.locator(".banner .runbook p").last).to_contain_text("If you want the smaller cluster")
+    await expect(page.locator(".banner .runbook pre")).to_have_text("zephyr members")
 
     document = backend.pages["/debug/cluster"]
     [death] = document["findings"]

@@ -7,22 +7,28 @@ from pathlib import Path
 import pytest
 
 from tests.support.api.surveys import NOW_MS, Documents
+from tools.reference.runbook_entries import entries
 from zephyr.diagnosis.catalogue import KINDS
 from zephyr.documents.info import ABOVE_VALUE_MAX
 from zephyr.documents.notices import notice_codes
 from zephyr.telemetry.causes import causes
 
-RUNBOOK = (Path(__file__).parents[2] / "docs/runbook.md").read_text()
+RUNBOOK = entries((Path(__file__).parents[2] / "docs/runbook.md").read_text())
 
 
 @pytest.mark.parametrize("code", KINDS)
 def test_each_code_has_its_entry_in_the_runbook(code):
-    sections = {
-        title.lower().replace(" ", "-"): text for title, text in re.findall(r"\n### (.+)((?:\n(?!#).*)+)", RUNBOOK)
-    }
-    section = sections[KINDS[code].alert.lower() or code]
-    assert "**Fix**" in section
-    assert not KINDS[code].alert or f"`{code}`" in section
+    seen, _, steps = RUNBOOK[KINDS[code].alert.lower() or code].partition("\n\n")
+    assert seen.startswith('You see "')
+    assert f"`{code}`" in seen
+    assert steps.strip()
+
+
+@pytest.mark.parametrize("code", [code for code in KINDS if code != "nodes-down"])  # That headline counts nodes.
+def test_the_runbook_quotes_the_headline_of_each_code(code):
+    nodes = "n4 and n5" if code == "broken-link" else "n5"
+    headline = re.sub(r"\[(\w+)/\w+\]", r"\1", KINDS[code].summary).replace("{nodes}", nodes)
+    assert f'"{headline}"' in " ".join(RUNBOOK[KINDS[code].alert.lower() or code].split())
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import subprocess
 import pytest
 
 from tools.monitoring.__main__ import ROOT
+from tools.reference.runbook_entries import entries
 
 FOLDER = ROOT / "deploy/monitoring"
 RULES = (FOLDER / "rules.yml").read_text()
@@ -22,10 +23,9 @@ def test_there_are_alerts():
 @pytest.mark.parametrize("alert", ALERTS)
 def test_an_alert_leads_to_its_section_of_the_runbook(alert):
     assert f"runbook_url: docs/runbook.md#{alert.lower()}\n" in RULES
-    section = (ROOT / "docs/runbook.md").read_text().partition(f"\n### {alert}\n")[2].partition("\n#")[0]
-    assert all(f"**{part}**" in section for part in ("Clients", "Check", "Fix")), (
-        "the effect on clients, a check and a fix"
-    )
+    seen, _, steps = entries((ROOT / "docs/runbook.md").read_text())[alert.lower()].partition("\n\n")
+    assert f"`{alert}`" in seen
+    assert steps.strip()
 
 
 @pytest.mark.parametrize("alert", ALERTS)

@@ -4,24 +4,36 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 
 from zephyr.diagnosis.catalogue import KINDS
 
-_SECTION = re.compile(r"\n### (.+)((?:\n(?!#).*)+)")
-_ITEM = re.compile(r"^ *- (?:\*\*(\w+)\*\* )?(.+(?:\n +(?! |- ).+)*)", re.MULTILINE)
+_ENTRY = re.compile(r'^<a id="([\w-]+)"></a>\n\n### .+\n\n((?s:.*?))(?=^<a id=|^##+ |\Z)', re.MULTILINE)
+_BLOCK = re.compile(
+    r"^```\w*\n(?P<commands>(?s:.*?))\n```$|^- (?P<item>.+(?:\n +.+)*)|(?P<text>.+(?:\n.+)*)", re.MULTILINE
+)
 _LINK = re.compile(r"\[([^\]]+)\]\([^)]+\)")
 
 
+def entries(runbook: str) -> dict[str, str]:
+    """Return the text of each entry by its anchor. The first paragraph of an entry says what the reader sees."""
+    return dict(_ENTRY.findall(runbook))
+
+
 def runbook_script(runbook: str) -> str:
-    """Return the items of each entry that a finding names. Links become plain text, since the manual is not served."""
+    """Return each entry that a finding names, without its first paragraph: the page shows the finding itself."""
     anchors = {kind.alert.lower() or code for code, kind in KINDS.items()}
     lines = ["/** Written by `make reference` from docs/runbook.md. */", "", "export const RUNBOOK = {"]
-    for title, section in _SECTION.findall(runbook):
-        if (anchor := title.lower().replace(" ", "-")) in anchors:
-            lines.append(f'  "{anchor}": [')
-            for label, text in _ITEM.findall(section):
-                if not label.startswith("Finding"):
-                    words = _LINK.sub(r"\1", " ".join(text.split()))
-                    lines.append(f"    {json.dumps([label, words])},")
-            lines.append("  ],")
+    for anchor, entry in entries(runbook).items():
+        if anchor in anchors:
+            blocks = _blocks(entry.partition("\n\n")[2])
+            lines += [f'  "{anchor}": [', *(f"    {json.dumps(block)}," for block in blocks), "  ],"]
     return "\n".join([*lines, "};", ""])
+
+
+def _blocks(markdown: str) -> Iterator[tuple[str, str]]:
+    """Yield the kind and the content of each block. Links become plain text, since the manual is not served."""
+    for block in _BLOCK.finditer(markdown):
+        kind = str(block.lastgroup)
+        words = _LINK.sub(r"\1", " ".join(block[kind].split())).replace("**", "")
+        yield kind, block[kind] if kind == "commands" else words

@@ -44,10 +44,16 @@ function runbookEntry(anchor) {
   if (!anchor) return nothing;
   const title = html`Runbook: <code>docs/runbook.md#${anchor}</code>`;
   if (!Object.hasOwn(RUNBOOK, anchor)) return html`<p class="runbook">${title}</p>`; // A later release has made the finding.
+  const hasExamples = RUNBOOK[anchor].some(([, content]) => /\bn5\b|10\.0\.0\./.test(content));
   return html`<details class="runbook">
     <summary>${title}</summary>
-    ${RUNBOOK[anchor].map(([label, text]) => html`<p><b>${label}</b> ${prose(text)}</p>`)}
+    ${hasExamples ? html`<p><i>Node names and addresses below are examples: use your own.</i></p>` : nothing}
+    ${RUNBOOK[anchor].map(runbookBlock)}
   </details>`;
+}
+
+function runbookBlock([kind, content]) {
+  return kind === "commands" ? html`<pre>${content}</pre>` : html`<p class=${kind}>${prose(content)}</p>`;
 }
 
 /** A sentence, with what it has in backticks set as code. */
