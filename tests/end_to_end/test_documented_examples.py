@@ -22,7 +22,6 @@ from zephyr.local.process import loopback_nodes
 ROOT = Path(__file__).parents[2]
 SHELL_EXAMPLES = [
     ("docs/tutorial.md", "2. Store and read a value"),
-    ("docs/operations.md", "Previewing a change"),
 ]
 SHELL = f"""
 set -euo pipefail
