@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.cli.scripted_node import run
 from zephyr.cli.top import COLUMNS, NodeTable, quantile_s, rows_of
 
 
@@ -172,3 +173,18 @@ def test_many_nodes_leave_room_for_both_lists_and_their_text_stays_text(monkeypa
     lines = [line for line, _ in table.lines(24)]
     assert (len(lines), max(map(len, lines)), all(map(str.isprintable, lines))) == (23, 80, True)
     assert all(word in "".join(lines) for word in ("LPOP", "HGETALL", "\\x1b[2J", "n0 "))
+
+
+@pytest.mark.parametrize(
+    ("table", "words"),
+    [("errors", "    no \\x1b[2J pops"), ("errors", "9999 in all"), ("slow", "2.0 ms"), ("nodes", "50 %")],
+)
+def test_a_table_that_is_printed_once_fits_a_terminal(node, capfdbinary, monkeypatch, table, words):
+    said = troubled("n1")
+    said["info"]["troubles"][0]["detail"] = "no \x1b[2J\npops"
+    for at_ms in (0, 1000) if table == "nodes" else (0,):  # Rates need two responses.
+        node.will_answer(200, answer(at_ms, said))
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    code, out, _ = run(capfdbinary, "top", "--show", table, "--interval", "1ms")
+    lines = out.decode().splitlines()
+    assert (code, max(map(len, lines)) <= 80, any(words in line for line in lines)) == (0, True, True), lines

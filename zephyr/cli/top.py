@@ -24,7 +24,7 @@ from zephyr.cli.keys import reprinted
 from zephyr.cli.names import MemberNames
 from zephyr.cli.options import AnyCaseChoice
 from zephyr.cli.output import CliError, print_json, printable, ring_summary
-from zephyr.cli.top_clients import Errors, Slow, error_lines, errors_of, slow_lines, slow_of
+from zephyr.cli.top_clients import Errors, Slow, error_lines, error_report, errors_of, slow_lines, slow_of
 from zephyr.cli.top_figures import number, percent, seconds
 from zephyr.documents.cluster import Cluster, NodeEntry
 from zephyr.documents.views import MemberGossip, Views
@@ -246,12 +246,20 @@ class NodeTable:
         yield self.summary[:width], "bold"
         state = f"filter: {self._filter}{'_' if self._is_typing else ''}" if self._filter or self._is_typing else HELP
         yield ("paused; " * self.is_paused + state)[:width], "dim"
+        free = height - 5 - len(self.misses)
+        lists = self.lists(max(free - len(self.shown()), min(2 * LIST_LINES_MIN, height // 3)))
+        yield from self.node_lines(max(1, free - len(lists)), width)
+        yield from ((line[:width], "") for line in self.misses)
+        if self.hot_keys:
+            yield f"Hot keys: {self.hot_keys}"[:width], ""
+        yield from ((line[:width], style) for line, style in lists)
+
+    def node_lines(self, room: int, width: int) -> Iterator[tuple[str, str]]:
+        """Return a heading and the rows of up to `room` nodes, each with its style."""
         name_width = min(NAME_WIDTH_MAX, max([ID_WIDTH, *(len(self.names.of(row.node)) for row in self.rows)]))
         columns = COLUMNS | {"node": COLUMNS["node"]._replace(width=name_width)}
         yield " ".join(_heading(field, column, self._sorted_by) for field, column in columns.items()), "reverse"
         rows = [row._replace(node=self.names.of(row.node)[-name_width:]) for row in self.shown()]  # Their ends differ.
-        lists = self.lists(max(height - 5 - len(self.misses) - len(rows), min(2 * LIST_LINES_MIN, height // 3)))
-        room = max(1, height - 5 - len(self.misses) - len(lists))
         for row in rows[:room]:
             if row.silence:
                 style = "yellow" if row.silence == "restarting" else "red"
@@ -260,10 +268,6 @@ class NodeTable:
                 yield " ".join(_cells(row, columns)), "yellow" if row.copies_missing or row.ring == "none" else ""
         if len(rows) > room:
             yield f"and {len(rows) - room} more", "dim"
-        yield from ((line[:width], "") for line in self.misses)
-        if self.hot_keys:
-            yield f"Hot keys: {self.hot_keys}"[:width], ""
-        yield from ((line[:width], style) for line, style in lists)
 
     def lists(self, room: int) -> list[tuple[str, str]]:
         """Return the lines of errors and of slow requests. Each list has half of the room, or what the other leaves."""
@@ -305,7 +309,12 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
 
     first = look()
     names = MemberNames.of_views(_own_views(first))
-    if show == "errors":
+    is_for_person = output == "table" and sys.stdout.isatty()  # The tables have more columns than a terminal can show.
+    if show == "errors" and is_for_person:
+        _print_lines(error_report(errors_of(first)))
+    elif show == "slow" and is_for_person:
+        _print_lines([line for line, _ in slow_lines(slow_of(first))] or ["no slow requests"])
+    elif show == "errors":
         _print(Errors._fields, errors_of(first), output, names)
     elif show == "slow":
         _print(Slow._fields, slow_of(first), output, names)
@@ -315,7 +324,10 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
         time.sleep(interval_s)
         table = NodeTable()
         table.take(look(), first)
-        _print(NodeRow._fields, table.shown(), output, table.names)
+        if is_for_person:
+            _print_lines([line for line, _ in table.node_lines(len(table.rows), sys.maxsize)])
+        else:
+            _print(NodeRow._fields, table.shown(), output, table.names)
         if show is None and output == "table":  # Programs expect one table on stdout.
             for line in table.misses + [line for line, _ in table.lists(2 * LIST_LINES_MIN)]:
                 click.echo(line, err=True)
@@ -331,6 +343,11 @@ def _print(fields: Sequence[str], rows: Sequence[Sequence[Any]], output: str, na
         print_json([dict(zip(fields, row, strict=True)) for row in rows])
     else:
         names.print_table(fields, rows, fields.index("node"))
+
+
+def _print_lines(lines: list[str]) -> None:
+    for line in lines:
+        click.echo(printable(" ".join(line.splitlines())))
 
 
 def _show_live(first: Cluster, look: Callable[[], Cluster], interval_s: float) -> None:

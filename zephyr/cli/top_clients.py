@@ -89,6 +89,17 @@ def error_lines(errors: list[Errors]) -> list[tuple[str, str]]:
     return lines
 
 
+def error_report(errors: list[Errors]) -> list[str]:
+    """Return the lines that tell all errors to a person, with the message of each."""
+    lines = []
+    for row in errors:
+        client = f"{row.client} {row.client_name}".strip()
+        lines.append(f"{row.command}: {row.summary or row.reason}")
+        lines.append(f"    {row.recent} in the last minute, {row.total} in all; {_ago(row.age_s)} ago from {client}")
+        lines += [f"    {row.detail}"] if row.detail else []
+    return lines or ["no errors"]
+
+
 def slow_lines(slow: list[Slow]) -> list[tuple[str, str]]:
     """Return a heading and the lines of the slow requests, each with its style."""
     lines = []
