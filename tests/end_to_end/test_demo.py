@@ -21,40 +21,20 @@ from pathlib import Path
 import pytest
 
 from tests.support.not_linux import NOT_LINUX
+from tests.support.processes.demo_ports import claimed_base_port, is_free
 from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S, block_until, promised
 from zephyr.config import parse_address
-from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, DemoOptions, DemoReport
-from zephyr.local.etcd import claim_ports
+from zephyr.local.demo import Demo, DemoOptions, DemoReport
 
 NODES = 3
 DEMO_MAX_S = 4 * WAIT_MAX_S
 
 
-def is_free(port: int) -> bool:
-    with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-        tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            tcp.bind(("127.0.0.1", port))
-            udp.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
-
-
 @pytest.fixture
 def base_port():
-    """Return a base port of which all ports of a demo are free, and claimed against demos of other tests."""
-    for base in range(20_080, 32_000, 500):  # Below the ports that systems hand out by themselves.
-        claim = claim_ports(base)
-        if claim is None:
-            continue
-        with claim:
-            ports = [base + offset + i for offset in (0, PEER_PORT_OFFSET, GOSSIP_PORT_OFFSET) for i in range(NODES)]
-            if all(is_free(port) for port in ports):
-                yield base
-                return
-    raise AssertionError("no free ports")
+    with claimed_base_port(NODES) as port:
+        yield port
 
 
 @pytest.fixture
