@@ -1,6 +1,6 @@
 """Errors for clients: each type has a name, a status and a title that never change (RFC 9457).
 
-`docs/http.md` lists them, and OpenAPI names those of each request.
+`docs/http-reference.md` lists them, and OpenAPI names those of each request.
 """
 
 from __future__ import annotations

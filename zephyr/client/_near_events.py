@@ -1,4 +1,4 @@
-"""Parses the body of `GET /changes` (docs/http.md), in whatever pieces it arrives."""
+"""Parses the body of `GET /changes` (docs/http-reference.md), in whatever pieces it arrives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""`GET /changes`: writes the events of `zephyr.tracking.streams` as Server-Sent Events (docs/http.md#change-streams).
+"""`GET /changes`: writes the events of `zephyr.tracking.streams` as Server-Sent Events.
+
+docs/http-reference.md#change-streams has the rules. An event looks like this:
 
     data: {"sent_ms":310,"watermark_ms":305,"changes":{"flags%3Aa":"01a285fa06c40000d148310e36c6c909"}}
 

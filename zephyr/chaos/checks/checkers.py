@@ -20,7 +20,7 @@ refuse requests or answer them correctly.
 *Divided.* If only a minority reaches etcd, both sides serve, each with its own ring (docs/internals/membership.md). The
 ring is not stable while one node has a newer ring and a majority of an older ring's members still uses the old one. A
 delete on one side then says nothing about the other side. A ring with fewer members than replicas is not stable either,
-because data with a single copy can be lost when it moves (docs/guarantees.md).
+because data with a single copy can be lost when it moves (docs/limits.md).
 
 *Losses.* An acknowledged write is safe while fewer replicas are lost than acknowledged it, counted until all replicas
 are in sync again. A node loses its data when it is killed or removed from the ring. A node that leaves gracefully hands

@@ -5,7 +5,7 @@
 - `calm`: without a fault, no call fails, and no outcome is unknown. A planned restart excuses only the calls through
   the node that is away, those that lack owners, and the unknown outcome of writes that compete for a key.
 
-This module says where docs/guarantees.md allows less than such an order:
+This module says where docs/limits.md allows less than such an order:
 
     when                                         what may happen
     the value was evicted                        a call finds nothing; after a read that did, the value may be back.

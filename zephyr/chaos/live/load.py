@@ -379,7 +379,7 @@ async def _each(count: int, work: Callable[[int], Awaitable[object]]) -> None:
 
 
 def _outcome_of(status: int) -> OutcomeWord:
-    """Return what a status says about a request (docs/http.md): executed, refused, or unknown."""
+    """Return what a status says about a request (docs/http-reference.md): executed, refused, or unknown."""
     if status in (200, 201, 204, 404):
         return "ok"
     return "fail" if status in (401, 403, 409, 412, 413, 429, 503, 507, 508) else "info"

@@ -1,4 +1,4 @@
-"""A client that keeps copies by a change stream, as docs/http.md tells it to, and the node's writer of such streams.
+"""A client that keeps copies by a change stream (docs/http-reference.md), and the node's writer of such streams.
 
 The client has no limit of one second. Each copy records the latest watermark that it survives, so the check is exact.
 """

@@ -41,7 +41,7 @@ _LARGE: Final = b"large"
 
 
 class Excuse(enum.Enum):
-    """The reasons that docs/guarantees.md gives for a lost or a stale value.
+    """The reasons that docs/limits.md gives for a lost or a stale value.
 
     A node that loses its place while it is paused counts as killed.
     """
