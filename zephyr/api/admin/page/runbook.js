@@ -67,7 +67,7 @@ export const RUNBOOK = {
   "zephyrdatalost": [
     ["text", "More nodes failed together than the replicas could cover, and the cluster has healed without their data. The report counts *slots*, which are groups of keys. Keys in `lost` slots are gone. In `at-risk` slots, a few may be gone or have an older value. Read the report, or ask about a particular key:"],
     ["commands", "zephyr health --cluster\nzephyr explain user:42"],
-    ["text", "If slots are at risk, flush the prefixes in which an older value would do harm. That is rarely needed if the nodes came back with their data."],
+    ["text", "If slots are at risk, flush the prefixes in which an older value would do harm. That is rarely needed if the nodes came back with their data. A prefix covers only database 0; empty another Redis database with `FLUSHDB`."],
     ["commands", "zephyr flush --prefix price:"],
     ["text", "Then silence the alert, which otherwise fires for 24 hours. To prevent a repeat, give nodes that can fail together the same `--zone`, or raise `--replicas`."],
   ],
@@ -99,7 +99,7 @@ export const RUNBOOK = {
     ["text", "Requests work as long as the remaining nodes respond, but every key lacks a replica. Check with `zephyr members` which nodes are left, and start more. If you want a cluster this small, lower `--replicas`."],
   ],
   "zephyrmemberaway": [
-    ["text", "The node has saved its data and stopped. The others expect it back, so they do not replace its replicas. Requests work unless another node fails; after a stop of all nodes, some keys may have to wait for this one. Start the node that `zephyr members` shows as `restarting`. If it is gone for good, let the others take over:"],
+    ["text", "The node has saved its data and stopped. The others expect it back, so they do not replace its replicas. Requests work unless another node fails; after a stop of all nodes, some keys may have to wait for this one. Start the node that `zephyr members` shows as `restarting`. If it is gone for good, let the others take over. That ends the wait for every absent node, so start all the others first:"],
     ["commands", "zephyr evict n5"],
   ],
   "zephyrmemoryfartoosmall": [
@@ -162,7 +162,7 @@ export const RUNBOOK = {
     ["text", "The node has used over 90% of one of its limits. At the limit, requests wait and then get 429, and new connections get 503. The finding names the limit, and this metric shows how full each one is:"],
     ["commands", "curl -s http://10.0.0.5:8080/metrics | grep ^zephyr_saturation_ratio"],
     ["item", "`connections`: find the clients that leak connections, or raise `--connections-max`."],
-    ["item", "`requests`: requests are queueing. Either this node lacks CPU time, or it waits for another node that is slow."],
+    ["item", "`requests`: requests are queueing. If this node's CPU use is near 100% or its event loop lags, it lacks CPU time. Otherwise it waits for another node that is slow."],
     ["item", "`peers`: another node takes this one's calls too slowly. Find it by its peer latency on Grafana's Node dashboard."],
     ["item", "`bodies`: too many large values are arriving at once. Raise `--memory`, on which this limit depends."],
     ["item", "`responses`: clients ask for large values faster than they read them. Check their network, or raise `--memory`."],
