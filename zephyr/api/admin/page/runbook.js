@@ -33,7 +33,8 @@ export const RUNBOOK = {
     ["text", "If that address is wrong, set `--advertise` to the right one. Otherwise open TCP port 7846 in both directions."],
   ],
   "udp-blocked": [
-    ["text", "Requests work, but gossip has to use TCP, and notices changes later. Open UDP port 7946 in both directions. A firewall rule that allows only TCP on that port is not enough."],
+    ["text", "Requests work, but gossip has to use TCP, so news of a failed or new node spreads more slowly. On a slow network, a read-modify-write of a large value may also time out."],
+    ["text", "Open the node's `--gossip` port (7946 by default) for UDP in both directions. You need not restart the node."],
   ],
   "not-ready": [
     ["text", "Load balancers send this node no requests. That is normal for a few seconds while it starts or stops. If it lasts, the first command below gives the reason. If the node does not start at all, the second one checks its settings, its ports and etcd:"],
@@ -49,7 +50,7 @@ export const RUNBOOK = {
     ["item", "504 or `outcome unknown`: another node answered too slowly. Find it by its peer latency on Grafana's Node dashboard, and restart or drain it."],
   ],
   "zephyrslow": [
-    ["text", "Too many requests take longer than 100 ms. Find out whether one node is slow or all are, and which requests suffer:"],
+    ["text", "Too many requests take longer than 100 ms. Compare the nodes' `P99` and `Lag`, and see which requests are listed as slow:"],
     ["commands", "zephyr top"],
     ["text", "If one node is slow, stop whatever else uses its CPU, or move its keys away with `zephyr drain n5`. If all are slow, add nodes. Grafana's Node dashboard shows each node's event loop lag and peer latency over time."],
     ["text", "If your values are so large that 100 ms is normal, raise the alert's threshold (`le=\"0.1\"`) in `rules.yml`."],
@@ -109,9 +110,8 @@ export const RUNBOOK = {
     ["text", "The alert judges one node's reads, and the finding those of the whole cluster. If only the alert fires, a client may be looking up keys that nobody writes, and more memory would not help."],
   ],
   "node-too-small": [
-    ["text", "Reads still hit, because the other nodes answer. But this node has evicted many of its replicas, so the failure of another node may lose keys. Compare the nodes' memory:"],
-    ["commands", "zephyr top"],
-    ["text", "Restart the node with as much `--memory` as the others have. If its machine is too small for that, give it fewer keys: for half the memory, use `--weight 0.5`."],
+    ["text", "Reads still hit, because the other nodes answer. But this node has evicted many of its replicas, so the failure of another node may lose keys. Repair this node before you stop any other."],
+    ["text", "Restart it with as much `--memory` as the others have; the finding gives both sizes. If its machine is too small for that, give it fewer keys: for half the memory, use `--weight 0.5`. The lowest weight is 0.1, so replace a machine that has less than a tenth."],
   ],
   "zephyretcdaway": [
     ["text", "Reads and writes work without etcd, and a restarted node can return. But flushes fail, no new node can join, and if a node dies now, its replicas are not replaced. The first command shows the error that a node gets. The second, on a node's machine, tests the connection with that node's settings:"],
