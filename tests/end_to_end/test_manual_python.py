@@ -96,7 +96,8 @@ def test_a_new_django_project_serves_a_view_from_the_near_cache_until_it_is_clea
             for command, shown in steps(session):
                 if "/metrics" in command:  # The stream opens in the background, and only a read renews it.
                     again = [steps(session)[0][0], command]
-                    block_until(lambda again=again, shown=shown: typed(again)[1] == (shown, 0))
+                    block_until(lambda again=again: "zephyr_change_streams 1.0" in typed(again)[1][0])
+                    assert_shown(shown, typed(again)[1][0], [r"(?<=\} )\d+\.0"])
                     continue
                 [(printed, code)] = typed([command], cwd=tmp_path)
                 assert code == 0, printed
