@@ -60,7 +60,7 @@ def test_a_partition_outlasts_the_ring_change_as_a_notice_with_sides_and_names()
 
 def test_no_key_lacks_a_copy_once_only_the_lease_of_a_dead_member_is_left():
     documents = Documents().lose("n5", exited=True)
-    assert "lack a copy" in documents.diagnosis().findings[0]["impact"]
+    assert "have fewer copies" in documents.diagnosis().findings[0]["impact"]
     [found] = documents.remove("n5", has_lease=True).diagnosis().findings
     assert found["impact"] == "The other nodes have taken over its keys."
 

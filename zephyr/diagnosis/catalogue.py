@@ -51,11 +51,11 @@ KINDS = {
         "ZephyrNodeRestarts"),
     "node-exited": Kind(
         "warning", "{nodes} crashed or [was/were] killed",
-        "The other nodes keep working, but some keys lack a copy until the cluster has healed.",
+        "The other nodes keep working, but some keys have fewer copies until the cluster has healed.",
         "Find the reason in the log of {nodes}, and start [it/them] again."),
     "node-silent": Kind(
         "warning", "{nodes} stopped responding: dead, paused or unreachable",
-        "The other nodes keep working, but some keys lack a copy until the cluster has healed.",
+        "The other nodes keep working, but some keys have fewer copies until the cluster has healed.",
         "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them]."),
     "nodes-down": Kind(
         "info", "Healed, but {nodes} [is/are] down",
@@ -133,7 +133,7 @@ KINDS = {
         "Load balancers send no requests there.", "Run `zephyr health --ready` on {nodes} for the reason."),
     "rebalancing": Kind(
         "warning", "{nodes} [is/are] still copying data",
-        "Requests work, but some keys may lack a copy.",
+        "Requests work, but some keys may have fewer copies.",
         "Wait before you stop another node.", "ZephyrCopiesMissing"),
     "node-restarting": Kind(
         "warning", "{nodes} [is/are] restarting",
@@ -141,7 +141,7 @@ KINDS = {
         "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
     "cannot-save": Kind(
         "warning", "The state [folder/folders] of {nodes} cannot store [its/their] data",
-        "Requests work. A node that stops alone hands its data to the others, but stopping all nodes may lose keys.",
+        "Requests work. Stopping one node is safe, since it hands its data off. Stopping all nodes may lose keys.",
         "Free up disk space for the --state-dir of {nodes}. If there is enough, check that the folder is writable."),
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
@@ -149,7 +149,7 @@ KINDS = {
         "Check the disk and the folder of --state-dir on {nodes}. [Its/Their] log has the details."),
     "node-too-small": Kind(
         "warning", "{nodes} [has/have] too little memory",
-        "Requests work, but many keys of {nodes} lack a copy, so they survive fewer failures.",
+        "Requests work, but many keys of {nodes} have fewer copies, so they survive fewer failures.",
         "Restart {nodes} with as much --memory as the other nodes have, or with a lower --weight."),
     "thrashing": Kind(
         "warning", "The cache has too little memory: entries are evicted before they are read",

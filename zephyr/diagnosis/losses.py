@@ -56,4 +56,4 @@ def _add_return(survey: Survey, found: Finding, back: list[NodeId], *, are_all: 
     found["evidence"].insert(0, f"{names} rejoined without a restart.")
     if are_all:
         found["impact"] = "Most likely no harm. A read may have returned an older value during the outage."
-        found["next_step"] = "Usually nothing is left to do."
+        found["next_step"] = "Nothing to do, unless an outdated value would do harm. Then flush its prefix."

@@ -71,11 +71,11 @@ def _can_block(survey: Survey, found: Finding) -> bool:
 
 def _mark_as_blocking(found: Finding, worst: Finding, waiting: Iterable[Finding]) -> None:
     is_failing = worst["severity"] == "critical"
-    felt = "Some requests are failing." if is_failing else "Requests work, but some keys lack a copy."
+    felt = "Some requests are failing." if is_failing else "Requests work, but some keys have fewer copies."
     found["blocks_healing"] = True
     found["severity"] = worst["severity"]
     found["summary"] = f"Cannot heal: {found['summary']}"
     found["impact"] = f"{felt} {KINDS[found['code']].blocked}"
     for other in waiting:
         if other["severity"] != "critical":
-            other["impact"] = "Some keys lack a copy, which the cluster cannot restore for now."
+            other["impact"] = "Some keys have fewer copies, and the cluster cannot restore the others for now."

@@ -144,7 +144,7 @@ function header() {
     </p>
     <nav aria-label="Sections">${SHORTCUTS.map((name) => sectionLink(name.toLowerCase(), name))}</nav>
     <p class="state ${level}"><span class="dot" aria-hidden="true"></span>${chosen.isPaused ? "paused" : state}</p>
-    <button type="button" aria-pressed=${String(chosen.isPaused)} @click=${togglePause}>
+    <button type="button" title="Stop or resume refreshing this page" aria-pressed=${String(chosen.isPaused)} @click=${togglePause}>
       ${chosen.isPaused ? "Resume" : "Pause"}
     </button>
   </header>`;
