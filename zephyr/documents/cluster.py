@@ -68,7 +68,7 @@ class Finding(TypedDict):
     blocks_healing: bool
     """The cluster must heal, and cannot until this is repaired."""
     returned: list[Id]
-    """Of a loss: those of its members that have come back with their memory."""
+    """Of a loss: those of its members that have come back with their data."""
 
 
 class Misses(TypedDict):
