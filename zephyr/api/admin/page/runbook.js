@@ -8,7 +8,7 @@ export const RUNBOOK = {
   ],
   "node-silent": [
     ["text", "Requests that are sent to this node hang, while the other nodes keep working and heal without it. To them, a dead machine looks the same as a paused or a disconnected one, so ask the node directly:"],
-    ["commands", "zephyr health --url http://10.0.0.5:8080"],
+    ["commands", "zephyr health --url URL_OF_N5"],
     ["text", "If it answers, repair the network between it and the others. If not, resume the machine or replace it."],
     ["text", "With `--etcd none`, a partition looks like this too, and the warning stays for an hour."],
   ],
@@ -19,7 +19,7 @@ export const RUNBOOK = {
   ],
   "zephyrpartition": [
     ["text", "The larger side takes over all keys and keeps working. Requests to the smaller side fail with 503, so send your clients to the larger one. Do not restart the larger side, because it holds the data. To see which nodes are on which side, ask one node on each:"],
-    ["commands", "zephyr health --cluster --url http://10.0.0.1:8080\nzephyr health --cluster --url http://10.0.0.5:8080"],
+    ["commands", "zephyr health --cluster --url URL_OF_N1\nzephyr health --cluster --url URL_OF_N5"],
     ["text", "Repair the routes or firewalls between the sides, for TCP port 7846 and for UDP and TCP port 7946. The nodes then rejoin by themselves. This diagnosis is reliable only if all nodes have the same `--lease-ttl`."],
   ],
   "broken-link": [
@@ -38,7 +38,7 @@ export const RUNBOOK = {
   ],
   "not-ready": [
     ["text", "Load balancers send this node no requests. That is normal for a few seconds while it starts or stops. If it lasts, the first command below gives the reason. If the node does not start at all, the second one checks its settings, its ports and etcd:"],
-    ["commands", "zephyr health --ready --url http://10.0.0.5:8080\nzephyr doctor --config /etc/zephyr/zephyr.toml"],
+    ["commands", "zephyr health --ready --url URL_OF_N5\nzephyr doctor --config /etc/zephyr/zephyr.toml"],
     ["text", "A new node stays unready as long as it reaches neither etcd nor another node."],
   ],
   "zephyrerrors": [
@@ -160,7 +160,7 @@ export const RUNBOOK = {
   ],
   "zephyrboundnear": [
     ["text", "The node has used over 90% of one of its limits. At the limit, requests wait and then get 429, and new connections get 503. The finding names the limit, and this metric shows how full each one is:"],
-    ["commands", "curl -s http://10.0.0.5:8080/metrics | grep ^zephyr_saturation_ratio"],
+    ["commands", "curl -s URL_OF_N5/metrics | grep ^zephyr_saturation_ratio"],
     ["item", "`connections`: find the clients that leak connections, or raise `--connections-max`."],
     ["item", "`requests`: requests are queueing. If this node's CPU use is near 100% or its event loop lags, it lacks CPU time. Otherwise it waits for another node that is slow."],
     ["item", "`peers`: another node takes this one's calls too slowly. Find it by its peer latency on Grafana's Node dashboard."],
