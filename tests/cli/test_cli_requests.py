@@ -9,7 +9,6 @@ import sys
 import pytest
 
 from tests.support.cli.scripted_node import refused, run
-from tests.support.clients.lone_client import refusing_url
 from tests.support.waiting import WAIT_MAX_S
 from zephyr import __version__
 from zephyr.client.urls import SCHEME_PORTS
@@ -36,9 +35,7 @@ def test_a_refusal_without_words_says_its_status(body, node, capfdbinary):
 def test_a_node_that_cannot_be_reached_is_exit_code_2(nobody, capfdbinary):
     assert nobody in refused(run(capfdbinary, "get", "key", "--url", nobody), 2)
     assert refused(run(capfdbinary, "put", "key", "value", "--url", nobody), 2)
-    with refusing_url() as other:
-        said = refused(run(capfdbinary, "members", "--url", f"{nobody},{other}"), 2)
-    assert (nobody in said, other in said) == (True, True)
+    assert refused(run(capfdbinary, "members", "--url", f"{nobody},{nobody}"), 2).count(nobody) == 2
 
 
 def test_the_next_url_is_asked_when_one_cannot_be_reached(node, nobody, capfdbinary):

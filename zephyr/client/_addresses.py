@@ -85,7 +85,8 @@ class AddressTable:
 
     def __init__(self, urls: Sequence[Url], shuffled: Callable[[list[Any]], list[Any]]) -> None:
         self._places = itertools.count(1)
-        self._hosts = [Host(url, next(self._places)) for url in dict.fromkeys(urls)]
+        self._hosts = [Host(url, next(self._places)) for url in urls]
+        """A URL that is listed twice gets two attempts, since a load balancer may lead them to different nodes."""
         self._shuffled = shuffled
         self._revision = object()
         """Replaced after each change that can affect the view."""
