@@ -20,6 +20,7 @@ from tests.support.waiting import NEVER_S
 from zephyr.client._fills import Fill
 from zephyr.client._outage import Requests
 from zephyr.client._policy import GRACE_S
+from zephyr.client.failover import Background
 from zephyr.client.messages import MARKER_TYPE
 
 OPTIONS = {"ttl": 10_000, "stale": 10_000, "lease": 10_000, "serializer": None}
@@ -44,13 +45,24 @@ def operations(client=None):
     return (client or client_of("zephyr.client")).Operations("1,2", timeout=NEVER_S)
 
 
+def foreground(steps):
+    """Leave out the sweep, as if its process had exited. It only deletes its own lease: see test_silent_fills.py."""
+    outcome = None
+    try:
+        while True:
+            step = steps.send(outcome)
+            outcome = None if isinstance(step, Background) else (yield step)
+    except StopIteration as stop:
+        return stop.value
+
+
 def requests_of(client, fill_steps):
     """Yield the requests and pauses of a fill."""
     try:
         step = next(fill_steps)
         while True:
             try:
-                outcome = (yield step) if isinstance(step, client.Pause) else (yield from step.steps)
+                outcome = (yield step) if isinstance(step, client.Pause) else (yield from foreground(step.steps))
             except client.ClientError as error:
                 step = fill_steps.throw(error)
             else:
