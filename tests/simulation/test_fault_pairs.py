@@ -10,7 +10,7 @@ from tests.support.simulation.cluster import start_cluster
 from zephyr.chaos.sim.admin import cluster_health, debug_cluster
 from zephyr.chaos.sim.machines import MachineSimulation
 
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.timeout(3600)
 
 NAMED_S = 45
 """Time in which a fault is named, and in which a cluster that can heal does."""
@@ -60,6 +60,7 @@ def is_about(found, node, name):
     return is_named and (name == "etcd" or node in found["nodes"])
 
 
+@pytest.mark.nightly(but=["kill+etcd"])
 @pytest.mark.parametrize("pair", PAIRS)
 def test_following_the_first_next_step_makes_progress_until_all_is_green(pair):
     cluster = start_cluster(5, kind=MachineSimulation)
