@@ -75,6 +75,11 @@ def has_other_spelling(query) -> bool:
     return False
 
 
+def is_prefix_as_text(case) -> bool:
+    """A query has no types. So a word, a number or null in place of a list of prefixes is one good prefix."""
+    return case.path == "/changes" and not isinstance(broken_parameters(case).get("prefix", []), list)
+
+
 def is_forced(query) -> bool:
     value = query.get("force", [])
     for text in map(str, value if isinstance(value, list) else [value]):
@@ -103,7 +108,8 @@ def test_every_answer_is_one_that_the_document_describes(case, lone_node, sessio
     if case.path == "/cluster/stop" and is_forced(case.query):
         return  # It would end the node.
     # A bad operation of a batch is a row of its own, and no reason to refuse the others.
-    excluded = [negative_data_rejection] if case.path == "/batch" or has_other_spelling(broken_parameters(case)) else []
+    may_succeed = case.path == "/batch" or has_other_spelling(broken_parameters(case)) or is_prefix_as_text(case)
+    excluded = [negative_data_rejection] if may_succeed else []
     case.call_and_validate(
         base_url=url,
         session=session,
