@@ -5,6 +5,7 @@ import pytest
 from tests.support.replication.replicas import StoreNode, at, ring
 from zephyr.protocol.features import LOSS_REPORTS
 from zephyr.replication.loss.grades import COMPLETE, THINNED, THINNING
+from zephyr.ring.absence import Absence, MemberGeneration
 from zephyr.ring.record import Place, ReplicationConfig, first_record
 
 PLACES = [Place(node_id, 1.0, "", 0) for node_id in ("n1", "n2", "n3")]
@@ -54,3 +55,24 @@ def test_a_hand_over_without_an_owner_lacks_writes_only_if_the_other_copies_may(
     audit.poll(set(), at(1))
     audit.ring_changed(settled(copying), ring(*copying.ids), None, EPOCH, at(2))
     assert (audit.copies.grade(SLOT), audit.log.reports) == (grade, ())
+
+
+@pytest.mark.parametrize(
+    ("change", "sent", "named"),
+    [({"lost": ["n3"]}, [], [("n3",)]), ({"lost": ["n3"]}, ["n2"], []), ({"remove": ["n3"]}, [], [])],
+    ids=["after a death", "after a death, all fetched", "in a drain"],
+)
+@pytest.mark.parametrize("ended", [set(), {SLOT}], ids=["open", "due"])
+def test_a_full_stop_that_cuts_a_hand_over_short_reports_the_dead_owner(change, sent, named, ended):
+    audit, copying = StoreNode("n1").rebalancing.audit, FIRST.next("n2", "removed", **change)
+    audit.ring_changed(FIRST, ring(*FIRST.ids), None, EPOCH, at(0))
+    audit.copies.complete([SLOT], (), at(0).unix_ms)
+    audit.ring_changed(copying, ring(*copying.ids), ring(*FIRST.ids), EPOCH, at(1))
+    audit.begin([SLOT], is_hand_over=True)
+    for source in sent:
+        audit.take_grades(source, copying.version, {SLOT: COMPLETE}, at(1))
+    audit.end(ended)
+    lives = tuple(MemberGeneration(node_id, EPOCH) for node_id in copying.holder_ids)
+    stop = copying.with_absence("n2", "full stop", Absence(lives, 300.0))
+    audit.ring_changed(stop, ring(*stop.ids), None, EPOCH, at(2))
+    assert [report.nodes for report in audit.log.reports] == named

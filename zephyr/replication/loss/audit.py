@@ -102,6 +102,7 @@ class LossAudit:
         holders = former if former is not None and record.step == "copy" else ring
         if self._unheard and holders.owners_per_slot < self._holders.owners_per_slot:
             self.copies.leave_out(self._unheard)
+        self._judge_stop(last, record, holders.owners_per_slot, now)
         earlier_holders = self._holders
         self._record, self._holders = record, holders if holders.members else earlier_holders
         self._versions = {item: version for item, version in self._versions.items() if record.owner_place(item)}
@@ -203,6 +204,23 @@ class LossAudit:
                 emptied.append(slot)
         if affected:
             self._report(missing, affected, emptied, now)
+
+    def _judge_stop(self, last: RingRecord | None, record: RingRecord, count: int, now: Instant) -> None:
+        """Report the slots whose hand-over a full stop cuts short. `count` owners of each remain.
+
+        The stop's ring does not show the lost owners, so no audit after the start misses them. But a write of theirs
+        may be in too few files to be confirmed.
+        """
+        before = self._holders.owners_per_slot
+        if last is None or record.full_stop is None or count >= before or self._lacks_grades:
+            return
+        lost, files_min = set(last.holders.lost), min(self._write_quorum(before), before) - (before - count)
+        if not lost or 2 * files_min > count:
+            return
+        unjudged = self.open | self._due | self._deferred
+        slots = [slot for slot in unjudged if any(self._sent_grade(owner, slot) is None for owner in record.ids)]
+        if slots:
+            self._report(lost, slots, [], now)
 
     def _grades_at(self, owners: Owners, slot: int, write_quorum: int) -> list[int]:
         """Return the grades of a slot's owners. One that stays counts as complete, although nobody waited for it."""
