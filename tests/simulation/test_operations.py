@@ -9,6 +9,7 @@ from zephyr.chaos.sim.operations.steps import CLUSTERS, NAMED, SETTLED, Step, pa
 from zephyr.chaos.sim.operations.world import World
 from zephyr.protocol.events import StateSpent
 from zephyr.replication.repair import restore, restore_evidence
+from zephyr.replication.repair.transfer import TransferContext
 
 # The search copies its process, in which the workers of pytest have a thread.
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
@@ -49,6 +50,40 @@ def test_a_leaving_owner_that_restarts_reports_no_loss_of_what_the_new_owners_ha
 def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
+
+
+@pytest.mark.nightly
+def test_an_owner_that_exits_without_a_hand_off_after_a_kill_excuses_a_stale_value():
+    result = played("3 cut-etcd:n1 kill:n2 term:n1@copy+")
+    assert (result.failure, Excuse.ONLY_STALE_OWNER in result.excuses) == ("", True)
+
+
+@pytest.mark.nightly
+def test_a_paused_owners_value_may_return_only_if_the_ghost_of_an_unconfirmed_value_is_forgotten(monkeypatch):
+    sequence = "3 pause:n1 term-all kill:n2@copy"
+    result = played(sequence)
+    assert (result.failure, Excuse.FORGOTTEN_WRITE in result.excuses) == ("", True)
+    monkeypatch.setattr(TransferContext, "remember", lambda *_: None)
+    assert played(sequence).failure.startswith("revived")
+
+
+@pytest.mark.nightly
+def test_a_full_stop_before_a_dead_owners_writes_are_copied_reports_their_loss():
+    result = played("3 cut-etcd:n1 kill:n2 term-all@copy+")
+    assert (result.failure, result.excuses) == ("", {Excuse.KILL_AND_RESTART})
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    "text",
+    [
+        pytest.param("3 add pause:n1@switch term:n2@switch+", id="a new owner rejects a recent write"),
+        pytest.param("4 kill:n1 start:n1@copy pause:n2@copy", id="an empty owner fetches from a paused one"),
+        pytest.param("4 drain:n1 cut-etcd:n1@copy term:n2", id="only gossip tells of a return"),
+    ],
+)
+def test_a_read_may_wait_while(text):
+    assert played(text).failure == ""
 
 
 @pytest.mark.nightly

@@ -35,6 +35,8 @@ ROUNDS_MAX: Final = 10
 GROUPS: Final = 4
 TIMEOUT_S: Final = 0.25
 """Of each request. It is short, so that a round in which requests fail takes little time."""
+WHOLE_TIMEOUT_S: Final = 0.5
+"""Of a read that must not fail. It may wait 255 ms for an owner that has just started, and rejects a recent write."""
 ANSWER_MAX_S: Final = 5.0
 LOOK_S: Final = 0.005
 _LARGE: Final = b"large"
@@ -49,7 +51,8 @@ class Excuse(enum.Enum):
     OWNERS_KILLED = "lost: two owners of the key were killed, or the only one that had it"
     KILL_AND_RESTART = "lost: an owner was killed, and too few of the others kept running or saved the key"
     SPLIT_BRAIN = "lost or stale: without etcd, a node without a file started alone and founded a cluster"
-    ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed"
+    ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed or left without a hand-off"
+    FORGOTTEN_WRITE = "stale: a paused owner missed a write, one that had it was killed, and the last has forgotten it"
     LATE_HAND_OFF = "lost or stale: the drain timeout ended the hand-off of the last owner that had the write"
     LATE_HAND_OFF_AND_RESTART = "lost: the drain timeout ended a hand-off, and too few of the others saved the key"
     MISSED_STOP = "lost: a member that had not heard of a stop kept running, and removed the owners that saved"
@@ -82,6 +85,8 @@ class _Key:
     """Whether a holder has stopped since all owners had it."""
     stale: set[bytes] = field(default_factory=set)
     """Older values that running nodes still had, in their stores or as hints, when its last holder was lost."""
+    behind: dict[NodeId, bytes] = field(default_factory=dict)
+    """The older records that paused nodes had when a holder was killed, until those nodes save them in a file."""
     missed: frozenset[bytes] = frozenset()
     """The values that an owner was made to miss."""
     is_late: bool = False
@@ -206,7 +211,7 @@ class Keys:
         total = int(1.2 * remembered * max(1, len(self._world.ids) / self._world.settings.replicas))
         self._ask([WriteRequest(b"many/%d/%d" % (self._round, number), None) for number in range(total)])
 
-    def _ask(self, requests: list[Request], without: NodeId = "") -> list[Outcome]:
+    def _ask(self, requests: list[Request], without: NodeId = "", timeout_s: float = TIMEOUT_S) -> list[Outcome]:
         """Send requests through the next node, and return their outcomes. None if no node runs."""
         world = self._world
         if not (node_ids := [node_id for node_id in world.running() if node_id != without]):
@@ -214,7 +219,7 @@ class Keys:
         self._turn += 1
         simulated, until_s = world.nodes[node_ids[self._turn % len(node_ids)]], world.now_s + ANSWER_MAX_S
         for request in requests:
-            request.timeout_s = TIMEOUT_S
+            request.timeout_s = timeout_s
         tickets = [world.submit(simulated.host, request) for request in requests]
         while not simulated.stopped and not all(isinstance(it, Outcome) or it in world.outcomes for it in tickets):
             if world.now_s > until_s:
@@ -240,6 +245,7 @@ class Keys:
     def note_exit(self, node_id: NodeId) -> None:
         """Take note of a node that has stopped gracefully."""
         for key in self._keys.values():
+            key.behind.pop(node_id, None)
             key.has_restarted |= node_id in key.holders
             key.has_restarted_since |= key.has_late_loss and node_id in key.holders
 
@@ -251,6 +257,7 @@ class Keys:
             if node_id in key.holders:
                 key.holders.remove(node_id)
                 key.kills += is_kill
+                key.behind |= self._older_records(key, self._world.paused - {node_id}) if is_kill else {}
                 key.has_restarted |= not is_kill
                 key.has_late_loss |= is_late
                 key.has_restarted_since |= is_late and key.holders <= self._only_in_file(key)
@@ -286,12 +293,30 @@ class Keys:
                 key.has_late_loss = key.has_restarted_since = key.is_stop_missed = False
 
     def _stale_values(self, key: _Key) -> set[bytes]:
-        hosts = (*self._world.running(), *self._world.paused)
-        records = [self._world.node(host).store.stored(key_slot(key.name), key.name) for host in hosts]
-        older = [item for item in records if item and record_version(item) < key.version]
+        return set(
+            map(self._value_of, self._older_records(key, (*self._world.running(), *self._world.paused)).values())
+        )
+
+    def _older_records(self, key: _Key, hosts: Iterable[NodeId]) -> dict[NodeId, bytes]:
+        records = {host: self._world.node(host).store.stored(key_slot(key.name), key.name) for host in hosts}
         return {
-            self._written.get(record_version(it)) or record_value(it) for it in older if not record_is_tombstone(it)
+            host: it
+            for host, it in records.items()
+            if it and record_version(it) < key.version and not record_is_tombstone(it)
         }
+
+    def _value_of(self, record: bytes) -> bytes:
+        return self._written.get(record_version(record)) or record_value(record)
+
+    def _is_forgotten(self, key: _Key, value: bytes) -> bool:
+        """Return whether a paused owner had this value, and a restarted one has lost the ghost that kept it out.
+
+        An unconfirmed value leaves a ghost, but a file can have more values than its node has room for ghosts.
+        """
+        records = [record for record in key.behind.values() if self._value_of(record) == value]
+        logs = [node.store.forgotten for node in self._world.running().values() if node.restore.unconfirmed]
+        is_hidden = any(log.may_hide(key_slot(key.name), record) for log in logs for record in records)
+        return is_hidden and key.is_weak and key.kills > 0 and key.has_restarted
 
     def _owners(self, key: _Key, record: RingRecord | None) -> tuple[NodeId, ...]:
         """Return the owners whose data is read."""
@@ -311,7 +336,8 @@ class Keys:
         requests = [self._question(key) for key in keys]
         for request in requests:
             request.quorum = quorum
-        for key, request, outcome in zip(keys, requests, self._ask(requests), strict=False):
+        outcomes = self._ask(requests, timeout_s=WHOLE_TIMEOUT_S if is_whole else TIMEOUT_S)
+        for key, request, outcome in zip(keys, requests, outcomes, strict=False):
             if outcome.failure is None:
                 self._judge(key, self._answer(key, request, outcome))
             elif is_whole:
@@ -336,10 +362,8 @@ class Keys:
             self.excuses.add(Excuse.SPLIT_BRAIN)
         elif key.is_gone and key.is_late and (value is None or value in key.stale):
             self.excuses.add(Excuse.LATE_HAND_OFF)
-        elif value is not None and value in key.stale:
-            self.excuses.add(Excuse.ONLY_STALE_OWNER)
         elif value is not None:
-            raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
+            self.excuses.add(self._excuse_of_stale(key, value))
         elif key.is_gone or (key.is_weak and key.kills > 1):
             self.excuses.add(Excuse.MISSED_STOP if key.is_stop_missed else Excuse.OWNERS_KILLED)
         elif key.is_weak and key.kills and key.has_restarted:
@@ -352,6 +376,13 @@ class Keys:
         else:
             raise ViolationError(f"lost: {key.name.decode()}")
         self.lost_with_nodes.add(key.name)
+
+    def _excuse_of_stale(self, key: _Key, value: bytes) -> Excuse:
+        if value in key.stale:
+            return Excuse.ONLY_STALE_OWNER
+        if self._is_forgotten(key, value):
+            return Excuse.FORGOTTEN_WRITE
+        raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
 
     def _judge_failure(self, key: _Key, detail: str, record: RingRecord) -> str:
         owners, running = self._owners(key, record), self._world.running()

@@ -323,8 +323,14 @@ class Play:
             self.keys.note_loss(node_id, self.record, is_kill=True)
         elif self._stop_saved_s.get(node_id, -inf) > self._started_s[by] and node_id in self.world.files:
             self.keys.note_missed_stop(node_id, self.record)
-        elif node_id in self.world.down() and node_id in self.world.files:  # It has saved, and its place was not kept.
+        elif self._has_left(node_id):  # Its place was not kept.
             self.keys.note_loss(node_id, self.record, is_kill=False)
+
+    def _has_left(self, node_id: NodeId) -> bool:
+        """Return whether a node has saved and exited, or has said goodbye and is about to."""
+        if node := self.world.running().get(node_id):
+            return node.swim.is_leaving
+        return node_id in self.world.down() and node_id in self.world.files
 
     def _note_exit(self, node_id: NodeId, reason: str) -> None:
         world = self.world
@@ -392,18 +398,32 @@ class Play:
         return 2 * len(set(members) & set(self.world.running())) > len(members)
 
     def _is_check_held_up(self) -> bool:
-        """Return whether the check of a file waits for a paused member, which has yet to be removed."""
+        """Return whether a restarted owner waits for a paused member, which has yet to be removed.
+
+        It does so to check its file, or to fetch its slots, and counts for no read until then.
+        """
         is_member_paused = self.record is not None and not self.world.paused.isdisjoint(self.record.ids)
-        return is_member_paused and any(node.restore.is_checking for node in self.world.running().values())
+        nodes = self.world.running().values()
+        is_fetching = (
+            self.record is not None
+            and self.record.step == "settled"
+            and not all(node.rebalancing.is_done for node in nodes)
+        )
+        return is_member_paused and (is_fetching or any(node.restore.is_checking for node in nodes))
 
     def _has_unconfirmed(self) -> bool:
         """Return whether an owner has yet to reconnect to etcd. Requests wait for that, but not the short ones here."""
         world = self.world
         return any(node.ownership.state(world.instant(host)) == "unconfirmed" for host, node in world.running().items())
 
+    def _has_unheard(self) -> bool:
+        """Return whether a node has yet to hear that an owner is back. Without etcd, only gossip tells it."""
+        rows = [row for node in self.world.running().values() for row in node.view.members]
+        return any(row.in_ring and row.gossip == "left" for row in rows)
+
     def _become_whole(self) -> None:
         world, until_s = self.world, self.world.now_s + SETTLE_MAX_S
-        while world.loading or world.signalled or not self._is_calm() or self._has_unconfirmed():
+        while world.loading or world.signalled or not self._is_calm() or self._has_unconfirmed() or self._has_unheard():
             if world.now_s > until_s:
                 reasons = [f"{node_id}: {why}" for node_id, node in world.running().items() for why in node.readiness()]
                 raise ViolationError(f"unready: {'; '.join(reasons) or self.record}")
