@@ -87,6 +87,20 @@ def test_a_read_may_wait_while(text):
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("text", ["3 add pause:n1@copy term-all@copy", "4 kill:n1 pause:n2@switch term-all@switch+"])
+def test_a_paused_member_that_outlasts_a_handoff_has_missed_the_stop(text):
+    result = played(text)
+    assert result.failure == ""
+    assert Excuse.MISSED_STOP in result.excuses
+
+
+@pytest.mark.nightly
+def test_a_key_may_miss_if_an_owner_gets_only_the_version_of_an_unknown_write():
+    result = played("3 add kill:n4@switch pause:n1@switch")
+    assert (result.failure, result.excuses) == ("", {Excuse.UNKNOWN_WRITE})
+
+
+@pytest.mark.nightly
 def test_all_shares_together_play_every_sequence():
     def sequences(share):
         """Search a world in which each moment has three steps, and no two situations are equal."""

@@ -97,6 +97,8 @@ class _Key:
     or all others had yet to check the files of an earlier stop."""
     is_stop_missed: bool = False
     """Whether a member that missed a stop has removed a holder since all owners had it."""
+    unaware: set[NodeId] = field(default_factory=set)
+    """The nodes without the write that were paused while a holder gave up its hand-off, and saved unrecorded."""
     is_read: bool = True
 
     @property
@@ -274,6 +276,18 @@ class Keys:
             key.is_stop_missed |= node_id in key.holders
         self.note_loss(node_id, record, is_kill=True)
 
+    def note_unheard_save(self, node_id: NodeId) -> None:
+        """Take note of a node that has saved without a record at its drain timeout, while only paused nodes stay."""
+        for key in self._keys.values():
+            if node_id in key.holders:
+                key.unaware |= self._world.paused - key.holders
+
+    def note_ring_change(self, by: NodeId) -> None:
+        """Take note of a node that has changed the ring. If it has missed a stop, the stopped nodes count as dead."""
+        for key in self._keys.values():
+            if by in key.unaware and by not in key.holders:
+                key.is_gone = key.is_stop_missed = True
+
     def _only_in_file(self, key: _Key) -> set[NodeId]:
         """Return the running nodes that can have a write only in the unchecked part of their files."""
         return {
@@ -291,6 +305,7 @@ class Keys:
             if owners and key.holders.intersection(in_sync).issuperset(owners):
                 key.kills, key.is_weak, key.is_gone, key.has_restarted = 0, False, False, False
                 key.has_late_loss = key.has_restarted_since = key.is_stop_missed = False
+                key.unaware.clear()
 
     def _stale_values(self, key: _Key) -> set[bytes]:
         return set(
@@ -370,7 +385,7 @@ class Keys:
             self.excuses.add(Excuse.KILL_AND_RESTART)
         elif key.is_weak and key.has_restarted_since:
             self.excuses.add(Excuse.LATE_HAND_OFF_AND_RESTART)
-        elif key.unknown and key.name in self._world.dropped:
+        elif key.unknown and (key.name in self._world.dropped or self._has_newer_ghost(key)):
             self.excuses.add(Excuse.UNKNOWN_WRITE)
             return
         else:
@@ -383,6 +398,12 @@ class Keys:
         if self._is_forgotten(key, value):
             return Excuse.FORGOTTEN_WRITE
         raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
+
+    def _has_newer_ghost(self, key: _Key) -> bool:
+        """Return whether a node knows the version of a write after the acknowledged one, but not its value."""
+        slot, now_unix_ms = key_slot(key.name), self._world.instant().unix_ms
+        known = [node.store.current(slot, key.name, now_unix_ms) for node in self._world.running().values()]
+        return any(not record and mark > key.version for record, mark in known)
 
     def _judge_failure(self, key: _Key, detail: str, record: RingRecord) -> str:
         owners, running = self._owners(key, record), self._world.running()

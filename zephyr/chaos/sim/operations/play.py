@@ -316,6 +316,8 @@ class Play:
         for node_id in () if self.record is None else self.record.holder_ids:
             if record.owner_place(node_id) is None:
                 self._note_removal(node_id, record.by)
+        if self.record is not None and (record.step, record.holder_ids) != (self.record.step, self.record.holder_ids):
+            self.keys.note_ring_change(record.by)
         self.record = record
 
     def _note_removal(self, node_id: NodeId, by: NodeId) -> None:
@@ -346,6 +348,8 @@ class Play:
         absence = None if node.record is None else node.record.absence
         if has_waited and (absence is None or not absence.stops(node.member)):  # Its hand-off has run out of time.
             is_late = not set(world.running()) <= set(world.signalled)
+            if not is_late and not is_full_stop and node_id in world.files:
+                self.keys.note_unheard_save(node_id)
             self.keys.note_loss(node_id, node.record, is_kill=False, is_late=is_late)
         world.end(node_id)
         if not world.signalled and self._release_s < inf:
