@@ -23,8 +23,10 @@ from tests.support.api.page_documents import (
     silence,
     views,
 )
-from tests.support.api.turnover_script import Script
 from tests.support.processes.debug_browser import LAPTOP, take_pictures
+from tests.support.simulation.cluster import start_cluster
+from zephyr.chaos.sim.admin import debug_cluster
+from zephyr.chaos.sim.machines import MachineSimulation
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
 
@@ -111,7 +113,11 @@ async def test_a_past_loss_is_a_dated_line_without_a_colour(new_page, values, te
 
 
 async def test_nodes_that_are_down_are_blue_and_no_fault_is_behind_a_link(new_page):
-    backend = Backend(Script("kill n4, kill n5").document())
+    simulated = start_cluster(5, kind=MachineSimulation)
+    for node in ("n4", "n5"):
+        simulated.crash(node)
+        simulated.wait(20)
+    backend = Backend(await asyncio.to_thread(debug_cluster, simulated, "n1"))  # It runs a loop of its own.
     page, seen = await open_page(new_page, backend)
     await expect(page.locator(".banner.down h2")).to_have_text("Healed, but 2 of 5 nodes are down")
     await expect(page.locator(".nodes tr.down .name")).to_have_text(["n4", "n5"])
