@@ -80,7 +80,8 @@ class Clients:
 
     async def _try(self, name, key):
         began_s = self.cluster.now_s
-        errors = await (self._command if name in SHAPES else self._route)(name, key)
+        send = self._command if name in SHAPES else self._stream if name == "changes" else self._route
+        errors = await send(name, key)
         return self.cluster.now_s - began_s, *errors
 
     async def _command(self, name, key):
@@ -100,6 +101,14 @@ class Clients:
         answers.append(await client.ask("POST", f"/kv/{COUNTER}?incr=1"))
         client.close()
         return [answer.body if answer.status >= 300 else "" for answer in answers]
+
+    async def _stream(self, _name, _key):
+        """A stream has no end, and so no write behind it. Its first event must come in time."""
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.http_port)
+        writer.write(b"GET /changes?prefix=key HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        said = await reader.readuntil(b"}")
+        writer.close()
+        return ["" if b'data: {"sent_ms"' in said else said, ""]
 
 
 def keep_incrementing(cluster):
