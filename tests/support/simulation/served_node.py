@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from tests.support.api.http_server import PATIENT, an_api
+from zephyr.api import client_socket
 from zephyr.api.resp.server import RedisApi
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import parse_address
@@ -84,8 +85,11 @@ class _Backend(NodeDriver):
 def run_served(cluster, node_id, monkeypatch, client):
     """Run `client(redis_port, http_port)` against a node of a `ServingSimulation`, and return its result."""
     for name, module in list(sys.modules.items()):
-        if name.startswith("zephyr.api.") and vars(module).get("monotonic_s") is monotonic_s:
+        if name.startswith(("zephyr.api.", "zephyr.system.pauses")) and vars(module).get("monotonic_s") is monotonic_s:
             monkeypatch.setattr(module, "monotonic_s", lambda: cluster.now_s)
+    # The kernel measures these in real time. On a busy machine, a connection would seem to have waited for seconds.
+    monkeypatch.setattr(client_socket, "age_s", lambda _transport: 0.0)
+    monkeypatch.setattr(client_socket, "unreachable_s", lambda _transport: 0.0)
 
     async def serve():
         node = cluster.node(node_id)
