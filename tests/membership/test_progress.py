@@ -24,6 +24,8 @@ RING = b"r" * 16
         (b"short", ProgressReport()),
         (RING + b"\x01", ProgressReport(RING, True, 0, 5)),
         (RING + b"\x00\x00\x00\x01\x02 and later fields", ProgressReport(RING, False, 258, 5)),
+        (RING + bytes(5) + b"\x01", ProgressReport(RING, asked_s=5, misses_members=True)),
+        (RING + bytes(6) + b"\x01", ProgressReport(RING, asked_s=5, knows_loss=True)),
     ],
 )
 def test_payloads_of_all_versions_are_read(payload, report):

@@ -74,6 +74,12 @@ def test_a_full_stop_before_a_dead_owners_writes_are_copied_reports_their_loss()
 
 
 @pytest.mark.nightly
+def test_no_node_rules_a_loss_out_while_the_report_is_on_its_way():
+    result = played("3-one-copy drain:n1 term-all@switch kill:n2@switch")
+    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
+
+
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "text",
     [

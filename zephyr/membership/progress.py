@@ -6,6 +6,7 @@ Members report this in the payload of their gossip acks:
     1 byte     1 while the member copies data
     4 bytes    a count that rises while its copying advances; from cluster version 2 on
     1 byte     optional: 1 while the member waits for some member of an absence to return
+    1 byte     optional: 1 while the member has a report of lost data
 
 Probes bring in about one report a second. Code that needs them sooner calls `RingProgress.watch`. The members that it
 waits for are then pinged at once, and again after pauses that double.
@@ -54,10 +55,13 @@ class ProgressReport(NamedTuple):
     """Monotonic second of the ping that the member answered."""
     misses_members: bool = False
     """Whether the member has not heard of the return of some member of the record's absence."""
+    knows_loss: bool = False
+    """Whether the member has a report of lost data. That report travels by TCP, and may arrive after the ack."""
 
     def encode(self) -> bytes:
         """Return the payload of an ack."""
-        count, more = (self.copied & 0xFFFFFFFF).to_bytes(_COUNT_BYTES), b"\x01" if self.misses_members else b""
+        count = (self.copied & 0xFFFFFFFF).to_bytes(_COUNT_BYTES)
+        more = bytes([self.misses_members, self.knows_loss]).rstrip(b"\0")
         return self.ring_version + bytes([self.is_copying]) + count + more
 
 
@@ -66,7 +70,7 @@ def decode_report(payload: bytes, asked_s: float) -> ProgressReport:
     version, rest = payload[:RING_VERSION_BYTES], payload[RING_VERSION_BYTES:]
     count, more = rest[1 : 1 + _COUNT_BYTES], rest[1 + _COUNT_BYTES :]
     return (
-        ProgressReport(version, rest[0] == 1, int.from_bytes(count), asked_s, more[:1] == b"\x01")
+        ProgressReport(version, rest[0] == 1, int.from_bytes(count), asked_s, more[:1] == b"\x01", more[1:2] == b"\x01")
         if rest
         else ProgressReport()
     )
@@ -110,11 +114,12 @@ class RingProgress:
         """Monotonic second at which the budget has covered all pings so far."""
 
     def publish(
-        self, ring_version: RingVersion, *, is_copying: bool, copied: int = 0, misses_members: bool = False
-    ) -> None:
+        self, ring_version: RingVersion, *, is_copying: bool, copied: int = 0, misses_members: bool = False,
+        knows_loss: bool = False,
+    ) -> None:  # fmt: skip
         """Set this node's own report."""
-        if (ring_version, is_copying, copied) != self.own[:3] or misses_members != self.own.misses_members:
-            self.own = ProgressReport(ring_version, is_copying, copied, misses_members=misses_members)
+        if (ring_version, is_copying, copied, -inf, misses_members, knows_loss) != self.own:
+            self.own = ProgressReport(ring_version, is_copying, copied, -inf, misses_members, knows_loss)
             self._swim.set_ack_payload(self.own.encode())
 
     def report(self, node_id: NodeId) -> ProgressReport:

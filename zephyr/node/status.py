@@ -237,8 +237,10 @@ def of_data_loss(repair: BackgroundRepair, reconciler: Reconciler, view: Cluster
     is_settled = (
         record.step == "settled" and bool(owners) and all(row.gossip == "alive" and row.routable for row in owners)
     )
-    are_others_done = all(reconciler.progress.has_copied(item) for item in record.ids if item != reconciler.settings.id)
-    is_assessed = is_settled and are_others_done and repair.audit.is_idle and not repair.is_copying
+    progress, others = reconciler.progress, [item for item in record.ids if item != reconciler.settings.id]
+    are_all_done = all(map(progress.has_copied, others)) and repair.audit.is_idle and not repair.is_copying
+    is_report_due = not reports and any(progress.report(item).knows_loss for item in others)
+    is_assessed = is_settled and are_all_done and not is_report_due
     return DataLossStatus(reports, is_assessed, reconciler.witness.starts)
 
 

@@ -57,6 +57,10 @@ class LossReport(Struct, frozen=True):
         """The other slots that may have lost acknowledged writes."""
         return self.affected & ~self.lost
 
+    def is_current(self, now_unix_ms: int) -> bool:
+        """Return whether the report is not yet forgotten."""
+        return abs(now_unix_ms - self.last_unix_ms) < RETENTION_MS
+
     def state_of(self, slot: int) -> Literal["lost", "at-risk", ""]:
         """Return how a slot is affected."""
         return "lost" if self.lost >> slot & 1 else "at-risk" if self.affected >> slot & 1 else ""
@@ -89,7 +93,7 @@ def slot_share(slots: int) -> float:
 
 def merge_reports(reports: Iterable[LossReport], now_unix_ms: int) -> tuple[LossReport, ...]:
     """Return one report for each incident that is not yet forgotten, the oldest first."""
-    current = [item for item in reports if abs(now_unix_ms - item.last_unix_ms) < RETENTION_MS]
+    current = [item for item in reports if item.is_current(now_unix_ms)]
     merged: list[LossReport] = []
     for report in sorted(current, key=lambda item: item.first_unix_ms):
         if merged and report.first_unix_ms <= merged[-1].last_unix_ms + INCIDENT_GAP_MS:

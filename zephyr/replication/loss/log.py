@@ -53,6 +53,10 @@ class LossLog:
         """Return the reports that have not expired."""
         return merge_reports(self.reports, now_unix_ms)
 
+    def has_current(self, now_unix_ms: int) -> bool:
+        """Return whether any report has not expired. It is cheap enough for each turn of a node."""
+        return len(self.reports) > 0 and any(report.is_current(now_unix_ms) for report in self.reports)
+
     def add(self, reports: Iterable[LossReport], now: Instant) -> None:
         """Merge findings of this node, or reports of another."""
         merged = merge_reports([*self.reports, *reports], now.unix_ms)
