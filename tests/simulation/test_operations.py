@@ -1,12 +1,16 @@
 """The enumeration of an operator's actions: its named sequences, its shares, and bugs that it must catch."""
 
+from dataclasses import replace
+
 import pytest
 
+from zephyr.chaos.sim.operations import world
 from zephyr.chaos.sim.operations.keys import Excuse
 from zephyr.chaos.sim.operations.play import Play
 from zephyr.chaos.sim.operations.search import WHOLE, Result, Search, judge, play_branch
 from zephyr.chaos.sim.operations.steps import CLUSTERS, NAMED, SETTLED, Step, parse_sequence
-from zephyr.chaos.sim.operations.world import World
+from zephyr.chaos.sim.operations.world import World, settings_for
+from zephyr.config import Settings
 from zephyr.protocol.events import StateSpent
 from zephyr.replication.repair import restore, restore_evidence
 from zephyr.replication.repair.transfer import TransferContext
@@ -98,6 +102,19 @@ def test_a_paused_member_that_outlasts_a_handoff_has_missed_the_stop(text):
     result = played(text)
     assert result.failure == ""
     assert Excuse.MISSED_STOP in result.excuses
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("drain_timeout", "excuses"), [(6.0, {Excuse.LATE_HAND_OFF}), (Settings().drain_timeout, set())]
+)
+@pytest.mark.parametrize("steps", ["cut-etcd:n1 add term:n1@copy", "term:n1 pause:n2@switch term:n3@switch"])
+def test_only_copies_are_lost_behind_a_ring_change_only_with_a_short_drain_timeout(
+    monkeypatch, steps, drain_timeout, excuses
+):
+    monkeypatch.setattr(world, "settings_for", lambda it: replace(settings_for(it), drain_timeout=drain_timeout))
+    result = played(f"3-one-copy {steps}")
+    assert (result.failure, result.excuses - {Excuse.OWNERS_KILLED}) == ("", excuses)
 
 
 @pytest.mark.nightly

@@ -32,6 +32,7 @@ from zephyr.chaos.sim.operations.steps import (
     Step,
 )
 from zephyr.chaos.sim.operations.world import World, has_unchecked
+from zephyr.membership.stopping import LAST_CHANCE_SHARE
 from zephyr.node.shutdown import GOODBYE_S
 from zephyr.protocol.events import DrainRequested, StopRequested
 from zephyr.protocol.model import NodeId
@@ -80,6 +81,10 @@ class Play:
         """The nodes that have saved in a full stop, or in one that no record could show -> the second of their exit."""
         self._unrecordable: set[NodeId] = set()
         """The stopping nodes for which, at some time, no node that stays could change the record."""
+        self._held_up: set[NodeId] = set()
+        """The stopping nodes that have had to wait for a ring change."""
+        self._served_s: dict[NodeId, float] = {}
+        """The stopping nodes -> the last second at which they had not given up their slots."""
         self._clusters: set[int] = set()
         world.on_start = self._on_start
         for number in range(1, cluster.nodes + 1):
@@ -295,6 +300,10 @@ class Play:
             is_told = self._has_order or (node_id in self._ever_paused and record is not None and record.full_stop)
             if is_told and node_id not in world.signalled and node._shutdown.has_begun:  # noqa: SLF001
                 world.signalled[node_id] = world.now_s
+            if node_id in world.signalled and not node.ownership.is_retired:
+                self._served_s[node_id] = world.now_s
+                if self.record is not None and self.record.step != "settled":
+                    self._held_up.add(node_id)
             if simulated.stopped:
                 self._note_exit(node_id, simulated.stopped)
             elif world.now_s > world.signalled.get(node_id, inf) + world.settings.drain_timeout + EXIT_LATE_S:
@@ -346,8 +355,9 @@ class Play:
         self._stop_saved_s[node_id] = world.now_s if is_full_stop or node_id in self._unrecordable else -inf
         has_waited = world.now_s > world.signalled[node_id] + world.settings.drain_timeout - GOODBYE_S
         absence = None if node.record is None else node.record.absence
-        if has_waited and (absence is None or not absence.stops(node.member)):  # Its hand-off has run out of time.
-            is_late = not set(world.running()) <= set(world.signalled)
+        is_crowded_out = not is_full_stop and self._is_crowded_out(node_id)
+        if (has_waited or is_crowded_out) and (absence is None or not absence.stops(node.member)):  # Time has run out.
+            is_late = is_crowded_out or not set(world.running()) <= set(world.signalled)
             if not is_late and not is_full_stop and node_id in world.files:
                 self.keys.note_unheard_save(node_id)
             self.keys.note_loss(node_id, node.record, is_kill=False, is_late=is_late)
@@ -355,8 +365,18 @@ class Play:
         if not world.signalled and self._release_s < inf:
             self._release_s = world.now_s
 
+    def _is_crowded_out(self, node_id: NodeId) -> bool:
+        """Return whether another ring change has taken the time in which a node could hand off its only copies."""
+        world, settings = self.world, self.world.settings
+        if settings.replicas > 1 or node_id not in self._held_up or world.nodes.keys() <= world.signalled.keys():
+            return False
+        span_s = settings.drain_timeout - GOODBYE_S - settings.shutdown_delay
+        last_chance_s = world.signalled[node_id] + settings.shutdown_delay + LAST_CHANCE_SHARE * span_s
+        return self._served_s[node_id] + LOOK_S >= last_chance_s
+
     def _on_start(self, node_id: NodeId) -> None:
         self._started_s[node_id] = self.world.now_s
+        self._held_up.discard(node_id)
         if self._meets_earlier_ring(node_id):
             self.keys.note_missed_stop(node_id, self.record)
         self._unrecordable.discard(node_id)
