@@ -57,6 +57,12 @@ def test_killing_all_owners_excuses_a_loss():
 
 
 @pytest.mark.nightly
+def test_an_owner_that_was_removed_while_paused_stays_lost_in_an_unfinished_ring_change():
+    result = played("3-one-copy pause:n1 etcd-stop resume")
+    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
+
+
+@pytest.mark.nightly
 def test_an_owner_that_exits_without_a_hand_off_after_a_kill_excuses_a_stale_value():
     result = played("3 cut-etcd:n1 kill:n2 term:n1@copy+")
     assert (result.failure, Excuse.ONLY_STALE_OWNER in result.excuses) == ("", True)

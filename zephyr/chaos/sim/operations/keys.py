@@ -297,9 +297,12 @@ class Keys:
         }
 
     def note_settled(self, record: RingRecord | None) -> None:
-        """Forget the kills before a key was at all its owners again."""
+        """Forget the kills before a key was at all its owners again. One that the ring has given up does not count."""
         self.follow()
-        in_sync = [node_id for node_id, node in self._world.running().items() if node.rebalancing.is_done]
+        lost = () if record is None else record.holders.lost
+        in_sync = [
+            host for host, node in self._world.running().items() if node.rebalancing.is_done and host not in lost
+        ]
         for key in self._keys.values():
             owners = self._owners(key, record)
             if owners and key.holders.intersection(in_sync).issuperset(owners):
