@@ -24,7 +24,8 @@ from zephyr.store.record import record_version
         ((IN_SYNC, NEWER), 0, NEWER),
         ((NOTHING, NOTHING), 0, NOTHING),
         ((NOTHING, NOTHING), 2, NOTHING),
-        ((IN_FILE, STAYED_WITHOUT), 2, NOTHING),
+        ((IN_FILE, STAYED_WITHOUT), 2, STAYED_WITHOUT),
+        ((NOTHING, STAYED_WITHOUT), 2, NOTHING),
     ],
 )
 def test_a_saved_value_needs_an_owner_in_sync_or_a_majority_of_files_and_no_veto(statements, files_needed, evidence):

@@ -124,6 +124,12 @@ def test_only_copies_are_lost_behind_a_ring_change_only_with_a_short_drain_timeo
 
 
 @pytest.mark.nightly
+def test_values_that_are_dropped_because_an_owner_stayed_up_without_them_are_reported():
+    result = played("3-no-etcd drain:n1 pause:n1@copy term-all@copy")
+    assert (result.failure, result.excuses) == ("", {Excuse.LATE_HAND_OFF})
+
+
+@pytest.mark.nightly
 def test_a_key_may_miss_if_an_owner_gets_only_the_version_of_an_unknown_write():
     result = played("3 add kill:n4@switch pause:n1@switch")
     assert (result.failure, result.excuses) == ("", {Excuse.UNKNOWN_WRITE})

@@ -263,7 +263,7 @@ class Rebalancing:
         self.resumed.update(slots)
 
     def forget_resumed(self, slots: Iterable[int]) -> None:
-        """Note that entries of these slots in the state file were dropped unchecked."""
+        """Note that entries of these slots in the state file were dropped, although they may be acknowledged."""
         self.resumed.difference_update(slots)
 
     def refetch(self, now: Instant) -> None:

@@ -29,7 +29,7 @@ from zephyr.protocol.pages import SlotPart
 from zephyr.protocol.peer import Status
 from zephyr.replication.pacing import RESTORE, spread
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, give_evidence, weigh
+from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, STAYED_WITHOUT, give_evidence, weigh
 from zephyr.replication.repair.saved_pages import Leftover, SavedPage, SavedPages
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.store.pages import current_parts, without_barred_keys
@@ -256,13 +256,15 @@ class Restore:
                 dropped.add(key)
                 if evidence == NEWER and not part.is_outdated_everywhere(number):
                     self._transfers.remember(saved.slot, key, version, now)
-            elif evidence == NOTHING and part.lacks_owner:
+            elif evidence in (NOTHING, STAYED_WITHOUT) and part.lacks_owner:
                 waiting.add(key)
                 dropped.add(key)
-            elif evidence == NOTHING:
+            elif evidence in (NOTHING, STAYED_WITHOUT):
                 self.unconfirmed += 1
                 dropped.add(key)
                 self._transfers.remember(saved.slot, key, version, now)
+                if evidence == STAYED_WITHOUT:  # A majority may have acknowledged it, which the loss audit must know.
+                    self._rebalancing.forget_resumed([saved.slot])
         self.kept += len(part.keys) - len(dropped)
         if waiting:
             undecided.append(SlotPart(saved.slot, saved.entries, saved.used_ms).only(waiting))

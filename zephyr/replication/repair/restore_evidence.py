@@ -168,6 +168,7 @@ def give_evidence(
 def weigh(answers: list[bytes], number: int, files_needed: int) -> int:
     """Return `NEWER` for an outdated value, `NOTHING` for an unconfirmed one, and otherwise why it is kept.
 
+    `STAYED_WITHOUT` stands for an unconfirmed value that enough files have.
     `number` is the value's position in the other owners' answers. `files_needed` includes this node's file, and is 0 if
     files do not count.
     """
@@ -181,7 +182,9 @@ def weigh(answers: list[bytes], number: int, files_needed: int) -> int:
         files += statement == IN_FILE
     if is_held:
         return IN_SYNC
-    return IN_FILE if 0 < files_needed <= files and not is_vetoed else NOTHING
+    if not 0 < files_needed <= files:
+        return NOTHING
+    return STAYED_WITHOUT if is_vetoed else IN_FILE
 
 
 def _hash(key: Key) -> bytes:

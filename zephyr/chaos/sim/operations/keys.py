@@ -99,6 +99,8 @@ class _Key:
     """Whether a member that missed a stop has removed a holder since all owners had it."""
     unaware: set[NodeId] = field(default_factory=set)
     """The nodes without the write that were paused while a holder gave up its hand-off, and saved unrecorded."""
+    is_vetoed: bool = False
+    """Whether one of those is an owner."""
     is_read: bool = True
 
     @property
@@ -276,11 +278,15 @@ class Keys:
             key.is_stop_missed |= node_id in key.holders
         self.note_loss(node_id, record, is_kill=True)
 
-    def note_unheard_save(self, node_id: NodeId) -> None:
-        """Take note of a node that has saved without a record at its drain timeout, while only paused nodes stay."""
+    def note_unheard_save(self, node_id: NodeId, record: RingRecord | None) -> None:
+        """Take note of a node that has saved without a record at its drain timeout, while only paused nodes stay.
+
+        Such a file does not count against an owner that has stayed up, so a write that this owner lacks is lost.
+        """
         for key in self._keys.values():
             if node_id in key.holders:
                 key.unaware |= self._world.paused - key.holders
+                key.is_vetoed |= not key.unaware.isdisjoint(self._owners(key, record))
 
     def note_ring_change(self, by: NodeId) -> None:
         """Take note of a node that has changed the ring. If it has missed a stop, the stopped nodes count as dead."""
@@ -307,7 +313,7 @@ class Keys:
             owners = self._owners(key, record)
             if owners and key.holders.intersection(in_sync).issuperset(owners):
                 key.kills, key.is_weak, key.is_gone, key.has_restarted = 0, False, False, False
-                key.has_late_loss = key.has_restarted_since = key.is_stop_missed = False
+                key.has_late_loss = key.has_restarted_since = key.is_stop_missed = key.is_vetoed = False
                 key.unaware.clear()
 
     def _stale_values(self, key: _Key) -> set[bytes]:
@@ -384,6 +390,8 @@ class Keys:
             self.excuses.add(self._excuse_of_stale(key, value))
         elif key.is_gone or (key.is_weak and key.kills > 1):
             self.excuses.add(Excuse.MISSED_STOP if key.is_stop_missed else Excuse.OWNERS_KILLED)
+        elif key.is_vetoed:
+            self.excuses.add(Excuse.LATE_HAND_OFF)
         elif key.is_weak and key.kills and key.has_restarted:
             self.excuses.add(Excuse.KILL_AND_RESTART)
         elif key.is_weak and key.has_restarted_since:

@@ -359,7 +359,7 @@ class Play:
         if (has_waited or is_crowded_out) and (absence is None or not absence.stops(node.member)):  # Time has run out.
             is_late = is_crowded_out or not set(world.running()) <= set(world.signalled)
             if not is_late and not is_full_stop and node_id in world.files:
-                self.keys.note_unheard_save(node_id)
+                self.keys.note_unheard_save(node_id, node.record)
             self.keys.note_loss(node_id, node.record, is_kill=False, is_late=is_late)
         world.end(node_id)
         if not world.signalled and self._release_s < inf:
