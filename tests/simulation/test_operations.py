@@ -69,6 +69,12 @@ def test_an_owner_that_exits_without_a_hand_off_after_a_kill_excuses_a_stale_val
 
 
 @pytest.mark.nightly
+def test_a_deletion_may_be_undone_if_all_owners_that_know_it_exit_before_their_hand_offs_end():
+    result = played("4-no-etcd drain:n1 term:n2@switch term:n3@copy+")
+    assert (result.failure, result.excuses) == ("", {Excuse.LATE_HAND_OFF})
+
+
+@pytest.mark.nightly
 def test_a_paused_owners_value_may_return_only_if_the_ghost_of_an_unconfirmed_value_is_forgotten(monkeypatch):
     sequence = "3 pause:n1 term-all kill:n2@copy"
     result = played(sequence)

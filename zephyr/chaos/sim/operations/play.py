@@ -335,7 +335,13 @@ class Play:
         elif self._stop_saved_s.get(node_id, -inf) > self._started_s[by] and node_id in self.world.files:
             self.keys.note_missed_stop(node_id, self.record)
         elif self._has_left(node_id):  # Its place was not kept.
-            self.keys.note_loss(node_id, self.record, is_kill=False)
+            is_late = self._has_waited(node_id) and not self.world.running().keys() <= self.world.signalled.keys()
+            self.keys.note_loss(node_id, self.record, is_kill=False, is_late=is_late)
+
+    def _has_waited(self, node_id: NodeId) -> bool:
+        """Return whether a node that stops has used up its drain timeout."""
+        world = self.world
+        return world.now_s > world.signalled.get(node_id, inf) + world.settings.drain_timeout - GOODBYE_S
 
     def _has_left(self, node_id: NodeId) -> bool:
         """Return whether a node has saved and exited, or has said goodbye and is about to."""
@@ -353,10 +359,10 @@ class Play:
         self.keys.note_exit(node_id)
         is_full_stop = node.record is not None and node.record.full_stop is not None
         self._stop_saved_s[node_id] = world.now_s if is_full_stop or node_id in self._unrecordable else -inf
-        has_waited = world.now_s > world.signalled[node_id] + world.settings.drain_timeout - GOODBYE_S
         absence = None if node.record is None else node.record.absence
         is_crowded_out = not is_full_stop and self._is_crowded_out(node_id)
-        if (has_waited or is_crowded_out) and (absence is None or not absence.stops(node.member)):  # Time has run out.
+        is_out_of_time = is_crowded_out or self._has_waited(node_id)
+        if is_out_of_time and (absence is None or not absence.stops(node.member)):
             is_late = is_crowded_out or not set(world.running()) <= set(world.signalled)
             if not is_late and not is_full_stop and node_id in world.files:
                 self.keys.note_unheard_save(node_id, node.record)
