@@ -8,6 +8,7 @@ import pytest
 from tests.support.simulation.restarts import (
     KEY,
     OTHER,
+    assert_losses_are_reported,
     forget_deletions,
     is_in_sync,
     read,
@@ -230,6 +231,8 @@ def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
         cluster.node(node_id).store.drop_slot(key_slot(key))
     begin(cluster, "n4", "n5", wait_s=5)
     assert {read(cluster, key) for key in deleted} == {None}
+    cluster.switch_etcd(is_up=True)
+    assert_losses_are_reported(cluster, deleted)  # Nobody can tell them from writes that the owner has missed.
 
 
 # --- a second stop --------------------------------------------------------------------------------------
