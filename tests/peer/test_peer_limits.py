@@ -153,6 +153,19 @@ async def test_a_node_that_was_paused_begins_no_write_whose_caller_may_have_give
     assert n1.transport.counters.served["expired"] == 1
 
 
+@pytest.mark.parametrize("operation", [Operation.UPDATE, Operation.UPDATES])
+async def test_a_node_that_was_paused_declines_an_update_whose_caller_may_still_wait(world, operation):
+    n1 = await world.node("n1")
+    raw = await world.raw(n1)
+    caller = Member("s1", "h:1", "h:1", "h:1", 1)
+    raw.writer.write(encode_hello(Hello(PROTOCOL_MIN, PROTOCOL_MAX, "dev", frame_bytes_max(VALUE_MAX), caller)))
+    await raw.frames(1)
+    raw.writer.write(encode_request(7, operation, VERSION, 2000, ()))
+    n1.pauses.tick(monotonic_s() - 3)
+    n1.pauses.tick(monotonic_s())
+    assert (await raw.frames(1), n1.served) == ([Reply(7, Status.UNCONFIRMED, ())], [])
+
+
 async def test_a_request_that_was_queued_before_its_sender_was_paused_is_not_sent_late(world, monkeypatch):
     n1, n2 = await world.node("n1"), await world.node("n2")
     await n1.join(n2)
