@@ -280,10 +280,14 @@ async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
     async def is_trusted():
         return not await is_suspected()
 
+    async def is_scraped():
+        return await alerts.watcher.series(f'up{{instance="{victim.http}"}} == 1', is_instant=True)
+
     async def starve(_number):
         with paused(victim):
             await until(is_suspected)
         await until(is_trusted)
+        await until(is_scraped)  # Only the victim counts its refutations.
 
     async with repeated(starve):
         await alerts.fires("MemberFlaps", "saw n3 suspected")
