@@ -289,9 +289,11 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
         assert "needs cluster version 4" in heavy.refusals[-1]
 
         await upgrade.roll(old, first)
-        assert f"{first.id} may lack disk space: its release cannot reserve disk space" in await upgrade.restart_all(
-            old
-        )
+        if is_long:  # Without etcd, that release drops a file that takes more than 2 s to load.
+            await upgrade.roll(old, second, third)
+        else:
+            printed = await upgrade.restart_all(old)
+            assert f"{first.id} may lack disk space: its release cannot reserve disk space" in printed
         assert "reserves no disk space" in await upgrade.restart_all(NEW)
         for program in (old, NEW) * is_long:
             await upgrade.roll(program)

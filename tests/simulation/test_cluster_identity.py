@@ -90,6 +90,16 @@ def test_a_node_at_a_foreign_address_joins_its_own_cluster(etcd, order):
 
 @pytest.mark.nightly(but=["ab"])
 @pytest.mark.parametrize("order", ["ab", "ba"])
+def test_seeds_get_their_time_to_answer_also_after_a_slow_start(order):
+    both = neighbours(order, etcd=())
+    both.load_s = 1.5
+    reuse_address(both)
+    both.wait(12)
+    assert [side_at(both, host) for host in ("a1", "b1", "a3")] == ["a", "b", "b"]
+
+
+@pytest.mark.nightly(but=["ab"])
+@pytest.mark.parametrize("order", ["ab", "ba"])
 def test_a_node_that_believed_a_stranger_exits_when_it_reads_etcd(order):
     both = neighbours(order)
     both.cut_from_etcd["a3"] = True

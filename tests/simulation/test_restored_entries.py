@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.simulation.cluster import gossip_seeds
 from tests.support.simulation.directed import colour_of
 from tests.support.simulation.restarts import (
     KEY,
@@ -229,6 +230,25 @@ def test_less_memory_costs_entries_and_is_never_exceeded():
     cluster.until(lambda: is_in_sync(cluster))
     store.check_invariants()
     assert 20 < store.items < 40
+
+
+@pytest.mark.nightly(but=["none-all-3"])
+@pytest.mark.parametrize("load_s", [3, 40])
+@pytest.mark.parametrize("stopped", ["n1", "n3", "all", "all-unrecorded"])
+@pytest.mark.parametrize("etcd", ["none", "up", "wiped"])
+def test_files_that_load_slowly_are_kept(etcd, stopped, load_s):
+    cluster = saving_cluster(**({"etcd": (), "join": gossip_seeds(3)} if etcd == "none" else {}))
+    cluster_id = cluster.node("n1").record.cluster_id
+    hosts = [stopped] if stopped in cluster.hosts else cluster.hosts
+    cluster.switch_etcd(is_up=stopped != "all-unrecorded")
+    stop_and_save(cluster, *hosts)
+    cluster.switch_etcd(is_up=True)
+    if etcd == "wiped":
+        cluster.etcd.wipe()
+    cluster.load_s = load_s
+    start_and_sync(cluster, *hosts)
+    assert restore_reports(cluster).count("2 values kept, 0 outdated, 0 not confirmed") == len(hosts)
+    assert (read(cluster, KEY), cluster.node(hosts[0]).record.cluster_id) == (b"old", cluster_id)
 
 
 # --- random runs --------------------------------------------------------------------------------------

@@ -129,6 +129,11 @@ class Reconciler:
             notes.append(_note(now, "settings-differ", self.settings.id, "ring", detail))
         return notes
 
+    def first_view(self, now: Instant) -> ClusterView:
+        """Return the view of a node that has not started. It begins no wait, because a state file may load for long."""
+        own = self.swim.member
+        return self._view((self._row(own, self._rule(own.id, own, now), {}, now),))
+
     def reconcile(
         self, connected: dict[NodeId, bool], now: Instant, *, is_asking: bool
     ) -> tuple[ClusterView, RingRecord | None, list[Effect]]:

@@ -40,13 +40,14 @@ assert max(SEEDS_FIRST_S, LOST_SEED_PING_INTERVAL_S) < FIRST_RING_WAIT_S
 class ClusterTrust:
     """Derives the `ClusterIdentity` that gossip and the peer links enforce, and applies it to ring records."""
 
-    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, now: Instant) -> None:
+    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim) -> None:
         self.refused_count = 0
         """Ring records of other clusters that peers have sent."""
         self._etcd = etcd
         self._swim = swim
-        self._started_unix_ms = now.unix_ms
-        self._seeds_first_until_s = now.monotonic_s + SEEDS_FIRST_S if settings.join else -inf
+        self._has_seeds = bool(settings.join)
+        self._started_unix_ms = 0
+        self._seeds_first_until_s = inf if self._has_seeds else -inf
         self._founding_until_s = -inf
         self._former_ids: dict[ClusterId, float] = {}
         """Id -> monotonic second at which this node gave it up."""
@@ -56,6 +57,12 @@ class ClusterTrust:
         """When this node, still without an id, first refused a node that has one."""
         self._refused_id = ""
         self._due_s = inf
+
+    def start(self, now: Instant) -> None:
+        """Take note that gossip begins, and now asks the seeds."""
+        self._started_unix_ms = now.unix_ms
+        if self._has_seeds:
+            self._seeds_first_until_s = now.monotonic_s + SEEDS_FIRST_S
 
     def deadline(self) -> float:
         """Return the monotonic second at which the identity changes without an event."""

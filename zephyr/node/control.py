@@ -88,7 +88,7 @@ class ControlPlane:
         self.swim = Swim(settings, with_config(member, settings), rng)
         self.reconciler = Reconciler(settings, self.etcd, self.swim, rng)
         self.admin_commands = self.reconciler.proposer.admin_commands
-        self.trust = ClusterTrust(settings, self.etcd, self.swim, now)
+        self.trust = ClusterTrust(settings, self.etcd, self.swim)
         self._cluster_version = node.cluster_version
         self._trust(None, now)
         self.exchange = RingRecordExchange(node.calls, self.on_answered)
@@ -196,6 +196,7 @@ class ControlPlane:
         return any(type(effect) is not SendDatagram for effect in effects)
 
     def _on_started(self, _event: Started, now: Instant) -> list[Effect]:
+        self.trust.start(now)
         effects = self.swim.start(now)
         if self.etcd is not None:
             effects += self.etcd.start(now)

@@ -171,6 +171,8 @@ class Simulation(Network):
         self.tell_subscribers: Callable[[PushMessage | DropSubscribers], None] = lambda _effect: None
         self.files: dict[str, bytes] = {}
         """State files by host."""
+        self.load_s = 0.0
+        """Time that a new process spends on its state folder, before its node starts."""
         self.poll_s = 0.001
         """Time between two looks at a condition, or for an outcome."""
         self.wait_max_s = 60.0
@@ -229,7 +231,7 @@ class Simulation(Network):
         rng = random.Random(f"{self.seed}/{node_id}/{number}")
         node = Node(settings, member, rng, now, MemoryLedger(settings))
         envelope = Envelope(settings.cluster, node_id, None, rng.randbytes, node.swim.packet_identity)
-        simulated = SimulatedNode(node, host, address, envelope, now)
+        simulated = SimulatedNode(node, host, address, envelope, now, resumes_s=self.now_s + self.load_s)
         self.nodes[host] = simulated
         if host not in self.hosts:
             self.hosts.append(host)
