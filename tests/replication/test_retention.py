@@ -66,3 +66,15 @@ def test_a_node_scans_again_before_others_rely_on_its_copies_by_a_new_order(full
     holders.ring_changed(NEW_RING, RING_TWO, None, is_new=False)
     holders.answer_scan()
     assert holders.stage is RetentionStage.COUNTING
+
+
+@pytest.mark.parametrize("is_copying", [False, True])
+def test_a_read_starts_a_scan_as_soon_as_the_list_of_a_finished_healing_is_used_up(full, is_copying):
+    rebalancing = full.rebalancing
+    rebalancing.holders.ring_changed(NEW_RING, RING_TWO, ring("n1"), is_new=True)
+    if is_copying:
+        rebalancing.refetch(at(8))
+    assert not scan(full, "n2", RING_TWO)
+    assert rebalancing.is_copying is is_copying
+    assert not rebalancing.read_copies.admit(SLOT, READ_KEY, record_at(2, 5 * VALUE), at(9))
+    assert rebalancing.read_copies.awaits_scan is not is_copying

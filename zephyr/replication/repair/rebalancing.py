@@ -116,7 +116,7 @@ class Rebalancing:
         self.pending_first = 0
         """Number of pending slots when all slots had been examined."""
         self.holders = CopyHolders(node_id, transfers.store, ring)
-        self.read_copies = ReadCopies(transfers.store, transfers.clock, self.holders)
+        self.read_copies = ReadCopies(transfers.store, transfers.clock, self.holders, lambda: self.is_copying)
         self._slot_source = SlotSource(transfers.pairs)
         self.surplus_scan = SurplusScan(transfers, self.holders)
         self._sources = TransferSources(self._new_source, transfers.cluster_version)

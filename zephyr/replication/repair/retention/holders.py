@@ -100,9 +100,10 @@ class CopyHolders:
         if self.stage is RetentionStage.KNOWN and not self._has_surplus():
             self._forget()
 
-    def count_for_reads(self) -> bool:
+    def count_for_reads(self, *, is_copying: bool) -> bool:
         """Begin a surplus scan, unless surplus copies are known or healing has its own. Return whether one began."""
-        if self.stage is not RetentionStage.ROOMY and (not self._is_for_reads or self._has_surplus()):
+        is_healing = is_copying and not self._is_for_reads
+        if self.stage is not RetentionStage.ROOMY and (is_healing or self._has_surplus()):
             return False
         self._begin_scan()
         self._surplus.write_bytes_left = self._store.memory.headroom_bytes

@@ -9,6 +9,7 @@ again is in steady use itself, and then competes by recency.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
@@ -29,10 +30,14 @@ SCAN_PAUSE_MIN_S: Final = 0.5
 class ReadCopies:
     """Decides whether this node stores a copy that a read has brought, and frees the memory for it."""
 
-    def __init__(self, store: Store, clock: HybridLogicalClock, holders: CopyHolders) -> None:
+    def __init__(
+        self, store: Store, clock: HybridLogicalClock, holders: CopyHolders, is_copying: Callable[[], bool]
+    ) -> None:
+        """`is_copying` returns whether this node still fetches slots."""
         self._store = store
         self._clock = clock
         self._holders = holders
+        self._is_copying = is_copying
         self._refusals: dict[int, int] = {}
         """By the hash of the key. Python's hash differs between runs, but no result does."""
         self._next_scan_s = -inf
@@ -72,6 +77,8 @@ class ReadCopies:
             has_room = store.memory.clear_for_read(key, record, is_steady=is_steady)
         if has_room:
             self._refusals.pop(hash(key), 0)
-        elif not self.awaits_scan and now.monotonic_s >= self._next_scan_s and self._holders.count_for_reads():
+            return True
+        may_scan = not self.awaits_scan and now.monotonic_s >= self._next_scan_s
+        if may_scan and self._holders.count_for_reads(is_copying=self._is_copying()):
             self._next_scan_s = now.monotonic_s + max(SCAN_PAUSE_MIN_S, SCAN_PAUSE_PER_ENTRY_S * store.items)
-        return has_room
+        return False
