@@ -28,10 +28,11 @@ def block_with(words: str, page: str = "docs/install.md") -> str:
 
 @pytest.fixture
 async def clone(tmp_path, version, monkeypatch):
-    """Yield a checkout with all that builds the image. An image named like its project is removed afterwards."""
+    """Yield a checkout that can build the image. An image named like its project is removed afterwards."""
     monkeypatch.setattr("zephyr.chaos.drivers.containers.COMMAND_MAX_S", BUILD_MAX_S)
     made = Checkout(tmp_path, version)
-    shutil.copytree(ROOT / "zephyr", made.folder / "zephyr", ignore=shutil.ignore_patterns("__pycache__"))
+    for folder in ("zephyr", "chaos"):
+        shutil.copytree(ROOT / folder, made.folder / folder, ignore=shutil.ignore_patterns("__pycache__"))
     for file in filter(os.path.isfile, ROOT.iterdir()):
         shutil.copy(file, made.folder)
     # Without a registry, the base image is the stand-in. Only the cluster's Compose file reads its name by itself.
