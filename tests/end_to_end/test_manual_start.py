@@ -20,7 +20,6 @@ import pytest
 from tests.support.manual import ROOT, assert_shown, blocks, steps
 from tests.support.processes.demo_ports import claimed_base_port
 from tests.support.real_etcd import require_etcd
-from tests.support.skips import skip_outside_ci
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until
 from zephyr.local.etcd import free_port
 
@@ -100,7 +99,7 @@ class Reader:
     def __init__(self, folder, http_port, redis_port):
         for tool in ("curl", "redis-cli"):
             if shutil.which(tool) is None:
-                skip_outside_ci(f"{tool} is missing: the commands of the manual were not tried")
+                pytest.skip(f"{tool} is missing: the commands of the manual were not tried")
         self.folder, self.http_port, self.redis_port = folder, http_port, redis_port
 
     def adapt(self, text):

@@ -47,6 +47,7 @@ def test_a_test_that_cannot_run_fails_or_is_listed(tmp_path, variables, failed):
     assert {name for name, reason in REASONS.items() if f"SKIPPED 1 in test_it.py: {reason}" not in listed} == failed
 
 
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_a_file_that_a_release_lacks_is_no_reason_to_skip():
     assert releases.read(releases.PREVIOUS, "setup.cfg")
     with pytest.raises(releases.ReleaseError, match="no-such-file") as caught:
