@@ -228,14 +228,14 @@ class ClaimsRun(RandomFaults):
             return
         node_id = rng.choice(self.ids)
         if rng.random() < BATCH_SHARE:
-            simulation.ask_together(process, node_id, [self._request(node_id) for _ in range(BATCH_REQUESTS)])
+            simulation.ask_together(process, node_id, [self._request() for _ in range(BATCH_REQUESTS)])
 
         def go_on() -> None:
             simulation.at(simulation.now_s + rng.expovariate(1 / THINK_S), lambda: self._act(process))
 
-        simulation.ask_as(process, node_id, self._request(node_id), go_on)
+        simulation.ask_as(process, node_id, self._request(), go_on)
 
-    def _request(self, node_id: NodeId) -> ReadRequest | WriteRequest:
+    def _request(self) -> ReadRequest | WriteRequest:
         rng = self.simulation.rng
         if rng.random() < COLD_SHARE and not self._full:
             self.keys.append(b"cold-%d" % len(self.keys))
@@ -244,8 +244,6 @@ class ClaimsRun(RandomFaults):
         quorum = rng.choices((None, "1", "all"), (88, 8, 4))[0]
         if rng.random() < 0.5:
             return ReadRequest(key, quorum)
-        if quorum == "1" and self._was_always_ahead(node_id):  # Alone, it keeps such a version (docs/limits.md).
-            quorum = None
         request = WriteRequest(key, None, quorum=quorum, is_sloppy=rng.random() < SLOPPY_SHARE)
         if key.startswith(b"plain") or rng.random() < 0.7:
             request.value = self._new_value()

@@ -46,7 +46,6 @@ class RandomFaults(FaultyCluster):
         self._losses: list[float] = []
         self._fast_id: NodeId = ""
         """Node whose clock is sometimes far ahead."""
-        self._fast_since_s = 0.0
         self._blocked: Counter[tuple[NodeId, NodeId]] = Counter()
         """Number of faults that cut each pair (from, to)."""
         self._etcd_blocked: Counter[NodeId] = Counter()
@@ -231,14 +230,8 @@ class RandomFaults(FaultyCluster):
             return
         ahead_ms = simulation.rng.choice(FAR_AHEAD_MS)
         self._note("clock", (node_id,), lasts_s, f"{ahead_ms} ms ahead")
-        simulation.clock_offsets_ms[node_id], self._fast_since_s = ahead_ms, simulation.now_s
+        simulation.clock_offsets_ms[node_id] = ahead_ms
         self._after(lasts_s, lambda: simulation.clock_offsets_ms.update({node_id: self._skew_ms()}))
-
-    def _was_always_ahead(self, node_id: NodeId) -> bool:
-        """Return whether a process has had a clock that is far ahead since its start, and so has seen no jump."""
-        simulated = self.simulation.nodes.get(node_id)
-        is_ahead = self.simulation.clock_offsets_ms[node_id] > SKEW_MAX_MS
-        return is_ahead and simulated is not None and simulated.started.monotonic_s >= self._fast_since_s
 
     def _stop_etcd(self, lasts_s: float) -> None:
         """Stop etcd for all nodes for a while."""
