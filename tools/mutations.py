@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
+BUILD = ROOT / "build"
+"""The copy lies within the checkout, because some tests take earlier releases from the git history."""
 COPIED = ("bench", "tests", "tools", "zephyr")
 TESTS_FAILED = 1
 """pytest has other exit codes for a test that cannot be imported, or does not exist."""
@@ -71,7 +73,8 @@ def main(words: list[str]) -> None:
     mutations = [item for item in load() if not words or any(word in item.rule for word in words)]
     if not mutations:
         sys.exit(f"no rule in mutations.toml contains any of {words}")
-    with tempfile.TemporaryDirectory() as folder:
+    BUILD.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="mutations-", dir=BUILD) as folder:
         copy = Path(folder)
         for name in COPIED:
             shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("node_modules"))
