@@ -45,7 +45,8 @@ FAULTS = ("kill", "hang", "pause", "stutter", "flicker", "cut off", "blocked TCP
 """A flicker is a series of stalls that end about when the others notice them, and so causes the most rival rounds.
 The work before a hang is a long update."""
 CASES = len(FAULTS) * SETTINGS.replicas
-PATH = Path(Uniform(0.0001, 0.001))
+LATENCY_MAX_S = 0.001
+PATH = Path(Uniform(0.0001, LATENCY_MAX_S))
 STEP_S = 0.002
 """The time between two requests while the fault begins or ends."""
 CALM_STEP_S = 0.02
@@ -210,7 +211,7 @@ class TakeoverRun(LossCluster):
         if self.simulation.version_max < features.INTACT_LISTS:
             return
         key = self._keys["listed"]
-        self._failed_s = self.simulation.now_s
+        self._failed_s = self.simulation.now_s - 2 * LATENCY_MAX_S  # Calls that are on their way get no reply either.
         self._has_last_copy = self.fault != "kill" and self.rng.random() < 0.5
         for node_id in self.ids:
             if self._has_last_copy and node_id != victim:
