@@ -147,6 +147,12 @@ def test_random_runs_are_green(seed):
     assert {verdict.colour for verdict in MessagesRun(seed).run().verdicts} == {"green"}
 
 
+@pytest.mark.nightly
+def test_clients_are_served_after_faults_that_blocked_most_of_a_run():
+    report = MessagesRun(2701030017).run()
+    assert (report.red, report.is_served) == ([], True)
+
+
 def takes_any_messages_for_the_next(inbox, request, now_s):
     inbox._heads[request.stream] = request.first - 1, now_s
     return RECEIVE(inbox, request, now_s)

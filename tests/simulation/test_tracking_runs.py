@@ -150,6 +150,12 @@ def test_random_runs_are_green(seed):
     assert {verdict.colour for verdict in TrackingRun(seed).run().verdicts} == {"green"}
 
 
+@pytest.mark.nightly
+def test_clients_are_served_after_faults_that_blocked_most_of_a_run():
+    report = TrackingRun(2701030093).run()
+    assert (report.red, report.is_served) == ([], True)
+
+
 @pytest.mark.parametrize(("mutant", "check", "play"), MUTANTS.values(), ids=MUTANTS)
 def test_a_mutant_is_red(monkeypatch, mutant, check, play):
     monkeypatch.setattr(TreeWalk, "_compare", lambda *_, **__: None)  # Anti-entropy could reveal a hidden write.

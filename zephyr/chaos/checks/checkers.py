@@ -845,6 +845,11 @@ CHECKS: tuple[Callable[[Facts], Verdict], ...] = (
 )  # fmt: skip
 
 
+def is_enough_served(operations: int, served: int, served_least: int = SERVED_LEAST) -> bool:
+    """Return whether so many acknowledged operations can show anything."""
+    return served >= max(served_least, SERVED_SHARE_LEAST * operations)
+
+
 @dataclass(slots=True)
 class Report:
     """All verdicts about one history."""
@@ -859,7 +864,7 @@ class Report:
     @property
     def is_served(self) -> bool:
         """Whether the run served enough operations to show anything."""
-        return self.served >= max(self.served_least, SERVED_SHARE_LEAST * self.operations)
+        return is_enough_served(self.operations, self.served, self.served_least)
 
     @property
     def red(self) -> list[Verdict]:

@@ -21,7 +21,7 @@ from functools import partial
 from itertools import count
 from math import ceil
 
-from zephyr.chaos.checks.checkers import SERVED_LEAST, SERVED_SHARE_LEAST, Report
+from zephyr.chaos.checks.checkers import SERVED_LEAST, SERVED_SHARE_LEAST, Report, is_enough_served
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.messages import NOTICED_WITHIN_S, Sent, Subscription, check_messages
 from zephyr.chaos.sim.faults import SETTINGS
@@ -113,7 +113,7 @@ class MessagesRun(RandomFaults):
             simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
             self._begin_faults(WARM_S + 1)
         simulation.run_until(self.faults_end_s)
-        if not self.is_healthy and self._served < self._served_least:
+        if not self.is_healthy and not is_enough_served(len(self.messages), self._served, self._served_least):
             self._clients_end_s += FAULTY_S
         end_s = self._clients_end_s + NOTICED_WITHIN_S + 1
         simulation.run_until(end_s)

@@ -10,7 +10,8 @@
 In a third of the runs, all clients use change streams, so that their nodes follow the journals less often. In the
 others, some do, unless the tables are full. In a fifth, every second node is of release 0.7.
 
-Each run also has episodes of `hidden_writes`. `zephyr.chaos.checks.near_caches` judges it.
+Each run also has episodes of `hidden_writes`. `zephyr.chaos.checks.near_caches` judges it. If the faults have let the
+clients keep too few copies, the clients go on for as long again, and the cluster must serve them then.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from functools import partial
 from itertools import count
 from math import inf
 
-from zephyr.chaos.checks.checkers import Report, Verdict
+from zephyr.chaos.checks.checkers import Report, Verdict, is_enough_served
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.near_caches import TOLD_WITHIN_S, Change, Copy, check_near_caches, check_watermarks
 from zephyr.chaos.checks.periods import Periods
@@ -149,11 +150,12 @@ class TrackingRun(RandomFaults):
         """By the address of a process."""
         self._by_value: dict[bytes, Change] = {}
         self._next_number = count(1).__next__
+        self._clients_end_s = self.faults_end_s
 
     def run(self) -> Report:
         """Play the whole run, and judge it."""
-        simulation, rng, end_s = self.simulation, self._rng, self.faults_end_s + MAX_AGE_S + 1
-        simulation.tick_etcd(0.5, end_s)
+        simulation, rng = self.simulation, self._rng
+        simulation.tick_etcd(0.5, self.faults_end_s + LASTS_S + MAX_AGE_S + 1)
         for node_id in self.ids:
             simulation.clock_offsets_ms[node_id] = 0
             if not self.is_planned or node_id != self.ids[-1]:
@@ -171,7 +173,11 @@ class TrackingRun(RandomFaults):
         else:
             simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
             self._begin_faults(WARM_S + 4)
-        simulation.run_until(self.faults_end_s + TOLD_WITHIN_S)
+        simulation.run_until(self.faults_end_s)
+        if not self.is_planned and not is_enough_served(self._copy_count + len(self.changes), self._copy_count):
+            self._clients_end_s += LASTS_S
+        simulation.run_until(self._clients_end_s + TOLD_WITHIN_S)
+        end_s = self._clients_end_s + MAX_AGE_S + 1
         while simulation.now_s < end_s and any(client.copies for client in self._clients):
             simulation.wait(0.5)
         return self._finish()
@@ -194,12 +200,15 @@ class TrackingRun(RandomFaults):
             )
         if self._stream_count:
             verdicts.append(check_watermarks(self.stream_copies, self.changes, split_brains, evicts=self.is_full))
-        copy_count = len(self.copies) + len(self.stream_copies)
-        return Report(verdicts, copy_count + len(self.changes), copy_count)
+        return Report(verdicts, self._copy_count + len(self.changes), self._copy_count)
+
+    @property
+    def _copy_count(self) -> int:
+        return len(self.copies) + len(self.stream_copies)
 
     def _repeats(self, pause_s: float, step: Callable[[], None]) -> SimulatedNode | None:
         """Schedule the next step of its kind, and return a node that runs for this one."""
-        if self.simulation.now_s < self.faults_end_s:
+        if self.simulation.now_s < self._clients_end_s:
             self._after(self._rng.expovariate(1 / pause_s), step)
         return self._any_node()
 
@@ -214,7 +223,7 @@ class TrackingRun(RandomFaults):
 
     def _connect(self) -> None:
         rng, simulated = self._rng, self._any_node()
-        if self.simulation.now_s > self.faults_end_s:
+        if self.simulation.now_s > self._clients_end_s:
             return
         if simulated is None:
             self._after(0.1, self._connect)
@@ -234,7 +243,7 @@ class TrackingRun(RandomFaults):
 
     def _look_after(self, client: NearCache | StreamClient, until_s: float, connect: Callable[[], None]) -> None:
         now_s = self.simulation.now_s
-        if until_s < now_s < self.faults_end_s and self.simulation.is_running(client.simulated.host):
+        if until_s < now_s < self._clients_end_s and self.simulation.is_running(client.simulated.host):
             client.close()
         self._after(0.2, connect if client.is_closed else partial(self._look_after, client, until_s, connect))
 
@@ -314,7 +323,7 @@ class TrackingRun(RandomFaults):
     # --- readers with change streams ----------------------------------------------------------------------
 
     def _connect_stream(self) -> None:
-        if self.simulation.now_s > self.faults_end_s:
+        if self.simulation.now_s > self._clients_end_s:
             return
         if (simulated := self._any_node()) is None:
             self._after(0.1, self._connect_stream)
