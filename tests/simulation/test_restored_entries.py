@@ -268,6 +268,14 @@ def test_a_random_run_is_green_and_plays_the_same_again():
     assert log_digest(first.simulation.log) == log_digest(second.simulation.log)
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", [2701030018, 2701030065], ids=["file-of-an-earlier-stop", "late-handoff"])
+def test_the_cluster_reports_a_loss_that_the_ledger_excuses(seed):
+    run = RestartsRun(seed)
+    assert red_texts(run.run()) == []
+    assert any("note data-lost" in line for line in run.simulation.log)
+
+
 def ledger_after_a_restart(stopped):
     """Restart some of three nodes. If others keep running, they delete all keys meanwhile, and forget that."""
     run = RestartsRun(0, nodes=3)

@@ -2,13 +2,14 @@
 
 - `none-revived`: no read returns a value that an acknowledged write or deletion has replaced, whatever was lost.
   The exception is that of the guarantees: an owner has missed the write, and the others forget it before the repair.
-- `none-lost`: each key keeps its value, unless half of its owners or more have lost their data.
+- `none-lost`: each key keeps its value, unless half of its owners or more have lost their data. For the keys
+  that it lacks, the file of an owner that was away during a further stop counts as lost.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
 
 from zephyr.chaos.checks.checkers import Verdict
@@ -53,11 +54,13 @@ class Ledger:
         """Give each key a new value at all its owners."""
         self._write({key: self._value() for key in KEYS}, "all")
 
-    def change(self) -> None:
-        """Overwrite some keys, and delete some, among them overwritten ones."""
+    def change(self) -> set[bytes]:
+        """Overwrite some keys, and delete some, among them overwritten ones. Return those that had no value before."""
         rng = self._rng
+        absent = {key for key in KEYS if self._acknowledged[key] is None or None in self._unknown[key]}
         self._write({key: self._value() for key in KEYS if rng.random() < CHANGED_SHARE})
         self._write({key: None for key in KEYS if rng.random() < CHANGED_SHARE})
+        return {key for key in absent if self._acknowledged[key] is not None}
 
     def delete_many(self) -> None:
         """Delete so many other keys that the nodes forget the deletions before them."""
@@ -82,8 +85,8 @@ class Ledger:
             and (value := self._values.get(record_version(record), record_value(record))) != self._acknowledged[key]
         }
 
-    def read_back(self, *, may_lose: bool, may_fail: bool = False) -> None:
-        """Read each key, and judge the answers."""
+    def read_back(self, *, may_lose: bool, may_fail: bool = False, at_risk: Container[bytes] = ()) -> None:
+        """Read each key, and judge the answers. Without `may_lose`, only the keys `at_risk` may be lost."""
         requests = [self._command(key, b"hget") if key in HASHES else ReadRequest(key) for key in KEYS]
         for key, request, outcome in zip(KEYS, requests, self._ask(requests), strict=True):
             if outcome.failure is not None:
@@ -93,8 +96,9 @@ class Ledger:
             expected = self._acknowledged[key]
             verdict = self._lost if value is None else self._revived
             self._revived.judged += 1
-            self._lost.judged += not may_lose and expected is not None
-            if value != expected and value not in self._unknown[key] and not (may_lose and value is None):
+            may_be_gone = may_lose or key in at_risk
+            self._lost.judged += not may_be_gone and expected is not None
+            if value != expected and value not in self._unknown[key] and not (may_be_gone and value is None):
                 verdict.add(f"{key.decode()} holds {value!r} at {self._simulation.now_s:.2f} s, and not {expected!r}")
 
     def _value(self) -> bytes:

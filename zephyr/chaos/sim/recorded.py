@@ -149,6 +149,10 @@ class RecordedSimulation(Simulation):
             assert self._was_forced(node_id, at_s), f"{node_id} has exited without saving or handing off"
             self._down[node_id] = "kill", self.now_s
 
+    def has_lost_its_data(self, node_id: NodeId) -> bool:
+        """Return whether a node is down, and has neither saved its data nor handed all of it off."""
+        return node_id in self._down and self._down[node_id][0] == "kill"
+
     def _was_forced(self, node_id: NodeId, since_s: float) -> bool:
         """Return whether a fault has touched a stop, or the node has had neither a folder nor an heir."""
         faults = [item for item in self.history.faults if item.fault not in PLANNED and item.at_s <= self.now_s]

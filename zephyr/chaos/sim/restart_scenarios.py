@@ -37,6 +37,8 @@ SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1)
 EPISODES = 3
 MEMORY_BYTES = 192 << 10
 """A node remembers 40 tombstones and 128 ghosts."""
+LONG_KEYS_MEMORY_BYTES = 3 * MEMORY_BYTES
+"""The long keys alone take 180 KB, and a full node would evict the keys that rest."""
 PACKED_MAX = (SETTINGS.packed_max, 1)
 """The seed selects whether all hashes, sets and sorted sets are large."""
 RESTART_GRACE_S = 8.0
@@ -75,8 +77,9 @@ class RestartsRun(FaultyCluster):
         self._hindering_rng = random.Random(f"restarts/{seed}/hindering")
         self._disk_rng = random.Random(f"restarts/{seed}/disks")
         ids = [f"n{number}" for number in range(1, (nodes or node_count(seed)) + 1)]
+        memory = LONG_KEYS_MEMORY_BYTES if has_long_keys(seed) else MEMORY_BYTES
         settings = replace(
-            SETTINGS, redis="6379", replicas=SHAPES[seed % len(SHAPES)][1], memory=MEMORY_BYTES, state_dir="state",
+            SETTINGS, redis="6379", replicas=SHAPES[seed % len(SHAPES)][1], memory=memory, state_dir="state",
             shutdown_delay=1.0, restart_grace=RESTART_GRACE_S, packed_max=PACKED_MAX[seed % len(PACKED_MAX)],
         )  # fmt: skip
         self._copies = min(settings.replicas, len(ids))
@@ -99,6 +102,8 @@ class RestartsRun(FaultyCluster):
         self._old_files: dict[NodeId, bytes] = {}
         self._lost: set[NodeId] = set()
         """The nodes whose data is lost in this episode."""
+        self._missed_stop: dict[NodeId, set[bytes]] = {}
+        """A member that was away during a further stop of this episode -> the keys that were created without it."""
         self._is_rough = False
 
     def run(self) -> Report:
@@ -135,7 +140,7 @@ class RestartsRun(FaultyCluster):
     def _episode(self) -> None:
         simulation, rng = self.simulation, self._rng
         self._ledger.fill()
-        self._lost, self._is_rough = set(), rng.random() < 0.65
+        self._lost, self._missed_stop, self._is_rough = set(), {}, rng.random() < 0.65
         simulation.copy_s = rng.choice(CHECK_DELAYS_S)
         if len(self.ids) == 1 or rng.random() < 0.5:
             self._restart_all()
@@ -144,11 +149,18 @@ class RestartsRun(FaultyCluster):
         if rng.random() < AGAIN_SHARE:
             self._restart_again()
         self._wait_for_sync()
-        self._ledger.read_back(may_lose=self._may_lose)
+        self._ledger.read_back(may_lose=self._may_lose, at_risk=self._keys_at_risk)
 
     @property
     def _may_lose(self) -> bool:
         return 2 * len(self._lost) >= self._copies
+
+    @property
+    def _keys_at_risk(self) -> set[bytes]:
+        """A file from before the last stop cannot confirm the keys that it lacks, so for them it counts as lost."""
+        if 2 * len(self._lost.union(self._missed_stop)) < self._copies:
+            return set()
+        return {key for keys in self._missed_stop.values() for key in keys}
 
     def _restart_one(self, node_id: NodeId) -> None:
         simulation, rng = self.simulation, self._rng
@@ -215,8 +227,9 @@ class RestartsRun(FaultyCluster):
         simulation.record("plan", f"{node_id} stays away")
         self.simulation.wait(RESTART_GRACE_S / 4)
         self._ledger.read_back(may_lose=self._may_lose, may_fail=True)
-        self._ledger.change()
+        created = self._ledger.change()
         if self._rng.random() < AGAIN_SHARE:
+            self._missed_stop[node_id] = created
             self._restart_again()
         is_late = simulation.now_s > since_s + RESTART_GRACE_S - 1.0  # The last of the others started up to 1 s ago.
         records = [simulation.node(item).record for item in filter(simulation.is_running, self.ids)]
@@ -261,6 +274,7 @@ class RestartsRun(FaultyCluster):
             simulation.leave(node_id)
             self.simulation.wait(self._rng.uniform(0, 0.7 * simulation.settings.shutdown_delay / len(node_ids)))
         self._wait_until(lambda: all(simulation.nodes[item].stopped for item in node_ids), "a node did not stop")
+        self._lost.update(filter(simulation.has_lost_its_data, node_ids))  # A fault has outlasted its drain timeout.
         processes = simulation.nodes.values()
         self._wait_until(lambda: all(item.resumes_s <= simulation.now_s for item in processes), "a pause did not end")
         if simulation.cut_from_etcd:
