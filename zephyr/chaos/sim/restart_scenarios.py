@@ -31,6 +31,7 @@ from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.protocol.events import StateRoomChanged
 from zephyr.protocol.model import NodeId
+from zephyr.ring.slots import key_slot
 
 SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1), (5, 5), (2, 3))
 """Nodes and replicas. The seed selects one pair."""
@@ -103,7 +104,7 @@ class RestartsRun(FaultyCluster):
         self._lost: set[NodeId] = set()
         """The nodes whose data is lost in this episode."""
         self._missed_stop: dict[NodeId, set[bytes]] = {}
-        """A member that was away during a further stop of this episode -> the keys that were created without it."""
+        """A member that was away during a further stop of this episode -> its keys that were created without it."""
         self._is_rough = False
 
     def run(self) -> Report:
@@ -158,7 +159,7 @@ class RestartsRun(FaultyCluster):
     @property
     def _keys_at_risk(self) -> set[bytes]:
         """A file from before the last stop cannot confirm the keys that it lacks, so for them it counts as lost."""
-        if 2 * len(self._lost.union(self._missed_stop)) < self._copies:
+        if not self._lost or 2 * len(self._lost.union(self._missed_stop)) < self._copies:
             return set()
         return {key for keys in self._missed_stop.values() for key in keys}
 
@@ -229,7 +230,8 @@ class RestartsRun(FaultyCluster):
         self._ledger.read_back(may_lose=self._may_lose, may_fail=True)
         created = self._ledger.change()
         if self._rng.random() < AGAIN_SHARE:
-            self._missed_stop[node_id] = created
+            ring = simulation.node(next(filter(simulation.is_running, self.ids))).ring
+            self._missed_stop[node_id] = {key for key in created if node_id in ring.owners(key_slot(key))}
             self._restart_again()
         is_late = simulation.now_s > since_s + RESTART_GRACE_S - 1.0  # The last of the others started up to 1 s ago.
         records = [simulation.node(item).record for item in filter(simulation.is_running, self.ids)]
