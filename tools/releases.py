@@ -24,8 +24,9 @@ BY_CLUSTER_VERSION = {
     5: "28e12a76",
     6: "284a5ee9",
     7: "76cc7dd4",
+    8: "cea3abf1",
 }
-"""Releases 0.1.0 to 0.7.0, by the highest cluster version that each knows."""
+"""Releases 0.1.0 to 0.8.0, by the highest cluster version that each knows."""
 PREVIOUS = BY_CLUSTER_VERSION[max(BY_CLUSTER_VERSION)]
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("zephyr", "chaos")

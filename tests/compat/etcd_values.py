@@ -1,6 +1,7 @@
 """Golden bytes of the ring record and the registration.
 
-Those of versions 1 to 7 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76, 284a5ee9 and 76cc7dd4.
+Those of versions 1 to 8 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76, 284a5ee9, 76cc7dd4
+and cea3abf1.
 """
 
 RECORD_1 = (

@@ -1,4 +1,4 @@
-"""The upgrades from releases 0.1 to 0.7, on real processes under load."""
+"""The upgrades from releases 0.1 to 0.8, on real processes under load."""
 
 import asyncio
 import base64
@@ -138,7 +138,7 @@ def check_logs(cluster, loads_min):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["etcd", "no-etcd"])
 @pytest.mark.parametrize(
-    "version", [7, *(pytest.param(old, marks=pytest.mark.nightly) for old in (6, 5, 4))], ids="0.{}".format
+    "version", [8, *(pytest.param(old, marks=pytest.mark.nightly) for old in (7, 6, 5, 4))], ids="0.{}".format
 )
 async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, version, etcd):
     old, old_release = old_program(version), f"0.{version}.0"
@@ -197,6 +197,12 @@ async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_cha
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
+async def test_a_cluster_mixed_with_release_0_7_serves_without_etcd_and_changes_its_ring(start_cluster):
+    await serve_without_etcd_and_change_the_ring(start_cluster, old_program(7))
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
 async def test_a_cluster_mixed_with_release_0_6_serves_without_etcd_and_changes_its_ring(start_cluster):
     await serve_without_etcd_and_change_the_ring(start_cluster, old_program(6))
 
@@ -234,6 +240,12 @@ async def serve_without_etcd_and_change_the_ring(start_cluster, old):
 @pytest.mark.networks
 async def test_one_upgraded_node_on_each_side_names_a_partition(tmp_path):
     await name_a_partition(tmp_path, releases.program(releases.PREVIOUS))
+
+
+@pytest.mark.nightly
+@pytest.mark.networks
+async def test_one_upgraded_node_on_each_side_names_a_partition_among_nodes_of_release_0_7(tmp_path):
+    await name_a_partition(tmp_path, old_program(7))
 
 
 @pytest.mark.nightly
