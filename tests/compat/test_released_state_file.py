@@ -1,4 +1,4 @@
-"""The files that nodes of releases 0.3.0 to 0.7.0 have saved load whole. Never change or regenerate those files."""
+"""The files that nodes of releases 0.3.0 to 0.8.0 have saved load whole. Never change or regenerate those files."""
 
 import functools
 from dataclasses import replace
@@ -20,6 +20,7 @@ SAVED_UNIX_MS = {
     "28e12a76": 1_798_592_334_620,
     "284a5ee9": 1_798_770_494_227,
     "76cc7dd4": 1_798_920_202_133,
+    "cea3abf1": 1_799_033_597_180,
 }
 COUNTS = {
     "db55e03d": (14, 3, 3),
@@ -27,9 +28,12 @@ COUNTS = {
     "28e12a76": (19, 6, 6),
     "284a5ee9": (20, 6, 6),
     "76cc7dd4": (20, 6, 6),
+    "cea3abf1": (21, 6, 6),
 }
 """Values, tombstones and large collections."""
-SINCE_0_4 = pytest.mark.parametrize("release", ["9fef630c", "28e12a76", "284a5ee9", "76cc7dd4"], indirect=True)
+SINCE_0_4 = pytest.mark.parametrize(
+    "release", ["9fef630c", "28e12a76", "284a5ee9", "76cc7dd4", "cea3abf1"], indirect=True
+)
 SIZES = {b"small": 3, b"large": 600}
 
 
@@ -116,7 +120,12 @@ def test_a_value_keeps_its_http_headers(restored):
     assert record_content_type(stored(restored, b"page")) == b"text/html\r\nContent-Encoding: br"
 
 
-@pytest.mark.parametrize("release", ["284a5ee9", "76cc7dd4"], indirect=True)
+@pytest.mark.parametrize("release", ["284a5ee9", "76cc7dd4", "cea3abf1"], indirect=True)
 def test_a_compressed_value_stays_compressed(restored):
     assert len(stored(restored, b"compressed")) < 1000
     assert ask(restored, b"getrange compressed 0 -1") == b"a page " * 1000
+
+
+@pytest.mark.parametrize("release", ["cea3abf1"], indirect=True)
+def test_the_longest_key_keeps_its_value(restored):
+    assert ask(restored, b"get " + b"k" * 16384) == b"long"
