@@ -15,6 +15,7 @@ from tests.compat.etcd_values import (
     RECORD_6,
     RECORD_7,
     RECORD_8,
+    RECORD_9,
     REGISTRATION_1,
     REGISTRATION_2,
     REGISTRATION_3,
@@ -23,6 +24,7 @@ from tests.compat.etcd_values import (
     REGISTRATION_6,
     REGISTRATION_7,
     REGISTRATION_8,
+    REGISTRATION_9,
     REGISTRATION_PROTOTYPE,
 )
 from zephyr.config import Settings
@@ -80,7 +82,13 @@ def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3
 
 @pytest.mark.parametrize(
     ("version", "texts"),
-    [(5, (RECORD_5, RECORD_4)), (6, (RECORD_6, RECORD_5)), (7, (RECORD_7, RECORD_6)), (8, (RECORD_8, RECORD_7))],
+    [
+        (5, (RECORD_5, RECORD_4)),
+        (6, (RECORD_6, RECORD_5)),
+        (7, (RECORD_7, RECORD_6)),
+        (8, (RECORD_8, RECORD_7)),
+        (9, (RECORD_9, RECORD_8)),
+    ],
 )
 def test_a_later_record_keeps_the_id_and_the_fence_and_outranks_the_version_before(version, texts):
     record, earlier = map(decode_record, texts)
@@ -146,6 +154,7 @@ def test_registrations_of_all_versions_are_read_and_may_grow():
             REGISTRATION_6,
             REGISTRATION_7,
             REGISTRATION_8,
+            REGISTRATION_9,
         ),
         2,
     ):

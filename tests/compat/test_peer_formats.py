@@ -266,8 +266,9 @@ VERSION_8 = {
         op.KeyList((), SLOT + 1, b"", (), has_all_copies=True),
     ),
 }
+VERSION_9 = {}
 BY_VERSION = dict(
-    enumerate([VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, VERSION_8], 1)
+    enumerate([VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, VERSION_8, VERSION_9], 1)
 )
 CASES = {name: case for cases in BY_VERSION.values() for name, case in cases.items()}
 GOLDEN = {

@@ -113,3 +113,5 @@ INTACT_LISTS: Final = 8
 """A member's list of keys says whether it has kept every copy."""
 BACKLOG_REPORTS: Final = 8
 """A node tells by UDP that its replies wait behind large values."""
+
+# --- release 0.9 ------------------------------------------------------------------------------------------
