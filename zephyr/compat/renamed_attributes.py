@@ -1,6 +1,7 @@
 """The released methods and attributes that were renamed: today's class -> old name -> new name.
 
-A new name with a dot leads to the object that the attribute has moved to.
+A new name with a dot leads to the object that the attribute has moved to. The table gets no new rows, because
+docs/stability.md promises no members of internal classes.
 """
 
 RENAMED_ATTRIBUTES: dict[str, dict[str, str]] = {
