@@ -699,3 +699,71 @@ def test_an_answer_of_another_form_is_none(payload, status):
 def test_a_question_of_another_form_is_refused(arguments):
     with suppress(ValidationError):
         assert ASKING.side.serve_pull(arguments)[0] == Status.OK
+
+
+def resumed_beside_an_absent_owner():
+    """Return a cluster whose n1 has resumed all slots from its file, while n3 is away."""
+    cluster = Cluster("n1", "n2", "n3")
+    rebalancing = cluster.sides["n1"].rebalancing
+    rebalancing.refetch(at(cluster.second))
+    rebalancing.resume(range(SLOTS))
+    cluster.dead["n3"] = True
+    while rebalancing.is_scanning or rebalancing.pending:
+        cluster.step()
+    cluster.step()
+    assert rebalancing.pending == 0
+    return cluster, rebalancing
+
+
+def test_pending_slots_are_not_counted_again_while_an_absent_owner_is_awaited(monkeypatch):
+    cluster, rebalancing = resumed_beside_an_absent_owner()
+    monkeypatch.setattr(rebalancing, "is_in_sync", lambda _slot: pytest.fail("counted again"))
+    cluster.step(10)
+    assert (rebalancing.pending, rebalancing.lacking(), rebalancing.is_done) == (0, set(), False)
+
+
+def test_the_count_of_pending_slots_follows_the_resumed_ones():
+    _, rebalancing = resumed_beside_an_absent_owner()
+    rebalancing.forget_resumed([1, 2])
+    assert rebalancing.pending == 2
+    rebalancing.forget_resumed([3])
+    rebalancing.resume([SLOTS])  # No source has this one, so only the size of the set is as before.
+    assert rebalancing.pending == 3
+
+
+def test_the_count_of_pending_slots_follows_pages_absences_and_rings():
+    cluster = Cluster("n1", "n2", "n3")
+    rebalancing = cluster.sides["n1"].rebalancing
+    rebalancing.refetch(at(cluster.second))
+    rebalancing.resume(range(0, SLOTS, 2))
+
+    def check(steps):
+        for _ in range(steps):
+            cluster.step()
+            assert rebalancing.pending == len(rebalancing._pending_slots())
+
+    cluster.dead.update(n2=True, n3=True)
+    check(SLOTS // SCAN_SLOTS + 1)
+    cluster.dead.pop("n2")
+    cluster.step(60)
+    check(10)
+    cluster.change("n1", "n2")
+    check(SLOTS // SCAN_SLOTS + 2)
+    assert rebalancing.pending == 0
+
+
+def test_the_count_of_pending_slots_falls_when_their_last_source_dies():
+    cluster = Cluster("n1", "n2", "n3")
+    rebalancing = cluster.sides["n1"].rebalancing
+    rebalancing.refetch(at(cluster.second))
+    rebalancing.resume(range(SLOTS))
+    while rebalancing.is_scanning or rebalancing.unsent > SLOTS:
+        cluster.second += 0.1
+        for call in rebalancing.poll(cluster.living(), at(cluster.second)):
+            if call.node_id == "n2":
+                answer = PeerAnswered(call.call_id, *cluster.sides["n2"].serve(call))
+                rebalancing.transfers.calls.on_answered(answer, at(cluster.second))
+    assert rebalancing.pending == SLOTS
+    cluster.dead["n3"] = True
+    cluster.step()
+    assert rebalancing.pending == 0

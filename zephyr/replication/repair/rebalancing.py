@@ -115,6 +115,9 @@ class Rebalancing:
         """The next slot to examine since the ring changed. Later slots have not been examined either."""
         self.pending_first = 0
         """Number of pending slots when all slots had been examined."""
+        self._pending_count = 0
+        self._counted_for: list[int] | None = None
+        """The `_count_inputs` of that count. None if the sources or the resumed slots may have grown since."""
         self.holders = CopyHolders(node_id, transfers.store, ring)
         self.read_copies = ReadCopies(transfers.store, transfers.clock, self.holders, lambda: self.is_copying)
         self._slot_source = SlotSource(transfers.pairs)
@@ -153,8 +156,22 @@ class Rebalancing:
 
     @property
     def pending(self) -> int:
-        """Number of slots that are not in sync, among those examined so far."""
-        return len(self._pending_slots())
+        """Number of slots that are not in sync, among those examined so far.
+
+        Each status asks, and counting takes milliseconds. So the count is kept until its inputs change.
+        """
+        inputs = self._count_inputs()
+        if inputs != self._counted_for:
+            self._pending_count, self._counted_for = len(self._pending_slots()), inputs
+        return self._pending_count
+
+    def _count_inputs(self) -> list[int]:
+        """Return sizes that reveal any change of the pending slots, except in a scan and in `resume`.
+
+        Only those two add anything. Otherwise sources and resumed slots only go, and a source only becomes absent.
+        """
+        sources = self._sources.members.values()
+        return [len(self.resumed), self.unsent, len(sources), sum([source.was_absent for source in sources])]
 
     def _pending_slots(self) -> set[int]:
         slots = self._sources.pending()
@@ -164,7 +181,8 @@ class Rebalancing:
 
     def lacking(self) -> set[int]:
         """Return the slots that are not in sync, or that have a large collection which is still on its way."""
-        return self._pending_slots() | {key_slot(key) for key in self.missing_bodies()}
+        slots = {key_slot(key) for key in self.missing_bodies()}
+        return slots | self._pending_slots() if self.pending else slots
 
     @property
     def unsent(self) -> int:
@@ -261,6 +279,7 @@ class Rebalancing:
     def resume(self, slots: Iterable[int]) -> None:
         """Note that the state file has all of these slots."""
         self.resumed.update(slots)
+        self._counted_for = None
 
     def forget_resumed(self, slots: Iterable[int]) -> None:
         """Note that entries of these slots in the state file were dropped, although they may be acknowledged."""
@@ -279,6 +298,7 @@ class Rebalancing:
         self._cursor, self._changed_s, self.pending_first = 0, now.monotonic_s, 0
         self.changed_unix_ms, self.transfers.left_out = now.unix_ms, 0
         self._source_count = -1
+        self._counted_for = None
         self._sources.begin_again()
         self._hand_over.begin_again()
 
@@ -302,6 +322,7 @@ class Rebalancing:
         self._sources.remove(lost)
         self._hand_over.remove(lost)
         self._cursor = slots.stop
+        self._counted_for = None
         if self._cursor == SLOTS:
             self.pending_first = self.pending
             # Among copies of equal or unknown recency, a node that fills up leaves out the last ones. In a rolling
