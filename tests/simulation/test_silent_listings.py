@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
@@ -10,6 +11,7 @@ from tests.support.api.http_server import Client
 from tests.support.resp.wire import connected
 from tests.support.simulation.cluster import start_cluster
 from tests.support.simulation.listed_keys import plant
+from tests.support.simulation.restarts import start_and_sync, stop_and_save
 from tests.support.simulation.served_node import ServingSimulation, run_served
 from zephyr.chaos.values import incompressible
 from zephyr.protocol import features
@@ -19,6 +21,7 @@ from zephyr.ring.slots import key_slot
 KEYS = {b"key-%d" % number for number in range(300)}
 LAST = min(KEYS, key=key_slot)
 FIRST_PAGE = ScanRequest(b"", 1000, ScanCursor(0, b""))
+SAVING = {"state_dir": "state", "shutdown_delay": 0.5}
 
 
 def filled(**changes):
@@ -45,6 +48,65 @@ def test_without_eviction_a_page_ends_as_soon_as_the_member_is_silent():
     for limit_s in (0.2, 0.02):
         page, took_s = page_and_seconds(cluster)
         assert (page, took_s < limit_s) == (whole, True)
+
+
+def restart_from_file(cluster):
+    stop_and_save(cluster, "n2")
+    start_and_sync(cluster, "n2")
+
+
+def restart_empty(cluster):
+    cluster.crash("n2")
+    start_and_sync(cluster, "n2")
+
+
+def join(cluster):
+    start_and_sync(cluster, f"n{len(cluster.hosts) + 1}")
+    cluster.until(lambda: cluster.is_serving(list(cluster.hosts)))
+
+
+@pytest.mark.parametrize("change", [restart_from_file, restart_empty, join])
+def test_the_copied_ghosts_of_expired_keys_cause_no_wait(change):
+    cluster = filled(**SAVING)
+    plant(cluster, [b"brief-%d" % number for number in range(10)], expires_unix_ms=cluster.instant().unix_ms + 100)
+    cluster.until(lambda: cluster.node("n2").store.ghosts == 10)
+    change(cluster)
+    whole, _ = page_and_seconds(cluster)
+    cluster.stop("n3")
+    page, took_s = page_and_seconds(cluster)
+    assert (page, took_s < 0.2) == (whole, True)
+
+
+def test_an_owner_that_has_evicted_before_its_restart_fetches_the_key_again():
+    cluster = filled(**SAVING)
+    leave_only_at_n3(cluster, LAST)
+    for host in "n1", "n2":
+        stop_and_save(cluster, host)
+        start_and_sync(cluster, host)
+    cluster.stop("n3")
+    page, took_s = page_and_seconds(cluster)
+    assert (LAST in page.keys, took_s < 0.2) == (True, True)
+
+
+def test_owners_that_restart_from_files_lack_copies_until_all_others_have_sent_theirs():
+    cluster = filled(**SAVING)
+    stop_and_save(cluster, "n1", "n2", "n3")
+    cluster.start_nodes("n1", "n2")
+    cluster.until(lambda: all(cluster.node(host).store.items for host in ("n1", "n2")))
+    cluster.wait(3)
+    assert page_and_seconds(cluster)[0].failure is None
+    assert [cluster.node(host).store.may_lack_copies for host in ("n1", "n2")] == [True, True]
+    start_and_sync(cluster, "n3")
+    assert [cluster.node(host).store.may_lack_copies for host in ("n1", "n2")] == [False, False]
+
+
+def test_an_owner_lacks_a_copy_that_it_refuses_after_it_has_copied_its_ghost():
+    store = filled().node("n1").store
+    version = store.stored(key_slot(LAST), LAST)[:16]
+    store.remember_version(0, b"other", version)
+    assert not store.may_lack_copies
+    store.refuse(0, b"other", version)
+    assert store.may_lack_copies
 
 
 @pytest.mark.parametrize("evicting", ["n1", "n2", "older cluster"])
@@ -109,19 +171,34 @@ def served(cluster, monkeypatch, client):
     run_served(cluster, "n1", monkeypatch, run)
 
 
-@pytest.mark.nightly(but=["1.5"])
-@pytest.mark.parametrize("stall_s", [0.4, 1.5])
-def test_in_a_full_cache_a_member_that_stalls_hides_no_key(monkeypatch, stall_s):
-    cluster = start_cluster(4, kind=ServingSimulation, redis="6379", memory=1 << 20)
+class OneLargerNode(ServingSimulation):
+    def settings_of(self, node_id):
+        settings = super().settings_of(node_id)
+        return replace(settings, memory=4 * settings.memory) if node_id == "n3" else settings
+
+
+def restart_the_small_nodes(cluster):
+    for host in "n1", "n2", "n4":
+        stop_and_save(cluster, host)
+        start_and_sync(cluster, host)
+
+
+@pytest.mark.nightly(but=["1.5-None"])
+@pytest.mark.parametrize(("stall_s", "change"), [(0.4, None), (1.5, None), (1.5, restart_the_small_nodes), (1.5, join)])
+def test_in_a_full_cache_a_member_that_stalls_hides_no_key(monkeypatch, stall_s, change):
+    kind = OneLargerNode if change else ServingSimulation  # The larger node keeps last copies through any change.
+    cluster = start_cluster(4, kind=kind, redis="6379", memory=1 << 20, **SAVING)
     for key in sorted(KEYS):
-        cluster.submit("n1", WriteRequest(key, incompressible(5000)))
+        cluster.submit("n1", WriteRequest(key, incompressible(9000 if change else 5000)))
         cluster.wait(0.002)
     cluster.wait(0.1)
+    if change:
+        change(cluster)
     held = {
         host: {key for key in KEYS if cluster.node(host).store.stored(key_slot(key), key)} for host in cluster.nodes
     }
     last = {host: held[host].difference(*[held[other] for other in held if other != host]) for host in held}
-    stalling = max(("n2", "n3", "n4"), key=lambda host: len(last[host]))
+    stalling = max(sorted(held.keys() - {"n1"}), key=lambda host: len(last[host]))
     assert last[stalling]
 
     async def client(redis, http):

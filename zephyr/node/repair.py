@@ -55,6 +55,7 @@ class BackgroundRepair:
         settings = node.settings
         self.transfers = transfers = TransferContext(node, store)
         self._own_id = settings.id
+        self._store = store
         self._run_queue = node.scheduler.shares[WorkClass.RING_CHANGES]
         self._saves = bool(settings.state_dir)
         write_quorum = partial(settings.quorum, settings.write_quorum)
@@ -162,6 +163,8 @@ class BackgroundRepair:
                 effects.append(note(now, "in-sync", "", text, source="repair"))
         else:
             self.rebalancing.holders.rest()
+        if self._store.is_catching_up and self.rebalancing.is_done and not self.restore.is_checking:
+            self._store.end_catching_up()
         effects += self._poll_audit(living, now, has_time=has_time)
         return effects + self.anti_entropy.poll(living, now) + self._use_reports.poll(living, now)
 

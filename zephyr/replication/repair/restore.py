@@ -122,6 +122,7 @@ class Restore:
         """Begin the check, when this node has a place in the ring. The arguments are set if its file votes."""
         self._has_begun, self._due_s, self._pass_version = True, -inf, self._rebalancing.version
         self._stop, self._files_needed = stop, files_needed
+        self._store.begin_catching_up()
         if not stop:
             self.pages.forget_versions()
 
