@@ -31,7 +31,7 @@ from __future__ import annotations
 
 from functools import partial
 from math import inf
-from typing import Literal, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
@@ -48,6 +48,20 @@ SPARE_MEMBERS = 2
 OwnershipState: TypeAlias = Literal["out", "owner", "unconfirmed", "returning"]
 
 
+class LongPause(NamedTuple):
+    """A time of more than half of `lease_ttl` in which this process did not run. The defaults stand for none."""
+
+    ended_s: float = -inf
+    """In monotonic seconds."""
+    ended_unix_ms: int = 0
+    length_s: float = 0.0
+
+    @property
+    def began_unix_ms(self) -> int:
+        """The time of the last event before it."""
+        return self.ended_unix_ms - round(self.length_s * 1000)
+
+
 class OwnershipLease:
     """Computes until when this node may act as an owner, and whether it must refetch its data first."""
 
@@ -59,6 +73,8 @@ class OwnershipLease:
         self.must_refetch = False
         """Whether this node's data is out of date, because the other owners wrote without it."""
         self.is_retired = False
+        self.last_pause = LongPause()
+        """Replies count only if their requests were sent after its end."""
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
@@ -66,8 +82,6 @@ class OwnershipLease:
         self._gap_max_s = settings.lease_ttl / 2
         self._etcd_s = confirmed_for_s(settings)
         self._event_s = now.monotonic_s
-        self._floor_s = -inf
-        """Replies count only if their requests were sent after this time."""
         self._held: tuple[int, int] | None = None
         """The place for which this process holds the data: (creation of the cluster, number of the record that added
         the place)."""
@@ -104,7 +118,7 @@ class OwnershipLease:
         gap_s, self._event_s = now.monotonic_s - self._event_s, now.monotonic_s
         if gap_s <= self._gap_max_s:
             return False
-        self._floor_s = now.monotonic_s
+        self.last_pause = LongPause(now.monotonic_s, now.unix_ms, gap_s)
         return True
 
     def retire(self) -> None:
@@ -149,7 +163,7 @@ class OwnershipLease:
     def _by_etcd(self, etcd: EtcdMembership, record: RingRecord) -> float:
         if etcd.ring_version >= record.version:
             self._compared_s = etcd.verified_sent_s
-        if not etcd.reachable or self._compared_s < self._floor_s:
+        if not etcd.reachable or self._compared_s < self.last_pause.ended_s:
             return -inf
         return self._compared_s + self._etcd_s
 
@@ -167,7 +181,7 @@ class OwnershipLease:
             for node_id in {*record.voters, *record.ids}:
                 self.on_report(node_id)
         confirmed_s = min(majority.confirmed_s for majority in self._majorities)
-        return -inf if confirmed_s < self._floor_s else confirmed_s + self._settings.confirm_max
+        return -inf if confirmed_s < self.last_pause.ended_s else confirmed_s + self._settings.confirm_max
 
     def _watch(self, record: RingRecord, until_s: float, now: Instant) -> None:
         """Ping the members. A renewal never waits. After the lease has lapsed, the pings are rate-limited."""
@@ -190,7 +204,7 @@ class OwnershipLease:
         is_first_try = self._asked_s < renewal_s
         self._asked_s = now.monotonic_s
         # Reports that are about to be too old are renewed in the same round.
-        outdated_s = max(now.monotonic_s - self._settings.confirm_max / 2 + ASK_AGAIN_MIN_S, self._floor_s)
+        outdated_s = max(now.monotonic_s - self._settings.confirm_max / 2 + ASK_AGAIN_MIN_S, self.last_pause.ended_s)
         awaited: list[NodeId] = []
         for majority in self._majorities:
             members, needed = majority.outdated(outdated_s)
