@@ -28,7 +28,7 @@ def record(second: float, value: bytes = b"v", **more: object) -> bytes:
 
 def bounded(in_all: int, of_target: int, **settings: object) -> HintedHandoff:
     hints = HintedHandoff(
-        node_context(Settings(id="n1", **settings)), lambda *_: None, lambda _growth: None, ForgottenGhosts()
+        node_context(Settings(id="n1", **settings)), lambda *_: None, lambda _growth: None, ForgottenGhosts().may_hide
     )
     hints._bytes_max, hints._bytes_of_target_max = in_all, of_target
     return hints
@@ -49,7 +49,7 @@ def hints(taken, forgotten):
     def take(key, content, _now):
         taken.append((key, content))
 
-    return HintedHandoff(node_context(Settings(id="n1")), take, lambda _growth: None, forgotten)
+    return HintedHandoff(node_context(Settings(id="n1")), take, lambda _growth: None, forgotten.may_hide)
 
 
 def answer(call, statuses):

@@ -5,20 +5,22 @@ It also runs the check of a loaded state file, and the audit for lost data.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from functools import partial
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from zephyr.context import NodeContext
 from zephyr.node.ring_installer import InstalledRing
 from zephyr.node.timeline import note
-from zephyr.protocol.calls import Services
+from zephyr.protocol.calls import Handler, Services
 from zephyr.protocol.events import (
     Effect,
 )
 from zephyr.protocol.model import (
     Instant,
     NodeId,
+    Version,
 )
 from zephyr.protocol.operations import (
     Compare,
@@ -27,10 +29,12 @@ from zephyr.protocol.operations import (
     LossReports,
     Pull,
     PullRanges,
+    Refusal,
     ReportUses,
     RestoreCopies,
     Vouch,
 )
+from zephyr.protocol.peer import Status
 from zephyr.replication.repair.anti_entropy import AntiEntropy
 from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.replication.repair.rebalancing import Rebalancing
@@ -45,7 +49,8 @@ from zephyr.ring.transition import SurvivingRing
 from zephyr.store.store import Store
 
 SLICES_WORK: Final = SLICE_WORK // 4
-"""The cost of one time slice of the scan, the audit or the slot cleanup."""
+"""The cost of one time slice of the scan, the audit, the slot cleanup or a drop of values."""
+_DISTRUSTED: Final = Refusal(Status.UNCONFIRMED, ("may have stale values",))
 
 
 class BackgroundRepair:
@@ -54,6 +59,7 @@ class BackgroundRepair:
     def __init__(self, node: NodeContext, store: Store, ring: Ring, now: Instant) -> None:
         settings = node.settings
         self.transfers = transfers = TransferContext(node, store)
+        self._drop = transfers.drop
         self._own_id = settings.id
         self._store = store
         self._run_queue = node.scheduler.shares[WorkClass.RING_CHANGES]
@@ -73,24 +79,36 @@ class BackgroundRepair:
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
-        services.add(Pull, lambda request, _version, _now: self.restore.objection() or self.rebalancing.serve(request))
-        services.add(
-            PullRanges,
-            lambda request, _version, _now: self.restore.objection() or self.rebalancing.serve_ranges(request),
-        )
-        services.add(Fetch, lambda request, _version, _now: self.transfers.pairs.serve_fetch(request))
+        restore, rebalancing, anti_entropy = self.restore, self.rebalancing, self.anti_entropy
+        serve = partial(self._offer_values, services)
+        serve(Pull, lambda request, _version, _now: restore.objection() or rebalancing.serve(request))
+        serve(PullRanges, lambda request, _version, _now: restore.objection() or rebalancing.serve_ranges(request))
+        serve(Fetch, lambda request, _version, _now: self.transfers.pairs.serve_fetch(request))
+        serve(Vouch, restore.serve)
+        serve(Compare, lambda request, _version, now: anti_entropy.serve(request, now))
+        serve(CompareTree, lambda request, _version, _now: anti_entropy.serve_tree(request))
         services.add(LossReports, self.loss_log.serve)
-        services.add(Vouch, self.restore.serve)
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
-        services.add(Compare, lambda request, _version, now: self.anti_entropy.serve(request, now))
-        services.add(CompareTree, lambda request, _version, _now: self.anti_entropy.serve_tree(request))
+
+    def _offer_values(self, services: Services, operation: type[Any], handler: Handler[Any]) -> None:
+        """Register an operation that tells a peer of this node's values, unless some of them may be stale."""
+        services.add(operation, lambda request, version, now: self._objection() or handler(request, version, now))
+
+    def _objection(self) -> Refusal | None:
+        return _DISTRUSTED if self._drop.pending else None
+
+    def drop_values(self, slots: Collection[int], before: Version) -> None:
+        """Drop the values of these slots that are older than a version (`zephyr.replication.repair.value_drop`)."""
+        self._drop.begin(slots, before)
+        self.rebalancing.forget_resumed(slots)
 
     @property
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
         rebalancing = self.rebalancing
-        return rebalancing.is_copying or rebalancing.awaits_bodies or self.restore.is_waiting or self._is_auditing
+        is_fetching = rebalancing.is_copying or rebalancing.awaits_bodies
+        return is_fetching or self.restore.is_waiting or self._is_auditing or bool(self._drop.pending)
 
     @property
     def pending_slots(self) -> int:
@@ -110,7 +128,7 @@ class BackgroundRepair:
     @property
     def has_slices(self) -> bool:
         """Whether slots are left to scan, to audit or to drop. `poll` needs time for that."""
-        return self._is_scanning or self._is_auditing or self.cleanup.deadline() == -inf
+        return self._is_scanning or self._is_auditing or self.cleanup.deadline() == -inf or bool(self._drop.pending)
 
     @property
     def _is_scanning(self) -> bool:
@@ -118,6 +136,8 @@ class BackgroundRepair:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has other work."""
+        if self._drop.pending:
+            return inf
         fetching_s = inf if self.rebalancing.is_scanning else self.rebalancing.deadline()
         return min(
             self.restore.deadline() if self._checks_file else fetching_s,
@@ -146,6 +166,9 @@ class BackgroundRepair:
         if has_time and self.has_slices:
             self._run_queue.spend(SLICES_WORK)
             self.audit.copies.forget(self.cleanup.poll(ring))
+            self._drop.poll()
+        if self._drop.pending:  # A transfer would skip the versions that this node still has.
+            return []
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done

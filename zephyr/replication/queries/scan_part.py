@@ -60,7 +60,7 @@ def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now
             continue
         if not replica.knows_all_of(slot):
             part.out_of_sync.append(slot)
-        if (full := part.add(slot)) is not None:
+        if slot not in replica.dropping and (full := part.add(slot)) is not None:
             return full
     return part.ending_at(request.end)
 

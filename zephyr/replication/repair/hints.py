@@ -49,7 +49,6 @@ from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
-from zephyr.store.forgotten import ForgottenGhosts
 from zephyr.store.record import (
     entry_cluster_version,
     record_expires_unix_ms,
@@ -97,12 +96,13 @@ class HintedHandoff:
         node: NodeContext,
         take: Callable[[Key, bytes, Instant], object],
         lend: Callable[[int], None],
-        forgotten: ForgottenGhosts,
+        may_be_stale: Callable[[int, bytes], bool],
     ) -> None:
         """Create an empty set of hints.
 
         `take` stores a record in this node's own replica, if this node has become an owner itself. `lend` makes room
-        for that many bytes in the store, or returns them if the number is negative.
+        for that many bytes in the store, or returns them if the number is negative. `may_be_stale` returns whether a
+        record of a slot is a value whose deletion this node may not know of.
         """
         settings = node.settings
         self.counts = dict.fromkeys(("queued", "delivered", "redirected", "expired", "dropped"), 0)
@@ -110,7 +110,7 @@ class HintedHandoff:
         self._id = settings.id
         self._take = take
         self._lend = lend
-        self._forgotten = forgotten
+        self._may_be_stale = may_be_stale
         shares = memory_shares(settings)
         self._bytes_max = shares.hints
         self._bytes_of_target_max = shares.hints_of_target
@@ -244,7 +244,7 @@ class HintedHandoff:
         return call_of(RepairRecord(key, record_to_send(record, version), is_hint=version >= features.MARKED_HINTS))
 
     def _may_be_deleted(self, key: Key, record: bytes) -> bool:
-        return self._forgotten.may_hide(key_slot(key), record)
+        return self._may_be_stale(key_slot(key), record)
 
     def _take_answers(self, target: _MemberHints, page: _Page, ring: Ring, event: PeerAnswered, now: Instant) -> None:
         """Handle the reply for each hint of a page. Without a valid reply, the hints stay."""

@@ -101,6 +101,7 @@ class Rebalancing:
         self.value_max = value_max
         self.transfers = transfers
         self._store = transfers.store
+        self._dropping = transfers.drop.pending
         self.ring = ring
         """The current ring. It is empty at first, because this node owned nothing before it started."""
         self.rings: tuple[AnyRing, ...] = (ring,)
@@ -146,6 +147,8 @@ class Rebalancing:
 
     def is_in_sync(self, slot: int) -> bool:
         """Return whether this node holds all records that it should of a slot that it owns."""
+        if self._dropping and slot in self._dropping:
+            return False
         if self._sources.members and self._sources.is_pending(slot):
             return slot in self.resumed and self._sources.lacks_only_absent(slot, (self.ring.owners_per_slot - 1) // 2)
         return slot < self._cursor or self._is_owner(slot, self._held) or not self.others(slot)
