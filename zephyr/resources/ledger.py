@@ -181,6 +181,20 @@ class ClientAccount(MemoryAccount):
             self.large_transfer_bytes += sign * size_bytes
 
 
+class ReadAheadAccount(MemoryAccount):
+    """Counts input that was read ahead, by client. It is freed only as that client's commands run."""
+
+    def __init__(self, total: MemoryTotal, bytes_max: int) -> None:
+        super().__init__(total, bytes_max)
+        self.held: dict[object, int] = {}
+
+    def hold(self, holder: object, size_bytes: int) -> None:
+        """Count exactly this much for a holder."""
+        self.add(size_bytes - self.held.pop(holder, 0))
+        if size_bytes:
+            self.held[holder] = size_bytes
+
+
 class MemoryLedger:
     """Holds all memory accounts of a node, under their common total."""
 
@@ -189,7 +203,12 @@ class MemoryLedger:
         limits = ceilings(settings)
         self.bodies = ClientAccount(total, limits.pop("bodies"))
         self.responses = ClientAccount(total, limits.pop("responses"))
-        self.accounts: dict[str, MemoryAccount] = {"bodies": self.bodies, "responses": self.responses}
+        self.pipelines = ReadAheadAccount(total, limits.pop("pipelines"))
+        self.accounts: dict[str, MemoryAccount] = {
+            "bodies": self.bodies,
+            "responses": self.responses,
+            "pipelines": self.pipelines,
+        }
         for name, bytes_max in limits.items():
             self.accounts[name] = MemoryAccount(total, bytes_max)
         self.forwarded = self.accounts["forwarded"]
