@@ -39,9 +39,10 @@ class ClockedQueues:
 class Request:
     """Takes memory in steps of (account, MiB). In a step `SLOW`, its client is reading."""
 
-    def __init__(self, world, *steps, is_patient=True):
+    def __init__(self, world, *steps, is_patient=True, read_ahead_mib=0):
         self.world, self.steps, self.is_patient = world, [*steps], is_patient
         self.holder, self.state = Reservation(world.ledger.responses), "running"
+        world.ledger.pipelines.hold(self.holder, int(read_ahead_mib * MIB))
 
     def step(self):
         if self.state == "running" and not self.steps:
@@ -53,11 +54,11 @@ class Request:
             name, mebibytes = self.steps.pop(0)
             queue = getattr(self.world.memory, name)
             if not take(queue.account, self.holder, int(mebibytes * MIB)):
-                self.state = "waiting"
+                self.state, self.claimed_bytes = "waiting", int(mebibytes * MIB)
                 waiter = QueuedWork(
                     bool,
                     self.resume,
-                    lambda no: self.end(no.problem.name),
+                    self.refuse,
                     ClockedQueues.now_s,
                     2,
                     self.is_patient,
@@ -70,8 +71,13 @@ class Request:
     def resume(self):
         self.state = "running"
 
+    def refuse(self, refused):
+        self.detail = refused.detail
+        self.end(refused.problem.name)
+
     def end(self, state):
         self.state = state
+        self.world.ledger.pipelines.hold(self.holder, 0)
         self.world.ledger.bodies.release(self.holder)
         self.holder.release()
 
@@ -96,6 +102,119 @@ def test_no_three_requests_that_grow_wait_for_each_other_and_one_of_them_succeed
             world.tick()
         assert {"done"} <= states <= {"done", "overloaded"}, chosen
         assert (world.ledger.in_use(), world.ledger.total.peak_bytes <= 58 * MIB) == ({}, True), chosen
+
+
+def outcomes(plans, *, read_ahead_mib=0, steady=("peers", 0)):
+    """Run requests beside an account that is never empty. No time passes, so no deadline ends a wait."""
+    world = ClockedQueues()
+    world.ledger.accounts[steady[0]].add(steady[1] * MIB)
+    requests = [Request(world, *plan, read_ahead_mib=read_ahead_mib) for plan in plans]
+    for _ in range(10):
+        waiting = [request for request in requests if request.step().state == "waiting"]
+        stuck_bytes = sum(world.ledger.client_bytes(request.holder) for request in waiting)
+        world.tick()
+        if any(request.state == "overloaded" for request in waiting):
+            assert stuck_bytes + max(request.claimed_bytes for request in waiting) > 58 * MIB, plans
+    assert world.ledger.total.peak_bytes <= 64 * MIB, "half of the reserve stays free"
+    return [request.state for request in requests]
+
+
+def transactions(count):
+    """Return each combination of requests that end near the limit of 58 MiB, alone or beside the others' commands."""
+    plans = [(("bodies", body), ("responses", 20), ("responses", rest)) for body in (2, 5) for rest in (25, 30, 33)]
+    return itertools.product([*plans, (("responses", 56),), (("bodies", 20), ("bodies", 34))], repeat=count)
+
+
+@pytest.mark.parametrize("read_ahead_mib", [0.5, 4])
+def test_no_requests_wait_for_the_input_that_was_read_ahead_for_each_other(read_ahead_mib):
+    for plans in transactions(3):
+        assert {*outcomes(plans, read_ahead_mib=read_ahead_mib)} <= {"done", "overloaded"}, plans
+
+
+def test_a_client_whose_input_was_read_ahead_passes_a_request_that_needs_that_memory():
+    world = ClockedQueues()
+    first, second = Request(world, ("responses", 56)), Request(world, ("responses", 20), read_ahead_mib=4)
+    run(world, [first, second], 6)
+    assert (first.state, second.state) == ("done", "done")
+
+
+def test_a_deadlock_is_ended_by_a_refusal_that_frees_memory_at_once():
+    world = ClockedQueues()
+    holder = Request(world, ("responses", 30), ("responses", 26)).step()
+    reader = Request(world, ("responses", 40), read_ahead_mib=4)
+    run(world, [holder, reader], 6)
+    assert (holder.state, reader.state) == ("overloaded", "done")
+
+
+@pytest.mark.parametrize("steady", [("peers", 1), ("peers", 6), ("receipts", 2), ("pushes", 4)])
+def test_memory_that_other_traffic_always_uses_neither_stalls_a_request_nor_has_it_refused(steady):
+    for plans in transactions(1):
+        assert outcomes(plans, steady=steady) == ["done"], plans
+    for plans in transactions(2):
+        assert {"done"} <= {*outcomes(plans, steady=steady)} <= {"done", "overloaded"}, plans
+
+
+def test_a_request_leaves_the_reserve_alone_while_a_large_one_is_about_to_end():
+    world = ClockedQueues()
+    Request(world, ("responses", 4), SLOW).step().step()
+    request = Request(world, ("responses", 56)).step()
+    world.tick()
+    assert request.state == "waiting"
+
+
+def turn_over(account):
+    account.add(-50_000)
+    account.add(50_000)
+
+
+def test_a_request_waits_beyond_its_deadline_for_heavy_replication_and_nobody_is_refused():
+    world = ClockedQueues()
+    peers = world.ledger.accounts["peers"]
+    peers.add(10 * MIB)
+    requests = [Request(world, ("bodies", 4), ("responses", 20), ("responses", 29)) for _ in range(2)]
+    for _ in range(30):
+        turn_over(peers)
+        run(world, requests, 1)
+        world.tick(1)
+    assert [request.state for request in requests] == ["waiting"] * 2
+    peers.add(-5 * MIB)
+    run(world, requests, 8)
+    assert [request.state for request in requests] == ["done"] * 2
+
+
+@pytest.mark.parametrize("name", ["pushes", "monitors", "invalidations"])
+def test_traffic_that_cannot_free_what_a_request_lacks_does_not_extend_its_wait(name):
+    world, began_s = ClockedQueues(), ClockedQueues.now_s
+    world.ledger.accounts[name].add(8 * MIB)  # For a client that has stopped reading.
+    request = Request(world, ("responses", 30), ("responses", 27)).step().step()
+    while request.state == "waiting":
+        assert Request(world, ("bodies", 0.05)).step().step().state == "done"
+        turn_over(world.ledger.accounts[name])
+        turn_over(world.ledger.accounts["peers"])
+        world.tick(1)
+    assert (request.state, ClockedQueues.now_s - began_s) == ("overloaded", 2)
+
+
+def test_replication_does_not_extend_the_wait_behind_a_client_that_is_silent():
+    world, began_s = ClockedQueues(), ClockedQueues.now_s
+    world.ledger.accounts["peers"].add(MIB)
+    Request(world, ("responses", 30)).step()
+    request = Request(world, ("responses", 40)).step()
+    world.tick()
+    while request.state == "waiting":
+        turn_over(world.ledger.accounts["peers"])
+        world.tick(1)
+    assert ClockedQueues.now_s - began_s == 2
+
+
+def test_the_largest_request_outlasts_a_deadlock_that_takes_many_refusals_to_end():
+    world = ClockedQueues()
+    requests = [Request(world, ("bodies", 0.5), ("responses", 57.4)).step() for _ in range(12)]
+    for _ in range(16):
+        for request in requests:
+            request.step()
+        world.tick(0.25)
+    assert Counter(request.state for request in requests) == {"done": 1, "overloaded": 11}
 
 
 def test_a_request_that_can_never_fit_is_told_so_at_once():

@@ -273,9 +273,10 @@ async def test_a_client_that_always_has_much_in_flight_is_not_taken_for_late():
             redis.send(command)
         assert arrival_s >= sent_s[100]
         assert 0 < account.used_bytes < 400_000
+        assert account.held == {client.caller.room: account.used_bytes for client in served.api.listener.open}
         served.release()
         await redis.read(40)
-        assert account.used_bytes == 0
+        assert (account.used_bytes, account.held) == (0, {})
 
 
 async def test_a_late_clearing_script_leaves_only_the_keys_that_others_have_written_and_says_so():

@@ -62,6 +62,8 @@ class MemoryAccount:
         self.total = total
         self.bytes_max = bytes_max
         self.used_bytes = 0
+        self.has_freed = False
+        """Whether it has given anything back since the memory queues have last looked."""
         self.on_recall: Callable[[int], object] | None = None
         """Asks for this many borrowed bytes back. They may come in later turns, and each call replaces the last.
 
@@ -81,7 +83,10 @@ class MemoryAccount:
         total = self.total
         self.used_bytes += size_bytes
         total.used_bytes += size_bytes
-        total.peak_bytes = max(total.peak_bytes, total.used_bytes)
+        if size_bytes < 0:
+            self.has_freed = True
+        else:
+            total.peak_bytes = max(total.peak_bytes, total.used_bytes)
 
 
 def _wake_nobody() -> None:
@@ -223,6 +228,10 @@ class MemoryLedger:
     def held_bytes(self, holder: object) -> int:
         """Return the memory of a client's bodies and responses."""
         return self.bodies.held.get(holder, 0) + self.responses.held.get(holder, 0)
+
+    def client_bytes(self, holder: object) -> int:
+        """Like `held_bytes`, with the client's input that was read ahead."""
+        return self.held_bytes(holder) + self.pipelines.held.get(holder, 0)
 
     def in_use(self) -> dict[str, int]:
         """Return the bytes of each account that is not empty."""

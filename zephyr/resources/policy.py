@@ -2,7 +2,7 @@
 
 The last part of the total is a reserve:
 
-    large requests, and tracking       use none of it
+    large requests, and tracking       use none of it, but other traffic may count towards its first half
     medium-sized requests              use a quarter of it
     small ones, and long commands      use half of it, so they pass the large ones, and let those finish
     replication and messages           use all of it

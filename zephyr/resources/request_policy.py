@@ -15,6 +15,16 @@ next one.
 
 The total has a minimum that a small or fragmented process may not have left. So all but small holders also stay within
 their account's *room*, which the memory guard measures.
+
+Each byte that a waiting request lacks is of one of these kinds, and none of them lets it wait in vain:
+
+    lasting         No wait frees it. A request that needs it is oversized, and is refused.
+    stuck           Only the waiting clients can free it: their bodies, responses and read-ahead input. That is a
+                    deadlock, and one of them is refused.
+    large holders   The request waits while they make progress.
+    other traffic   It turns over, but need never be gone. Once no large holder is left to wait for, it counts towards
+                    the first half of the reserve, which is meant for it. Beyond that, the request waits while the
+                    traffic moves, unless that memory is for clients that need not read it.
 """
 
 from __future__ import annotations
@@ -22,7 +32,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.resources.ledger import ClientAccount, MemoryLedger
-from zephyr.resources.limits import SMALL_HOLDER_BYTES_MAX, TOTAL_BYTES_MIN
+from zephyr.resources.limits import BUFFERS, SMALL_HOLDER_BYTES_MAX, TOTAL_BYTES_MIN
 from zephyr.resources.policy import lendable_bytes, margin_bytes, pool_bytes
 
 AMPLE_FACTOR: Final = 8
@@ -35,6 +45,11 @@ LISTING_GROWTH_MAX: Final = 16
 """A read that has found no memory waits for this many times its size so far, or for that of the whole collection."""
 _LASTING: Final = ("subscriptions", "scripts", "journal", "tracking")
 """The accounts that waiting does not empty."""
+_UNREAD: Final = ("pushes", "monitors", "invalidations")
+"""The accounts in which a client that does not read keeps its memory, whatever the others move."""
+_IN_FLIGHT: Final = ("forwarded", "work", "proposals", "receipts", "peers", "stragglers", "messages")
+"""The accounts of replication and long commands, whose memory returns within deadlines of their own."""
+assert {*BUFFERS} == {"bodies", "responses", "pipelines", *_LASTING, *_UNREAD, *_IN_FLIGHT}, "each has its kind"
 
 # --- taking memory --------------------------------------------------------------------------------------
 
@@ -56,14 +71,22 @@ _MEDIUM: Final = _RequestTier(share=5, margin=2, reserve=1)
 
 
 def take(
-    account: ClientAccount, holder: object, size_bytes: int, *, is_next: bool = False, is_last: bool = False
+    account: ClientAccount,
+    holder: object,
+    size_bytes: int,
+    *,
+    is_next: bool = False,
+    is_last: bool = False,
+    excused_bytes: int = 0,
 ) -> bool:
     """Give a holder more bytes if they fit. With the piece that `is_last`, the holder becomes a transfer.
 
-    While other holders wait, only one that `is_next` may become large.
+    While other holders wait, only one that `is_next` may become large. `excused_bytes` of other traffic count towards
+    the reserve.
     """
     is_small = account.held.get(holder, 0) + size_bytes <= SMALL_HOLDER_BYTES_MAX and fits_small(account, size_bytes)
-    if not (is_small or _admits(account, holder, size_bytes, has_turn=is_next or not account.waiting, is_last=is_last)):
+    has_turn = is_next or not account.waiting
+    if not (is_small or _admits(account, holder, size_bytes, excused_bytes, has_turn=has_turn, is_last=is_last)):
         return False
     account.charge(holder, size_bytes)
     if is_last:
@@ -78,11 +101,14 @@ def fits_small(account: ClientAccount, size_bytes: int) -> bool:
     return has_share and size_bytes <= total.free_bytes() - total.reserve_bytes // 2
 
 
-def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn: bool, is_last: bool) -> bool:
+def _admits(
+    account: ClientAccount, holder: object, size_bytes: int, excused_bytes: int, *, has_turn: bool, is_last: bool
+) -> bool:
     total, held_bytes = account.total, account.held.get(holder, 0)
     tier = _LARGE if not account.is_medium(held_bytes + size_bytes) else _MEDIUM_SO_FAR if held_bytes else _MEDIUM
-    free_bytes = min(total.unreserved_bytes(), account.room_bytes - account.used_bytes)
-    free_bytes += total.reserve_bytes * tier.reserve // 4
+    reserve_bytes = total.reserve_bytes * tier.reserve // 4
+    free_bytes = total.unreserved_bytes() + max(reserve_bytes, excused_bytes)
+    free_bytes = min(free_bytes, account.room_bytes - account.used_bytes + reserve_bytes)
     if size_bytes > free_bytes:
         return False
     if holder == account.overcommitted:
@@ -153,8 +179,17 @@ def saturation(account: ClientAccount) -> float:
 
 def request_bytes_max(ledger: MemoryLedger) -> int:
     """Return the most that one request can get by waiting for all other requests to end."""
-    lasting_bytes = sum([ledger.accounts[name].used_bytes for name in _LASTING]) - ledger.tracking.borrowed_bytes()
+    lasting_bytes = _used_bytes(ledger, _LASTING) - ledger.tracking.borrowed_bytes()
     return ledger.total.bytes_max - ledger.total.reserve_bytes - lasting_bytes
+
+
+def _used_bytes(ledger: MemoryLedger, names: tuple[str, ...]) -> int:
+    return sum([ledger.accounts[name].used_bytes for name in names])
+
+
+def _excused_bytes_max(ledger: MemoryLedger) -> int:
+    """Return how much other traffic may count towards the reserve. The rest of that stays free for replication."""
+    return ledger.total.reserve_bytes // 2
 
 
 def _coming_bytes_max(ledger: MemoryLedger, account: ClientAccount) -> int:
@@ -198,18 +233,38 @@ def grant(ledger: MemoryLedger, claims: list[MemoryClaim], waiting_holders: set[
     that only waits for running requests to end.
     """
     granted: set[MemoryClaim] = set()
-    stuck_bytes = sum([ledger.held_bytes(holder) for holder in waiting_holders])
+    stuck_bytes = sum([ledger.client_bytes(holder) for holder in waiting_holders])
     is_first = may_pass = True
     for claim in claims:
         account, holder = claim.account, claim.holder
-        is_next = is_first or (may_pass and ledger.held_bytes(holder) > 0)
-        if take(account, holder, claim.size_bytes, is_next=is_next, is_last=claim.is_last):
+        is_next = is_first or (may_pass and ledger.client_bytes(holder) > 0)
+        is_due = is_next and stuck_bytes + claim.size_bytes <= _coming_bytes_max(ledger, account)
+        excused_bytes = _excused_bytes(ledger, claim, waiting_holders, granted) if is_due else 0
+        if take(account, holder, claim.size_bytes, is_next=is_next, is_last=claim.is_last, excused_bytes=excused_bytes):
             granted.add(claim)
             continue
         is_first = False
-        if is_next and stuck_bytes + claim.size_bytes <= _coming_bytes_max(ledger, account):
+        if is_due:
             may_pass = holder != account.overcommitted and _is_overcommit_growing(account)
     return granted
+
+
+def _excused_bytes(
+    ledger: MemoryLedger, claim: MemoryClaim, waiting_holders: set[object], granted: set[MemoryClaim]
+) -> int:
+    """Return how much other traffic a large claim need not wait for. It does wait for loans and large holders."""
+    lacking_bytes = claim.size_bytes - ledger.total.unreserved_bytes()
+    if not 0 < lacking_bytes <= _excused_bytes_max(ledger) or ledger.tracking.borrowed_bytes():
+        return 0
+    if claim.account.is_medium(ledger.held_bytes(claim.holder) + claim.size_bytes):
+        return 0
+    still_waiting = waiting_holders - {other.holder for other in granted}
+    has_large_holder = any(
+        holder not in still_waiting and not account.is_medium(size_bytes)
+        for account in [ledger.bodies, ledger.responses]
+        for holder, size_bytes in account.held.items()
+    )
+    return 0 if has_large_holder else lacking_bytes
 
 
 def holders_beyond_ceiling(account: ClientAccount) -> list[object]:
@@ -237,13 +292,45 @@ def may_fit_later(ledger: MemoryLedger, claim: MemoryClaim) -> bool:
 
 
 def deadlock_victim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> object:
-    """Return the holder that has least, if these claims can only be met with each other's memory. Otherwise None."""
-    stuck = {claim.holder: ledger.held_bytes(claim.holder) for claim in claims}
+    """Return the holder that has least, if these claims can only be met with each other's memory. Otherwise None.
+
+    A client that has only read-ahead input is the last choice, because a refusal frees none of that at once.
+    """
+    holders = [claim.holder for claim in claims if ledger.client_bytes(claim.holder)]
+    if _can_go_on(ledger, claims, 0):
+        return None
+    half_served = [holder for holder in holders if ledger.held_bytes(holder)]
+    return min(half_served or holders, key=ledger.held_bytes, default=None)
+
+
+def _can_go_on(ledger: MemoryLedger, claims: list[MemoryClaim], staying_bytes: int) -> bool:
+    """Return whether one of the stuck claims is met in the end, if this much of all other memory stays in use."""
+    stuck = {claim.holder: ledger.client_bytes(claim.holder) for claim in claims}
     stuck_bytes = sum(stuck.values())
-    half_served = [claim for claim in claims if stuck[claim.holder]]
-    for claim in half_served:
+    left_bytes = request_bytes_max(ledger) - max(0, staying_bytes - _excused_bytes_max(ledger))
+    coming = {account: _coming_bytes_max(ledger, account) for account in [ledger.bodies, ledger.responses]}
+    firsts = {claim.account: claim for claim in reversed(claims)}
+    for claim in [claim for claim in claims if stuck[claim.holder]] or [*firsts.values()]:
         overcommitted = claim.account.overcommitted
-        fits = stuck_bytes + claim.size_bytes <= _coming_bytes_max(ledger, claim.account)
+        fits = stuck_bytes + claim.size_bytes <= min(left_bytes, coming[claim.account])
         if fits and (overcommitted is claim.holder or overcommitted not in stuck):
-            return None
-    return min([claim.holder for claim in half_served], key=ledger.held_bytes, default=None)
+            return True
+    return not claims
+
+
+def is_progress(ledger: MemoryLedger, claims: list[MemoryClaim], *, have_clients_moved: bool) -> bool:
+    """Return whether what has moved since `forget_progress` can free the memory that the stuck claims lack."""
+    unread_bytes = _used_bytes(ledger, _UNREAD)
+    if not _can_go_on(ledger, claims, unread_bytes):
+        return False
+    if have_clients_moved:
+        return True
+    has_freed = any(ledger.accounts[name].has_freed for name in _IN_FLIGHT)
+    return has_freed and not _can_go_on(ledger, claims, unread_bytes + _used_bytes(ledger, _IN_FLIGHT))
+
+
+def forget_progress(ledger: MemoryLedger) -> None:
+    """Begin the next interval of `is_progress`."""
+    ledger.bodies.has_moved = ledger.responses.has_moved = False
+    for name in _IN_FLIGHT:
+        ledger.accounts[name].has_freed = False

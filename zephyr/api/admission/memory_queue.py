@@ -5,6 +5,8 @@ the size of a transaction or of a list of keys shows only piece by piece. If suc
 memory that another holds, the one that holds least is refused. If a single request needs more than the node has, its
 error says so. Where it is the process that lacks the memory, the refusal is put off, so that the memory guard can make
 room.
+
+A request waits beyond its deadline only behind progress that can free what it lacks.
 """
 
 from __future__ import annotations
@@ -21,8 +23,10 @@ from zephyr.resources.policy import recall
 from zephyr.resources.request_policy import (
     MemoryClaim,
     deadlock_victim,
+    forget_progress,
     grant,
     holders_beyond_ceiling,
+    is_progress,
     is_short,
     lacks_room,
     may_fit_later,
@@ -156,21 +160,24 @@ class MemoryQueues:
         ledger, now_s = self._ledger, monotonic_s()
         is_repaying = recall(ledger, sum([claim.size_bytes for claim in self._claims()]))
         is_room_coming = ledger.total.is_defragmenting and lacks_room(ledger)
-        has_moved = ledger.bodies.has_moved or ledger.responses.has_moved
-        if has_moved or is_repaying or is_room_coming or self._is_working():
-            ledger.bodies.has_moved = ledger.responses.has_moved = False
+        stuck = [claim for claim in self._claims() if _is_stuck(claim.holder)]
+        has_moved = ledger.bodies.has_moved or ledger.responses.has_moved or self._is_working()
+        is_nearer = is_progress(ledger, stuck, have_clients_moved=has_moved)
+        forget_progress(ledger)
+        is_deadlocked = self._end_deadlock(stuck, now_s)
+        if is_nearer or is_repaying or is_room_coming or (is_deadlocked and has_moved):
             self._on_progress(now_s)
             for queue in self._both:
                 queue.note_progress(now_s)
-        self._end_deadlock(now_s)
 
     def _is_working(self) -> bool:
         """Return whether the node works on an overcommitted request, which then has deadlines of its own."""
         holders = [queue.account.overcommitted for queue in self._both]
         return any(isinstance(holder, Reservation) and holder.operations > 0 for holder in holders)
 
-    def _end_deadlock(self, now_s: float) -> None:
-        ledger, claims = self._ledger, [claim for claim in self._claims() if _is_stuck(claim.holder)]
+    def _end_deadlock(self, claims: list[MemoryClaim], now_s: float) -> bool:
+        """Refuse one request, now or soon, if the stuck claims need that. Return whether they do."""
+        ledger = self._ledger
         if (oversized := oversized_claim(ledger, claims)) is not None:
             bytes_max = request_bytes_max(ledger)
             problem = errors.OVERLOADED if may_fit_later(ledger, oversized) else errors.ANSWER_TOO_LARGE
@@ -180,10 +187,13 @@ class MemoryQueues:
             if not lacks_room(ledger):
                 cause = "other large requests need the memory that this one holds"
             elif ledger.total.is_defragmenting or self.bodies.has_just_asked(victim, now_s):
-                return
+                return True
             else:
                 cause = "this node has no memory left for so large a request (see --memory)"
             self._refuse(victim, RefusedError(errors.OVERLOADED, f"{cause}; nothing was applied, try again later"))
+        else:
+            return False
+        return True
 
     def _refuse(self, holder: object, refused: RefusedError) -> None:
         for queue in self._both:
