@@ -47,6 +47,7 @@ def documented_role(method, route):
     return "write" if route.startswith("/kv/") else "admin"
 
 
+@pytest.mark.smoke
 async def test_every_route_admits_exactly_its_roles_and_shows_no_secret(files):
     async with locked(files) as served:
         paths = openapi.document(served.api.commands.settings)["paths"]

@@ -33,6 +33,7 @@ def connect(kind, *nodes, **options):
     return kind([node.url for node in nodes], **{"shuffle": False, "timeout": NEVER_S, **options})
 
 
+@pytest.mark.smoke
 @BOTH
 @pytest.mark.parametrize("stage", STAGES)
 @pytest.mark.parametrize("has_tls", [False, True])

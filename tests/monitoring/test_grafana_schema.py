@@ -17,6 +17,8 @@ import pytest
 from tools.monitoring.__main__ import ROOT
 from tools.monitoring.boards import BOARDS
 
+pytestmark = [pytest.mark.prometheus, pytest.mark.nightly]
+
 PACKAGES = ("@grafana/schema@13", "typescript@7")
 TYPES = Path(__file__).with_name("grafana_schema.ts").read_text()
 
@@ -46,16 +48,12 @@ def complaints(folder: Path, name: str, board: str) -> str:
     return f"exit code {done.returncode}: {done.stdout}{done.stderr}" if done.returncode else ""
 
 
-@pytest.mark.prometheus
-@pytest.mark.nightly
 @pytest.mark.parametrize("name", [board.name for board in BOARDS])
 def test_a_dashboard_matches_the_schema_of_grafana(compiler, name):
     board = (ROOT / f"deploy/monitoring/dashboards/{name}.json").read_text()
     assert complaints(compiler, name, board) == ""
 
 
-@pytest.mark.prometheus
-@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("valid", "invalid"),
     [

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.support import costs
-from tests.support.costs import CHEAP_RULE_S, QUICK_SUM_S, UNMEASURED, Cost, functions_in, too_costly
+from tests.support.costs import CHEAP_RULE_S, COSTLY_FOLDERS, QUICK_SUM_S, UNMEASURED, Cost, functions_in, too_costly
 from tests.support.tiers import TOOLS, parse_selection, place_of, safety_tests
 from tools.releases import ROOT
 
@@ -21,7 +21,8 @@ tests/test_a.py
  900000    1 test_costly
  900000    1 test_deleted
  900000    1 test_smoke
-tests/test_b.py
+      2    1 test_page
+tests/simulation/test_b.py
  900000    1 test_costly_too
 """,
     "tests/test_a.py": """
@@ -37,7 +38,7 @@ def test_page(): pass
 @pytest.mark.parametrize("seed", [1, 2])
 def test_long(seed): pass
 """,
-    "tests/test_b.py": """
+    "tests/simulation/test_b.py": """
 open("imported", "w").close()
 def test_costly_too(): pass
 """,
@@ -48,7 +49,7 @@ QUICK = {"cheap", "new", "smoke", "long[1]"}
 @pytest.fixture
 def project(tmp_path):
     for name, text in PROJECT.items():
-        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     return tmp_path
 
@@ -75,8 +76,21 @@ def test_only_a_declaration_sends_a_test_to_the_night_and_no_quick_test_needs_a_
 
 
 def test_the_quick_tests_stay_within_their_sum_however_many_are_cheap():
-    measured = {f"test_{number:05}": Cost(0.125, 1) for number in range(10_000)}
+    measured = {f"a.py::test_{number:05}": Cost(0.125, 1) for number in range(10_000)}
     assert len(measured) - len(too_costly(measured, ())) == QUICK_SUM_S / 0.125
+
+
+def test_each_file_keeps_its_cheapest_test_at_the_expense_of_cheaper_ones():
+    measured = {
+        "tests/ring/test_a.py::cheapest": Cost(1, 1),
+        "tests/ring/test_a.py::cheap": Cost(2, 1000),
+        "tests/resp/test_b.py::cheapest": Cost(QUICK_SUM_S - 2, 1),
+        "tests/resp/test_b.py::many cases": Cost(QUICK_SUM_S, 10),
+        "tests/resp/test_c.py::skipped": UNMEASURED,
+        "tests/simulation/test_d.py::cluster": Cost(3, 1),
+        "tests/end_to_end/test_e.py::cluster": Cost(3, 1),
+    }
+    assert measured.keys() - too_costly(measured, ()) == {name for name in measured if name.endswith("cheapest")}
 
 
 def test_cheap_safety_rules_are_chosen_first_and_then_the_cheapest_cases():
@@ -87,7 +101,11 @@ def test_cheap_safety_rules_are_chosen_first_and_then_the_cheapest_cases():
         "costly rule": Cost(2 * CHEAP_RULE_S, 1),
         "skipped": UNMEASURED,
     }
-    assert too_costly(measured, {"cheap rule", "costly rule"}) == {"one case", "costly rule", "skipped"}
+    file = "tests/simulation/test_a.py::"
+    rest = too_costly(
+        {file + name: cost for name, cost in measured.items()}, {file + "cheap rule", file + "costly rule"}
+    )
+    assert rest == {file + name for name in ("one case", "costly rule", "skipped")}
 
 
 @pytest.mark.parametrize("text", ["", "slow", "quick,", "ci:chrome", "all,ci"])
@@ -114,8 +132,8 @@ def test_the_quick_tier_imports_no_module_in_vain_until_that_gets_a_new_test(pro
     passed, output = run(project)
     assert (passed, (project / "imported").exists()) == (QUICK, False)
     assert re.search(r"The quick tests took \d+ s, of a budget of 90 s\.", output)
-    (project / "tests/test_b.py").write_text(
-        PROJECT["tests/test_b.py"] + "async def test_a(): pass\ndef test_b(): pass"
+    (project / "tests/simulation/test_b.py").write_text(
+        PROJECT["tests/simulation/test_b.py"] + "async def test_a(): pass\ndef test_b(): pass"
     )
     assert run(project)[0] == {*QUICK, "b"}
 
@@ -142,6 +160,37 @@ def test_failed(): assert False
     assert min(measured["first"].seconds, measured["second"].seconds) >= 0.2
     assert measured.keys().isdisjoint({"deleted", "failed"})
     assert run(project)[0] == {*QUICK, "costly", "costly_too", "first", "second"}
+
+
+def files_without_a_quick_test(root, known=()):
+    """Return the files that should have a test in `make test` and lack one. Those in `known` are not collected."""
+    needs_tool = re.compile(rf"^pytestmark = (\[[^]]*)?pytest\.mark\.({'|'.join(TOOLS)})\b", re.MULTILINE)
+    files = {path.relative_to(root).as_posix() for path in root.glob("tests/**/test_*.py")}.difference(known)
+    files = {name for name in files if not name.startswith(COSTLY_FOLDERS)}
+    files = {name for name in files if not needs_tool.search((root / name).read_text())}
+    if not files:
+        return files
+    output = run(root, "--collect-only", "--quiet", "--tier", "quick", *files)[1]
+    return files.difference(re.findall(r"^(\S+\.py)::", output, re.MULTILINE))
+
+
+def test_a_file_whose_markers_leave_it_no_quick_test_is_found_unless_all_of_it_needs_a_tool(project):
+    for name, text in {
+        "night": "@pytest.mark.nightly\ndef test_a(): pass",
+        "mixed": "@pytest.mark.nightly\ndef test_a(): pass\n@pytest.mark.browser\ndef test_b(): pass",
+        "page": "pytestmark = [\n    pytest.mark.nightly,\n    pytest.mark.browser,\n]\ndef test_a(): pass",
+    }.items():
+        (project / f"tests/test_{name}.py").write_text(f"import pytest\n{text}\n")
+    assert files_without_a_quick_test(project) == {"tests/test_night.py", "tests/test_mixed.py"}
+
+
+@pytest.mark.smoke
+def test_make_test_has_a_test_from_each_file(request):
+    """Within `make test`, the run itself shows that, which saves a second collection."""
+    is_quick = request.config.pluginmanager.get_plugin("tiers").selection.tiers == {"quick"}
+    known = {item.nodeid.partition("::")[0] for item in request.session.items if is_quick}
+    advice = "give each a test that needs no tool and is not nightly, and run `make tiers ARGS=FILE`"
+    assert files_without_a_quick_test(ROOT, known) == set(), advice
 
 
 @pytest.mark.smoke

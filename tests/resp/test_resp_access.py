@@ -33,6 +33,7 @@ async def locked():
         yield served
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("role", [Role.NONE, *ROLES], ids=str)
 @pytest.mark.parametrize("before", ["PING", "MULTI"])
 async def test_every_command_needs_its_role(locked, role, before):

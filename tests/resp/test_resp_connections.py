@@ -35,6 +35,7 @@ async def test_only_a_lone_command_that_applied_nothing_invites_a_retry(served, 
         assert line in served.metrics()
 
 
+@pytest.mark.smoke
 async def test_a_watch_that_failed_or_saw_a_change_stops_its_transaction(served, redis):
     served.failing = {b"a": Failure.UNAVAILABLE}
     await redis("WATCH a")

@@ -36,6 +36,7 @@ async def texts_so_far(listener):
     return texts
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "commands",
     [

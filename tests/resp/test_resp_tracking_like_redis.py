@@ -89,7 +89,7 @@ async def compare(redis_port, ports, mode, receiver, count, *, may_repeat):
             await side.receiver.wait_for(ALL)
 
 
-@pytest.mark.nightly
+@pytest.mark.nightly(but=["-self"])
 @pytest.mark.parametrize(("mode", "receiver"), [*itertools.product(MODES, RECEIVERS)])
 async def test_one_node_gives_the_pushes_of_redis_and_only_bcast_repeats_any(redis_port, mode, receiver):
     async with serving() as served:

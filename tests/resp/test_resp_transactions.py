@@ -83,6 +83,7 @@ async def test_replies_stay_in_step_after_a_bug_in_a_later_part(served, monkeypa
     assert await redis.read(6) == [b"1", b"2", failed, failed, b"3", "+PONG"]
 
 
+@pytest.mark.smoke
 async def test_only_the_commands_that_the_table_and_the_manual_name_split_the_commands_on_a_key(served, monkeypatch):
     monkeypatch.setattr(parts, "PART_COMMANDS_USUAL", 1)
     redis, found = await served.connect(), set()

@@ -13,6 +13,17 @@ from zephyr.client import Client
 from zephyr.config import parse_address
 
 
+def test_a_node_with_tokens_and_tls_answers_only_a_client_with_a_token(tmp_path):
+    files = ClientSecrets(tmp_path, "cache.test")
+    files.context.check_hostname = False
+    locks = [*files.token_flags, *files.tls_flags]
+    with node(*locks) as process:
+        block_until(lambda: main(["health", "--ready", "--etcd", "none", "--http", process.http, *locks]) == 0)
+        for token, status in (("", 401), (SECRETS["read"], 404)):
+            with Client(f"https://{process.http}", token=token, ca=files.context) as client:
+                assert client.request("GET", "/kv/absent").status == status
+
+
 @pytest.mark.nightly
 def test_all_processes_are_locked_and_local_commands_need_no_credentials(tmp_path, capsys):
     files = ClientSecrets(tmp_path, "cache.test")  # As usual, the certificate does not name loopback.

@@ -16,16 +16,18 @@ from typing import NamedTuple
 
 import pytest
 
-QUICK_SUM_S = 45.0
+QUICK_SUM_S = 72.0
 """What the quick tests may cost together. Two workers share it, and each must collect the tests first."""
 CHEAP_RULE_S = 0.5
-"""Up to this cost, the directed test of a safety rule is chosen before all other tests."""
+"""Up to this cost, the directed test of a safety rule is chosen before cheaper tests."""
+COSTLY_FOLDERS = ("tests/simulation/", "tests/end_to_end/")
+"""Their tests start whole clusters, so `make test` cannot afford one from each file."""
 NOISE = 1.5
 """A cost stays as it is written unless it changes by this factor, so that a renewal changes few lines."""
 FILE = "tests/costs.txt"
 HEADER = """\
 # The milliseconds that each test function takes, and its number of cases. `make tiers` writes this file.
-# The cheapest tests run in `make test`, and so do those that are not listed. A dash marks a test that was not measured.
+# `make test` chooses by them, and runs all tests that are not listed. A dash marks a test that was not measured.
 """
 DEFINITION = re.compile(r"^(?:(?:async )?def (?=test)|class (?=Test)|(?=(?:test|Test)\w* = ))(\w+)", re.MULTILINE)
 
@@ -80,16 +82,29 @@ def write(root: Path, costs: dict[str, Cost]) -> None:
     (root / FILE).write_text("".join(lines))
 
 
+def cheapest_of_each_file(costs: dict[str, Cost]) -> set[str]:
+    """Return the cheapest measured function of each file outside the costly folders."""
+    cheapest: dict[str, str] = {}
+    for function in sorted(costs, key=lambda function: (costs[function].seconds, function)):
+        if costs[function] != UNMEASURED and not function.startswith(COSTLY_FOLDERS):
+            cheapest.setdefault(function.partition("::")[0], function)
+    return set(cheapest.values())
+
+
 def too_costly(costs: dict[str, Cost], safety_tests: Collection[str]) -> set[str]:
-    """Return the functions that do not fit into `make test`. Those with the cheapest cases fit first."""
+    """Return the functions that do not fit into `make test`.
+
+    One function of each file always fits. Cheap safety rules get what is left of the sum, and then the cheapest cases.
+    """
 
     def rank(function: str) -> tuple[bool, float, str]:
         cost = costs[function]
         is_cheap_rule = function in safety_tests and cost.seconds <= CHEAP_RULE_S
         return not is_cheap_rule, cost.seconds / cost.cases, function
 
-    left_s, rest = QUICK_SUM_S, set()
-    for function in sorted(costs, key=rank):
+    first, rest = cheapest_of_each_file(costs), set()
+    left_s = QUICK_SUM_S - sum(costs[function].seconds for function in sorted(first))
+    for function in sorted(costs.keys() - first, key=rank):
         left_s -= costs[function].seconds
         if left_s < 0:
             rest.add(function)
@@ -118,9 +133,14 @@ class CostMeter:
         self._setups_in_case_s = 0.0
         self._outcomes: set[str] = set()
         """Those of the current case's setup, call and teardown."""
+        self._never_quick: set[str] = set()
+
+    def note_never_quick(self, functions: set[str]) -> None:
+        """Forget the costs of functions that markers keep out of `make test`, so that none stands for its file."""
+        self._never_quick |= functions
 
     def note_unmeasured(self, item: pytest.Item) -> None:
-        """List a test that this run cannot measure."""
+        """List a test that this run has skipped."""
         self._seconds.setdefault(function_of(item.nodeid), [])
 
     @pytest.hookimpl(wrapper=True)
@@ -155,17 +175,18 @@ class CostMeter:
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node) -> None:
-        seconds, shared_s = getattr(node, "workeroutput", {}).get("costs", ({}, {}))
+        seconds, shared_s, never_quick = getattr(node, "workeroutput", {}).get("costs", ({}, {}, set()))
+        self._never_quick |= never_quick
         for function, cases in seconds.items():
             self._seconds[function] += cases
         self._shared_s |= shared_s
 
     def pytest_sessionfinish(self, exitstatus: int) -> None:
         if hasattr(self._config, "workeroutput"):
-            self._config.workeroutput["costs"] = (dict(self._seconds), self._shared_s)
+            self._config.workeroutput["costs"] = (dict(self._seconds), self._shared_s, self._never_quick)
         elif exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
             costs = read(self._config.rootpath)
             for function, cases in self._seconds.items():
                 cost = Cost(sum(cases) + self._shared_s[function], len(cases)) if cases else UNMEASURED
                 costs[function] = renewed(costs.get(function), cost)
-            write(self._config.rootpath, costs)
+            write(self._config.rootpath, costs | dict.fromkeys(self._never_quick, UNMEASURED))

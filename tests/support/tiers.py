@@ -9,6 +9,8 @@ The first row that fits a test decides:
     is too costly, by tests/costs.txt       ci        .ci/run
     any other, such as a new one            quick     make test
 
+The cheapest test of a file is never too costly, except in tests/simulation and tests/end_to_end.
+
 A test's part is the tool that it needs. Otherwise it is `wheel` if the test can also run on the compiled wheel, or else
 `source`: interpreted code can neither subclass nor patch a compiled class. On the wheel, the folders of such tests are
 left out unless you name them.
@@ -132,14 +134,15 @@ class TierSelector:
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         if self._is_whole:
             _check_named_cases(items)
-        selected, others = [], []
+        selected, others, measurable = [], [], set()
         for item in items:
             tier, part = place_of(item.nodeid, markers_of(item), self._costly)
             is_named = not self._named.isdisjoint((item.name, item.name.partition("[")[0]))
             is_selected = is_named or (tier in self.selection.tiers and part in self.selection.parts)
             (selected if is_selected else others).append(item)
-            if tier == "nightly" or part in TOOLS:
-                self._meter.note_unmeasured(item)
+            if tier != "nightly" and part in BUILDS:
+                measurable.add(function_of(item.nodeid))
+        self._meter.note_never_quick({function_of(item.nodeid) for item in items} - measurable)
         self._config.hook.pytest_deselected(items=others)
         items[:] = selected
 
