@@ -56,7 +56,7 @@ def test_two_nodes_serve_apart_as_soon_as_they_greet_and_stop_at_either_signal()
             assert node.wait(WAIT_MAX_S) == 0
 
 
-def test_the_first_write_after_a_port_accepts_succeeds():
+def test_the_first_request_after_a_port_accepts_succeeds():
     def first_reply(port, request):
         while node.poll() is None:
             with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)) as client:
@@ -66,11 +66,16 @@ def test_the_first_write_after_a_port_accepts_succeeds():
             time.sleep(0.002)
         return node.stderr.read()
 
-    ports = free_port(), free_port()
-    requests = b"PUT /kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv", b"SET k v\r\n"
-    with ThreadPoolExecutor() as pool, dev_node(f"--http={ports[0]}", f"--redis={ports[1]}") as node:
+    ports = free_port(), free_port(), free_port()
+    flags = [f"--{name}={port}" for name, port in zip(("http", "redis", "redis-sentinel-port"), ports, strict=True)]
+    requests = (
+        b"PUT /kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv",
+        b"SET k v\r\n",
+        b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\n",
+    )
+    with ThreadPoolExecutor() as pool, dev_node(*flags) as node:
         replies = list(pool.map(first_reply, ports, requests, timeout=WAIT_MAX_S))
-    assert (replies[0][:10], replies[1]) == (b"HTTP/1.1 2", b"+OK\r\n")
+    assert (replies[0][:10], *replies[1:]) == (b"HTTP/1.1 2", b"+OK\r\n", b"*2\r\n")
 
 
 def test_it_loads_neither_etcds_client_nor_rich():

@@ -48,6 +48,8 @@ class DevelopmentRuntime(Runtime):
             if self._stop.done():
                 return
             await asyncio.sleep(READY_POLL_S)
+        if self.settings.redis:
+            self.redis.push_events()  # The Sentinel port would otherwise notice the readiness only at its next poll.
         self.api.listener.open_ports()
         text = greeting(self.settings, self.api.bound_address, self.redis.bound_address if self.settings.redis else "")
         with contextlib.suppress(OSError):  # The node serves even if nobody reads this.
