@@ -108,7 +108,9 @@ class SavedState:
     def reader(self) -> StateReader:
         """Return the reader of the file that this node starts with."""
         pages = self._restore.pages
-        self._reader = StateReader(pages.make_room, pages.keep, self._on_header, pages.keep_body)
+        self._reader = StateReader(
+            pages.make_room, pages.keep, self._on_header, pages.keep_body, lambda: pages.left_out
+        )
         return self._reader
 
     def _on_header(self, departure: Departure) -> None:

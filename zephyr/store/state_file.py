@@ -132,7 +132,8 @@ class StateWriter:
             yield from self._add_to_page(alone, revision_of(head), body)
 
     def _add_to_page(self, part: SlotPart, revision: bytes, body: Body | None) -> Iterator[bytes]:
-        count, size_bytes = _count(part), _size_bytes(part) + (0 if body is None else body.entries.size_bytes)
+        count = entry_count(part)
+        size_bytes = _size_bytes(part) + (0 if body is None else body.entries.size_bytes)
         if not count:
             yield b""
             return
@@ -185,7 +186,8 @@ class StateWriter:
         return prefix + crc32(prefix, self._seed).to_bytes(4) + payload
 
 
-def _count(part: SlotPart) -> int:
+def entry_count(part: SlotPart) -> int:
+    """Return the number of entries and ghosts in a part."""
     return len(part.entries) + len(part.ghosts) // GHOST_ROW_BYTES
 
 
@@ -214,8 +216,12 @@ class StateReader:
         keep: Callable[[bytes, int], None],
         on_header: Callable[[Departure], None] = lambda _departure: None,
         keep_body: Callable[[bytes, Body], None] = lambda _revision, _body: None,
+        count_thinned: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries."""
+        """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries.
+
+        `count_thinned` returns how many entries of the kept pages were dropped since, to make room for later ones.
+        """
         self.is_over = False
         """Whether further bytes would be ignored."""
         self.whole_slots: set[int] = set()
@@ -226,6 +232,7 @@ class StateReader:
         self._keep = keep
         self._on_header = on_header
         self._keep_body = keep_body
+        self._count_thinned = count_thinned
         self._snapshot: Snapshot | None = None
         self._snapshot_bytes = 0
         self._buffer = bytearray()
@@ -263,10 +270,11 @@ class StateReader:
         problems = [self._end_problem] if self._end_problem else []
         if self._damaged:
             problems.append(f"{self._damaged} entries are in damaged pages")
-        if self._left_out:
-            problems.append(f"{self._left_out} entries do not fit into --memory")
+        thinned = self._count_thinned()
+        if self._left_out or thinned:
+            problems.append(f"{self._left_out + thinned} entries do not fit into --memory")
         problems += self._other_losses
-        return Loaded(self.departure, self._entries, self._size_bytes, "; ".join(problems))
+        return Loaded(self.departure, self._entries - thinned, self._size_bytes, "; ".join(problems))
 
     def take_whole_slots(self) -> set[int]:
         """Return the slots that the file has in full, and forget them."""

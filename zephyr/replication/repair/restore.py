@@ -32,6 +32,7 @@ from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore_evidence import NEWER, NOTHING, STAYED_WITHOUT, give_evidence, weigh
 from zephyr.replication.repair.saved_pages import Leftover, SavedPage, SavedPages
 from zephyr.replication.repair.transfer import TransferContext
+from zephyr.ring.absence import UNRECORDED
 from zephyr.store.pages import current_parts, without_barred_keys
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
@@ -123,6 +124,10 @@ class Restore:
         self._has_begun, self._due_s, self._pass_version = True, -inf, self._rebalancing.version
         self._stop, self._files_needed = stop, files_needed
         self._store.begin_catching_up()
+        self.pages.end_loading()
+        if self.pages.left_out and stop in ("", UNRECORDED) and self._rebalancing.ring.owners_per_slot > 1:
+            # Thinning leaves no ghosts. An owner that has kept running may have an older value, and would confirm it.
+            self._rebalancing.forget_resumed(range(SLOTS))
         if not stop:
             self.pages.forget_versions()
 

@@ -2,6 +2,10 @@
 
 The pages stay packed and outside the store, so nothing can serve an unchecked value. A page is `due` until the owners
 have been asked about it. What is left of it then is `waiting`, until an absent owner returns or loses its place.
+
+The file of a full store needs more than the store has: it contains the ghosts, and gets an index of its versions. Both
+may therefore exceed the store's limit, and take the room that the memory formula leaves for the gaps of the heap, which
+a new process does not have yet. A file that is still too large is *thinned* (`zephyr.replication.repair.saved_cutoff`).
 """
 
 from __future__ import annotations
@@ -23,16 +27,31 @@ from zephyr.replication.repair.restore_evidence import (
     SavedVersions,
     waiting_rows,
 )
+from zephyr.replication.repair.saved_cutoff import Cutoff
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import without_older
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.pages import check_parts
 from zephyr.store.record import VERSION_BYTES
-from zephyr.store.store import Store
+from zephyr.store.state_file import entry_count
+from zephyr.store.store import VALUE_SHARE_MAX, Store
 
 PACKED_SHARE_MAX: Final = 31 / 32
 """Share of the store that unchecked pages may take with all else that cannot be evicted. Writes need the rest."""
+INDEX_SHARE_MAX: Final = 1 / 4
+"""Up to this share of the store, the index of versions displaces no values. That of the smallest entries takes 1/5."""
+REINDEX_SHARE: Final = 1 / 3
+"""The index keeps its rows of entries that are left out. It is built anew if it takes this share of the store."""
+SPARE_SHARE: Final = 1 / 32
+"""Thinning frees this share of the store more than a block needs, because a page that is dropped later goes whole."""
+STORED_ENTRY_BYTES_MIN: Final = 128
+"""No store has more than one entry or ghost for this many of its bytes. Packed, more small entries would fit, but they
+would leave no memory for the first pages that are checked."""
+assert SAVED_VERSION_BYTES <= STORED_ENTRY_BYTES_MIN * INDEX_SHARE_MAX
+SAMPLED_PAGES_MAX: Final = 32
+"""Number of pages from which a new cutoff is estimated."""
+_EMPTY_PAGE: Final = pack_page([])
 
 
 class SavedPage:
@@ -71,6 +90,12 @@ class SavedPages:
         """Revision -> memory of the bodies that wait for their heads."""
         self._headless: list[bytes] = []
         """The revisions of the bodies whose page has yet to be read."""
+        self._loaded_count = 0
+        self.left_out = 0
+        """Number of the entries and ghosts that thinning has dropped."""
+        self._cutoff: Cutoff | None = None
+        self._unthinned: list[SavedPage] = []
+        """The pages that were loaded before the cutoff last rose."""
 
     # --- loading --------------------------------------------------------------------------------------
 
@@ -79,31 +104,86 @@ class SavedPages:
         self.keys.versions = SavedVersions(self._store.bytes_max)
 
     def make_room(self, size_bytes: int, count: int) -> bool:
-        """Return whether a block fits into memory. A page, which has a `count`, displaces the bodies of its heads."""
+        """Return whether a block fits into memory, after thinning the earlier pages as far as it needs.
+
+        As a last resort, a page, which has a `count`, displaces the bodies of its heads.
+        """
         size_bytes += 0 if self.keys.versions is None else count * SAVED_VERSION_BYTES
+        limit_bytes = self._memory.limit_bytes
+        if not self._may_hold(size_bytes, count) and size_bytes <= limit_bytes * VALUE_SHARE_MAX:
+            wanted_bytes = size_bytes + int(limit_bytes * SPARE_SHARE)
+            while not self._may_hold(wanted_bytes, count) and (self._unthinned or self._raise_cutoff()):
+                self._thin(self._unthinned.pop())
         while count and self._headless and not self.fits(size_bytes):
             state = self._headless.pop()
             self._memory.count_restored(-self._bodies.pop(state))
             self._store.bodies.withdraw_saved(state)
         return self.fits(size_bytes)
 
+    def _may_hold(self, size_bytes: int, count: int) -> bool:
+        count_max = self._memory.limit_bytes // STORED_ENTRY_BYTES_MIN
+        return self._loaded_count - self.left_out + count <= count_max and self.fits(size_bytes)
+
     def fits(self, size_bytes: int) -> bool:
         """Return whether this many more bytes fit into memory."""
-        store = self._store
-        fixed_bytes = store.memory.restored_bytes + store.tombstone_bytes + store.hint_bytes
-        return fixed_bytes + size_bytes <= store.memory.limit_bytes * PACKED_SHARE_MAX
+        store, memory = self._store, self._memory
+        fixed_bytes = memory.restored_bytes - memory.file_excess_bytes + store.tombstone_bytes + store.hint_bytes
+        return fixed_bytes + size_bytes <= memory.limit_bytes * PACKED_SHARE_MAX
 
     def keep(self, packed: bytes, count: int) -> None:
         """Hold a page of the file."""
-        page, versions = SavedPage(len(self.due), packed), self.keys.versions
+        page = SavedPage(len(self.due), packed)
         self.due.append(page)
+        self._loaded_count += count
         self._headless.clear()
         self._memory.count_restored(page.size_bytes)
+        self._thin(page)
+        self._index(page)
+
+    def _index(self, page: SavedPage) -> None:
+        versions = self.keys.versions
         if versions is not None:
-            for part in page.parts():
+            parts = page.parts()
+            for part in parts:
                 versions.add(part)
-            self._versions_bytes += count * SAVED_VERSION_BYTES
-            self._memory.count_restored(count * SAVED_VERSION_BYTES)
+            self._count_versions(sum(map(entry_count, parts)) * SAVED_VERSION_BYTES)
+
+    def _count_versions(self, growth_bytes: int) -> None:
+        self._versions_bytes += growth_bytes
+        self._memory.count_restored(growth_bytes)
+        self._memory.excuse_index(min(self._versions_bytes, int(self._store.bytes_max * INDEX_SHARE_MAX)))
+
+    def _raise_cutoff(self) -> bool:
+        """Choose more entries to leave out, and return whether there were any."""
+        if self._versions_bytes > self._memory.limit_bytes * REINDEX_SHARE:
+            self._index_again()
+        pages = [page for page in self.due if page.packed != _EMPTY_PAGE]
+        sample = pages[:: len(pages) // SAMPLED_PAGES_MAX + 1]
+        self._cutoff = cutoff = self._cutoff or Cutoff()
+        if cutoff.rise([part for page in sample for part in page.parts()]):
+            self._unthinned = pages
+        return len(self._unthinned) > 0
+
+    def _index_again(self) -> None:
+        self.forget_versions()
+        self.list_versions()
+        for page in self.due:
+            self._index(page)
+
+    def _thin(self, page: SavedPage) -> None:
+        """Drop a page's entries and ghosts up to the cutoff, with their bodies."""
+        if self._cutoff is None:
+            return
+        parts = page.parts()
+        kept = self._cutoff.warmer(parts)
+        count = sum(map(entry_count, parts)) - sum(map(entry_count, kept))
+        if count:
+            for state in self.release_bodies(parts, kept):
+                self._store.bodies.withdraw_saved(state)
+            page.packed = pack_page(kept)
+            self._memory.count_restored(len(page.packed) - page.size_bytes)
+            page.size_bytes = len(page.packed)
+            self.left_out += count
 
     def keep_body(self, state: bytes, body: Body) -> None:
         """Hold the body of a large collection. It needs no check, because only a head can make it a key's value."""
@@ -114,6 +194,10 @@ class SavedPages:
             self._memory.count_restored(body.entries.size_bytes)
 
     # --- checking -------------------------------------------------------------------------------------
+
+    def end_loading(self) -> None:
+        """Let go of the pages that were listed for thinning."""
+        self._unthinned = []
 
     def begin_pass(self) -> None:
         """Make the waiting pages due. No other page may be due."""
@@ -170,11 +254,12 @@ class SavedPages:
 
     def forget_versions(self) -> None:
         """Drop the index of versions. The file then confirms no more values."""
-        self._memory.count_restored(-self._versions_bytes)
-        self.keys.versions, self._versions_bytes = None, 0
+        self._count_versions(-self._versions_bytes)
+        self.keys.versions = None
 
     def drop_all(self) -> None:
         """Drop all that is left of the file."""
+        self.end_loading()
         self.forget_versions()
         self.withdraw(list(self._bodies))
         self._bodies.clear()

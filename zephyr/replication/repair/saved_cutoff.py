@@ -1,0 +1,67 @@
+"""Chooses the entries of a state file that are left out, if the file is too large for a node's new `--memory`.
+
+A file is in the order of its slots. If its end were left out, all owners would lose the same slots, with their keys in
+use. So entries are ranked much as for an eviction, and those up to a *cutoff* go: first the ones that were never used,
+and then those whose last use or write is the oldest. A ghost ranks like an unused entry of its version.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Version
+from zephyr.protocol.pages import GHOST, SlotPart
+from zephyr.store.large.head import body_bytes, is_head
+from zephyr.store.record import VERSION_BYTES, version_unix_ms
+
+STEP_SHARE: Final = 1 / 8
+"""Each rise of the cutoff gives up this share of the bytes that are left."""
+
+_Rank: TypeAlias = tuple[bool, int, Version]
+"""Whether an entry was ever used, the unix ms of its last use or write, and its version, which breaks ties."""
+
+
+class Cutoff:
+    """Filters the parts of a file by the highest rank that is left out."""
+
+    def __init__(self) -> None:
+        self._rank: _Rank = (False, -1, b"")
+
+    def rise(self, sample: list[SlotPart]) -> bool:
+        """Give up a further `STEP_SHARE` of these parts. Return false if nothing is left of them."""
+        sizes: list[tuple[_Rank, int]] = []
+        for part in self.warmer(sample):
+            for at, (key, record) in enumerate(part.entries.items()):
+                entry_bytes = len(key) + len(record) + (body_bytes(record) if is_head(record) else 0)
+                sizes.append((_entry_rank(part, at, record), entry_bytes))
+            sizes += [(_rank(version, 0), GHOST.size) for _, version in GHOST.iter_unpack(part.ghosts)]
+        wanted_bytes = int(sum([size_bytes for _, size_bytes in sizes]) * STEP_SHARE)
+        for rank, size_bytes in sorted(sizes):
+            self._rank = rank
+            wanted_bytes -= size_bytes
+            if wanted_bytes <= 0:
+                break
+        return len(sizes) > 0
+
+    def warmer(self, parts: list[SlotPart]) -> list[SlotPart]:
+        """Return the parts without the entries and ghosts that are left out."""
+        thinned = [self._warmer_part(part) for part in parts]
+        return [part for part in thinned if part.entries or part.ghosts]
+
+    def _warmer_part(self, part: SlotPart) -> SlotPart:
+        keys: set[Key] = set()
+        for at, (key, record) in enumerate(part.entries.items()):
+            if _entry_rank(part, at, record) > self._rank:
+                keys.add(key)
+        thinned = part.only(keys)
+        ghosts = [ghost for ghost in GHOST.iter_unpack(part.ghosts) if _rank(ghost[1], 0) > self._rank]
+        return SlotPart(part.slot, thinned.entries, thinned.used_ms, b"".join([GHOST.pack(*item) for item in ghosts]))
+
+
+def _entry_rank(part: SlotPart, at: int, record: bytes) -> _Rank:
+    return _rank(record[:VERSION_BYTES], part.used_ms[at] if part.used_ms else 0)
+
+
+def _rank(version: Version, used_ms: int) -> _Rank:
+    return used_ms > 0, max(version_unix_ms(version), used_ms), version
