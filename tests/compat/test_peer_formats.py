@@ -31,10 +31,11 @@ from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.draft import Draft
-from zephyr.redis.dumps import LEND, lend
+from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, lend
 from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING
+from zephyr.resources.slices import at_once
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.entry import UnpackedEntry
 from zephyr.store.large.body import Span, empty_body
@@ -266,7 +267,14 @@ VERSION_8 = {
         op.KeyList((), SLOT + 1, b"", (), has_all_copies=True),
     ),
 }
-VERSION_9 = {}
+PAYLOAD = at_once(dump(Draft(UnpackedEntry(b"v"), 0, 1)))
+TYPED = [RESTORE_TYPED, KEY, b"%d" % EXPIRY_MS, PAYLOAD, b"absttl", b"replace", b"text/html"]
+VERSION_9 = {
+    "restore with a content type": (
+        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([TYPED]), b"", None, 0, None, 1500),
+        op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply(["OK"])),
+    ),
+}
 BY_VERSION = dict(
     enumerate([VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, VERSION_8, VERSION_9], 1)
 )

@@ -94,7 +94,8 @@ async def test_no_client_can_send_what_only_rename_and_copy_may(served, redis, n
     await until(served.held)
     served.release()
     assert (await redis.read(3))[1].startswith("-ERR DUMP payload")
-    for internal in (["lend"], ["room", 1], ["memory|usage", "k", 0], ["object|encoding", "k"]):
+    typed = ["restore|typed", "k", 0, "payload", "text/html"]
+    for internal in (["lend"], typed, ["room", 1], ["memory|usage", "k", 0], ["object|encoding", "k"]):
         replies = await redis(internal, ["EVAL", "return redis.call(unpack(ARGV))", 1, "k", *internal])
         assert all("unknown" in reply.lower() for reply in replies)
 

@@ -8,7 +8,7 @@ import pytest
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.movable_keys import KINDS, TypedKeysClient
 from zephyr.protocol.keys import in_database
-from zephyr.protocol.model import Failure, Outcome
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 from zephyr.protocol.requests import Signal
 from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, KeyMove, MoveError, advance
 from zephyr.redis.replies import CommandError
@@ -16,6 +16,7 @@ from zephyr.replication.jobs import refused
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import revisions
 from zephyr.store.large.deltas import LOG_MS
+from zephyr.store.record import DEFAULT_CONTENT_TYPE, record_content_type, record_expires_unix_ms
 
 UNKNOWN = Failure.UNKNOWN
 VERSIONS_AND_FORMS = [(4, "packed"), (4, "large"), (3, "packed"), (3, "large")]
@@ -402,3 +403,40 @@ def test_whichever_step_of_renamenx_fails_one_key_has_all_updates(version, form)
         found.add((command.reply, keys.count(old) > 0, keys.count(new) > 0))
     failed = {(Failure.UNAVAILABLE, True, False), (UNKNOWN, True, False), (UNKNOWN, True, True), (UNKNOWN, False, True)}
     assert found == {*failed, (1, False, True)}
+
+
+def put_page(keys, key, ttl_ms, content_type=b"text/html"):
+    assert keys.cluster.ask("n2", WriteRequest(key, b"page", content_type, ttl_ms)).failure is None
+    return keys.cluster.ask("n2", ReadRequest(key)).record
+
+
+def type_and_expiry(record):
+    return record_content_type(record), record_expires_unix_ms(record)
+
+
+def test_a_content_type_moves_to_other_owners_with_the_exact_expiry():
+    keys = TypedKeysClient(9)
+    for node_id, ttl_ms in itertools.product(IDS, (None, 60_000)):
+        old, new = keys.fresh(), keys.fresh()
+        record = put_page(keys, old, ttl_ms)
+        assert Command(keys, old, new, node_id=node_id).finish() == "OK"
+        assert type_and_expiry(keys.cluster.ask("n2", ReadRequest(new)).record) == type_and_expiry(record)
+
+
+@pytest.mark.parametrize("ttl_ms", [None, 60_000])
+def test_a_rename_keeps_the_content_type_of_a_write_that_it_takes(ttl_ms):
+    keys = TypedKeysClient(9)
+    put_page(keys, b"old", None)
+    rename = Command(keys, b"old", b"new")
+    rename.step()
+    record = put_page(keys, b"old", ttl_ms, b"image/png")
+    assert rename.finish() == "OK"
+    assert type_and_expiry(keys.cluster.ask("n2", ReadRequest(b"new")).record) == type_and_expiry(record)
+
+
+def test_below_version_9_only_a_value_with_a_ttl_loses_its_content_type():
+    keys = TypedKeysClient(8)
+    for ttl_ms, content_type in (None, b"text/html"), (60_000, DEFAULT_CONTENT_TYPE):
+        expires_unix_ms = record_expires_unix_ms(put_page(keys, b"old", ttl_ms))
+        assert Command(keys, b"old", b"new").finish() == "OK"
+        assert type_and_expiry(keys.cluster.ask("n2", ReadRequest(b"new")).record) == (content_type, expires_unix_ms)

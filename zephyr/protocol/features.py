@@ -115,3 +115,6 @@ BACKLOG_REPORTS: Final = 8
 """A node tells by UDP that its replies wait behind large values."""
 
 # --- release 0.9 ------------------------------------------------------------------------------------------
+
+TYPED_RESTORES: Final = 9
+"""RENAME and COPY keep the content type of a string that has a TTL, with the command `restore|typed`."""

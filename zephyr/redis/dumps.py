@@ -5,6 +5,9 @@ A payload is a tag of the type, the string or the packed form, and the CRC-32 of
 COPY and RENAME pass a large collection as a *reference* to its revision, which only RESTORE at the start of a block
 understands (`zephyr.replication.large.borrowing`). They get the reference from LEND, which no client can send: the
 owner that runs LEND keeps that revision for a while, even if the same update deletes the key.
+
+A payload has no content type. That may be followed by header lines, which HTTP sends unchecked, so no client may make
+one up. COPY and RENAME pass it beside the payload, with `RESTORE_TYPED`, which no client can send either.
 """
 
 from __future__ import annotations
@@ -24,20 +27,22 @@ from zephyr.redis.types.kinds import KINDS
 from zephyr.redis.types.large import LargeMembers
 from zephyr.redis.types.members import packing
 from zephyr.resources.slices import ITEM_WORK, Work
-from zephyr.store.entry import pack_entry
+from zephyr.store.entry import UnpackedEntry, pack_entry
 from zephyr.store.large.head import empty_delta
-from zephyr.store.record import DELTA_BYTES_MIN, VERSION_ZERO, ValueType, record_type
+from zephyr.store.record import CONTENT_TYPE_BYTES_MAX, DELTA_BYTES_MIN, VERSION_ZERO, ValueType, record_type
 
 DUMPS: Final = CommandGroup("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."
 LEND: Final = b"lend"
 """LEND begins a block and runs before any change of its Paxos round, so it lends a revision that the round has read."""
+RESTORE_TYPED: Final = b"restore|typed"
 _STRING_TAG: Final = b"Zs"
 _KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
 _REFERENCE_TAG: Final = b"Z@"
 _DATABASE_AT: Final = 4 + DELTA_BYTES_MIN
 """A reference has its tag, that of the type, a delta, the database in one byte, and the name of the key."""
+_RESTORE_ARITY: Final = 4
 _UNPACKED_FACTOR_MAX: Final = 8
 """A large collection takes at most this many times the memory of its packed form."""
 
@@ -131,6 +136,17 @@ def restore(key: Draft, ttl: bytes, payload: bytes, *argv: bytes) -> Work[Reply]
     if ttl_ms:
         key.expire(ttl_ms if b"absttl" in options else key.now_unix_ms + ttl_ms)
     return OK
+
+
+def restore_typed(key: Draft, argv: Argv) -> Work[Reply]:
+    """`RESTORE_TYPED` key ttl payload [options of RESTORE] content-type. The payload is that of a string."""
+    if len(argv) <= _RESTORE_ARITY or len(argv[-1]) > CONTENT_TYPE_BYTES_MAX or not argv[3].startswith(_STRING_TAG):
+        raise CommandError(SYNTAX_ERROR)
+    reply = yield from restore(key, argv[2], argv[3], *argv[4:-1])
+    entry = key.entry()
+    if entry is not None:
+        key.put_string(UnpackedEntry(entry.value, argv[-1], entry.expires_unix_ms))
+    return reply
 
 
 def _sealed(body: bytes) -> bytes:

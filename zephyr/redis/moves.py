@@ -45,13 +45,19 @@ from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Requ
 from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.draft import Draft
-from zephyr.redis.dumps import LEND, dump, reference_to
+from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
 from zephyr.redis.requests import update_for
 from zephyr.resources.slices import at_once
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
-from zephyr.store.record import VERSION_BYTES, record_is_tombstone, record_is_valid
+from zephyr.store.record import (
+    DEFAULT_CONTENT_TYPE,
+    VERSION_BYTES,
+    record_content_type,
+    record_is_tombstone,
+    record_is_valid,
+)
 from zephyr.store.removals import DELETED, EXPIRED, FLUSHED, removal_cause
 
 ATTEMPTS_MAX: Final = 8
@@ -75,9 +81,16 @@ class MoveError(Exception):
 
 
 class Content:
-    """The value and the expiry that were read from the old key, ready to be written to the new key."""
+    """The value, content type and expiry that were read from the old key, ready to be written to the new key."""
 
-    def __init__(self, payload: bytes, expires_unix_ms: int, size_bytes: int = 0, string: bytes | None = None) -> None:
+    def __init__(
+        self,
+        payload: bytes,
+        expires_unix_ms: int,
+        size_bytes: int = 0,
+        string: bytes | None = None,
+        content_type: bytes = b"",
+    ) -> None:
         self.payload = payload
         """For RESTORE. Empty if there is a `string`."""
         self.expires_unix_ms = expires_unix_ms
@@ -85,6 +98,13 @@ class Content:
         """The memory of the body to which the payload refers, if it is a reference."""
         self.string = string
         """A string without an expiry. A `put` writes it at any cluster version."""
+        self.content_type = content_type
+        """That of a string, with its other headers. Empty for the default, or if the cluster cannot move it."""
+
+    def restore_command(self, key: Key, ttl_ms: int, *options: bytes) -> list[bytes]:
+        """Return the command that writes the payload to a key."""
+        arguments = [key_name(key), b"%d" % ttl_ms, self.payload, *options]
+        return [RESTORE_TYPED, *arguments, self.content_type] if self.content_type else [b"restore", *arguments]
 
     def is_same_revision(self, other: Content) -> bool:
         """Return whether the key was not written in between. An equal value may be what another RENAME has moved."""
@@ -179,7 +199,7 @@ class KeyMove:
         is_removed = removal_cause(absent.removal) in (DELETED, FLUSHED) and not self._was_stored_late
         if is_removed or stored.expires_unix_ms > self._now_unix_ms() + EARLY_EXPIRY_MS_MAX:
             return None
-        return [b"restore", key_name(self._new), b"1", stored.payload]
+        return stored.restore_command(self._new, 1)
 
     # --- copying --------------------------------------------------------------------------------------
 
@@ -219,9 +239,14 @@ class KeyMove:
         old = Draft(unpack_entry(record), self._now_unix_ms(), self._settings.value_max)
         if is_head(record):
             return Content(reference_to(self._old, record), old.expires_unix_ms, body_bytes(record))
-        if old.type_name == "string" and not old.expires_unix_ms:
-            return Content(b"", 0, string=old.string())
-        return Content(at_once(dump(old)) or b"", old.expires_unix_ms)
+        is_string, content_type = old.type_name == "string", record_content_type(record)
+        if not is_string or content_type == DEFAULT_CONTENT_TYPE:
+            content_type = b""
+        if is_string and not old.expires_unix_ms:
+            return Content(b"", 0, string=old.string(), content_type=content_type)
+        if self._cluster_version < features.TYPED_RESTORES:
+            content_type = b""
+        return Content(at_once(dump(old)) or b"", old.expires_unix_ms, content_type=content_type)
 
     def _write(self, content: Content, conditions: tuple[Condition, ...]) -> Steps:
         """Write the new key. Unlike a plain write, an update tells for certain whether the key had a value."""
@@ -233,10 +258,10 @@ class KeyMove:
                 self.has_found_new = not self.has_written
                 return
         if content.string is not None:
-            request = UpdateRequest(self._new, "put", conditions, content.string)
+            request = UpdateRequest(self._new, "put", conditions, content.string, content.content_type)
         else:
-            argv = [b"restore", key_name(self._new), b"%d" % content.expires_unix_ms, content.payload, b"absttl"]
-            request = update_for(self._new, [[*argv, b"replace"]], self._settings.value_max, conditions)
+            argv = content.restore_command(self._new, content.expires_unix_ms, b"absttl", b"replace")
+            request = update_for(self._new, [argv], self._settings.value_max, conditions)
             if content.size_bytes:
                 request.timeout_s = self._settings.request_timeout + copy_s(content.size_bytes)
         outcome = yield request
