@@ -567,6 +567,7 @@ async def misbehave(address: tuple[str, int], rng: random.Random) -> None:
     writer.close()
 
 
+@pytest.mark.nightly(but=["uvloop-1"])
 @pytest.mark.parametrize("seed", [1])
 @pytest.mark.parametrize("loop_factory", [SteadyAsyncio, SteadyUvloop], ids=["asyncio", "uvloop"])
 def test_random_misbehaviour_leaves_nothing_behind(seed, loop_factory, caplog):

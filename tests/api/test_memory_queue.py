@@ -372,6 +372,7 @@ def test_requests_that_wait_half_served_leave_memory_for_a_small_one():
     assert Request(world, ("responses", 1)).step().state == "running"
 
 
+@pytest.mark.nightly(but=["0", "1", "2", "3"])
 @pytest.mark.parametrize("seed", range(20))
 def test_a_crowd_of_growing_requests_is_served_whole_and_small_ones_never_wait(seed):
     world, rng, crowd = ClockedQueues(), random.Random(seed), []

@@ -178,6 +178,7 @@ async def test_nothing_is_spoken_again_because_time_has_passed(show):
     assert await page.evaluate("() => window.spokenTimes") == 0
 
 
+@pytest.mark.nightly(but=["70-390-True", "16-1280-True"])
 @pytest.mark.parametrize(
     ("count", "width", "is_dark"),
     [(1, 390, False), (5, 390, True), (70, 390, True), (16, 1280, True), (70, 1280, False)],

@@ -117,6 +117,7 @@ async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(progr
     assert any(b" /kv/a " in request for request in unanswered), "the proxy has asked the paused node"
 
 
+@pytest.mark.nightly(but=["5-nginx", "100000-haproxy"])
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
 @pytest.mark.parametrize("size", [5, 100_000])
 async def test_a_body_that_follows_its_headers_is_repeated_too(program, size, tmp_path):

@@ -220,6 +220,7 @@ def test_a_fault_that_cannot_be_made_ends_the_run_and_closes_the_cluster():
     assert closed == [True]
 
 
+@pytest.mark.nightly(but=["3.0"])
 @pytest.mark.parametrize("at_s", [0.2, 3.0, 5.9])
 def test_a_signal_closes_the_cluster_before_the_run_ends(at_s):
     """Seconds from the fault on: it is out of the rings after five and a half."""

@@ -20,17 +20,18 @@ def table(shown):
     return [(row["id"], row["gossip"], row["etcd"], row["ring"], row["note"]) for row in shown["members"]]
 
 
+@pytest.mark.nightly(but=["3-settings1-1", "3-settings4-0"])
 @pytest.mark.parametrize(
     ("count", "settings", "tolerated"),
     [
         (2, {}, 0),
         (3, {}, 1),
-        pytest.param(5, {}, 1, marks=pytest.mark.nightly),
+        (5, {}, 1),
         (3, {"replicas": 1}, 0),
         (3, {"write_quorum": "all"}, 0),
         (3, {"read_quorum": "3"}, 0),
         (3, {"replicas": 5}, 1),
-        pytest.param(5, {"replicas": 5}, 2, marks=pytest.mark.nightly),
+        (5, {"replicas": 5}, 2),
     ],
 )
 def test_so_many_failures_fail_no_request_and_one_more_does(count, settings, tolerated):

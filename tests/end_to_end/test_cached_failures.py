@@ -117,6 +117,7 @@ async def crowd(cache, lone_node, monkeypatch):
         await asyncio.wait(callers.calls)
 
 
+@pytest.mark.nightly(but=["3-4"])
 @pytest.mark.parametrize(("invalidations", "computing"), [(3, 4), (5, 4 + 2 + 4)])
 async def test_few_compute_after_invalidations_and_the_last_one_serves_all(invalidations, computing, crowd, cache):
     for _ in range(invalidations):

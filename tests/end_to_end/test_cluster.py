@@ -29,6 +29,7 @@ async def test_a_thousand_keys_of_random_bytes_are_read_back_through_every_node(
             assert await cluster.request(node, "GET", path_of(key)) == (200, value)
 
 
+@pytest.mark.nightly
 async def test_a_killed_node_is_evicted_from_every_ring_and_fails_no_request(start_cluster, figure, under_load):
     cluster = await start_cluster(5, "--lease-ttl", NEVER, "--evict-after", "2s")
     victim, survivors = cluster.nodes[1], [node for node in cluster.nodes if node.id != "n2"]
@@ -150,6 +151,7 @@ async def test_thirty_seconds_without_etcd_fail_no_request_and_change_no_ring(st
     assert await ring_changes(cluster) == before
 
 
+@pytest.mark.nightly
 async def test_a_wiped_etcd_has_everyone_back_and_no_ring_changes(start_cluster, under_load):
     cluster = await start_cluster(5)
     before = await ring_changes(cluster)

@@ -93,6 +93,7 @@ async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(s
     assert "the same cluster" in copy(f"redis://{old.redis}", "--to", old.http)[2]
 
 
+@pytest.mark.nightly
 async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, target, copy):
     [old] = (await start_cluster(1, etcd=False, program=releases.program(releases.BY_CLUSTER_VERSION[1]))).nodes
     target.set("0.1 a", "{}", ttl=1000, content_type="application/json")
@@ -105,6 +106,7 @@ async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, ta
     assert (entry.value, entry.content_type, 500 < entry.ttl <= 1000) == (b"{}", "application/json", True)
 
 
+@pytest.mark.nightly
 async def test_release_0_2_gives_and_takes_everything_once_its_redis_port_is_named(start_cluster, copy):
     program = releases.program(releases.BY_CLUSTER_VERSION[2])
     [old] = (await start_cluster(1, etcd=False, redis=True, program=program)).nodes

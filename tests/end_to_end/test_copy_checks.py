@@ -66,6 +66,7 @@ def send(connection, key, commands):
         connection.execute_command(*(key if word == "K" else word for word in command.split()))
 
 
+@pytest.mark.nightly(but=["Redis to a port"])
 def test_verify_finds_each_kind_of_difference_and_no_other(sides, copy):
     arguments, source_port, target_port = sides
     with client(source_port) as first, client(source_port, 15) as source, client(target_port, 15) as target:

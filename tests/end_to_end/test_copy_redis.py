@@ -79,6 +79,7 @@ def test_a_url_chooses_a_database_and_a_prefix_is_literal(old, ours, copy):
     assert "the same cluster" in refused(copy(old, f"redis://localhost:{old}"), 1)
 
 
+@pytest.mark.nightly(but=["back-hash", "back-list", "ours-set", "ours-zset"])
 @pytest.mark.parametrize("kind", ADDERS)
 def test_a_paged_collection_appears_whole_or_not_at_all(old, either, copy, between_pages, kind):
     with client(old) as source, client(either) as target:

@@ -272,6 +272,7 @@ def test_a_half_moved_slot_of_the_source_is_copied_whole(half_moved, ours, copy,
     assert "CLUSTER NODES" in refused(copy(url, ours, "--prefix", "lasting"), 0)
 
 
+@pytest.mark.nightly(but=["to a new node"])
 def test_a_half_moved_slot_of_the_target_takes_keys(half_moved, old, back, copy, between_pages, *, monkeypatch):
     (port, _), cluster, move = half_moved
     move(*fill_slot(cluster))

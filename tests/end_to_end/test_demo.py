@@ -77,7 +77,8 @@ def assert_nothing_is_left(tmp_path, base_port):
     assert all(is_free(base_port + number) for number in range(NODES))
 
 
-@pytest.mark.parametrize("system", [{}, pytest.param(NOT_LINUX, marks=pytest.mark.nightly)], ids=["linux", "other"])
+@pytest.mark.nightly
+@pytest.mark.parametrize("system", [{}, NOT_LINUX], ids=["linux", "other"])
 def test_the_tour_loses_nothing_and_leaves_nothing_behind(start_demo, tmp_path, base_port, system):
     require_etcd()
     # The demo's nodes must ignore settings of this shell for another cluster.

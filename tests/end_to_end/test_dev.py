@@ -86,6 +86,7 @@ def test_it_loads_neither_etcds_client_nor_rich():
     assert loaded & {"grpc", "rich", "structlog"} == {"structlog"}
 
 
+@pytest.mark.nightly
 def test_it_stops_when_its_terminal_is_closed():
     screen, terminal = pty.openpty()
     with os.fdopen(terminal, "w") as stdout, dev_node(stdout=stdout) as node:
@@ -95,6 +96,7 @@ def test_it_stops_when_its_terminal_is_closed():
         assert node.wait(WAIT_MAX_S) == 0
 
 
+@pytest.mark.nightly(but=["--http"])
 @pytest.mark.parametrize("flag", ["--http", "--redis"])
 def test_a_taken_port_is_named_with_the_way_out(flag):
     with socket.create_server(("127.0.0.1", 0)) as taken, dev_node(f"{flag}={taken.getsockname()[1]}") as node:

@@ -173,6 +173,7 @@ async def test_a_lease_revoked_by_hand_is_replaced_and_the_node_is_back(start_cl
     assert await serves(cluster)
 
 
+@pytest.mark.nightly
 async def test_a_registration_deleted_by_hand_is_there_again_at_once(start_cluster, figure):
     cluster = await start_cluster(3)
     await etcdctl(cluster.etcd, "del", PREFIX + "n2")

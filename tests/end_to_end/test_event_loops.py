@@ -44,6 +44,7 @@ def client(lone_node, caplog):
     assert (connections_to(lone_node), caplog.get_records("call"), caplog.records) == (0, [], [])
 
 
+@pytest.mark.nightly(but=["uvloop", "by hand"])
 @RUNNERS
 def test_successive_loops_share_results_and_each_closes_its_connections(runner, client, lone_node):
     @client.cached()
@@ -56,6 +57,7 @@ def test_successive_loops_share_results_and_each_closes_its_connections(runner, 
     assert rate.stats().hits == 9
 
 
+@pytest.mark.nightly(but=["asyncio"])
 @RUNNERS
 def test_loops_in_several_threads_compute_once(runner, client):
     made, together = [], threading.Barrier(6, timeout=WAIT_MAX_S)

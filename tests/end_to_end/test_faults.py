@@ -48,6 +48,7 @@ def ping(node) -> None:
         sender.sendto(packet, (host, int(port)))
 
 
+@pytest.mark.nightly(but=["client", "timer", "shell-task"])
 @pytest.mark.parametrize(
     ("place", "etcd", "provoke"),
     [

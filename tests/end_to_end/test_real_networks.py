@@ -58,6 +58,7 @@ async def test_a_node_whose_seed_knows_a_ring_founds_none_in_a_strangers_etcd(st
     assert await etcdctl(stranger, "get", "--prefix", "/") == ""
 
 
+@pytest.mark.nightly
 async def test_a_node_whose_state_file_knows_a_ring_founds_none_in_a_strangers_etcd(start_cluster, stranger, tmp_path):
     cluster = await start_cluster(1, "--state-dir", str(tmp_path / "state"), "--shutdown-delay", "0s")
     [node] = cluster.nodes

@@ -109,6 +109,15 @@ def ask_small_writes(node, wire):
     assert status(node, "PUT", "/kv/small", bytes(20_000)) in {200, 201, 204}
 
 
+@pytest.mark.nightly(
+    but=[
+        "empty-MGET of 400 pages-30",
+        "empty-SET of 512 KiB-1",
+        "full-MGET of 12 values-3",
+        "full-MSET of 100 pages-3",
+        "full-PUT of 512 KiB-30",
+    ]
+)
 @pytest.mark.parametrize("count", [1, 3, 30])
 @pytest.mark.parametrize("case", TRANSFERS)
 def test_no_small_request_waits_for_slow_clients_and_all_of_those_succeed(node, case, count):

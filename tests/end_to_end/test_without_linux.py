@@ -56,6 +56,7 @@ def test_the_node_for_development_serves_keys_and_pages_and_stops():
         assert node.returncode == 0
 
 
+@pytest.mark.nightly
 def test_the_fixture_starts_a_node(tmp_path):
     (tmp_path / "test_application.py").write_text(APPLICATION)
     python("-m", "pytest", "--disable-plugin-autoload", "-p", "zephyr._pytest_plugin", tmp_path)

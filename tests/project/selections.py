@@ -6,6 +6,7 @@ FILE has a JSON list of groups of commands. A command says whether it runs on th
 is replaced by one with all tests that exist, those that are not for the night, and then the tests of each group.
 """
 
+import functools
 import json
 import shlex
 import sys
@@ -45,6 +46,7 @@ class Selection:
         self.tests = [item.nodeid.replace("\\", "") for item in session.items]
 
 
+@functools.cache
 def select(arguments: str, *, is_on_wheel: bool = False, ignores_nothing: bool = False) -> list[str]:
     import_module("tests.support.tiers").IS_COMPILED = is_on_wheel
     selection = Selection(ignores_nothing=ignores_nothing)

@@ -13,6 +13,7 @@ from tests.support.waiting import NEVER_S, WAIT_MAX_S
 pytestmark = pytest.mark.clients
 
 
+@pytest.mark.nightly(but=["connect", "body"])
 @pytest.mark.parametrize("stage", STAGES)
 def test_greenlets_leave_a_hung_node(stage, tmp_path):
     tls, ca = server_tls(tmp_path)
@@ -40,6 +41,7 @@ for key in ("k", "k", "first hangs", "second hangs"):
 """
 
 
+@pytest.mark.nightly(but=["False-made first", "True-used first", "False-threads unpatched"])
 @pytest.mark.parametrize("order", ["made first", "used first", "threads unpatched"])
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_greenlets_share_a_client_whenever_and_however_the_process_was_patched(order, has_tls, tmp_path):

@@ -49,6 +49,7 @@ def stored(served, key=b"k"):
     return served.node.store.stored(key_slot(key), key)
 
 
+@pytest.mark.nightly(but=["1-pipeline", "5-transaction"])
 @pytest.mark.parametrize("form", ["pipeline", "transaction"])
 @pytest.mark.parametrize("write", range(len(WRITES)))
 async def test_each_pair_of_commands_gets_the_replies_of_a_node_that_does_not_compress(served, write, form):

@@ -74,6 +74,7 @@ PLACES = (
     "earlier request", "unread socket", "unread response", "memory for a body", "memory for a response", "gate", "core",
     "pause", "accept queue",
 )  # fmt: skip
+EACH_PLACE_ONCE = [f"{name}-silence-{place}-by key" for name, place in zip(itertools.cycle(["redis", "http"]), PLACES)]
 
 
 class StallingNode:
@@ -185,16 +186,10 @@ def flush(served):
     served._driver.dispatch(TimerFired())
 
 
-@pytest.mark.parametrize(
-    "is_flush",
-    [False, pytest.param(True, marks=pytest.mark.nightly)],
-    ids=["by key", "flush"],
-)
+@pytest.mark.nightly(but=EACH_PLACE_ONCE)
+@pytest.mark.parametrize("is_flush", [False, True], ids=["by key", "flush"])
 @pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize(
-    ("protocol", "rule"),
-    [("redis", "silence"), pytest.param("redis", "age", marks=pytest.mark.nightly), ("http", "silence")],
-)
+@pytest.mark.parametrize(("protocol", "rule"), [("redis", "silence"), ("redis", "age"), ("http", "silence")])
 async def test_a_later_operation_stands(protocol, rule, place, is_flush):
     laters = [name for name in LATER if (name == "flush") == is_flush]
     cases = {f"case{n}.": case for n, case in enumerate(itertools.product(WRITES[protocol], WAYS, laters))}
@@ -230,6 +225,7 @@ async def test_a_later_operation_stands(protocol, rule, place, is_flush):
                 assert re.search(rb"deadline.passed|overloaded", replies), (write, replies)
 
 
+@pytest.mark.nightly(but=["earlier request", "memory for a body", "core"])
 @pytest.mark.parametrize("place", [place for place in PLACES if place != "pause"])
 async def test_a_patient_pipeline_succeeds(place):
     commands = ["SET a 1", "INCR a", "HSET h f 1", "HDEL h none", "HINCRBY h f 1", "MSET a 5 b 1", "DEL b", "INCR a"]

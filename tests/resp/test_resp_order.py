@@ -191,6 +191,7 @@ def any_command(rng):
     ])  # fmt: skip
 
 
+@pytest.mark.nightly(but=["0"])
 @pytest.mark.parametrize("seed", range(4))
 async def test_whatever_ends_first_the_replies_are_those_of_one_command_at_a_time(served, redis, seed):
     rng = random.Random(seed)

@@ -527,6 +527,7 @@ def always_derived(nothing_built, monkeypatch):
     monkeypatch.setattr(ring_module, "LOOKUPS_PER_SLOT", 10**6)
 
 
+@pytest.mark.nightly(but=["3"])
 @pytest.mark.parametrize("replicas", [1, 2, 3])
 def test_small_changes_of_members_and_zones_derive_the_plain_definition(always_derived, monkeypatch, replicas):
     """Each of three members is absent or in one of three zones, beside two that stay."""

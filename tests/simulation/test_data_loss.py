@@ -232,6 +232,7 @@ def test_a_slot_is_not_safe_before_the_members_of_its_large_collections_have_arr
     assert [report.affected for report in cluster.reports()] == [1 << key_slot(b"large")]
 
 
+@pytest.mark.nightly(but=["remove-", "restart-room"])
 @pytest.mark.parametrize(("fault", "relief"), [(restart, ""), (remove, ""), (restart, "room"), (restart, "turnover")])
 def test_one_death_may_lose_data_while_copies_are_left_out(fault, relief):
     cluster = started(5, full_settings(SETTINGS))

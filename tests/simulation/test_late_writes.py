@@ -62,7 +62,8 @@ def play_all_cases(later, version):
     assert cluster.counts["checked"] >= len(cases) // 2  # The other keys have the wrong type for the operation.
 
 
-@pytest.mark.parametrize("version", [pytest.param(5, marks=pytest.mark.nightly), 6])
+@pytest.mark.nightly(but=["write-6", "update-6", "deletion-6", "flush-6"])
+@pytest.mark.parametrize("version", [5, 6])
 @pytest.mark.parametrize("later", LATER)
 def test_a_later_operation_stands_whatever_the_key_the_write_and_its_coordinator(later, version):
     play_all_cases(later, version)

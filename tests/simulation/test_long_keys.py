@@ -113,6 +113,7 @@ def test_a_full_cache_of_the_longest_keys_heals_and_overflows_no_frame():
     assert 256 << 10 < cluster.longest_bytes < frame_bytes_max(1)
 
 
+@pytest.mark.nightly
 def test_a_full_cache_of_the_longest_keys_restarts_warm():
     cluster, keys = full_cache(3)
     stop_all(cluster)

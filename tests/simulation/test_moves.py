@@ -216,6 +216,7 @@ def evict(keys, key):
         simulated.node.store.lose(key_slot(key), key)
 
 
+@pytest.mark.nightly(but=["False-4-large", "True-4-packed"])
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS[:2])
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_an_eviction_of_the_old_key_at_any_step_never_empties_a_new_key_that_was_written(version, form, is_changed):
@@ -229,6 +230,7 @@ def test_an_eviction_of_the_old_key_at_any_step_never_empties_a_new_key_that_was
     assert found == {(NO_SUCH_KEY, 0, 0), ("OK", 0, 2), *[(UNKNOWN, 0, 2)] * is_changed}
 
 
+@pytest.mark.nightly(but=["copy"])
 @pytest.mark.parametrize("is_copy", [False, True], ids=["rename", "copy"])
 def test_two_keys_with_one_body_count_it_once_at_each_owner_until_one_changes(is_copy):
     keys = TypedKeysClient(5, memory=4 << 20, replicas=len(IDS))
@@ -313,6 +315,7 @@ def test_amid_any_two_writers_renamenx_ends_as_in_redis_or_leaves_the_old_key_an
     assert replies == {0, 1, NO_SUCH_KEY, UNKNOWN}
 
 
+@pytest.mark.nightly(but=["7-large", "8-packed"])
 @EACH_FORM
 @pytest.mark.parametrize("changes", [ATTEMPTS_MAX - 1, ATTEMPTS_MAX])
 def test_renamenx_follows_a_changing_key_only_so_often_and_then_leaves_both(form, changes):
@@ -353,6 +356,9 @@ def test_beside_another_rename_in_any_order_renamenx_loses_nothing_and_doubles_n
             assert (replies, left) == (([1, 0], [0, 2, 0, 1]) if is_rival_nx else ([1, "OK"], [0, 1, 0, 0]))
 
 
+@pytest.mark.nightly(
+    but=["evict-expected0-packed", "add evict-expected1-large", "wait-expected2-large", "persist wait-expected3-packed"]
+)
 @EACH_FORM
 @pytest.mark.parametrize(
     ("events", "expected"),

@@ -34,6 +34,7 @@ def store(client, size_bytes, count=1):
     return cluster.now_s - began_s
 
 
+@pytest.mark.nightly(but=["5000000.0-1-the coordinator's links", "5000000.0-8-all uplinks", "12000000.0-16-all links"])
 @pytest.mark.parametrize("links", QUEUES)
 @pytest.mark.parametrize(("bytes_per_s", "count"), [(5e6, 1), (5e6, 8), (12e6, 16)])
 def test_long_updates_are_not_taken_from_a_healthy_owner(links, bytes_per_s, count):

@@ -71,6 +71,7 @@ def test_without_tracking_clients_no_node_asks_or_keeps_a_journal():
     assert (cluster.questions, [item.node.ledger.in_use() for item in cluster.nodes.values()]) == (0, [{}] * 3)
 
 
+@pytest.mark.nightly(but=["another dies", "another joins"])
 @pytest.mark.parametrize(
     "change",
     [

@@ -64,6 +64,7 @@ def test_a_node_of_1_gib_tracks_160_000_different_copies():
     assert (scene.counts, len(scene.table.listed.by_key)) == ({}, 160_000)
 
 
+@pytest.mark.nightly(but=["1-6000-no end", "10-1500-many", "300-30-one end"])
 @pytest.mark.parametrize("end_s", [None, lambda _: 30, lambda number: 30 + number], ids=["no end", "one end", "many"])
 @pytest.mark.parametrize(("clients", "count"), [(1, 6000), (10, 1500), (300, 30)])
 def test_the_account_covers_the_real_memory_while_the_table_grows_changes_and_shrinks(clients, count, end_s):

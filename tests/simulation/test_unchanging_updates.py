@@ -89,6 +89,7 @@ def test_an_update_that_changes_nothing_costs_no_last_copy(version, was_surplus)
     assert client.kept() == kept
 
 
+@pytest.mark.nightly(but=["0.001"])
 @pytest.mark.parametrize("gap_s", [0.0, 0.001, 0.004])
 def test_concurrent_scripts_that_write_all_count_once(gap_s):
     client = LastCopyClient()

@@ -10,6 +10,7 @@ from zephyr.redis.requests import request_for
 from zephyr.replication.paxos import dispatch
 
 
+@pytest.mark.nightly(but=["5"])
 @pytest.mark.parametrize("version", [3, 4, 5])
 def test_replies_without_room_change_nothing_through_any_node(monkeypatch, version):
     keys, seen, decode = TypedKeysClient(version), [], dispatch.decode_update

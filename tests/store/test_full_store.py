@@ -16,6 +16,7 @@ def short_segments(monkeypatch):
     monkeypatch.setattr(queues, "SEGMENT_KEYS", 8)
 
 
+@pytest.mark.nightly(but=["0"])
 @pytest.mark.parametrize("seed", range(3))
 def test_an_entry_stays_until_a_twentieth_of_the_memory_is_written_after_it(seed):
     cache, rng = Cache(), random.Random(seed)

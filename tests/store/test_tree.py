@@ -74,6 +74,7 @@ def test_no_two_sets_of_close_versions_have_the_same_digest():
     assert len({*sums}) == len(sums)
 
 
+@pytest.mark.nightly(but=["0", "1"])
 @pytest.mark.parametrize("seed", range(6))
 def test_every_range_describes_its_entries_whatever_happens(seed, monkeypatch):
     for module in (tree, values):
