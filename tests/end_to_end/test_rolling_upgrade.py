@@ -147,7 +147,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
     cluster = await start_cluster(3, *flags, etcd=etcd, program=old, redis=True)
     first, second, third = cluster.nodes
     heavy, stack = HeavyCommands(cluster), contextlib.AsyncExitStack()
-    near_caches = NearCaches(cluster)
+    near_caches = NearCaches(cluster, has_long_keys=version >= features.LONG_KEYS)
     parts = [Collections(), Subscribers(cluster.nodes, stack), heavy, *[near_caches] * (version >= features.TRACKING)]
 
     async def running():
@@ -173,7 +173,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
             assert await running() == [release] * 3
         assert await identities(cluster) == {(version, cluster_id)}
 
-        near_caches.is_finished = True  # From the check that follows the finish on.
+        near_caches.has_long_keys = True  # From the check that follows the finish on.
         await upgrade.finish()
         assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
         if has_new_version:

@@ -181,12 +181,12 @@ class HeavyCommands:
 
 
 class NearCaches:
-    """A tracking client at each checked node hears of a write through every node. After the finish, long keys too."""
+    """A tracking client at each checked node hears of a write through every node. Long keys work or are refused."""
 
     LONG_KEYS = tuple(b"k" * size_bytes for size_bytes in (1025, 2048, 16_384))
 
-    def __init__(self, cluster):
-        self.is_finished = False
+    def __init__(self, cluster, *, has_long_keys):
+        self.has_long_keys = has_long_keys
         self._cluster = cluster
         self._value = 0
 
@@ -207,7 +207,7 @@ class NearCaches:
     async def check(self, node):
         for key in self._keys():
             await until(lambda key=key: self._has_value(node, key), "the tracked key has its last value")
-        for key in () if self.is_finished else self.LONG_KEYS:
+        for key in () if self.has_long_keys else self.LONG_KEYS:
             replies = await RedisData.ask(node, 0, ["SET", key, 1], ["DEL", key])
             assert [reply.startswith("-ERR key too long") for reply in replies] == [True, True]
 
@@ -215,4 +215,4 @@ class NearCaches:
         return await RedisData.ask(node, 0, ["GET", key], "PING") == [b"%d" % self._value, "+PONG"]
 
     def _keys(self):
-        return [b"k" * 1024, *(self.LONG_KEYS if self.is_finished else ())]
+        return [b"k" * 1024, *(self.LONG_KEYS if self.has_long_keys else ())]
