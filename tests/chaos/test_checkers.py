@@ -193,9 +193,9 @@ def test_a_node_that_has_just_started_unsettles_nothing():
     assert Story().add(*rings).put("a", 1).put("b", 2).get("a", 5.2, 1.1).is_red("stale-reads")
 
 
-def test_a_ring_smaller_than_the_replicas_is_not_stable():
+def test_a_ring_smaller_than_the_replicas_excuses_nothing():
     rings = settled("n1", "n2", owners=("n1", "n2"))
-    assert Story().add(*rings).put("a", 1).put("b", 2).get("a", 3, 1.1).judged("stale-reads").colour == "unknown"
+    assert Story().add(*rings).put("a", 1).put("b", 2).get("a", 3, 1.1).is_red("stale-reads")
 
 
 def rings_of(newer: dict[str, tuple[str, ...]], *, from_s: float = 10.0):
@@ -391,12 +391,29 @@ def test_each_taking_of_stock_counts():
     assert story.is_red("acknowledged-lost")
 
 
-def test_a_loss_is_unknown_if_the_write_was_acknowledged_in_a_ring_that_was_too_small():
-    rings = [*settled("n1", owners=("n1",)), *settled("n1", at_s=3.0)]
-    verdict = Story().add(*rings).put("a", 0).kept(n1=None).judged("acknowledged-lost")
+def test_one_kill_excuses_a_loss_only_if_the_ring_had_one_member():
+    lone, kill = [*settled("n1", owners=("n1",)), *settled("n1", at_s=3.0)], Fault("kill", ("n1",), 4, 5)
+    verdict = Story().add(*lone, kill).put("a", 0).kept(n1=None).judged("acknowledged-lost")
     assert (verdict.colour, verdict.unknown) == ("unknown", 1)
-    assert not Story().add(*rings).put("a", 0).delete(1).get("a", 5, 0.1).is_red("resurrection")
-    assert Story().add(*rings).put("a", 4).kept(n1=None).is_red("acknowledged-lost")
+    assert Story().add(*lone).put("a", 0).kept(n1=None).is_red("acknowledged-lost")
+    assert Story().add(*lone, Recovered(3.5), kill).put("a", 0).kept(n1=None).is_red("acknowledged-lost")
+
+
+WRONG_CLOCK = {
+    "clock": Fault("clock", ("n1",), 1, 9),
+    "start": Fault("kill", ("n1",), 2, 3),
+    "cut": Fault("isolation", RING, 1, 9),
+}
+
+
+@pytest.mark.parametrize("lacking", ["", *WRONG_CLOCK, "w=1", "the key", "the node"])
+def test_a_write_from_the_future_excuses_only_its_key_and_only_as_the_manual_describes_it(lacking):
+    story = Story().add(*(fault for name, fault in WRONG_CLOCK.items() if name != lacking), Recovered(9.5))
+    quorum, key = "quorum" if lacking == "w=1" else "1", "other" if lacking == "the key" else "k"
+    story.unknown_put("a", 4, until_s=5, quorum=quorum, key=key, node="n3" if lacking == "the node" else "n1")
+    story.put("b", 10, node="n2").get(None, 12, node="n2").kept(n1=3600.0, n2=10.1)
+    reds = [story.is_red(name) for name in ("replicas-converge", "stale-reads", "acknowledged-lost")]
+    assert reds == [bool(lacking)] * 3
 
 
 def test_a_read_after_healing_is_not_older_than_the_acknowledged_write():

@@ -4,7 +4,7 @@ The input is a history: all operations of the clients, the faults, and samples o
 function from the history to a verdict: green, red or unknown. A red verdict names the operations that broke the
 promise. An unknown one means that the history does not show enough. A run that served too little is never green.
 
-The checks share these terms:
+A check leaves a wrong answer out only if `excuses` allows it. The checks share these terms:
 
 *Outcomes.* A refused write (`fail`) was never applied by any replica. A write with an unknown outcome (`info`) may take
 effect at any later time, by a hint or a repair. It explains what it could have caused, and breaks no promise itself.
@@ -19,13 +19,12 @@ refuse requests or answer them correctly.
 
 *Divided.* If only a minority reaches etcd, both sides serve, each with its own ring (docs/internals/membership.md). The
 ring is not stable while one node has a newer ring and a majority of an older ring's members still uses the old one. A
-delete on one side then says nothing about the other side. A ring with fewer members than replicas is not stable either,
-because data with a single copy can be lost when it moves (docs/limits.md).
+delete on one side then says nothing about the other side.
 
 *Losses.* An acknowledged write is safe while fewer replicas are lost than acknowledged it, counted until all replicas
 are in sync again. A node loses its data when it is killed or removed from the ring. A node that leaves gracefully hands
 its data over, unless another fault touches it meanwhile. When more are lost, a new *era* begins. Writes from before it
-promise nothing any more.
+promise nothing any more. In a ring of one member, a single replica has acknowledged them.
 
 *Absences.* A key may be absent because it was deleted or has expired. A read that finds nothing is right if such a
 reason is at least as new as the version that it should have found. If the version of a delete is unknown, the clocks
@@ -44,8 +43,9 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from zephyr.chaos.checks.atomicity import conflicts
 from zephyr.chaos.checks.calls import Call
+from zephyr.chaos.checks.excuses import Fact, allows_anything, excuse_for, facts_of_unseen_copies
 from zephyr.chaos.checks.history import HINT_COUNTS, Death, Fault, History, Holding, Operation
-from zephyr.chaos.checks.periods import fault_periods
+from zephyr.chaos.checks.periods import Periods, fault_periods
 from zephyr.protocol.model import NodeId, Version
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX, version_unix_ms
 
@@ -61,6 +61,10 @@ DEATH_EXCUSED_S = 30.0
 """Time after a fault in which a death is excused if the fault touched the dead member or the observer."""
 SAMPLE_GAP_MAX_S = 1.0
 """Longest gap between two samples of a node before its state counts as unknown."""
+
+DOWNTIMES = ("kill", "leave", "restart")
+"""The faults at whose end a node starts."""
+CUTS = ("partition", "isolation", "one-way")
 
 Colour: TypeAlias = Literal["green", "red", "unknown"]
 
@@ -134,27 +138,65 @@ class Facts:
         self.run = history.run
         self.quorum = self.run.replicas // 2 + 1
         changes = list(_ring_changes(history))
-        self.splits = _divided(history)
-        """Periods with two rings in use."""
-        self.divided = _merged(self.splits + _small(history, self.run.replicas))
-        """Periods with two rings in use, or with a ring too small for all replicas, sorted and disjoint."""
+        self.divided = _divided(history)
+        """Periods with two rings in use, sorted and disjoint."""
         self.unsettled = _merged(_waves(changes, self.run.settle_s) + self.divided)
         """Periods without a stable ring, sorted and disjoint."""
         self.losses = _losses(history, changes)
         """When each node has lost its data, or its place in the ring. They are sorted."""
-        self.eras_s = eras(history, self.losses, self.quorum)
+        self._lone = Periods(_lone_rings(history))
+        self.eras_s = self.eras_of(self.losses)
         """Moments at which more replicas were lost than the promises allow."""
         self.faults = fault_periods(history)
         self.clock_faults = [fault for fault in history.faults if fault.fault == "clock"]
+        self.may_miss = excuse_for("miss", ["evicted"] if self.run.evicts else []) is not None
+        """Whether any read may find nothing."""
+        self.spoiled_s = self._keys_of_wrong_clocks()
+        """Key -> the second from which it promises nothing. Its later operations are left out."""
         self.by_key: dict[str, list[Kept]] = {}
         for operation in history.operations:
-            is_judged = self.is_strict(operation) and not operation.is_sloppy and self.is_settled(operation)
+            if operation.completed_s >= self.spoiled_s.get(operation.key, inf) < inf:
+                if operation.kind == "get":
+                    continue
+                operation = operation._replace(outcome="info")  # noqa: PLW2901 - earlier reads may have seen it
+            is_judged = not allows_anything(self._facts_of(operation))
             at_s = operation.completed_s if operation.kind == "get" else operation.invoked_s
             kept = Kept(operation, is_judged, bisect_right(self.eras_s, at_s) if self.eras_s else 0)
             self.by_key.setdefault(operation.key, []).append(kept)
         ends = [item.until_s if item.until_s != inf else item.at_s for item in history.faults]
         self.healed_s = max(ends, default=0.0)
         """End of the last fault, or its beginning if it never ended."""
+
+    def eras_of(self, losses: list[tuple[float, NodeId]]) -> list[float]:
+        """Return `eras_s` for some of the losses."""
+        return eras(self.history, losses, self.run.replicas, self._lone)
+
+    def _facts_of(self, operation: Operation) -> list[Fact]:
+        facts: dict[Fact, bool] = {
+            "weak quorum": not self.is_strict(operation),
+            "sloppy write": operation.is_sloppy,
+            "ring changes": not self.is_settled(operation),
+            "split brain": not self.is_one(operation),
+        }
+        return [fact for fact, holds in facts.items() if holds]
+
+    def _keys_of_wrong_clocks(self) -> dict[str, float]:
+        spoiled_s: dict[str, float] = {}
+        for operation in self.history.operations if self.clock_faults else ():
+            if allows_anything(["w=1 write from a wrong clock"] if self._is_from_wrong_clock(operation) else []):
+                spoiled_s.setdefault(operation.key, operation.invoked_s)
+        return spoiled_s
+
+    def _is_from_wrong_clock(self, write: Operation) -> bool:
+        """Return whether a write with w=1 went to a node that was cut off, and had started with a wrong clock."""
+        if write.kind == "get" or write.outcome == "fail" or write.quorum != "1":
+            return False
+        faults = [item for item in self.history.faults if write.coordinator in item.nodes]
+        meanwhile = [item for item in faults if item.at_s <= write.completed_s and item.until_s >= write.invoked_s]
+        starts_s = [item.until_s for item in faults if item.fault in DOWNTIMES and item.until_s <= write.completed_s]
+        clocks = [item for item in meanwhile if item.fault == "clock"]
+        is_cut_off = any(item.fault in CUTS for item in meanwhile)
+        return is_cut_off and any(item.at_s <= start_s for item in clocks for start_s in starts_s)
 
     def is_strict(self, operation: Operation) -> bool:
         """Return whether the operation asked for at least a majority of the replicas."""
@@ -165,7 +207,7 @@ class Facts:
         return not self.unsettled or _is_outside(operation, self.unsettled)
 
     def is_one(self, operation: Operation) -> bool:
-        """Return whether all serving nodes had the same ring with all replicas, or were about to have it."""
+        """Return whether all serving nodes had the same ring, or were about to have it."""
         return not self.divided or _is_outside(operation, self.divided)
 
     def has_bad_clock(self, operation: Operation) -> bool:
@@ -239,16 +281,18 @@ def _waves(changes: list[_Change], settle_s: float) -> list[tuple[float, float]]
     return spans + list(waves.values())
 
 
-def _small(history: History, replicas: int) -> list[tuple[float, float]]:
-    """Return the periods in which a node's ring had fewer members than there are replicas."""
+def _lone_rings(history: History) -> list[tuple[float, float]]:
+    """Return the periods in which a node's ring had a single member, from the first request on."""
+    firsts_s = [item.invoked_s for item in history.operations[:1]] + [item.invoked_s for item in history.calls[:1]]
+    first_s = min(firsts_s, default=inf)
     spans = []
     since_s: dict[NodeId, float] = {}
     for sample in history.samples:
-        if sample.owners and len(sample.owners) < replicas:
+        if len(sample.owners) == 1:
             since_s.setdefault(sample.node, sample.at_s)
         elif sample.owners and sample.node in since_s:
             spans.append((since_s.pop(sample.node), sample.at_s))
-    return spans + [(from_s, inf) for from_s in since_s.values()]
+    return [span for span in spans if span[1] > first_s] + [(from_s, inf) for from_s in since_s.values()]
 
 
 def _divided(history: History) -> list[tuple[float, float]]:
@@ -304,8 +348,8 @@ def _losses(history: History, changes: list[_Change]) -> list[tuple[float, NodeI
     return sorted(losses)
 
 
-def eras(history: History, losses: list[tuple[float, NodeId]], quorum: int) -> list[float]:
-    """Return the moments at which the lost replicas became as many as acknowledge a write.
+def eras(history: History, losses: list[tuple[float, NodeId]], replicas: int, lone_rings: Periods) -> list[float]:
+    """Return the moments at which so many replicas were lost that a key may hold anything.
 
     The count restarts when all replicas are in sync again.
     """
@@ -317,16 +361,18 @@ def eras(history: History, losses: list[tuple[float, NodeId]], quorum: int) -> l
         if bisect_right(recovered_s, at_s) != epoch:
             epoch, lost = bisect_right(recovered_s, at_s), {}
         lost[node] = True
-        if len(lost) >= quorum:
+        owners = 1 if lone_rings.touch(recovered_s[epoch - 1] if epoch else -inf, at_s) else replicas
+        if allows_anything(facts_of_unseen_copies(len(lost), owners)):
             eras_s.append(at_s)
             lost = {}
     return eras_s
 
 
 def _is_disturbed(leave: Fault, faults: list[Fault]) -> bool:
-    """Return whether another fault touched a node while it left."""
+    """Return whether another fault touched a node while it left, for which the others may have given it up."""
     return any(
         item is not leave
+        and item.fault not in ("etcd", "clock")
         and item.at_s <= leave.until_s
         and item.until_s >= leave.at_s
         and (not item.nodes or leave.nodes[0] in item.nodes)
@@ -493,7 +539,7 @@ def check_acknowledged_lost(facts: Facts) -> Verdict:
     Each owner in sync must have the acknowledged version or a newer one. Each strict read must return it.
     """
     verdict = Verdict("acknowledged-lost")
-    if facts.run.evicts:
+    if facts.may_miss:
         return verdict.close("entries may have been evicted")
     holdings: dict[str, list[Holding]] = defaultdict(list)
     for holding in facts.history.holdings:
@@ -510,6 +556,7 @@ def check_acknowledged_lost(facts: Facts) -> Verdict:
         counted = [
             item for item in acknowledged
             if bisect_right(facts.eras_s, item.invoked_s) == len(facts.eras_s) and facts.is_one(item)
+            and key not in facts.spoiled_s
         ]  # fmt: skip
         verdict.unknown += len(acknowledged) - len(counted)
         if not counted:
@@ -560,7 +607,7 @@ def _holds(holding: Holding, floor: Version, absences: _Absences) -> bool:
 def check_converged(facts: Facts) -> Verdict:
     """Check that all owners in sync held the same version of each key at the last inventory."""
     verdict = Verdict("replicas-converge")
-    if facts.run.evicts:
+    if facts.may_miss:
         return verdict.close("entries may have been evicted")
     last_s = {holding.key: holding.at_s for holding in facts.history.holdings}
     found: dict[str, dict[Version, list[NodeId]]] = defaultdict(lambda: defaultdict(list))
@@ -569,6 +616,9 @@ def check_converged(facts: Facts) -> Verdict:
             version = holding.version if holding.state in ("value", "tombstone") else b""
             found[holding.key][version].append(holding.node)
     for key, versions in found.items():
+        if key in facts.spoiled_s:
+            verdict.unknown += 1
+            continue
         verdict.judged += 1
         if len(versions) > 1:
             texts = [f"{', '.join(nodes)}: {version.hex() or 'nothing'}" for version, nodes in versions.items()]
@@ -580,7 +630,7 @@ def check_stale_reads(facts: Facts) -> Verdict:
     """Check that a strict read finds each write that was acknowledged before the read began, or a newer one."""
     verdict = Verdict("stale-reads")
     for operations in facts.by_key.values():
-        absences = None if facts.run.evicts else _Absences(facts, operations)
+        absences = None if facts.may_miss else _Absences(facts, operations)
         reads = _judged_reads(verdict, facts, operations)
         for read, write in _below(verdict, _raised(facts, operations), reads, absences):
             verdict.add("a read found an older version than was acknowledged before it", read, write)
@@ -591,7 +641,7 @@ def check_read_your_writes(facts: Facts) -> Verdict:
     """Check that each process reads its own writes, or newer ones."""
     verdict = Verdict("read-your-writes")
     for operations in facts.by_key.values():
-        absences = None if facts.run.evicts else _Absences(facts, operations)
+        absences = None if facts.may_miss else _Absences(facts, operations)
         reads = _judged_reads(verdict, facts, operations)
         raised = _raised(facts, operations, by_process=True)
         for read, write in _below(verdict, raised, reads, absences, by_process=True):
@@ -603,7 +653,7 @@ def check_monotonic_reads(facts: Facts) -> Verdict:
     """Check that no process reads an older version than it has read before."""
     verdict = Verdict("monotonic-reads")
     for operations in facts.by_key.values():
-        absences = None if facts.run.evicts else _Absences(facts, operations)
+        absences = None if facts.may_miss else _Absences(facts, operations)
         reads = _judged_reads(verdict, facts, operations)
         raised = [
             _Raise(read.completed_s, read.process, era, read.version, read)
@@ -700,7 +750,7 @@ def check_atomic(facts: Facts) -> Verdict:
     verdict = Verdict("atomic")
     for operations in facts.by_key.values():
         reads = _judged_reads(verdict, facts, operations)
-        is_absence_first = not facts.run.evicts and not _Absences(facts, operations).is_any
+        is_absence_first = not facts.may_miss and not _Absences(facts, operations).is_any
         by_era: dict[int, list[Operation]] = defaultdict(list)
         for kept in reads:
             if kept.operation.value is not None or (is_absence_first and kept.era == 0):

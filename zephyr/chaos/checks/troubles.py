@@ -13,7 +13,8 @@ from itertools import count
 from math import inf
 
 from zephyr.chaos.checks.calls import Call, Step
-from zephyr.chaos.checks.checkers import Facts, eras
+from zephyr.chaos.checks.checkers import Facts
+from zephyr.chaos.checks.excuses import Fact, allows_anything, excuse_for, facts_of_unseen_copies
 from zephyr.chaos.checks.history import Fault, History, KeyFact
 from zephyr.chaos.checks.key_model import OK
 from zephyr.chaos.checks.periods import Periods, fault_periods
@@ -68,7 +69,7 @@ class Troubles:
         self.wrong_clocks = [(item.at_s, item.until_s + CLOCKS_AGREE_S) for item in facts.clock_faults]
         self._lost_files = [fault for fault in history.faults if fault.fault == LOST_FILE]
         moments = Periods((item.at_s, item.until_s) for item in history.faults if item.fault == MINORITY_HAS_ETCD)
-        self.split_brains = [period for period in facts.splits if moments.touch(*period)]
+        self.split_brains = [period for period in facts.divided if moments.touch(*period)]
         self._numbers = count(max((call.number for call in history.calls), default=0) + 1)
         self._key_facts: dict[tuple[str, str], list[KeyFact]] = defaultdict(list)
         for fact in history.key_facts:
@@ -97,15 +98,20 @@ class Troubles:
         facts = self._facts
         if not self.run.has_key_facts:
             breaks = _breaks(facts.divided, facts.eras_s)
-            return KeyTroubles(None if self.run.evicts else [], breaks, [*map(self._drop, self._lost_files)], [])
+            return KeyTroubles(None if facts.may_miss else [], breaks, self._drops(self._lost_files), [])
         losses = [(at_s, node) for at_s, node in facts.losses if self._has_owned(node, key, at_s)]
         files = [item for item in self._lost_files if any(self._has_owned(node, key, item.at_s) for node in item.nodes)]
         return KeyTroubles(
-            [fact.at_s for fact in self._key_facts[key, "evicted"]],
-            _breaks(self.split_brains, eras(self._history, losses, facts.quorum)),
-            [*map(self._drop, files)],
+            [fact.at_s for fact in self._key_facts[key, "evicted"] if excuse_for("miss", ["evicted"])],
+            _breaks(self.split_brains, facts.eras_of(losses)),
+            self._drops(files),
             [self._write(fact.words, fact.at_s, fact.at_s) for fact in self._key_facts[key, "agreed"]],
         )
+
+    def _drops(self, lost_files: list[Fault]) -> list[Call]:
+        """Return a deletion for each owner's file that was lost while the other owners had the key in theirs."""
+        facts: set[Fact] = {"copy in a file", *facts_of_unseen_copies(1, self.run.replicas)}
+        return [*map(self._drop, lost_files)] if excuse_for("miss", facts) else []
 
     def _has_owned(self, node: NodeId, key: str, at_s: float) -> bool:
         """Return whether any node has taken this one for an owner, from the last time that all were in sync on."""
@@ -122,5 +128,6 @@ class Troubles:
         return Call(next(self._numbers), "http", "", "", (step,), invoked_s=from_s, completed_s=until_s, replies=(OK,))
 
 
-def _breaks(periods: list[tuple[float, float]], moments_s: list[float]) -> list[tuple[float, float]]:
-    return sorted([*periods, *((at_s, at_s) for at_s in moments_s)])
+def _breaks(split_brains: list[tuple[float, float]], eras_s: list[float]) -> list[tuple[float, float]]:
+    splits = split_brains if allows_anything(["split brain"]) else []
+    return sorted([*splits, *((at_s, at_s) for at_s in eras_s)])

@@ -5,7 +5,7 @@
 - `calm`: without a fault, no call fails, and no outcome is unknown. A planned restart excuses only the calls through
   the node that is away, those that lack owners, and the unknown outcome of writes that compete for a key.
 
-This module says where docs/limits.md allows less than such an order:
+This module says what the rows of `excuses`, and the other cases of docs/limits.md, mean for such an order:
 
     when                                         what may happen
     the value was evicted                        a call finds nothing; after a read that did, the value may be back.
@@ -32,6 +32,7 @@ from math import inf
 
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.checkers import SERVED_LEAST, Report, Verdict, check
+from zephyr.chaos.checks.excuses import Fact, excuse_for
 from zephyr.chaos.checks.history import History
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.search import POSITIONS_MAX, Search, Stuck, Terms
@@ -99,16 +100,21 @@ class _Key:
     def _terms(self, call: Call, *, is_required: bool) -> Terms:
         troubles, period = self._troubles, (call.invoked_s, call.completed_s)
         has_problems = troubles.faults.touch(*period)
-        is_unsure = call.outcome == "info" or troubles.ring_changes.touch(*period)
+        flushes: list[Fact] = ["flush runs"] if call.is_read and self._flushes.touch(*period) else []
+        doubts: dict[Fact, bool] = {
+            "unknown outcome": call.outcome == "info",
+            "ring changes": troubles.ring_changes.touch(*period),
+            "fault": has_problems and call.is_plain_write,
+        }
         evicted_s = self.own.last_eviction_s(call.completed_s if call.outcome != "info" else inf)
         wrong_clocks_s = [from_s for from_s, until_s in troubles.wrong_clocks if until_s >= call.invoked_s]
         return Terms(
             call,
             is_required,
             self._over_s(call),
-            may_miss=call.is_read and self._flushes.touch(*period),
+            may_miss=excuse_for("miss", flushes) is not None,
             evicted_s=-inf if call.steps == (("outlives",),) else evicted_s,
-            shows_early=not call.is_read and (is_unsure or (call.is_plain_write and has_problems)),
+            shows_early=not call.is_read and excuse_for("stale", filter(doubts.get, doubts)) is not None,
             sees_early=is_required and has_problems and not call.is_plain_write and not call.is_flush,
             may_lose_tag=bool(call.tag) and self._is_disturbed(call),
             gives_tag=is_required and call.number in self._tags,

@@ -190,7 +190,7 @@ class ClaimsRun(RandomFaults):
         facts = Facts(self.simulation.history)
 
         def keeps_data(from_s: float, until_s: float) -> bool:
-            return not facts.run.evicts and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
+            return not facts.may_miss and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
 
         def has_one_ring(from_s: float, until_s: float) -> bool:
             return not any(began_s <= until_s and from_s <= ended_s for began_s, ended_s in facts.divided)

@@ -1,0 +1,83 @@
+"""The table of excuses says what docs/limits.md says, and no more."""
+
+from itertools import combinations
+from typing import get_args
+
+import pytest
+
+from tests.project.test_documents import anchors
+from tools.releases import ROOT
+from zephyr.chaos.checks.excuses import (
+    CopyFact,
+    Excuse,
+    Fact,
+    ForgettingFact,
+    LossFact,
+    allows_anything,
+    excuse_for,
+    facts_of_copies,
+    facts_of_unseen_copies,
+    has_timed_out,
+)
+
+LIMITS = ROOT / "docs/limits.md"
+WITHOUT_A_ROW = {
+    "the headings of other sections": {
+        "limits-and-edge-cases", "when-something-goes-wrong", "exceptions-to-the-guarantees", "8-atomic-updates",
+        "12-when-one-failure-is-felt", "late-writes",
+    },
+    "errors, delays and unknown outcomes": {
+        "hard-limits", "when-etcd-is-down", "under-overload", "when-a-node-is-ready", "known-limitations",
+        "conditions-that-fail-although-the-value-is-the-same", "unknown-outcomes", "delays-of-up-to-a-second",
+        "requests-that-wait-for-the-failed-node", "requests-sent-to-the-failed-node", "when-a-write-is-late",
+        "paused-nodes",
+    },
+    "updates and messages": {"commands-that-divide-a-transaction", "an-owner-that-crashes-and-returns", "messages"},
+    "cases of the rows WEAK_QUORUM and WRONG_CLOCK": {"in-a-network-partition", "2-convergence"},
+}  # fmt: skip
+OF_LOSSES = [*get_args(LossFact), *get_args(CopyFact), *get_args(ForgettingFact)]
+CASES = [set(facts) for count in range(len(OF_LOSSES) + 1) for facts in combinations(OF_LOSSES, count)]
+
+
+@pytest.mark.parametrize("excuse", Excuse, ids=lambda excuse: excuse.name)
+def test_each_row_names_a_section_of_the_manual(excuse):
+    assert excuse.value.anchor in anchors(LIMITS)
+
+
+def test_each_section_of_the_limits_has_a_row_or_allows_no_wrong_answer():
+    with_a_row, without = {excuse.value.anchor for excuse in Excuse}, set().union(*WITHOUT_A_ROW.values())
+    assert (set(anchors(LIMITS)) - with_a_row, with_a_row & without) == (without, set())
+
+
+def test_each_row_applies_to_its_own_facts_and_each_fact_is_in_a_row():
+    assert len(Excuse) == len(Excuse.__members__), "equal rows become aliases"
+    for excuse in Excuse:
+        assert {excuse_for(anomaly, excuse.value.facts) for anomaly in excuse.value.allows} == {excuse}
+    all_facts = {fact for group in get_args(Fact) for fact in get_args(group)}
+    assert {fact for excuse in Excuse for fact in excuse.value.facts} == all_facts
+
+
+def test_a_stop_without_a_kill_excuses_no_stale_value_unless_deletions_were_forgotten():
+    for facts in CASES:
+        if facts.isdisjoint(("owner lost", "deletions forgotten")):
+            assert excuse_for("stale", facts) is None, facts
+
+
+def test_no_lost_owner_excuses_a_miss_while_most_owners_have_the_write_or_without_a_report():
+    for facts in CASES:
+        if excuse := excuse_for("miss", facts):
+            assert excuse.value.demands_report
+            assert not facts.isdisjoint(("minority left", "no copy left"))
+            assert not facts.isdisjoint(get_args(LossFact))
+
+
+@pytest.mark.parametrize("owners", range(1, 8))
+def test_a_history_promises_nothing_only_once_as_many_owners_are_lost_as_acknowledge_a_write(owners):
+    fatal = [lost for lost in range(owners + 1) if allows_anything(facts_of_unseen_copies(lost, owners))]
+    assert fatal == list(range(owners // 2 + 1, owners + 1))
+    assert facts_of_copies(owners // 2 + 1, owners) == set()
+
+
+def test_a_drain_timeout_runs_out_only_in_the_time_that_the_manual_gives():
+    assert (has_timed_out(52.9, 55), has_timed_out(53.1, 55)) == (False, True)
+    assert "within its last two seconds" in " ".join(LIMITS.read_text().split())
