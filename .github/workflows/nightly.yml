@@ -14,8 +14,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [simulations, seeds, explore, operate, chaos, containers, kubernetes, memory, soak, fuzz, bench, redis-failover,
-              redis-suites, django-suite, newest, mutations, installation, browser, clients, monitoring]
+        job: [simulations, seeds, explore, operate, operate-samples, chaos, containers, kubernetes, memory, soak, fuzz, bench,
+              redis-failover, redis-suites, django-suite, newest, mutations, installation, browser, clients, monitoring]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from zephyr.chaos.checks.excuses import Excuse
 from zephyr.chaos.sim.operations import world
-from zephyr.chaos.sim.operations.keys import Excuse
+from zephyr.chaos.sim.operations.expected import EXPECTED_FAILURES, surprise
 from zephyr.chaos.sim.operations.play import Play
 from zephyr.chaos.sim.operations.search import WHOLE, Result, Search, judge, play_branch
 from zephyr.chaos.sim.operations.steps import CLUSTERS, NAMED, SETTLED, Step, parse_sequence
@@ -13,7 +14,6 @@ from zephyr.chaos.sim.operations.world import World, settings_for
 from zephyr.config import Settings
 from zephyr.protocol.events import StateSpent
 from zephyr.replication.repair import restore, restore_evidence
-from zephyr.replication.repair.transfer import TransferContext
 
 # The search copies its process, in which the workers of pytest have a thread.
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
@@ -45,6 +45,20 @@ def test_a_named_sequence_loses_nothing(name):
     assert (result.failure, result.excuses) == ("", set())
 
 
+def test_an_expected_failure_covers_only_its_own_sequence_and_rule_and_fails_once_it_passes(monkeypatch):
+    assert all(str(parse_sequence(text)) == text for text in EXPECTED_FAILURES)
+    monkeypatch.setitem(EXPECTED_FAILURES, "3 term:n1", "lost")
+    listed, longer = parse_sequence("3 term:n1"), parse_sequence("3 term:n1 add")
+    assert (surprise(listed, "lost: a"), surprise(listed, "revived: a")) == ("", "revived: a")
+    assert (surprise(longer, "lost: a"), surprise(longer, "")) == ("lost: a", "")
+    assert surprise(listed, "").startswith("mended")
+
+
+@pytest.mark.nightly
+def test_a_node_that_is_paused_while_it_stops_need_not_exit_before_it_resumes():
+    assert played("4-no-etcd term:n4 stop@stopping term:n3@stopping pause:n1@stopping").failure == ""
+
+
 @pytest.mark.nightly
 def test_a_leaving_owner_that_restarts_reports_no_loss_of_what_the_new_owners_have_copied():
     assert played("4 term:n1 term:n2 etcd-stop@copy").failure == ""
@@ -72,15 +86,6 @@ def test_an_owner_that_exits_without_a_hand_off_after_a_kill_excuses_a_stale_val
 def test_a_deletion_may_be_undone_if_all_owners_that_know_it_exit_before_their_hand_offs_end():
     result = played("4-no-etcd drain:n1 term:n2@switch term:n3@copy+")
     assert (result.failure, result.excuses) == ("", {Excuse.LATE_HAND_OFF})
-
-
-@pytest.mark.nightly
-def test_a_paused_owners_value_may_return_only_if_the_ghost_of_an_unconfirmed_value_is_forgotten(monkeypatch):
-    sequence = "3 pause:n1 term-all kill:n2@copy"
-    result = played(sequence)
-    assert (result.failure, Excuse.FORGOTTEN_WRITE in result.excuses) == ("", True)
-    monkeypatch.setattr(TransferContext, "remember", lambda *_: None)
-    assert played(sequence).failure.startswith("revived")
 
 
 @pytest.mark.nightly

@@ -289,7 +289,7 @@ def ledger_after_a_restart(stopped):
         keys.delete_many()
     run.simulation.restart(*stopped)
     run._wait_for_sync()
-    keys.read_back(may_lose=False)
+    keys.read_back()
     return keys.verdicts()
 
 

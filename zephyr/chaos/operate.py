@@ -1,8 +1,9 @@
 """Plays every sequence of an operator's actions in the simulator, and prints commands that repeat those that fail.
 
-    python -m zephyr.chaos.operate --depth 3                           all sequences of up to three actions
-    python -m zephyr.chaos.operate --depth 3 --share 7/40              one of forty shares of them
-    python -m zephyr.chaos.operate --depth 0 --samples 100             random sequences of seven actions
+    python -m zephyr.chaos.operate --depth 3                               all sequences of up to three actions
+    python -m zephyr.chaos.operate --depth 3 --share 7/40                  one of forty shares of them
+    python -m zephyr.chaos.operate --depth 0 --samples 100                 random sequences of seven actions
+    python -m zephyr.chaos.operate --depth 0 --samples 100 --seed today    the same, from this night's seeds
     python -m zephyr.chaos.operate --replay '4 kill:n4 term-all@copy+' --log
 
 `zephyr.chaos.sim.operations` describes the actions, the moments and the rules.
@@ -18,10 +19,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from zephyr.chaos.sim.operations.keys import Excuse
+from zephyr.chaos.checks.excuses import Excuse
+from zephyr.chaos.scenarios import first_seed_of
+from zephyr.chaos.sim.operations.expected import EXPECTED_FAILURES, surprise
 from zephyr.chaos.sim.operations.play import Play
 from zephyr.chaos.sim.operations.search import (
     MOMENTS,
@@ -35,10 +39,13 @@ from zephyr.chaos.sim.operations.search import (
     play_one,
     play_sample,
 )
-from zephyr.chaos.sim.operations.steps import CLUSTERS, LASTING_PHASES, NAMED, Sequence, parse_sequence
+from zephyr.chaos.sim.operations.steps import CLUSTERS, LASTING_PHASES, NAMED, STOPPING, Sequence, parse_sequence
 
 DEPTH_OF_ALL_PHASES: Final = 3
 """It takes a stop and a start before a node loads or checks a file."""
+SAMPLES_OF_ALL_PHASES: Final = 1000
+"""So many samples of the default length act at every moment."""
+SAMPLE_STEPS: Final = 7
 
 _Map: TypeAlias = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
 
@@ -47,7 +54,7 @@ class Tally:
     """Counts results, and prints each failure at once."""
 
     def __init__(self) -> None:
-        self.played = 0
+        self.played = self.expected = 0
         self.failures: Counter[str] = Counter()
         self.moments: Counter[str] = Counter()
         self._excuses: Counter[Excuse] = Counter()
@@ -61,13 +68,15 @@ class Tally:
         self.played += 1
         self.moments.update({step.when for step in result.sequence.steps})
         self._excuses.update(result.excuses)
-        if result.failure:
-            self.failures[result.failure.partition(":")[0]] += 1
-            print(f"{result.failure}\n  replay: {replay_command(result.sequence)}", flush=True)
+        if failure := surprise(result.sequence, result.failure):
+            self.failures[failure.partition(":")[0]] += 1
+            print(f"{failure}\n  replay: {replay_command(result.sequence)}", flush=True)
+        else:
+            self.expected += bool(result.failure)
 
     def show(self) -> None:
         """Print the counts."""
-        excuses = {excuse.value: self._excuses[excuse] for excuse in Excuse}
+        excuses = {str(excuse): count for excuse, count in self._excuses.items()}
         for title, counts in (
             ("Sequences with an action at each moment", self.moments),
             ("Sequences that needed an excuse", excuses),
@@ -89,7 +98,7 @@ def replay(sequence: Sequence, *, log: bool) -> int:
     result = judge(play, partial(play.play, sequence.steps))
     if log:
         print("\n".join(play.world.log))
-    for excuse in sorted(item.value for item in result.excuses):
+    for excuse in sorted(map(str, result.excuses)):
         print(f"excused, {excuse}")
     print(f"{sequence}: {result.failure or result.refusal or 'passed'}")
     return 1 if result.failure or result.refusal else 0
@@ -122,6 +131,19 @@ def _share(text: str) -> Part:
     return WHOLE.piece(number % count, count)
 
 
+def _seed(text: str) -> int:
+    return first_seed_of(datetime.now(UTC).date()) if text == "today" else int(text)
+
+
+def _unreached_moments(arguments: argparse.Namespace, tally: Tally) -> list[str]:
+    """Return the moments at which a run of this size should have acted, and has not."""
+    is_enumerated = arguments.depth >= DEPTH_OF_ALL_PHASES and arguments.share == WHOLE
+    is_sampled = arguments.samples >= SAMPLES_OF_ALL_PHASES and arguments.steps >= SAMPLE_STEPS
+    wanted = [f"@{moment}" for moment in MOMENTS] + [f"@{phase}+" for phase in LASTING_PHASES]
+    wanted = [*wanted, f"@{STOPPING}"] if is_sampled else wanted if is_enumerated else []
+    return [moment for moment in wanted if not tally.moments[moment]]
+
+
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Play sequences of an operator's actions in virtual time.")
     steps = range(STEPS_MAX + 1)
@@ -129,8 +151,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--cluster", action="append", choices=tuple(CLUSTERS), help="enumerate only this one")
     parser.add_argument("--share", type=_share, default=WHOLE, metavar="I/N", help="play share I modulo N, of N")
     parser.add_argument("--samples", type=int, default=0, help="number of random sequences")
-    parser.add_argument("--seed", type=int, default=1, help="seed of the first of them")
-    parser.add_argument("--steps", type=int, choices=steps, default=7, help="actions in each of them (default 7)")
+    parser.add_argument("--seed", type=_seed, default=1, help="seed of the first of them, or today")
+    parser.add_argument("--steps", type=int, choices=steps, default=SAMPLE_STEPS, help="actions in each (default 7)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="number of processes")
     parser.add_argument("--replay", help=f"play one sequence, as a failure gives it, or {', '.join(NAMED)}")
     parser.add_argument("--log", action="store_true", help="print the event log (with --replay)")
@@ -150,19 +172,19 @@ def main() -> int:
     if arguments.replay:
         return replay(arguments.replay, log=arguments.log)
     with _mapper(arguments.jobs) as map_all:
-        for result in map_all(play_one, map(parse_sequence, NAMED)):
-            tally.add(result._replace(failure=result.failure or result.refusal, refusal=""))
+        listed = [*map(parse_sequence, (*NAMED, *EXPECTED_FAILURES))]
+        for sequence, result in zip(listed, map_all(play_one, listed), strict=True):
+            tally.add(result._replace(sequence=sequence, failure=result.failure or result.refusal, refusal=""))
         enumerate_all(arguments.cluster or list(CLUSTERS), arguments.depth, arguments.share, tally, map_all)
         seeds = range(arguments.seed, arguments.seed + arguments.samples)
         for result in map_all(partial(play_sample, steps=arguments.steps), seeds):
             tally.add(result)
     tally.show()
-    wanted = [f"@{moment}" for moment in MOMENTS] + [f"@{phase}+" for phase in LASTING_PHASES]
-    is_complete = arguments.depth >= DEPTH_OF_ALL_PHASES and arguments.share == WHOLE
-    if missed := [moment for moment in wanted if is_complete and not tally.moments[moment]]:
+    if missed := _unreached_moments(arguments, tally):
         print(f"\nNo action was taken at {', '.join(missed)}")
     failed, cpu_s = tally.failures.total(), sum(os.times()[:4])
-    print(f"\n{tally.played - failed} of {tally.played} sequences passed, in {cpu_s:.0f} s of CPU")
+    passed, expected = tally.played - failed - tally.expected, f", {tally.expected} failed as expected"
+    print(f"\n{passed} of {tally.played} sequences passed{expected * bool(tally.expected)}, in {cpu_s:.0f} s of CPU")
     return 1 if failed or missed else 0
 
 

@@ -111,6 +111,8 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "chaos.sim._near_cache_client": ("chaos.sim.near_cache_client",),
     "chaos.sim._tracking_scenarios": ("chaos.sim.tracking_scenarios",),
     "chaos.sim.network": ("chaos.sim.sockets",),
+    "chaos.sim.operations.keys": ("chaos.checks.excuses",),
+    "chaos.sim.operations.world": ("chaos.sim.copies",),
     "chaos.sim.simulator": ("chaos.sim.network",),
     "chaos.simulator": ("chaos.sim.simulator", "chaos.sim.network"),
     "chaos.watch": ("chaos.live.watch",),

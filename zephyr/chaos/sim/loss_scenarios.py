@@ -4,7 +4,7 @@ A run has harmless episodes, each as soon as the cluster has healed from the las
 that is harmless. Before each, keys are written to a bare majority of their owners, and more are written all the time.
 
 - A harmless episode loses no key, and neither adds a report nor changes one.
-- The slot of each lost key is in a report.
+- A harmful episode loses only what `zephyr.chaos.checks.excuses` allows, and the slot of each lost key is in a report.
 - No key outlives a report that calls its slot lost.
 - If nodes are killed at once, the report has exactly the slots that lost all owners, or a majority.
 - All nodes have the same reports.
@@ -20,8 +20,10 @@ from itertools import count
 from operator import or_
 
 from zephyr.chaos.sim.cluster_scenarios import log_digest
+from zephyr.chaos.sim.copies import Copies
 from zephyr.chaos.sim.faults import PAUSES_S, SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
+from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import SLOTS, Settings
 from zephyr.node import Node
@@ -32,8 +34,6 @@ from zephyr.ring.slots import key_slot
 KEYS_PER_EPISODE = 60
 LOOK_S = 0.05
 WAIT_MAX_S = 120.0
-SPREAD_S = 1.0
-"""Time in which all members learn of a report."""
 GAPS_S = (0.0, 0.01, 0.1, 0.4, 1.0, 3.0, 5.4, 6.0, 12.0, 20.0)
 """Times between faults: before a death is noticed, before the removal, during healing, and after it."""
 
@@ -46,6 +46,7 @@ class LossCluster:
         self.simulation = Simulation(seed, settings=replace(settings, join=tuple(f"{it}:79" for it in self.ids)))
         self.simulation.tick_etcd(0.5, 3600)
         self.rng = random.Random(f"losses/{seed}")
+        self.watch = LossWatch(self.simulation)
         self._writes: dict[bytes, Outcome | tuple[str, int]] = {}
         self._slots: set[int] = set()
         self._names = (b"key-%d" % number for number in count())
@@ -74,6 +75,7 @@ class LossCluster:
         """Kill these nodes at once."""
         for node_id in node_ids:
             self.simulation.crash(node_id)
+        self.watch.look()
 
     def start_all(self) -> None:
         """Start the nodes that do not run."""
@@ -101,6 +103,7 @@ class LossCluster:
     def _write(self) -> bytes:
         key = next(name for name in self._names if key_slot(name) not in self._slots)
         self._slots.add(key_slot(key))
+        self.watch.note_write(Copies(key))
         self._writes[key] = self.simulation.submit(self.rng.choice(self.nodes()).settings.id, WriteRequest(key, b"v"))
         return key
 
@@ -157,6 +160,7 @@ class LossCluster:
         simulation.cuts.clear()
         simulation.cuts.update({(a, b): True for a in self.ids for b in self.ids if (a in side) != (b in side)})
         simulation.cut_etcd(*([] if reaches_etcd else side))
+        self.watch.is_split |= 2 * len(simulation.cut_from_etcd) > len(self.ids)
 
     def stop(self, node_ids: list[NodeId]) -> None:
         """Stop these nodes gracefully, and wait for their exits."""
@@ -197,11 +201,13 @@ class LossRun(LossCluster):
         """Play the run, and return its figures. Raises AssertionError."""
         self.heal()
         self._play_harmless(3, ())
+        self.watch.note_settled()
         self.write_to_majorities()
         before = self.acknowledged()
         self._play(self._kill_at_once, self._random_faults, self._random_faults)
         reports, lost = self.reports(), self.take_lost()
         for key in sorted(lost):
+            assert self.watch.excuse_miss(key), f"{key!r} is lost against the guarantees"
             assert any(it.state_of(key_slot(key)) for it in reports), f"{key!r} is lost, unlike {_told(reports)}"
         for key in sorted(before - lost):
             assert all(it.state_of(key_slot(key)) != "lost" for it in reports), f"{key!r} outlives {_told(reports)}"

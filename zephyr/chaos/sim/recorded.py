@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from math import inf
 
 from zephyr.api.http.targets import key_text
+from zephyr.chaos.checks.excuses import has_timed_out
 from zephyr.chaos.checks.history import (
     Death,
     Fault,
@@ -95,8 +96,6 @@ class RecordedSimulation(Simulation):
         """The same for `submit_then`."""
         self._down: dict[NodeId, tuple[str, float]] = {}
         """Nodes that do not run -> the fault that ended them, and its time."""
-        self._leaving_s: dict[str, float] = {}
-        """Address of each process that was asked to leave -> time of that."""
         self._digests: dict[object, str] = {}
         self.at(SAMPLE_S, self._sample_all)
 
@@ -117,9 +116,10 @@ class RecordedSimulation(Simulation):
 
     def crash(self, node_id: NodeId) -> None:
         """Kill a node, unless its process has ended already. Its clients see the end of their connections."""
-        address = self.nodes[node_id].address
-        if address in self._leaving_s:
-            self.fault("leave", (node_id,), self._leaving_s.pop(address), self.now_s)
+        simulated = self.nodes[node_id]
+        address = simulated.address
+        if simulated.signalled_s < inf and not simulated.stopped:
+            self.fault("leave", (node_id,), simulated.signalled_s, self.now_s)
         self._down.setdefault(node_id, ("kill", self.now_s))
         super().crash(node_id)
         for asked in self._waiting.pop(address, {}).values():
@@ -130,28 +130,20 @@ class RecordedSimulation(Simulation):
         for done in self._then.pop(address, {}).values():
             done(Outcome(Failure.UNKNOWN, "the connection ended"))
 
-    def leave(self, node_id: NodeId) -> None:
-        """Ask a node to leave gracefully."""
-        self._leaving_s.setdefault(self.nodes[node_id].address, self.now_s)
-        super().leave(node_id)
-
     def _on_stopped(self, simulated: SimulatedNode) -> None:
-        """Record a node that left. It must hand over or save its data, unless the scenario keeps it from that."""
-        node_id, record = simulated.node.settings.id, simulated.node.record
-        is_given_up = record is not None and record.former is not None and node_id in record.former.lost
-        has_handed_over = record is not None and record.owner_place(node_id) is None and not is_given_up
-        at_s = self._leaving_s.pop(simulated.address, self.now_s)
-        if has_handed_over:
+        """Record a node that left. It must hand over or save its data, unless the scenario keeps it from that.
+
+        A node with a state folder can always save, so it counts as killed only if its drain timeout has run out.
+        """
+        node_id, at_s = simulated.node.settings.id, min(simulated.signalled_s, self.now_s)
+        if simulated.has_handed_off:
             self._down[node_id] = "leave", at_s
         elif simulated.host in self.files:
             self._down[node_id] = "restart", at_s
         else:
             assert self._was_forced(node_id, at_s), f"{node_id} has exited without saving or handing off"
-            self._down[node_id] = "kill", self.now_s
-
-    def has_lost_its_data(self, node_id: NodeId) -> bool:
-        """Return whether a node is down, and has neither saved its data nor handed all of it off."""
-        return node_id in self._down and self._down[node_id][0] == "kill"
+            is_lost = not self.settings.state_dir or has_timed_out(self.now_s - at_s, self.settings.drain_timeout)
+            self._down[node_id] = ("kill", self.now_s) if is_lost else ("leave", at_s)
 
     def _was_forced(self, node_id: NodeId, since_s: float) -> bool:
         """Return whether a fault has touched a stop, or the node has had neither a folder nor an heir."""
@@ -161,7 +153,7 @@ class RecordedSimulation(Simulation):
         if any(fault not in PLANNED for fault, _ in self._down.values()):
             return True
         others = [item for name, item in self.nodes.items() if name != node_id and not item.stopped]
-        return not self.settings.state_dir and all(item.address in self._leaving_s for item in others)
+        return not self.settings.state_dir and all(item.signalled_s < inf for item in others)
 
     def pause(self, node_id: NodeId, duration_s: float) -> None:
         """Pause a node for a while."""

@@ -31,7 +31,6 @@ from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.protocol.events import StateRoomChanged
 from zephyr.protocol.model import NodeId
-from zephyr.ring.slots import key_slot
 
 SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1), (5, 5), (2, 3))
 """Nodes and replicas. The seed selects one pair."""
@@ -101,10 +100,6 @@ class RestartsRun(FaultyCluster):
         self._ledger = Ledger(self.simulation, rng, self._wait_until)
         self._is_loaded = True
         self._old_files: dict[NodeId, bytes] = {}
-        self._lost: set[NodeId] = set()
-        """The nodes whose data is lost in this episode."""
-        self._missed_stop: dict[NodeId, set[bytes]] = {}
-        """A member that was away during a further stop of this episode -> its keys that were created without it."""
         self._is_rough = False
 
     def run(self) -> Report:
@@ -141,7 +136,7 @@ class RestartsRun(FaultyCluster):
     def _episode(self) -> None:
         simulation, rng = self.simulation, self._rng
         self._ledger.fill()
-        self._lost, self._missed_stop, self._is_rough = set(), {}, rng.random() < 0.65
+        self._is_rough = rng.random() < 0.65
         simulation.copy_s = rng.choice(CHECK_DELAYS_S)
         if len(self.ids) == 1 or rng.random() < 0.5:
             self._restart_all()
@@ -150,18 +145,8 @@ class RestartsRun(FaultyCluster):
         if rng.random() < AGAIN_SHARE:
             self._restart_again()
         self._wait_for_sync()
-        self._ledger.read_back(may_lose=self._may_lose, at_risk=self._keys_at_risk)
-
-    @property
-    def _may_lose(self) -> bool:
-        return 2 * len(self._lost) >= self._copies
-
-    @property
-    def _keys_at_risk(self) -> set[bytes]:
-        """A file from before the last stop cannot confirm the keys that it lacks, so for them it counts as lost."""
-        if not self._lost or 2 * len(self._lost.union(self._missed_stop)) < self._copies:
-            return set()
-        return {key for keys in self._missed_stop.values() for key in keys}
+        self._ledger.read_back()
+        self._ledger.check_reports()
 
     def _restart_one(self, node_id: NodeId) -> None:
         simulation, rng = self.simulation, self._rng
@@ -172,12 +157,10 @@ class RestartsRun(FaultyCluster):
         self._change_keys()
         self._maybe_wipe_etcd()
         crashed = self._maybe_crash([item for item in self.ids if item != node_id], 0.3)
-        if crashed and len(self.ids) == 2:  # One of two hands off, so the crash has ended the only owner of all keys.
-            simulation.fault("kill", (node_id,), simulation.now_s, simulation.now_s, "the node that it handed off to")
         self.simulation.wait(rng.uniform(0.5, 2.0))
         if self._happens(0.2):
             self.simulation.wait(RESTART_GRACE_S)
-            self._lost.add(node_id)
+            self._ledger.watch.note_lost_file(node_id)
         for item in rng.sample([node_id, *crashed], 1 + len(crashed)):
             self._start(item)
             self.simulation.wait(rng.uniform(0, 1.0))
@@ -227,11 +210,9 @@ class RestartsRun(FaultyCluster):
         simulation, since_s = self.simulation, self.simulation.now_s
         simulation.record("plan", f"{node_id} stays away")
         self.simulation.wait(RESTART_GRACE_S / 4)
-        self._ledger.read_back(may_lose=self._may_lose, may_fail=True)
-        created = self._ledger.change()
+        self._ledger.read_back(may_fail=True)
+        self._ledger.change()
         if self._rng.random() < AGAIN_SHARE:
-            ring = simulation.node(next(filter(simulation.is_running, self.ids))).ring
-            self._missed_stop[node_id] = {key for key in created if node_id in ring.owners(key_slot(key))}
             self._restart_again()
         is_late = simulation.now_s > since_s + RESTART_GRACE_S - 1.0  # The last of the others started up to 1 s ago.
         records = [simulation.node(item).record for item in filter(simulation.is_running, self.ids)]
@@ -276,7 +257,6 @@ class RestartsRun(FaultyCluster):
             simulation.leave(node_id)
             self.simulation.wait(self._rng.uniform(0, 0.7 * simulation.settings.shutdown_delay / len(node_ids)))
         self._wait_until(lambda: all(simulation.nodes[item].stopped for item in node_ids), "a node did not stop")
-        self._lost.update(filter(simulation.has_lost_its_data, node_ids))  # A fault has outlasted its drain timeout.
         processes = simulation.nodes.values()
         self._wait_until(lambda: all(item.resumes_s <= simulation.now_s for item in processes), "a pause did not end")
         if simulation.cut_from_etcd:
@@ -312,7 +292,6 @@ class RestartsRun(FaultyCluster):
             return []
         node_id = self._rng.choice(node_ids)
         self.simulation.crash(node_id)
-        self._lost.add(node_id)
         return [node_id]
 
     def _maybe_wipe_etcd(self) -> bool:
@@ -337,12 +316,12 @@ class RestartsRun(FaultyCluster):
         how = rng.choice(list(spoiled))
         files[node_id] = spoiled[how]
         self.simulation.record(node_id, f"file {how}")
-        self._lost.add(node_id)
+        self._ledger.watch.note_lost_file(node_id)
         return True
 
     def _note_lost_file(self, node_id: NodeId) -> None:
         self.simulation.fault(LOST_FILE, (node_id,), self.simulation.now_s, self.simulation.now_s)
-        self._lost.add(node_id)
+        self._ledger.watch.note_lost_file(node_id)
 
     # --- time ---------------------------------------------------------------------------------------------
 

@@ -135,8 +135,19 @@ class SimulatedNode(Process):
     watch_id: int = 0
     stopped: str = ""
     """Reason why this process has exited by itself. Empty while it runs."""
+    signalled_s: float = math.inf
+    exited_s: float = math.inf
+    """When it was first asked to leave, and when it has exited by itself."""
     etcd_line_s: float = 0.0
     """Arrival time of the last watch event. Later events must not overtake it, because a stream keeps its order."""
+
+    @property
+    def has_handed_off(self) -> bool:
+        """Whether its ring has no place for it, and has not given its copies up as lost."""
+        node_id, record = self.node.settings.id, self.node.record
+        if record is None or record.owner_place(node_id) is not None:
+            return False
+        return record.former is None or node_id not in record.former.lost
 
 
 class Simulation(Network):
@@ -306,7 +317,9 @@ class Simulation(Network):
 
     def leave(self, node_id: NodeId) -> None:
         """Ask a node to leave gracefully."""
-        self._handle(self.nodes[node_id], LeaveRequested(self.settings.shutdown_delay))
+        simulated = self.nodes[node_id]
+        simulated.signalled_s = min(simulated.signalled_s, self.now_s)
+        self._handle(simulated, LeaveRequested(self.settings.shutdown_delay))
 
     def drain(self, node_id: NodeId, by: str, *, is_drained: bool = True) -> None:
         """Ask the node `by` to drain a member, or to end that, as `zephyr drain` does."""
@@ -447,7 +460,7 @@ class Simulation(Network):
                     self.record(host, f"note {entry.kind} {entry.member} {entry.detail}")
                 case Stop(exit_code, reason):
                     self.record(host, f"stopped {exit_code} {reason}")
-                    simulated.stopped = reason
+                    simulated.stopped, simulated.exited_s = reason, self.now_s
                 case SpendState() | SaveState():
                     self._use_disk(simulated, effect)
                 case SendDatagram() | SendBroadcasts() | OpenStream() | ReplyStream() | ResolveSeeds():

@@ -5,4 +5,5 @@ world     a simulated cluster whose phases can be held
 keys      what is written between the actions, and what a read may return
 play      plays one sequence, and judges it
 search    finds all sequences, or samples longer ones
+expected  the sequences that are known to fail
 """

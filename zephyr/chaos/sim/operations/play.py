@@ -19,7 +19,8 @@ from collections.abc import Hashable, Iterator
 from math import inf
 from typing import Final
 
-from zephyr.chaos.sim.loss_scenarios import SPREAD_S
+from zephyr.chaos.sim.copies import has_unchecked
+from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
 from zephyr.chaos.sim.operations.keys import Keys, ViolationError
 from zephyr.chaos.sim.operations.steps import (
     LASTING_PHASES,
@@ -31,13 +32,10 @@ from zephyr.chaos.sim.operations.steps import (
     Sequence,
     Step,
 )
-from zephyr.chaos.sim.operations.world import World, has_unchecked
-from zephyr.membership.stopping import LAST_CHANCE_SHARE
-from zephyr.node.shutdown import GOODBYE_S
+from zephyr.chaos.sim.operations.world import World
 from zephyr.protocol.events import DrainRequested, StopRequested
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
-from zephyr.ring.slots import key_slot
 
 LOOK_S: Final = 0.01
 LOOK_CLOSELY_S: Final = 0.001
@@ -62,8 +60,7 @@ class Play:
     def __init__(self, cluster: Cluster) -> None:
         self.sequence = Sequence(cluster)
         self.world = world = World(cluster)
-        self.record: RingRecord | None = None
-        """The newest record that a node uses, or the last such."""
+        self.watch = LossWatch(world)
         self._moment = SETTLED
         """The moment of the next action."""
         self._release_s = inf
@@ -76,22 +73,18 @@ class Play:
         """The nodes whose last start found a file."""
         self._saved: dict[NodeId, Hashable] = {}
         """What each node knew when it last exited."""
-        self._started_s: dict[NodeId, float] = {}
-        self._stop_saved_s: dict[NodeId, float] = {}
-        """The nodes that have saved in a full stop, or in one that no record could show -> the second of their exit."""
-        self._unrecordable: set[NodeId] = set()
-        """The stopping nodes for which, at some time, no node that stays could change the record."""
-        self._held_up: set[NodeId] = set()
-        """The stopping nodes that have had to wait for a ring change."""
-        self._served_s: dict[NodeId, float] = {}
-        """The stopping nodes -> the last second at which they had not given up their slots."""
-        self._clusters: set[int] = set()
+        self._resumed_s = -inf
         world.on_start = self._on_start
         for number in range(1, cluster.nodes + 1):
             world.launch(f"n{number}")
-        self.keys = Keys(world, self._wait)
+        self.keys = Keys(world, self.watch, self._wait)
         self._become_whole()
         self.keys.fill()
+
+    @property
+    def record(self) -> RingRecord | None:
+        """The newest record that a node uses, or the last such."""
+        return self.watch.record
 
     # --- a sequence -------------------------------------------------------------------------------------
 
@@ -117,7 +110,8 @@ class Play:
                 if phase not in seen:
                     seen.add(phase)
                     yield phase
-            if (following := self._state()) != state or world.held or world.loading or world.signalled:
+            is_stopping = not world.paused.issuperset(world.signalled)
+            if (following := self._state()) != state or world.held or world.loading or is_stopping:
                 state, changed_s = following, world.now_s
             quiet_s = world.now_s - changed_s
             if quiet_s >= QUIET_S or (CALM_S <= quiet_s < CALM_S + LOOK_S and self._is_calm()):
@@ -134,7 +128,7 @@ class Play:
         world.record("operator", f"sees {moment}")
         self._release_s, self.sequence = inf, self.sequence.then(Step("nothing", moment=moment))
         if moment == SETTLED:
-            self.keys.note_settled(self.record)
+            self.watch.note_settled()
         else:
             world.hold(moment)
         if moment != STOPPING:  # It cannot be held, and would be over after the writes.
@@ -149,7 +143,7 @@ class Play:
         self.stay(SETTLED)
         world.record("operator", "starts everything")
         world.restore_etcd()
-        world.thaw()
+        self._resume()
         for node_id in world.down():
             world.launch(node_id)
         world.missing.clear()
@@ -158,11 +152,11 @@ class Play:
         self.keys.read(is_whole=True, quorum="all")
         if self.keys.wrong_failure:
             raise ViolationError(self.keys.wrong_failure)
-        if len(self._clusters) == 1:
+        if len(self.watch.clusters) == 1:
             self._judge_loss_reports()
 
     def _judge_loss_reports(self) -> None:
-        if self.keys.lost_with_nodes:
+        if self.watch.to_report:
             # The loss may have been found a moment ago. Until the report has spread, no node may rule it out.
             for node in self.world.running().values():
                 status = node.status(self.world.instant()).data_loss
@@ -171,11 +165,10 @@ class Play:
             self._wait(SPREAD_S)
         for node in self.world.running().values():
             reports = node.status(self.world.instant()).data_loss.reports
-            if reports and not self.keys.lost_nodes:
+            if reports and not self.watch.lost_nodes:
                 raise ViolationError(f"alarmist: {reports[0].summary()}")
-            for key in sorted(self.keys.lost_with_nodes):
-                if not any(report.state_of(key_slot(key)) for report in reports):
-                    raise ViolationError(f"silent: {node.settings.id} does not report the loss of {key.decode()}")
+        for node_id, key in self.watch.unreported():
+            raise ViolationError(f"silent: {node_id} does not report the loss of {key.decode()}")
 
     # --- actions ----------------------------------------------------------------------------------------
 
@@ -244,8 +237,8 @@ class Play:
                 for node_id in sorted(node_ids & down):
                     world.launch(node_id)
             case "kill":
-                self.keys.note_loss(step.node_id, self.record, is_kill=True)
                 world.end(step.node_id)
+                self.watch.look()
                 self._saved[step.node_id] = "killed"
             case "add":
                 world.launch(f"n{len(world.ids) + 1}")
@@ -267,11 +260,15 @@ class Play:
             case "etcd-start":
                 world.restore_etcd()
             case "pause":
-                self.keys.follow()
+                self.watch.follow()
                 self._ever_paused.add(step.node_id)
                 world.freeze(step.node_id)
             case "resume":
-                world.thaw()
+                self._resume()
+
+    def _resume(self) -> None:
+        self._resumed_s = self.world.now_s if self.world.paused else self._resumed_s
+        self.world.thaw()
 
     def objection(self, step: Step) -> str:
         """Return why the cluster refuses an admin command. Empty for any other action."""
@@ -289,65 +286,30 @@ class Play:
     def _wait(self, lasts_s: float) -> None:
         world = self.world
         world.wait(lasts_s)
-        awake = [item.node for host, item in world.nodes.items() if host not in world.paused]
-        if records := [node.record for node in awake if node.record is not None]:
-            self._note_record(max(records, key=lambda record: record.version))
-        if world.signalled and not any(map(world.can_record, world.running().keys() - world.signalled)):
-            self._unrecordable.update(world.signalled)
+        clusters = len(self.watch.clusters)
+        self.watch.look()
+        if 0 < clusters < len(self.watch.clusters) and not self.sequence.cluster.has_etcd:
+            self.watch.is_split |= self._with_file.isdisjoint(world.running())  # A new node has started alone.
         for node_id, simulated in list(world.nodes.items()):
             node = simulated.node
             record = node.reconciler.record
             is_told = self._has_order or (node_id in self._ever_paused and record is not None and record.full_stop)
             if is_told and node_id not in world.signalled and node._shutdown.has_begun:  # noqa: SLF001
                 world.signalled[node_id] = world.now_s
-            if node_id in world.signalled and not node.ownership.is_retired:
-                self._served_s[node_id] = world.now_s
-                if self.record is not None and self.record.step != "settled":
-                    self._held_up.add(node_id)
             if simulated.stopped:
                 self._note_exit(node_id, simulated.stopped)
-            elif world.now_s > world.signalled.get(node_id, inf) + world.settings.drain_timeout + EXIT_LATE_S:
-                raise ViolationError(f"stuck: {node_id} does not exit")
+            elif node_id in world.signalled and node_id not in world.paused:
+                self._check_exit_time(node_id)
         if world.now_s >= self._release_s:
             self._release_s = inf
             world.release()
 
-    def _note_record(self, record: RingRecord) -> None:
-        if record.created_unix_ms not in self._clusters:
-            is_alone = self._with_file.isdisjoint(self.world.running())
-            self.keys.is_split |= bool(self._clusters) and not self.sequence.cluster.has_etcd and is_alone
-            self._clusters.add(record.created_unix_ms)
-        if record.full_stop is not None and self.record is not None and self.record.full_stop is None:
-            for node_id in self.world.ids:
-                node = self.world.running().get(node_id)
-                if node is None or has_unchecked(node):  # It was already away, so its file counts as lost.
-                    self.keys.note_loss(node_id, self.record, is_kill=False)
-        for node_id in () if self.record is None else self.record.holder_ids:
-            if record.owner_place(node_id) is None:
-                self._note_removal(node_id, record.by)
-        if self.record is not None and (record.step, record.holder_ids) != (self.record.step, self.record.holder_ids):
-            self.keys.note_ring_change(record.by)
-        self.record = record
-
-    def _note_removal(self, node_id: NodeId, by: NodeId) -> None:
-        if node_id in self.world.paused:
-            self.keys.note_loss(node_id, self.record, is_kill=True)
-        elif self._stop_saved_s.get(node_id, -inf) > self._started_s[by] and node_id in self.world.files:
-            self.keys.note_missed_stop(node_id, self.record)
-        elif self._has_left(node_id):  # Its place was not kept.
-            is_late = self._has_waited(node_id) and not self.world.running().keys() <= self.world.signalled.keys()
-            self.keys.note_loss(node_id, self.record, is_kill=False, is_late=is_late)
-
-    def _has_waited(self, node_id: NodeId) -> bool:
-        """Return whether a node that stops has used up its drain timeout."""
+    def _check_exit_time(self, node_id: NodeId) -> None:
+        """A node cannot exit while it is paused, so its time then counts from the end of the pause."""
         world = self.world
-        return world.now_s > world.signalled.get(node_id, inf) + world.settings.drain_timeout - GOODBYE_S
-
-    def _has_left(self, node_id: NodeId) -> bool:
-        """Return whether a node has saved and exited, or has said goodbye and is about to."""
-        if node := self.world.running().get(node_id):
-            return node.swim.is_leaving
-        return node_id in self.world.down() and node_id in self.world.files
+        since_s = max(world.signalled[node_id], self._resumed_s if node_id in self._ever_paused else -inf)
+        if world.now_s > since_s + world.settings.drain_timeout + EXIT_LATE_S:
+            raise ViolationError(f"stuck: {node_id} does not exit")
 
     def _note_exit(self, node_id: NodeId, reason: str) -> None:
         world = self.world
@@ -355,48 +317,14 @@ class Play:
             raise ViolationError(f"exited: {node_id} by itself: {reason}")
         node = world.node(node_id)
         self._saved[node_id] = (node.record, has_unchecked(node), node.rebalancing.is_done)
-        self.keys.follow()
-        self.keys.note_exit(node_id)
-        is_full_stop = node.record is not None and node.record.full_stop is not None
-        self._stop_saved_s[node_id] = world.now_s if is_full_stop or node_id in self._unrecordable else -inf
-        absence = None if node.record is None else node.record.absence
-        is_crowded_out = not is_full_stop and self._is_crowded_out(node_id)
-        is_out_of_time = is_crowded_out or self._has_waited(node_id)
-        if is_out_of_time and (absence is None or not absence.stops(node.member)):
-            is_late = is_crowded_out or not set(world.running()) <= set(world.signalled)
-            if not is_late and not is_full_stop and node_id in world.files:
-                self.keys.note_unheard_save(node_id, node.record)
-            self.keys.note_loss(node_id, node.record, is_kill=False, is_late=is_late)
         world.end(node_id)
         if not world.signalled and self._release_s < inf:
             self._release_s = world.now_s
 
-    def _is_crowded_out(self, node_id: NodeId) -> bool:
-        """Return whether another ring change has taken the time in which a node could hand off its only copies."""
-        world, settings = self.world, self.world.settings
-        if settings.replicas > 1 or node_id not in self._held_up or world.nodes.keys() <= world.signalled.keys():
-            return False
-        span_s = settings.drain_timeout - GOODBYE_S - settings.shutdown_delay
-        last_chance_s = world.signalled[node_id] + settings.shutdown_delay + LAST_CHANCE_SHARE * span_s
-        return self._served_s[node_id] + LOOK_S >= last_chance_s
-
     def _on_start(self, node_id: NodeId) -> None:
-        self._started_s[node_id] = self.world.now_s
-        self._held_up.discard(node_id)
-        if self._meets_earlier_ring(node_id):
-            self.keys.note_missed_stop(node_id, self.record)
-        self._unrecordable.discard(node_id)
         self._with_file.discard(node_id)
         if node_id in self.world.files:
             self._with_file.add(node_id)
-
-    def _meets_earlier_ring(self, node_id: NodeId) -> bool:
-        """Return whether, without etcd, a node of a full stop will get other members from one that kept running."""
-        saved, saved_s = self._saved.get(node_id), self._stop_saved_s.get(node_id, -inf)
-        if self.sequence.cluster.has_etcd or not isinstance(saved, tuple) or node_id not in self.world.files:
-            return False
-        records = [node.record for host, node in self.world.running().items() if self._started_s[host] < saved_s]
-        return any(item is not None and item.holder_ids != saved[0].holder_ids for item in records)
 
     def _state(self) -> list[object]:
         """Return what changes while the cluster has not settled."""
@@ -468,7 +396,8 @@ class Play:
         record = self.record
         absence = None if record is None or record.absence is None else record.absence.is_full_stop
         nodes = tuple(sorted(map(self._describe, self.world.ids)))
-        keys = self.keys.is_weak, self.keys.is_split
+        is_weak = any(item.facts.issuperset(("owner lost", "minority left")) for item in self.watch.copies.values())
+        keys = is_weak, self.watch.is_split
         return self.sequence.cluster, moment, self.world.etcd_up, record and record.step, absence, nodes, keys
 
     def _describe(self, node_id: NodeId) -> str:

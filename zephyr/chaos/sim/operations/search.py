@@ -25,7 +25,8 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from zephyr.chaos.sim.operations.keys import ROUNDS_MAX, Excuse, ViolationError
+from zephyr.chaos.checks.excuses import Excuse
+from zephyr.chaos.sim.operations.keys import ROUNDS_MAX, ViolationError
 from zephyr.chaos.sim.operations.play import Play, RefusedError
 from zephyr.chaos.sim.operations.steps import CLUSTERS, PHASES, SETTLED, STOPPING, Cluster, Sequence, Step
 
@@ -109,7 +110,7 @@ def _attempt(play: Play, work: Callable[[], None]) -> Result:
     sequence = play.sequence
     if sequence.steps[-1:] == (Step("nothing"),):  # Each sequence ends so.
         sequence = sequence._replace(steps=sequence.steps[:-1])
-    return Result(sequence, failure, refusal, frozenset(play.keys.excuses), {})
+    return Result(sequence, failure, refusal, frozenset(play.watch.excuses), {})
 
 
 def play_one(sequence: Sequence) -> Result:

@@ -62,11 +62,6 @@ def ring_of(ids: tuple[NodeId, ...], replicas: int = SETTINGS.replicas) -> Ring:
     return ring
 
 
-def has_unchecked(node: Node) -> bool:
-    """Return whether a node holds values of its file that it has neither stored nor dropped."""
-    return node.restore.pages_left > 0 or node.restore.is_waiting
-
-
 class World(Simulation):
     """The machines of one cluster, and its etcd."""
 
@@ -106,10 +101,6 @@ class World(Simulation):
     def all_reach_etcd(self) -> bool:
         """Whether etcd is up, and no node is cut off from it."""
         return self.etcd_up and not self.cut_from_etcd
-
-    def can_record(self, node_id: NodeId) -> bool:
-        """Return whether a node reaches etcd, or needs none."""
-        return not self.settings.etcd or self.etcd_reachable(node_id)
 
     def down(self) -> list[NodeId]:
         """Return the nodes without a process."""

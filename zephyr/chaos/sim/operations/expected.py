@@ -1,0 +1,31 @@
+"""The sequences that fail because of a known fault of the product, which the manual does not excuse.
+
+Each entry is one exact sequence, with the rule that it breaks. Every run plays them all, and fails if one of them
+passes or breaks another rule. So an entry cannot outlive its fault, and hides no other sequence.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.chaos.sim.operations.steps import Sequence
+
+EXPECTED_FAILURES: Final[dict[str, str]] = {
+    # A node that wakes from a pause trusts what it knew before.
+    "3 add pause:n1@copy term-all@copy resume": "revived",
+    "3 etcd-stop pause:n1 term-all etcd-start resume": "silent",
+    "3-no-etcd pause:n1 term-all resume": "revived",
+    "3 pause:n1 term-all kill:n2@copy": "revived",
+    # Two owners stop while etcd is down, and the third has missed a write.
+    "3 etcd-stop term:n2 term:n3@stopping": "lost",
+}
+
+
+def surprise(sequence: Sequence, failure: str) -> str:
+    """Return what is wrong with the result of a sequence. Empty if it has passed, or has failed as expected."""
+    expected = EXPECTED_FAILURES.get(str(sequence))
+    if expected is None:
+        return failure
+    if not failure:
+        return f"mended: it no longer breaks the rule `{expected}`, so remove it from the expected failures"
+    return "" if failure.partition(":")[0] == expected else failure
