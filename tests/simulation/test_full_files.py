@@ -64,10 +64,7 @@ def set_memory(cluster, memory):
     cluster.settings = replace(cluster.settings, memory=memory)
 
 
-@pytest.mark.nightly(but=["4000-0", "1-0"])
-@pytest.mark.parametrize(("value_bytes", "key_bytes"), [(4000, 0), (1, 0), (1, 4000), (300, 0)])
-def test_a_full_cache_keeps_all_keys_through_a_full_stop(value_bytes, key_bytes):
-    cluster = full_cache(value_bytes, key_bytes, memory=2 << 20 if value_bytes + key_bytes > 1000 else 256 << 10)
+def assert_all_keys_survive_a_full_stop(cluster):
     before = [keys_of(store) for store in stores(cluster)]
     stop_all(cluster)
     start_and_sync(cluster, *cluster.hosts)
@@ -75,6 +72,20 @@ def test_a_full_cache_keeps_all_keys_through_a_full_stop(value_bytes, key_bytes)
     assert [state_losses(cluster, host) for host in cluster.hosts] == [(), (), ()]
     assert loss_reports(cluster) == []
     assert [store.memory.restored_bytes for store in stores(cluster)] == [0, 0, 0]
+
+
+def test_a_cache_full_of_large_values_keeps_all_keys_through_a_full_stop():
+    assert_all_keys_survive_a_full_stop(full_cache(4000, memory=2 << 20))
+
+
+def test_the_index_of_many_small_values_displaces_none_of_them():
+    assert_all_keys_survive_a_full_stop(full_cache(1))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("value_bytes", "key_bytes", "memory"), [(1, 4000, 2 << 20), (300, 0, 256 << 10)])
+def test_long_keys_and_values_of_middle_size_survive_too(value_bytes, key_bytes, memory):
+    assert_all_keys_survive_a_full_stop(full_cache(value_bytes, key_bytes, memory=memory))
 
 
 @pytest.mark.nightly(but=["3-2000-2"])
