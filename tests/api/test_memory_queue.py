@@ -285,6 +285,14 @@ def test_a_request_waits_for_the_room_that_a_slow_reader_will_free():
     assert request.state == "waiting"
 
 
+def test_input_that_was_read_ahead_is_not_taken_from_the_measured_room_again():
+    world = short_of_room(20)
+    Request(world, ("bodies", 3)).step()
+    request = Request(world, ("bodies", 15), ("bodies", 4), read_ahead_mib=4).step().step()
+    world.tick(1.5)
+    assert request.state == "waiting"
+
+
 def test_of_three_uploads_that_share_too_little_room_one_that_fits_alone_succeeds():
     plans = [(2,) * 10, (2,) * 5, (4, 16), (18,), (2,) * 15]
     for chosen in itertools.product(plans, repeat=3):

@@ -192,9 +192,16 @@ def _excused_bytes_max(ledger: MemoryLedger) -> int:
     return ledger.total.reserve_bytes // 2
 
 
-def _coming_bytes_max(ledger: MemoryLedger, account: ClientAccount) -> int:
-    """Like `request_bytes_max`, within the room of an account. Responses make room as they are read."""
-    return min(request_bytes_max(ledger), account.room_bytes + ledger.responses.used_bytes)
+def _coming_bytes_max(ledger: MemoryLedger, account: ClientAccount, staying_bytes: int = 0) -> int:
+    """Like `request_bytes_max`, within the room of an account. Responses make room as they are read.
+
+    `staying_bytes` of other accounts come out of the total. The room was measured with them.
+    """
+    return min(request_bytes_max(ledger) - staying_bytes, account.room_bytes + ledger.responses.used_bytes)
+
+
+def _read_ahead_bytes(ledger: MemoryLedger, holders: set[object]) -> int:
+    return sum([ledger.pipelines.held.get(holder, 0) for holder in holders])
 
 
 def lacks_room(ledger: MemoryLedger) -> bool:
@@ -233,12 +240,13 @@ def grant(ledger: MemoryLedger, claims: list[MemoryClaim], waiting_holders: set[
     that only waits for running requests to end.
     """
     granted: set[MemoryClaim] = set()
-    stuck_bytes = sum([ledger.client_bytes(holder) for holder in waiting_holders])
+    stuck_bytes = sum([ledger.held_bytes(holder) for holder in waiting_holders])
+    read_ahead_bytes = _read_ahead_bytes(ledger, waiting_holders)
     is_first = may_pass = True
     for claim in claims:
         account, holder = claim.account, claim.holder
         is_next = is_first or (may_pass and ledger.client_bytes(holder) > 0)
-        is_due = is_next and stuck_bytes + claim.size_bytes <= _coming_bytes_max(ledger, account)
+        is_due = is_next and stuck_bytes + claim.size_bytes <= _coming_bytes_max(ledger, account, read_ahead_bytes)
         excused_bytes = _excused_bytes(ledger, claim, waiting_holders, granted) if is_due else 0
         if take(account, holder, claim.size_bytes, is_next=is_next, is_last=claim.is_last, excused_bytes=excused_bytes):
             granted.add(claim)
@@ -303,16 +311,16 @@ def deadlock_victim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> object:
     return min(half_served or holders, key=ledger.held_bytes, default=None)
 
 
-def _can_go_on(ledger: MemoryLedger, claims: list[MemoryClaim], staying_bytes: int) -> bool:
-    """Return whether one of the stuck claims is met in the end, if this much of all other memory stays in use."""
-    stuck = {claim.holder: ledger.client_bytes(claim.holder) for claim in claims}
-    stuck_bytes = sum(stuck.values())
-    left_bytes = request_bytes_max(ledger) - max(0, staying_bytes - _excused_bytes_max(ledger))
-    coming = {account: _coming_bytes_max(ledger, account) for account in [ledger.bodies, ledger.responses]}
+def _can_go_on(ledger: MemoryLedger, claims: list[MemoryClaim], traffic_bytes: int) -> bool:
+    """Return whether one of the stuck claims is met in the end, if other traffic keeps this much memory."""
+    stuck = {claim.holder for claim in claims}
+    stuck_bytes = sum([ledger.held_bytes(holder) for holder in stuck])
+    staying_bytes = _read_ahead_bytes(ledger, stuck) + max(0, traffic_bytes - _excused_bytes_max(ledger))
     firsts = {claim.account: claim for claim in reversed(claims)}
-    for claim in [claim for claim in claims if stuck[claim.holder]] or [*firsts.values()]:
+    coming = {account: _coming_bytes_max(ledger, account, staying_bytes) for account in firsts}
+    for claim in [claim for claim in claims if ledger.client_bytes(claim.holder)] or [*firsts.values()]:
         overcommitted = claim.account.overcommitted
-        fits = stuck_bytes + claim.size_bytes <= min(left_bytes, coming[claim.account])
+        fits = stuck_bytes + claim.size_bytes <= coming[claim.account]
         if fits and (overcommitted is claim.holder or overcommitted not in stuck):
             return True
     return not claims
