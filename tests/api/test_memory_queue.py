@@ -268,6 +268,37 @@ def test_a_request_for_which_the_process_has_no_room_waits_and_is_then_refused(i
     assert request.state == ("too-many-bodies" if is_defragmenting else "overloaded")
 
 
+@pytest.mark.parametrize(("other_mib", "advice"), [(0, "send it in smaller parts"), (15, "try again later")])
+def test_only_a_request_that_lacks_room_by_itself_asks_for_defragmentation_and_is_not_told_to_repeat(other_mib, advice):
+    world = short_of_room(20)
+    others = [Request(world, ("bodies", other_mib), ("bodies", 4)).step()] if other_mib else []
+    request = Request(world, ("bodies", 5 if others else 20), ("bodies", 1)).step()
+    run(world, [*others, request], 1)
+    assert (request.state, world.ledger.total.wants_defragmentation) == ("waiting", not others)
+    world.tick(1)
+    assert request.detail.endswith(advice)
+
+
+@pytest.mark.parametrize(("returned_mib", "state"), [(0, "overloaded"), (20, "running")])
+def test_a_body_waits_for_the_part_of_the_total_that_the_allocator_holds_back(returned_mib, state):
+    world = ClockedQueues()
+    total = world.ledger.total
+    resize(world.ledger, 0, 50 * MIB)
+    request = Request(world, ("bodies", 38), ("bodies", 1)).step().step()
+    world.tick()
+    assert total.wants_defragmentation
+    total.is_defragmenting = True
+    for _ in range(10):
+        world.tick(1)
+    assert request.state == "waiting"
+    total.is_defragmenting = False
+    world.tick(0.1)
+    assert request.state == "waiting", "the guard may begin another pass"
+    resize(world.ledger, 0, (50 + returned_mib) * MIB)
+    world.tick(0.5)
+    assert request.state == state
+
+
 def test_a_request_goes_on_when_the_process_has_made_room():
     world = short_of_room(20)
     request = Request(world, ("bodies", 20), ("bodies", 1)).step().step()

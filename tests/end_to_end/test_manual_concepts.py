@@ -15,6 +15,8 @@ from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.tokens import TOKENS_MAX
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
+from zephyr.resources.bulk import TRANSACTION_BYTES_MIN
+from zephyr.resources.limits import least_room_bytes
 
 VERSION = r"\b[0-9a-f]{32}\b"
 TABLE_BORDER = r"[\u2500-\u257f]"
@@ -65,6 +67,8 @@ def test_the_key_that_the_page_follows_outlives_n4_and_gets_a_new_owner(cluster)
         ("Prefix of a flush", config.PREFIX_BYTES_MAX),
         ("Flushed prefixes", FLUSHES_MAX),
         ("Access tokens", TOKENS_MAX),
+        ("Transaction", TRANSACTION_BYTES_MIN >> 20),
+        ("Transaction", least_room_bytes(config.Settings(memory=16 << 20)) >> 20),
     ],
 )
 def test_the_table_of_hard_limits_has_the_numbers_of_the_code(row, limit):

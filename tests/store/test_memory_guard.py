@@ -336,6 +336,28 @@ async def test_defragmentation_evicts_nothing_from_a_full_store(monkeypatch):
     assert (store.items, store.memory.grace_bytes) == (400, 0)
 
 
+@pytest.mark.parametrize(("is_wanted", "freed_mib", "count"), [(False, 8, 0), (True, 8, 3), (True, 0, 1)])
+async def test_a_request_starts_defragmentation_below_the_soft_limit_for_as_long_as_that_helps(
+    monkeypatch, is_wanted, freed_mib, count
+):
+    process, passes = Process(monkeypatch, Settings(memory=192 * MIB)), []
+
+    def compact(_ballast_bytes_max):
+        passes.append(process.ledger.total.is_defragmenting)
+        process.private_bytes -= freed_mib * MIB
+        return iter(())
+
+    monkeypatch.setattr(process.guard._driver, "compact_store", compact)
+    process.private_bytes = 200 * MIB
+    task = asyncio.create_task(process.guard.run())
+    for tick in range(3):
+        process.ledger.total.wants_defragmentation = is_wanted
+        process.guard.tick(tick, 0)
+        await asyncio.sleep(0)
+    task.cancel()
+    assert (passes, process.ledger.total.wants_defragmentation) == ([True] * count, False)
+
+
 async def test_defragmentation_frees_the_names_that_the_interpreter_has_cached(monkeypatch):
     """Each JSON decoder leaves such names behind, and each of them can pin an arena."""
     process = Process(monkeypatch, Settings(memory=192 * MIB))

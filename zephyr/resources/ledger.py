@@ -34,6 +34,8 @@ class MemoryTotal:
         self.room_bytes_min = least_room_bytes(settings)
         self.is_defragmenting = False
         """Whether the memory guard is taking back what the allocator holds."""
+        self.wants_defragmentation = False
+        """Whether a request is about to be refused for lack of that memory. The guard resets this as it looks."""
         self.used_bytes = 0
         self.peak_bytes = 0
         """The highest use since the guard has last looked."""

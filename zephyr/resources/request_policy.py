@@ -299,6 +299,12 @@ def may_fit_later(ledger: MemoryLedger, claim: MemoryClaim) -> bool:
     return ledger.held_bytes(claim.holder) + claim.size_bytes <= request_bytes_max(ledger) + withheld_bytes
 
 
+def outgrows_process(ledger: MemoryLedger, claim: MemoryClaim) -> bool:
+    """Return whether a body, even alone, lacks memory that defragmentation might bring back."""
+    is_too_large = ledger.held_bytes(claim.holder) + claim.size_bytes > _coming_bytes_max(ledger, claim.account)
+    return claim.account is ledger.bodies and is_too_large and may_fit_later(ledger, claim)
+
+
 def deadlock_victim(ledger: MemoryLedger, claims: list[MemoryClaim]) -> object:
     """Return the holder that has least, if these claims can only be met with each other's memory. Otherwise None.
 

@@ -21,7 +21,8 @@ size:
   process has no room for them, and are refused in the end.
 
 A request that is still arriving may never run, so the data pays only a bounded price for it. The store evicts what
-requests lack, by at most their size, and never below its *floor*, which is `FLOOR_SHARE` of the full store.
+requests lack, by at most their size, and never below its *floor*, which is `FLOOR_SHARE` of the full store. Before a
+request is refused for its size, the guard also defragments, even below the soft limit.
 
 The guard also frees the pages of a state file as they are checked, because small entries do not reuse that memory.
 """
@@ -93,6 +94,10 @@ a busy node too."""
 REST_MIN_S = 2.0
 REST_MAX_S = 300.0
 """Time between two defragmentation passes. It doubles while they leave the process above its soft limit."""
+HELPFUL_BYTES = 4 << 20
+REST_FACTOR = 4
+"""After a pass for a request has freed less than `HELPFUL_BYTES`, requests start no other for this many times its
+length, and at least for `REST_MIN_S`."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -178,7 +183,7 @@ class MemoryGuard:
         """The temporary growth of the store's tables while defragmentation moves their keys."""
         self._due = asyncio.Event()
         self._calm_until_s = self._calm_until_cpu_s = 0.0
-        self._trim_at_s = 0.0
+        self._trim_at_s = self._compact_for_request_at_s = 0.0
         self._restored_bytes = 0
         """The most memory that a state file has taken since the last trim."""
         if excess_bytes(settings):
@@ -197,6 +202,9 @@ class MemoryGuard:
                 await self._compact(gaps_bytes)
                 rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust(self._node.store_usage()) else REST_MIN_S
                 compact_at_s = monotonic_s() + rest_s
+            elif self._ledger.total.wants_defragmentation and monotonic_s() >= self._compact_for_request_at_s:
+                await self._compact_for_request(gaps_bytes)
+            self._ledger.total.wants_defragmentation = False
             is_near = self._lasting_bytes + 2 * self._passing_bytes > self._limits.soft_bytes
             self._due.clear()
             await (asyncio.sleep(PRESSED_PERIOD_S) if is_near else self._due.wait())
@@ -301,6 +309,14 @@ class MemoryGuard:
         while now_s - peaks[0][0] > PEAK_S:
             peaks.popleft()
         return int(PEAK_FACTOR * max(size_bytes for _, size_bytes in peaks))
+
+    async def _compact_for_request(self, gaps_bytes: int) -> None:
+        began_s, before_bytes = monotonic_s(), self._private_bytes
+        await self._compact(gaps_bytes)
+        heap.trim()
+        self._adjust(self._node.store_usage())
+        if before_bytes - self._private_bytes < HELPFUL_BYTES:
+            self._compact_for_request_at_s = monotonic_s() + max(REST_MIN_S, REST_FACTOR * (monotonic_s() - began_s))
 
     async def _compact(self, gaps_bytes: int) -> None:
         before_bytes = heap.resident_bytes()

@@ -3,8 +3,8 @@
 Large requests get their memory in order, and smaller ones pass them. A request may wait while it holds memory, because
 the size of a transaction or of a list of keys shows only piece by piece. If such requests deadlock, because each needs
 memory that another holds, the one that holds least is refused. If a single request needs more than the node has, its
-error says so. Where it is the process that lacks the memory, the refusal is put off, so that the memory guard can make
-room.
+error says so. Where it is the process that lacks the memory, the refusal is put off, so that the memory guard can evict
+and defragment.
 
 A request waits beyond its deadline only behind progress that can free what it lacks.
 """
@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from math import inf
+from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.admission.queues import STALE_SHARE, QueuedWork, RequestStage, SheddingQueue
@@ -30,10 +32,18 @@ from zephyr.resources.request_policy import (
     is_short,
     lacks_room,
     may_fit_later,
+    outgrows_process,
     oversized_claim,
     request_bytes_max,
 )
 from zephyr.system.clock import monotonic_s
+
+NEXT_PASS_S: Final = 0.3
+"""After a defragmentation, the memory guard has this long to begin another one for a request that still lacks room."""
+_DEADLOCK: Final = "other large requests need the memory that this one holds; nothing was applied, try again later"
+_NO_ROOM: Final = (
+    "this node has no memory left for so large a request (see --memory); nothing was applied, send it in smaller parts"
+)
 
 
 class MemoryQueue(SheddingQueue):
@@ -129,6 +139,8 @@ class MemoryQueues:
         )  # fmt: skip
         self._ledger = ledger
         self._on_progress = on_progress
+        self._defragmenting_s = -inf
+        """When a defragmentation was last seen running."""
         self._both = [self.responses, self.bodies]
         for queue in self._both:
             queue.account.on_freed = self._wake
@@ -159,8 +171,12 @@ class MemoryQueues:
     def _review(self) -> None:
         ledger, now_s = self._ledger, monotonic_s()
         is_repaying = recall(ledger, sum([claim.size_bytes for claim in self._claims()]))
-        is_room_coming = ledger.total.is_defragmenting and lacks_room(ledger)
         stuck = [claim for claim in self._claims() if _is_stuck(claim.holder)]
+        if ledger.total.is_defragmenting:
+            self._defragmenting_s = now_s
+        is_room_coming = ledger.total.is_defragmenting and (
+            lacks_room(ledger) or any(outgrows_process(ledger, claim) for claim in stuck)
+        )
         has_moved = ledger.bodies.has_moved or ledger.responses.has_moved or self._is_working()
         is_nearer = is_progress(ledger, stuck, have_clients_moved=has_moved)
         forget_progress(ledger)
@@ -178,21 +194,25 @@ class MemoryQueues:
     def _end_deadlock(self, claims: list[MemoryClaim], now_s: float) -> bool:
         """Refuse one request, now or soon, if the stuck claims need that. Return whether they do."""
         ledger = self._ledger
-        if (oversized := oversized_claim(ledger, claims)) is not None:
+        oversized = oversized_claim(ledger, claims)
+        victim = deadlock_victim(ledger, claims) if oversized is None else oversized.holder
+        if victim is None:
+            return False
+        is_too_large = any(claim.holder is victim and outgrows_process(ledger, claim) for claim in claims)
+        if is_too_large:
+            ledger.total.wants_defragmentation = True
+            if now_s - self._defragmenting_s < NEXT_PASS_S:
+                return True
+        may_get_room = is_too_large or (oversized is None and lacks_room(ledger))
+        if may_get_room and (ledger.total.is_defragmenting or self.bodies.has_just_asked(victim, now_s)):
+            return True
+        if oversized is not None:
             bytes_max = request_bytes_max(ledger)
             problem = errors.OVERLOADED if may_fit_later(ledger, oversized) else errors.ANSWER_TOO_LARGE
             detail = f"the request needs more than the {bytes_max} bytes that this node has for one (see --memory)"
-            self._refuse(oversized.holder, RefusedError(problem, detail))
-        elif (victim := deadlock_victim(ledger, claims)) is not None:
-            if not lacks_room(ledger):
-                cause = "other large requests need the memory that this one holds"
-            elif ledger.total.is_defragmenting or self.bodies.has_just_asked(victim, now_s):
-                return True
-            else:
-                cause = "this node has no memory left for so large a request (see --memory)"
-            self._refuse(victim, RefusedError(errors.OVERLOADED, f"{cause}; nothing was applied, try again later"))
+            self._refuse(victim, RefusedError(problem, detail))
         else:
-            return False
+            self._refuse(victim, RefusedError(errors.OVERLOADED, _NO_ROOM if is_too_large else _DEADLOCK))
         return True
 
     def _refuse(self, holder: object, refused: RefusedError) -> None:
