@@ -397,6 +397,14 @@ async def test_an_eviction_is_proposed_for_a_member_of_the_ring():
         assert len(served.node.dispatched) == 2
 
 
+async def test_an_eviction_comes_with_the_warning_of_the_node(monkeypatch):
+    node = a_node_in_a_ring()
+    monkeypatch.setattr(node.reconciler, "eviction_warning", lambda: "it drops its values")
+    async with serving(real_node=node) as served:
+        answer = await (await served.connect()).ask("POST", "/cluster/evict/n2", b"")
+        assert json.loads(answer.body)["warning"] == "it drops its values"
+
+
 @on_both_loops
 async def test_a_node_that_cannot_propose_an_eviction_says_why():
     node = a_node_in_a_ring()

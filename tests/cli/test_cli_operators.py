@@ -65,6 +65,11 @@ def test_an_eviction_is_proposed(node, capfdbinary):
     assert node.requests[2][1] == "/cluster/evict/a%2Fb"
 
 
+def test_an_eviction_shows_what_it_costs(node, capfdbinary):
+    node.will_answer(202, {"member": "n2", "proposed": True, "warning": "n1 drops its values"})
+    assert run(capfdbinary, "evict", "n2") == (0, b"", "the eviction of n2 is proposed\nwarning: n1 drops its values\n")
+
+
 def test_keys_are_removed_by_prefix_only_when_one_is_named(node, capfdbinary):
     done = {"prefix": "a%20b", "flushed": True, "version": "00" * 16}
     for _ in range(3):

@@ -88,6 +88,8 @@ def evict(node_id: str, urls: list[str], timeout_s: float, output: str) -> None:
         print_json(document)
     else:
         click.echo(f"the eviction of {node_id} is proposed", err=True)
+        if warning := document.get("warning"):
+            click.echo(f"warning: {warning}", err=True)
 
 
 @click.command()

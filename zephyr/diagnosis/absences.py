@@ -51,11 +51,11 @@ def of_absences(survey: Survey) -> Iterator[Cause]:
 
 
 def of_startup_waits(survey: Survey) -> Iterator[Cause]:
-    """Yield the cause for the members that nodes have been waiting for since their start."""
+    """Yield the cause for the members that nodes have been waiting for since their start, or since a pause."""
     waits = {node_id: wait for node_id, info in survey.infos.items() if (wait := info["startup_wait"])["members"]}
     if awaited := {member for wait in waits.values() for member in wait["members"]} - survey.views.keys():
         evidence = [
-            f"{survey.names(waits)} started without hearing {survey.names(awaited)}, and etcd knows of no stop",
+            f"{survey.names(waits)} started or woke without hearing {survey.names(awaited)}, and etcd knows of no stop",
             f"The wait ends in {min(wait['left_s'] or 0 for wait in waits.values()):.0f} s, with --restart-grace",
         ]
         found = finding(survey, "members-awaited", awaited, evidence)

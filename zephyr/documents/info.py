@@ -109,7 +109,7 @@ class StateFile(TypedDict):
 
 
 class StartupWait(TypedDict):
-    """The members that a node has been waiting for since its start, because they may have saved."""
+    """The members that a node has been waiting for since its start or a long pause, because they may have saved."""
 
     members: list[Id]
     left_s: float | None

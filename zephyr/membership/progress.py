@@ -5,7 +5,7 @@ Members report this in the payload of their gossip acks:
     16 bytes   the version of the ring
     1 byte     1 while the member copies data
     4 bytes    a count that rises while its copying advances; from cluster version 2 on
-    1 byte     optional: 1 while the member waits for some member of an absence to return
+    1 byte     optional: 1 while the member waits for some member of an absence to return, or to hear half of the ring
     1 byte     optional: 1 while the member has a report of lost data
 
 Probes bring in about one report a second. Code that needs them sooner calls `RingProgress.watch`. The members that it
@@ -39,7 +39,7 @@ _COUNT_BYTES = 4
 
 Watcher: TypeAlias = Literal[
     "founding", "step", "flush", "upgrade", "ownership", "unconfirmed", "readiness", "absence", "stop", "restore",
-    "settled",
+    "settled", "pause",
 ]  # fmt: skip
 Awaited: TypeAlias = Callable[[], Iterable[NodeId]]
 """Returns the members to ping. It is called for each round."""
@@ -54,7 +54,8 @@ class ProgressReport(NamedTuple):
     asked_s: float = -inf
     """Monotonic second of the ping that the member answered."""
     misses_members: bool = False
-    """Whether the member has not heard of the return of some member of the record's absence."""
+    """Whether the member has not heard of the return of some member of the record's absence, or still waits for half of
+    the ring after its start or a pause."""
     knows_loss: bool = False
     """Whether the member has a report of lost data. That report travels by TCP, and may arrive after the ack."""
 
@@ -121,6 +122,11 @@ class RingProgress:
         if (ring_version, is_copying, copied, -inf, misses_members, knows_loss) != self.own:
             self.own = ProgressReport(ring_version, is_copying, copied, -inf, misses_members, knows_loss)
             self._swim.set_ack_payload(self.own.encode())
+
+    def note_missing_members(self) -> None:
+        """Say at once that this node misses members. The pings that have waited are answered before `publish`."""
+        self.own = self.own._replace(misses_members=True)
+        self._swim.set_ack_payload(self.own.encode())
 
     def report(self, node_id: NodeId) -> ProgressReport:
         """Return the last report of another member."""

@@ -27,14 +27,16 @@ from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.absences import AbsenceTracker
+from zephyr.membership.ownership import LongPause
 from zephyr.membership.planned_stops import PlannedStopWitness
 from zephyr.membership.policy import EtcdFact, GossipFact, MemberFacts, Rule, rule_for
 from zephyr.membership.progress import RingProgress
 from zephyr.membership.proposals import RingProposer
 from zephyr.membership.replication_config import difference
-from zephyr.membership.startup_wait import StartupWait
+from zephyr.membership.startup_wait import AnnouncedWait, StartupWait
 from zephyr.membership.turns import ANSWER_S
 from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
+from zephyr.membership.wake import MissedWrites, WakeWait
 from zephyr.protocol.events import Effect, Note, Stop
 from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
 from zephyr.protocol.model import (
@@ -83,6 +85,8 @@ class Reconciler:
         self.proposer = RingProposer(settings, etcd, swim, self.progress, rng, absences=self.absences)
         self.witness = PlannedStopWitness(swim)
         self.startup = StartupWait(settings, etcd, swim)
+        self.wake = WakeWait(settings, etcd, swim, self.progress)
+        self.missed_writes = MissedWrites(settings.id, swim, self.progress)
         self.upgrade = Upgrade(settings.id)
         self._due_s = inf
         """Time at which something changes without an event. Each `reconcile` computes it again."""
@@ -94,15 +98,36 @@ class Reconciler:
         self._etcd_states: dict[NodeId, tuple[EtcdMemberState, float]] = {}
         self._drained: frozenset[NodeId] = frozenset()
         """Members that must own nothing at present."""
-        self._has_noted_wait = False
+        self._noted_until_s = -inf
+        """The end of the last wait that was logged."""
 
     def deadline(self) -> float:
         """Return the time of the next change without an event, or of the next proposal, in monotonic seconds."""
-        return min(self._due_s, self.proposer.deadline(), self.witness.due_s, self.startup.due_s)
+        return min(self._due_s, self.proposer.deadline(), self.witness.due_s, self.startup.due_s, self.wake.due_s)
+
+    @property
+    def announced_wait(self) -> AnnouncedWait | None:
+        """The wait for members that may have saved, after this node's start or a pause, once operators must know."""
+        return self.wake.announced or self.startup.announced
+
+    @property
+    def misses_members(self) -> bool:
+        """Whether this node waits for members to return, or has not heard half of them since its start or a pause."""
+        return bool(self.absences.away) or self.startup.blocks_proposals or self.missed_writes.lacks_answers
+
+    def on_pause(self, pause: LongPause) -> None:
+        """Wait after a long pause, if the other members may have saved meanwhile."""
+        self.startup.on_pause(pause.length_s)
+        if self.settings.state_dir and self.record is not None:
+            self.wake.on_pause(pause, self.record)
+            self.missed_writes.on_pause(pause, self.record)
+            self.progress.note_missing_members()
 
     def request_removal(self, node_id: NodeId) -> None:
         """Handle an operator's eviction. It also ends the wait for other members that may have saved."""
         self.startup.end()
+        self.wake.end()
+        self.missed_writes.end_first_round()
         self.proposer.request_removal(node_id)
 
     def learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
@@ -147,12 +172,15 @@ class Reconciler:
         self.witness.observe(self.record, now)
         self._follow_absence(listed, now)
         self.startup.observe(self.record, now)
+        self.wake.observe(self.record, now)
+        self.missed_writes.observe(self.record, now)
         self._track_unheard(listed, connected, now)
         self._drained = self._drained_of(listed)
         rules = {node_id: self._rule(node_id, member, now) for node_id, member in listed.items()}
         proposed, effects = None, self._check_isolation(now) + self._note_wait(now)
         rows = tuple(self._row(member, rules[node_id], connected, now) for node_id, member in listed.items())
-        if not self.objection() and self.settings.id not in self.absences.away and not self.startup.blocks_proposals:
+        is_waiting = self.startup.blocks_proposals or self.wake.blocks_proposals
+        if not self.objection() and self.settings.id not in self.absences.away and not is_waiting:
             self.absences.on_members_judged(is_cut_short=self._is_absence_cut_short(rows, rules))
             proposals = {node_id: rule.proposal for node_id, rule in rules.items() if rule.proposal}
             proposed, pings = self.proposer.poll(
@@ -180,10 +208,11 @@ class Reconciler:
         return True
 
     def _note_wait(self, now: Instant) -> list[Effect]:
-        if self.startup.announced is None or self._has_noted_wait:
+        wait = self.announced_wait
+        if wait is None or wait.until_s == self._noted_until_s:
             return []
-        self._has_noted_wait = True
-        return [_note(now, "waiting-for-members", self.settings.id, "ring", str(self.startup.announced))]
+        self._noted_until_s = wait.until_s
+        return [_note(now, "waiting-for-members", self.settings.id, "ring", str(wait))]
 
     # --- members ----------------------------------------------------------------------------------------
 
@@ -457,6 +486,15 @@ class Reconciler:
         is_member = self.record.place(self.settings.id) is not None
         return "" if is_member else "this node is not in the ring: ask a member of the ring"
 
+    def eviction_warning(self) -> str:
+        """Return what an operator's eviction costs beyond the member's place; empty if nothing."""
+        if self.missed_writes.at_stake == "nothing":
+            return ""
+        return (
+            f"{self.settings.id} has not heard half of the ring since it was paused, and may have missed writes: when "
+            "the ring changes, it drops its values from before the pause, and the absent members' data is given up"
+        )
+
     def drain_objection(self, node_id: NodeId, *, is_drained: bool) -> str:
         """Return the reason why this node cannot propose to drain a member, or to end a drain; empty if it can."""
         if self.record is None or not self.record.places:
@@ -470,7 +508,7 @@ class Reconciler:
 
     def _command_objection(self) -> str:
         """Return why the record cannot take an admin command."""
-        wait = self.startup.announced
+        wait = self.announced_wait
         return self.objection() or (str(wait) if wait is not None and wait.is_blocking else "")
 
     def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:

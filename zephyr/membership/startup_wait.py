@@ -8,8 +8,8 @@ members look dead. If it ended their places, their files would no longer count.
     has a file that is from before the others' stop, and has heard   removes no member that it has never heard
     no process that was running then
 
-An operator's eviction ends both. A node that has once heard half of the ring does not wait again, because it cannot
-tell a stop from the death of the others, and a cache must heal.
+An operator's eviction ends both. A node that has once heard half of the ring waits again only after a long pause
+(`zephyr.membership.wake`). Otherwise it cannot tell a stop from the death of the others, and a cache must heal.
 
 Most starts are over within milliseconds. So the node *announces* its wait, and counts as ready, only at the time at
 which it would otherwise remove the silent members, and only if none of those has a lease.
@@ -36,13 +36,21 @@ class AnnouncedWait(NamedTuple):
     """The monotonic second at which it ends at the latest."""
     is_blocking: bool
     """Whether fewer than half of the members run, so that most requests fail."""
+    has_woken: bool = False
+    """Whether the wait follows a pause, and not the start."""
 
     def __str__(self) -> str:
         """Describe it in one sentence."""
+        when = "while this node was paused" if self.has_woken else "while etcd was unavailable"
         return (
-            f"this node waits for {', '.join(self.members)}, which may have saved while etcd was unavailable, for up "
-            "to --restart-grace: start them, or end the wait with zephyr evict"
+            f"this node waits for {', '.join(self.members)}, which may have saved {when}, for up to --restart-grace: "
+            "start them, or end the wait with zephyr evict"
         )
+
+
+def awaited_members(silent: list[NodeId], etcd: EtcdMembership | None) -> tuple[NodeId, ...]:
+    """Return the silent members to announce. None if one has a lease: then this node may be the faulty one."""
+    return () if etcd is not None and any(item in etcd.registrations for item in silent) else tuple(silent)
 
 
 class StartupWait:
@@ -69,6 +77,10 @@ class StartupWait:
     def expect_others(self, saved_unix_ms: int) -> None:
         """Take note of a state file whose node stopped while other members kept running."""
         self._saved_unix_ms = saved_unix_ms
+
+    def on_pause(self, length_s: float) -> None:
+        """Do not count a long pause as time in which this node has waited."""
+        self._began_s += length_s
 
     def end(self) -> None:
         """Wait no longer."""
@@ -100,9 +112,6 @@ class StartupWait:
         return any(item.state == "alive" and item.heard_s > -inf and item.member.epoch <= unix_ms for item in statuses)
 
     def _awaited(self, record: RingRecord, *, is_alone: bool) -> tuple[NodeId, ...]:
-        """Return the members that the wait protects. None if one has a lease: then this node may be the faulty one."""
         others = sorted({*record.ids, *record.holder_ids} - {self._settings.id})
-        silent = [item for item in others if not self._swim.is_live(item)]
-        if self._etcd is not None and any(item in self._etcd.registrations for item in silent):
-            return ()
+        silent = awaited_members([item for item in others if not self._swim.is_live(item)], self._etcd)
         return tuple(item for item in silent if is_alone or self._swim.status(item) is None)

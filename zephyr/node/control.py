@@ -174,16 +174,19 @@ class ControlPlane:
         return self.swim.change_count, 0 if self.etcd is None else self.etcd.change_count, self.links.change_count
 
     def notice_pause(self, now: Instant) -> bool:
-        """Return whether this process was paused, and if so, distrust what etcd said before."""
+        """Return whether this process was paused, and if so, distrust what etcd and the members said before."""
         was_paused = self.ownership.was_paused(now)
         if was_paused and self.etcd is not None:
             self.etcd.verify(now)
+        if was_paused:
+            self.reconciler.on_pause(self.ownership.last_pause)
         return was_paused
 
     def take_reports(self) -> None:
         """Process the acks that have arrived. An ack that only repeats a member's report leaves `poll` no work."""
         for node_id, has_changed in self.swim.take_reporters().items():
             self.ownership.on_report(node_id)
+            self.reconciler.wake.on_report()
             is_ahead = self.reconciler.progress.report(node_id).ring_version > version_of(self.reconciler.record)
             if is_ahead:
                 self.exchange.ask(node_id)

@@ -13,7 +13,7 @@ drained.
 A node that is back from a restart also waits until the ring record shows no absence, so that the next machine may stop.
 After a full stop, nodes count as ready while others are still away. The first node can serve nothing, but an
 orchestrator that starts one node after the other would otherwise never start the rest. The same holds for a node that
-waits because etcd may have missed such a stop (`zephyr.membership.startup_wait`).
+waits because etcd may have missed such a stop (`zephyr.membership.startup_wait`, `zephyr.membership.wake`).
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ class Readiness:
     def _awaits_starts(self) -> bool:
         """Return whether members are still away after a full stop, or after one that etcd may have missed."""
         record = self._reconciler.record
-        if self._reconciler.startup.announced is not None:
+        if self._reconciler.announced_wait is not None:
             return True
         return record is not None and record.full_stop is not None and bool(self._reconciler.absences.away)
 

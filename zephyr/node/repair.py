@@ -10,7 +10,9 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from zephyr.config import SLOTS
 from zephyr.context import NodeContext
+from zephyr.membership.wake import MissedWrites
 from zephyr.node.ring_installer import InstalledRing
 from zephyr.node.timeline import note
 from zephyr.protocol.calls import Handler, Services
@@ -46,6 +48,7 @@ from zephyr.resources.slices import SLICE_WORK
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import SurvivingRing
+from zephyr.store.record import version_after
 from zephyr.store.store import Store
 
 SLICES_WORK: Final = SLICE_WORK // 4
@@ -56,10 +59,11 @@ _DISTRUSTED: Final = Refusal(Status.UNCONFIRMED, ("may have stale values",))
 class BackgroundRepair:
     """Keeps the store in step with the ring, and with the other owners."""
 
-    def __init__(self, node: NodeContext, store: Store, ring: Ring, now: Instant) -> None:
+    def __init__(self, node: NodeContext, store: Store, ring: Ring, missed_writes: MissedWrites, now: Instant) -> None:
         settings = node.settings
         self.transfers = transfers = TransferContext(node, store)
         self._drop = transfers.drop
+        self._missed_writes = missed_writes
         self._own_id = settings.id
         self._store = store
         self._run_queue = node.scheduler.shares[WorkClass.RING_CHANGES]
@@ -96,12 +100,35 @@ class BackgroundRepair:
         services.add(operation, lambda request, version, now: self._objection() or handler(request, version, now))
 
     def _objection(self) -> Refusal | None:
-        return _DISTRUSTED if self._drop.pending else None
+        """Also refuse before a drop. A peer that has dropped its own values sooner would get them back from here."""
+        missed = self._missed_writes
+        is_in_doubt = missed.state == "unanswered" and missed.at_stake == "all slots"
+        return _DISTRUSTED if self._drop.pending or is_in_doubt else None
 
     def drop_values(self, slots: Collection[int], before: Version) -> None:
         """Drop the values of these slots that are older than a version (`zephyr.replication.repair.value_drop`)."""
         self._drop.begin(slots, before)
         self.rebalancing.forget_resumed(slots)
+
+    def drop_unanswered(self, new: InstalledRing, now: Instant) -> list[Effect]:
+        """Drop the values from before a pause, if a new ring gives up the members that may know later writes."""
+        drop = self._missed_writes.on_ring(new.record)
+        if drop is None:
+            return []
+        slots = list(range(SLOTS)) if drop.scope == "all slots" else self._outvoted_slots(new.former, drop.removed)
+        if not slots:
+            return []
+        self.drop_values(slots, version_after(drop.until_unix_ms))
+        self.audit.report_drop(slots, drop.removed, now)
+        text = f"this node was paused, and may have missed writes of {', '.join(sorted(drop.removed))}"
+        return [note(now, "values-dropped", self._own_id, f"{text}: it drops its older values", source="repair")]
+
+    def _outvoted_slots(self, ring: Ring | None, members: frozenset[NodeId]) -> list[int]:
+        """Return this node's slots of which these members are a majority of the owners."""
+        if ring is None:
+            return []
+        owned = ring.slots_of(self._own_id)
+        return [slot for slot in owned if 2 * len(members.intersection(ring.owners(slot))) > ring.owners_per_slot]
 
     @property
     def is_copying(self) -> bool:

@@ -179,7 +179,7 @@ class NodeView:
     @property
     def awaits_members(self) -> bool:
         """Whether this node has announced that it waits for members which may have saved."""
-        return self._node.reconciler.startup.announced is not None
+        return self._node.reconciler.announced_wait is not None
 
     @property
     def full_stop(self) -> Absence | None:
@@ -194,6 +194,10 @@ class NodeView:
     def eviction_objection(self, node_id: NodeId) -> str:
         """Return why this node cannot propose to evict a member. Empty if it can."""
         return self._node.eviction_objection(node_id)
+
+    def eviction_warning(self) -> str:
+        """Return what an eviction at this node costs beyond the member's place. Empty if nothing."""
+        return self._node.reconciler.eviction_warning()
 
     def drain_objection(self, node_id: NodeId, *, is_drained: bool) -> str:
         """Return why this node cannot propose to drain a member, or to end a drain. Empty if it can."""

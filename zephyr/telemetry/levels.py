@@ -6,8 +6,11 @@ from zephyr.etcd.mirror import LEASE_ENDED
 from zephyr.protocol.model import ClusterView, TimelineEntry
 
 _FAILURES = frozenset(
-    {"member-dead", "lease-lost", "etcd-unreachable", "etcd-refuses", "etcd-wiped", "data-lost", "waiting-for-members"}
-)
+    {
+        "member-dead", "lease-lost", "etcd-unreachable", "etcd-refuses", "etcd-wiped", "data-lost",
+        "waiting-for-members", "values-dropped",
+    }
+)  # fmt: skip
 
 
 def is_warning(entry: TimelineEntry, view: ClusterView) -> bool:

@@ -461,8 +461,9 @@ class AdminEndpoints:
         if objection:
             is_unknown = node_id not in node.view.owners
             raise RefusedError(errors.UNKNOWN_MEMBER if is_unknown else errors.CANNOT_EVICT, objection)
+        warning = node.eviction_warning()
         self.backend.dispatch(EvictionRequested(node_id))
-        return self._json({"member": node_id, "proposed": True}, 202)
+        return self._json({"member": node_id, "proposed": True, **({"warning": warning} if warning else {})}, 202)
 
     async def _drain(self, request: web.Request) -> web.Response:
         """Propose to drain a member, or to undo that, unless the ring record already says so."""

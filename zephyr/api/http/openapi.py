@@ -187,6 +187,7 @@ def _admin_responses() -> dict[str, Json]:
     accepted = "The admin command was accepted."
     upgrade = _json("The state of the upgrade when the request arrived.", _ref("schemas", "Upgrade"))
     stopping = _json("The ring record has the full stop.", _object(members=list[Id], hold=bool, warnings=list[str]))
+    eviction = _object(member=Id, proposed=Literal[True], warning=str) | {"required": ["member", "proposed"]}
     return {
         "alive": text("The event loop works.", "text/plain"),
         "ready": text("Joined, in sync and not draining.", "text/plain"),
@@ -200,7 +201,7 @@ def _admin_responses() -> dict[str, Json]:
         },
         "upgrade state": {"200": upgrade},
         "upgrading": {"202": upgrade},
-        "evicting": {"202": _json(accepted, _object(member=Id, proposed=Literal[True]))},
+        "evicting": {"202": _json(accepted, eviction)},
         "draining": {"202": _json(accepted, _object(member=Id, drained=bool, proposed=bool))},
         "stopping": {"202": stopping},
         "none": {},

@@ -222,6 +222,16 @@ class LossAudit:
         if slots:
             self._report(lost, slots, [], now)
 
+    def report_drop(self, slots: list[int], missing: frozenset[NodeId], now: Instant) -> None:
+        """Report the slots whose values this node drops for lack of these members. Its copies then begin anew."""
+        copies = self.copies
+        held = [slot for slot in slots if copies.grade(slot) != EMPTY]
+        audited = [slot for slot in held if copies.is_audited(slot)]
+        if held:
+            self._report(set(missing), held, held, now)
+        copies.forget(slots)
+        copies.complete(audited, self.log.reports, now.unix_ms)
+
     def _grades_at(self, owners: Owners, slot: int, write_quorum: int) -> list[int]:
         """Return the grades of a slot's owners. One that stays counts as complete, although nobody waited for it."""
         sent = [self._sent_grade(owner, slot) for owner in owners]

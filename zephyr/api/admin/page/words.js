@@ -68,6 +68,7 @@ const EVENTS = {
   authority: ["a", "membership sources changed"],
   "saving-unrecorded": ["H", "saving, although the ring record lacks its stop"],
   "handing-off": ["H", "cannot keep its place"],
+  "values-dropped": ["!", "dropped its values from before a pause"],
   "waiting-for-members": ["W", "waiting for members that may have saved"],
   "state-saved": ["↓", "state saved"],
   "in-sync": ["=", "slots fetched"],
@@ -98,6 +99,7 @@ const WATCHED = new Set([
   "name-conflict",
   "settings-differ",
   "unusable-key",
+  "values-dropped",
   "waiting-for-members",
 ]);
 
