@@ -76,3 +76,18 @@ def test_a_full_stop_that_cuts_a_hand_over_short_reports_the_dead_owner(change, 
     stop = copying.with_absence("n2", "full stop", Absence(lives, 300.0))
     audit.ring_changed(stop, ring(*stop.ids), None, EPOCH, at(2))
     assert [report.nodes for report in audit.log.reports] == named
+
+
+def test_a_full_stop_reports_the_slots_that_a_hand_over_has_judged_without_hearing_an_owner():
+    audit, copying = StoreNode("n1").rebalancing.audit, FIRST.next("n1", "removed", lost=["n3"])
+    audit.ring_changed(FIRST, ring(*FIRST.ids), None, EPOCH, at(0))
+    audit.copies.complete([SLOT], (), at(0).unix_ms)
+    audit.ring_changed(copying, ring(*copying.ids), ring(*FIRST.ids), EPOCH, at(1))
+    audit.begin([SLOT], is_hand_over=True)
+    audit.end({SLOT})
+    audit.poll(set(), at(1))
+    assert (audit.is_idle, audit.log.reports) == (True, ()), "n2 counts as complete"
+    lives = tuple(MemberGeneration(node_id, EPOCH) for node_id in copying.holder_ids)
+    stop = copying.with_absence("n2", "full stop", Absence(lives, 300.0))
+    audit.ring_changed(stop, ring(*stop.ids), None, EPOCH, at(2))
+    assert [(report.nodes, report.state_of(SLOT)) for report in audit.log.reports] == [(("n3",), "at-risk")]

@@ -219,6 +219,9 @@ class LossAudit:
             return
         unjudged = self.open | self._due | self._deferred
         slots = [slot for slot in unjudged if any(self._sent_grade(owner, slot) is None for owner in record.ids)]
+        if self._unheard:  # They were counted as complete, but now have only their files.
+            holders = self._holders
+            slots += [slot for slot in holders.slots_of(self._id) if not self._unheard.isdisjoint(holders.owners(slot))]
         if slots:
             self._report(lost, slots, [], now)
 
