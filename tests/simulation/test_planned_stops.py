@@ -22,9 +22,10 @@ from tests.support.simulation.restarts import (
 from zephyr.node import shutdown
 from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
+from zephyr.protocol.pages import GHOST
 from zephyr.replication.repair import saved_pages
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import record_value
+from zephyr.store.record import record_value, version_after
 
 KEYS = [b"key-%d" % number for number in range(40)]
 
@@ -228,7 +229,9 @@ def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
     stop_and_save(cluster, "n4")
     stop_and_save(cluster, "n5")
     for node_id, key in product(["n1", "n2", "n3"], deleted):  # As after a deletion with w=1 that is forgotten.
-        cluster.node(node_id).store.drop_slot(key_slot(key))
+        store = cluster.node(node_id).store
+        store.drop_slot(key_slot(key))
+        store.forgotten.add(GHOST.pack(0, version_after(cluster.instant().unix_ms)))
     begin(cluster, "n4", "n5", wait_s=5)
     assert {read(cluster, key) for key in deleted} == {None}
     cluster.switch_etcd(is_up=True)

@@ -20,6 +20,7 @@ from zephyr.protocol.events import (
     Effect,
 )
 from zephyr.protocol.model import (
+    ClusterView,
     Instant,
     NodeId,
     Version,
@@ -77,6 +78,8 @@ class BackgroundRepair:
         self._is_auditing = False
         """Whether the audit has more slices to judge at once."""
         self.anti_entropy = AntiEntropy(settings.id, transfers, self.rebalancing, now)
+        self._stranded: set[NodeId] = set()
+        """The members that stop without a hand-off, for which a comparison has begun."""
         self.restore = Restore(transfers, self.rebalancing)
         self._use_reports = UseReports(transfers, self.rebalancing)
         self.cleanup = SlotCleanup(settings.id, store)
@@ -181,6 +184,14 @@ class BackgroundRepair:
         is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
         self.cleanup.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
         self.rebalancing.ring_changed(ring, record.version, now, before)
+
+    def follow_stops(self, view: ClusterView, now: Instant, *, is_ring_frozen: bool) -> None:
+        """Compare at once with the members that stop while the ring cannot change. No hand-off brings their writes."""
+        going = {row.member.id for row in view.members if row.member.state != "serving" and row.gossip == "alive"}
+        stranded = going if is_ring_frozen and self._own_id not in going else set()
+        if new := stranded - self._stranded:
+            self.anti_entropy.hurry(sorted(new), now)
+        self._stranded = stranded
 
     def reconnected(self, node_id: NodeId, now: Instant) -> None:
         """Handle a reconnection. Both sides may have missed writes, or the member has restarted."""

@@ -55,9 +55,13 @@ class ForgottenGhosts:
         """Return whether no write after a removal has been forgotten."""
         return not self.count or self._newest_of(slot) < removal[:TIME_BYTES]
 
+    def has_newer(self, slot: int, version: Version) -> bool:
+        """Return whether a key of a slot may have had a higher version, which is forgotten by now."""
+        return version < self._newest_of(slot)
+
     def may_hide(self, slot: int, record: bytes) -> bool:
         """Return whether a record is a value whose deletion may be forgotten by now."""
-        return record[:VERSION_BYTES] < self._newest_of(slot) and not record_is_tombstone(record)
+        return self.has_newer(slot, record[:VERSION_BYTES]) and not record_is_tombstone(record)
 
     def knows_since(self, count: int) -> bool:
         """Return whether all ghosts that were forgotten after this `count` are still listed."""

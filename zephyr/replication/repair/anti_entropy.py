@@ -7,7 +7,8 @@ ranges, `zephyr.replication.repair.transfer` lists the versions and fetches the 
 records that it lacks itself, because the other owner runs the same comparison.
 
 The work is paced: one request at a time, with pauses. A round covers all members, and the next round starts at least
-`ROUND_S` later. A member that was unreachable for a moment is compared at once, with short pauses.
+`ROUND_S` later. A member that was unreachable for a moment is compared at once, with short pauses. So is one that
+stops while etcd is unusable.
 """
 
 from __future__ import annotations

@@ -10,7 +10,8 @@ as well.
     kept                an owner that is in sync confirms it. This node would fetch a value from it anyway
     kept                after a full stop, the files of a majority of the last owners confirm it. One of them would
                         have taken part in any write or deletion that a majority acknowledged. If the stop was not
-                        recorded, an owner may have stayed up, and files do not count against it
+                        recorded, an owner may have stayed up. Files do not count against it if it has
+                        forgotten a newer version, which may have been the key's deletion
     waiting             otherwise, while an owner is absent. This node then does not count for reads of the key
     unconfirmed         otherwise
 
@@ -42,7 +43,7 @@ IN_FILE: Final = 1
 IN_SYNC: Final = 2
 NEWER: Final = 3
 STAYED_WITHOUT: Final = 4
-"""The owner is in sync without a file, and has no value. Only said after an unrecorded stop."""
+"""The owner is in sync without a file, and may have forgotten a later deletion. Only said after an unrecorded stop."""
 
 SAVED_VERSION_BYTES: Final = 32
 """Memory of an entry in `SavedVersions`: its row, and a share of its bucket."""
@@ -160,8 +161,10 @@ def give_evidence(
             statements.append(IN_SYNC)
         elif file is not None:
             statements.append(file.statement(key, version))
+        elif is_current and request.stop == UNRECORDED and store.forgotten.has_newer(slot, version):
+            statements.append(STAYED_WITHOUT)
         else:
-            statements.append(STAYED_WITHOUT if is_current and request.stop == UNRECORDED else NOTHING)
+            statements.append(NOTHING)
     return Vouched(bytes(statements))
 
 
