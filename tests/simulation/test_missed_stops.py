@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.simulation.cluster import gossip_seeds
 from tests.support.simulation.restarts import (
     assert_losses_are_reported,
     forget_deletions,
@@ -91,6 +92,29 @@ def test_the_members_that_are_still_silent_get_their_usual_time_once_half_are_he
     cluster.wait(ABSENT_S - 0.5)
     assert cluster.node("n1").record.ids == ("n1", "n2", "n3")
     cluster.until(lambda: cluster.is_serving(["n1", "n2"]), ABSENT_S)
+
+
+def test_ordered_starts_after_a_crash_spend_the_time_before_the_announcement_only_once():
+    cluster = crashed_cluster(5)
+    cluster.wait(ABSENT_S + 1)
+    start_until_ready(cluster, "n1")
+    began_s = cluster.now_s
+    start_until_ready(cluster, "n2")
+    assert cluster.now_s - began_s < ABSENT_S / 2
+
+
+def test_a_node_that_cannot_see_the_leases_does_not_announce_its_wait_early():
+    cluster = filled_cluster(5, join=gossip_seeds(5))
+    cluster.switch_etcd(is_up=False)
+    for host in cluster.hosts[1:]:
+        cluster.crash(host)
+    cluster.until(lambda: not any(map(cluster.node("n1").swim.is_live, cluster.hosts[1:])))
+    cluster.start("n5")
+    cluster.until(lambda: cluster.node("n5").record)
+    cluster.wait(ABSENT_S / 2)
+    cluster.node("n5").reconciler.proposer.hurry()  # It has heard n1 by now, and looks again.
+    cluster.wait(ABSENT_S / 4)
+    assert not [line for line in cluster.log if " note waiting-for-members " in line]
 
 
 def test_a_waiting_node_records_no_admin_command_that_would_outrank_the_stop():

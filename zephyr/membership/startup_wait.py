@@ -12,7 +12,8 @@ An operator's eviction ends both. A node that has once heard half of the ring wa
 (`zephyr.membership.wake`). Otherwise it cannot tell a stop from the death of the others, and a cache must heal.
 
 Most starts are over within milliseconds. So the node *announces* its wait, and counts as ready, only at the time at
-which it would otherwise remove the silent members, and only if none of those has a lease.
+which it would otherwise remove the silent members, and only if none of those has a lease. If it hears a member that
+has run for that long, it announces at once, so that nodes which start one after the other spend that time only once.
 """
 
 from __future__ import annotations
@@ -102,10 +103,15 @@ class StartupWait:
         is_recorded = record.full_stop is not None  # The absence has its own wait.
         self.blocks_proposals = is_alone and not is_recorded
         announce_s = self._began_s + absent_max_s(self._settings)
-        is_early = now.monotonic_s < announce_s
+        is_early = now.monotonic_s < announce_s and not (is_alone and self._has_another_waited(now))
         awaited = () if is_early or is_recorded else self._awaited(record, is_alone=is_alone)
         self.announced = AnnouncedWait(awaited, until_s, is_alone) if awaited else None
         self.due_s = min(announce_s, until_s) if is_early else until_s
+
+    def _has_another_waited(self, now: Instant) -> bool:
+        """Return whether a member has run for the time before an announcement, and the leases show who else runs."""
+        sees_leases = self._etcd is not None and self._etcd.reachable and self._etcd.listed
+        return sees_leases and self._hears_process_from(now.unix_ms - round(absent_max_s(self._settings) * 1000))
 
     def _hears_process_from(self, unix_ms: int) -> bool:
         statuses = self._swim.statuses().values()
