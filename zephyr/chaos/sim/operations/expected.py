@@ -11,13 +11,9 @@ from typing import Final
 from zephyr.chaos.sim.operations.steps import Sequence
 
 EXPECTED_FAILURES: Final[dict[str, str]] = {
-    # A node that wakes from a pause trusts what it knew before.
-    "3 add pause:n1@copy term-all@copy resume": "revived",
-    "3 etcd-stop pause:n1 term-all etcd-start resume": "silent",
+    # A node that was removed during a pause brings back what the others have forgotten.
     "3-no-etcd pause:n1 term-all resume": "revived",
     "3 pause:n1 term-all kill:n2@copy": "revived",
-    # Two owners stop while etcd is down, and the third has missed a write.
-    "3 etcd-stop term:n2 term:n3@stopping": "lost",
 }
 
 
