@@ -5,7 +5,7 @@ from typing import get_args
 
 import pytest
 
-from tests.project.test_documents import anchors
+from tests.support.manual import anchors
 from tools.releases import ROOT
 from zephyr.chaos.checks.excuses import (
     CopyFact,

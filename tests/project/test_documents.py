@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.support.manual import anchors
 from zephyr.cli import zephyr
 
 ROOT = Path(__file__).parents[2]
@@ -85,14 +86,6 @@ def test_each_row_of_the_page_about_convergence_names_a_test():
 def test_all_pages_are_in_the_table_of_the_readme():
     text = (ROOT / "README.md").read_text()
     assert not [page.name for page in MANUAL if f"({page.relative_to(ROOT)})" not in text]
-
-
-def anchors(page):
-    """Return the anchors that a Git host gives the headings of a page, and those that the page sets itself."""
-    prose = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
-    titles = re.findall(r"^#+ (.+)", prose, re.MULTILINE)
-    explicit = re.findall(r'^<a id="([\w-]+)"></a>$', prose, re.MULTILINE)
-    return set(explicit) | {re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in titles}
 
 
 def references():

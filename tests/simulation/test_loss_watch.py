@@ -73,3 +73,17 @@ def test_forgotten_deletions_excuse_the_values_of_a_paused_owner_only_while_it_k
     assert stale_values(watch) == {Excuse.UNREPAIRED_OWNER}
     cluster.until(lambda: "n1" not in cluster.node("n3").record.ids, poll_s=0.1)
     assert stale_values(watch) == {None}
+
+
+@pytest.mark.parametrize(("replicas", "excuse"), [(3, None), (1, Excuse.UNCHECKED_OWNER)])
+def test_the_values_of_a_removed_owner_are_excused_at_its_return_only_without_a_witness(replicas, excuse):
+    cluster, watch = watched(replicas=replicas, lease_ttl=3.0, evict_after=1.0)
+    key = next(key for key in KEYS if "n1" in watch.owners(key))
+    cluster.stop("n1")
+    cluster.until(lambda: watch.look() or cluster.is_serving(["n2", "n3"]), poll_s=0.05)
+    write(cluster, watch, None)
+    with watch.forgetting():
+        pass
+    cluster.resume("n1")
+    cluster.until(lambda: watch.look() or "n1" in watch.record.ids, poll_s=0.05)
+    assert watch.excuse_stale(key, lambda _version: True) == excuse

@@ -37,8 +37,12 @@ LossFact: TypeAlias = Literal["owner lost", "drain timeout ran out", "stop misse
 """
 CopyFact: TypeAlias = Literal["minority left", "no copy left", "copy in a file", "older copy left"]
 """Which owners had the write after such a loss. The older copy is the one that the read has returned."""
-ForgettingFact: TypeAlias = Literal["deletions forgotten", "place kept", "one replica"]
-"""The scenario has deleted more keys than nodes remember, while an owner with an older copy was still unrepaired."""
+ForgettingFact: TypeAlias = Literal["deletions forgotten", "place kept", "no witness"]
+"""The scenario has deleted more keys than nodes remember, while an owner with an older copy was still unrepaired.
+
+That owner has kept its place. Or it was removed, and at its return there is one replica, no other owner has kept its
+place, or another node that was removed has a value of the key too.
+"""
 RequestFact: TypeAlias = Literal[
     "weak quorum", "sloppy write", "w=1 write from a wrong clock", "unknown outcome", "version without its value",
     "flush runs", "TTL ends during an update", "client gave up", "request delayed on its way", "local copy",
@@ -83,7 +87,7 @@ class Excuse(enum.Enum):
         "5-no-resurrection", ("owner lost", "no copy left", "older copy left"), STALE, demands_report=True
     )
     UNREPAIRED_OWNER = Limit("5-no-resurrection", ("older copy left", "deletions forgotten", "place kept"), STALE)
-    RETURNING_SOLE_OWNER = Limit("5-no-resurrection", ("older copy left", "deletions forgotten", "one replica"), STALE)
+    UNCHECKED_OWNER = Limit("5-no-resurrection", ("older copy left", "deletions forgotten", "no witness"), STALE)
 
     RUNNING_FLUSH = Limit("7-complete-flushes", ("flush runs",), MISS)
     MISSED_FLUSH = Limit("7-complete-flushes", ("cut off beyond the grace",), STALE)

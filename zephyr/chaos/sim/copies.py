@@ -35,7 +35,11 @@ class Copies:
     older: set[Version] = field(default_factory=set)
     """The older values that other nodes still had when its last holder was lost."""
     unrepaired: dict[NodeId, Version] = field(default_factory=dict)
-    """The older values that owners had while the others were made to forget their deletions."""
+    """The older values that members had while the others were made to forget their deletions."""
+    removed: dict[NodeId, Version] = field(default_factory=dict)
+    """The same of nodes that are out of the ring. Whether they may bring those back is decided at their return."""
+    unchecked: set[Version] = field(default_factory=set)
+    """Those that have returned without a witness."""
 
     def __post_init__(self) -> None:
         """Compute the slot once."""
@@ -86,5 +90,7 @@ class Copies:
         if any(map(is_answer, self.older)):
             facts.add("older copy left")
         if any(map(is_answer, self.unrepaired.values())):
-            facts.update(("older copy left", "deletions forgotten"))
+            facts.update(("older copy left", "deletions forgotten", "place kept"))
+        if any(map(is_answer, self.unchecked)):
+            facts.update(("older copy left", "deletions forgotten", "no witness"))
         return facts

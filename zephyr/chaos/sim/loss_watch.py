@@ -68,6 +68,8 @@ class LossWatch:
         """The keys for which those rows demand a report."""
         self._simulation = simulation
         self._ring: Ring = build_ring((), 1, 1)
+        self._out: dict[NodeId, int] = {}
+        """Each node that is out of the ring -> the number of the last record that it had in use before."""
         self._lives: dict[NodeId, _Life] = {}
 
     # --- what the scenario does -------------------------------------------------------------------------
@@ -86,13 +88,10 @@ class LossWatch:
         """Enclose a mass deletion, and note the older values that members have had all the while."""
         before = {key: copies.older_values(self._nodes()) for key, copies in self.copies.items()}
         yield
-        nodes = {node_id: node for node_id, node in self._nodes().items() if self._may_bring_back(node_id)}
         for key, copies in self.copies.items():
-            copies.unrepaired.update(copies.older_values(nodes).items() & before[key].items())
-
-    def _may_bring_back(self, node_id: NodeId) -> bool:
-        has_place = self.record is not None and self.record.owner_place(node_id) is not None
-        return has_place or self._simulation.settings.replicas == 1
+            for node_id, version in copies.older_values(self._nodes()).items() & before[key].items():
+                has_place = self.record is not None and self.record.owner_place(node_id) is not None
+                (copies.unrepaired if has_place else copies.removed)[node_id] = version
 
     def note_settled(self) -> None:
         """Forget the losses before a write was at all its owners again. One that the ring has given up is none."""
@@ -116,8 +115,6 @@ class LossWatch:
 
     def _facts(self, key: bytes, is_answer: Callable[[Version], bool]) -> set[Fact]:
         facts = self.copies[key].facts_of(is_answer) if key in self.copies else set()
-        if "deletions forgotten" in facts:
-            facts.add("one replica" if self._simulation.settings.replicas == 1 else "place kept")
         return facts | {"split brain"} if self.is_split else facts
 
     def _use(self, key: bytes, excuse: Excuse | None) -> Excuse | None:
@@ -216,20 +213,38 @@ class LossWatch:
         places = record.former.places if record.step == "copy" and record.former is not None else record.places
         members = [RingMember(place.id, place.weight, place.zone) for place in places]
         self.record, self._ring = record, build_ring(members, record.config.replicas, record.config.virtual_nodes)
+        for node_id in [item for item in self._out if record.owner_place(item) is not None]:
+            self._note_return(node_id, record)
+
+    def _note_return(self, node_id: NodeId, record: RingRecord) -> None:
+        """Decide which older values of a node that was removed have no witness against them."""
+        known = self._out.pop(node_id)
+        stayed = {place.id for place in record.places if place.since <= known}
+        members = [RingMember(place.id, place.weight, place.zone) for place in record.places]
+        ring = build_ring(members, record.config.replicas, record.config.virtual_nodes)
+        for copies in self.copies.values():
+            if node_id in copies.removed:
+                is_alone = len(copies.removed) == 1 and not copies.unchecked
+                version = copies.removed.pop(node_id)
+                if not is_alone or stayed.isdisjoint(ring.owners(copies.slot)):
+                    copies.unchecked.add(version)
 
     def _note_change(self, last: RingRecord, record: RingRecord) -> None:
         if record.full_stop is not None and last.full_stop is None:
-            running = self._running()
+            nodes = self._nodes()
             for node_id in self._lives:
-                if node_id not in running or has_unchecked(running[node_id]):  # It was away, so its file cannot vote.
+                if node_id not in nodes or has_unchecked(nodes[node_id]):  # It was away, so its file cannot vote.
                     self._lose(node_id, ())
         if (record.step, record.holder_ids) == (last.step, last.holder_ids):
             return
         author = self._lives.get(record.by)
         for node_id, life in self._lives.items():
+            is_removed = node_id in last.holder_ids and record.owner_place(node_id) is None
+            if is_removed:
+                self._out[node_id] = min(last.number, (life.process.node.record or last).number)
             if self._has_saved(node_id) and author is not None and author.process.address in life.sleepers:
                 self._lose(node_id, ("stop missed",))
-            elif node_id in last.holder_ids and record.owner_place(node_id) is None:
+            elif is_removed:
                 self._note_removal(node_id, life)
 
     def _note_removal(self, node_id: NodeId, life: _Life) -> None:
@@ -244,8 +259,9 @@ class LossWatch:
                 self._lose(node_id, (), without_owner=("no owner stayed",) if life.lacked_etcd else ())
         elif not process.stopped and process.node.swim.is_leaving:
             self._lose(node_id, TIMED_OUT if self._has_timed_out(process) and self._staying() else ())
-        for copies in () if self._simulation.settings.replicas == 1 else self.copies.values():
-            copies.unrepaired.pop(node_id, None)
+        for copies in self.copies.values() if is_paused else ():
+            if node_id in copies.unrepaired:
+                copies.removed[node_id] = copies.unrepaired.pop(node_id)
 
     def _lose(self, node_id: NodeId, causes: tuple[Fact, ...], *, without_owner: tuple[Fact, ...] = ()) -> None:
         """Take note of a node whose copies no longer count. The keys whose owners are all down get further causes."""

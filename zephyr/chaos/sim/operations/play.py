@@ -356,18 +356,20 @@ class Play:
         return 2 * len(set(members) & set(self.world.running())) > len(members)
 
     def _is_check_held_up(self) -> bool:
-        """Return whether a restarted owner waits for a paused member, which has yet to be removed.
+        """Return whether a restarted owner waits for a paused member, or for a dead one that is only suspected.
 
         It does so to check its file, or to fetch its slots, and counts for no read until then.
         """
         is_member_paused = self.record is not None and not self.world.paused.isdisjoint(self.record.ids)
         nodes = self.world.running().values()
+        suspects = {row.member.id for node in nodes for row in node.view.members if row.gossip == "suspect"}
+        is_member_silent = is_member_paused or not suspects.isdisjoint(self.world.down())
         is_fetching = (
             self.record is not None
             and self.record.step == "settled"
             and not all(node.rebalancing.is_done for node in nodes)
         )
-        return is_member_paused and (is_fetching or any(node.restore.is_checking for node in nodes))
+        return is_member_silent and (is_fetching or any(node.restore.is_checking for node in nodes))
 
     def _has_unconfirmed(self) -> bool:
         """Return whether an owner has yet to reconnect to etcd. Requests wait for that, but not the short ones here."""
