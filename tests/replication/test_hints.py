@@ -73,7 +73,7 @@ def test_a_value_that_is_older_than_a_forgotten_version_only_removes_older_ones(
     kept = {b"old": record(1), b"deleted": record(1, b"", tombstone=True), b"new": record(3)}
     for key, content in kept.items():
         hints.keep("n2", key, content, 1.0)
-    forgotten.add(bytes(8) + record_version(record(2)))
+    forgotten.add(bytes(8) + record_version(record(2)), 0)
     [call] = hints.poll(ring(*IDS), {"n2": True}, at(5))
     assert call.arguments == (
         (Operation.DROP, (b"old", record_version(record(1)))),

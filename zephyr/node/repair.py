@@ -26,6 +26,8 @@ from zephyr.protocol.model import (
     Version,
 )
 from zephyr.protocol.operations import (
+    AskForgotten,
+    CheckKeys,
     Compare,
     CompareTree,
     Fetch,
@@ -43,6 +45,7 @@ from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.retention.use_reports import UseReports
+from zephyr.replication.repair.stale_check import StaleCheck
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.resources.scheduler import WorkClass
 from zephyr.resources.slices import SLICE_WORK
@@ -81,19 +84,23 @@ class BackgroundRepair:
         self._stranded: set[NodeId] = set()
         """The members that stop without a hand-off, for which a comparison has begun."""
         self.restore = Restore(transfers, self.rebalancing)
+        self.stale_check = StaleCheck(settings.id, transfers, self.rebalancing, self.restore, now)
         self._use_reports = UseReports(transfers, self.rebalancing)
         self.cleanup = SlotCleanup(settings.id, store)
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
         restore, rebalancing, anti_entropy = self.restore, self.rebalancing, self.anti_entropy
+        pairs = self.transfers.pairs
         serve = partial(self._offer_values, services)
-        serve(Pull, lambda request, _version, _now: restore.objection() or rebalancing.serve(request))
-        serve(PullRanges, lambda request, _version, _now: restore.objection() or rebalancing.serve_ranges(request))
-        serve(Fetch, lambda request, _version, _now: self.transfers.pairs.serve_fetch(request))
+        serve(Pull, lambda request, _version, _now: self._page_objection() or rebalancing.serve(request))
+        serve(PullRanges, lambda request, _version, _now: self._page_objection() or rebalancing.serve_ranges(request))
+        serve(Fetch, lambda request, _version, _now: self._fetch_objection() or pairs.serve_fetch(request))
         serve(Vouch, restore.serve)
-        serve(Compare, lambda request, _version, now: anti_entropy.serve(request, now))
-        serve(CompareTree, lambda request, _version, _now: anti_entropy.serve_tree(request))
+        serve(Compare, lambda request, _version, now: self._doubt_objection() or anti_entropy.serve(request, now))
+        serve(CompareTree, lambda request, _version, _now: self._doubt_objection() or anti_entropy.serve_tree(request))
+        services.add(AskForgotten, self.stale_check.serve_forgotten)
+        services.add(CheckKeys, self.stale_check.serve_keys)
         services.add(LossReports, self.loss_log.serve)
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
@@ -107,6 +114,15 @@ class BackgroundRepair:
         missed = self._missed_writes
         is_in_doubt = missed.state == "unanswered" and missed.at_stake == "all slots"
         return _DISTRUSTED if self._drop.pending or is_in_doubt else None
+
+    def _fetch_objection(self) -> Refusal | None:
+        return _DISTRUSTED if self.stale_check.withholds_pages else None
+
+    def _page_objection(self) -> Refusal | None:
+        return self.restore.objection() or self._fetch_objection()
+
+    def _doubt_objection(self) -> Refusal | None:
+        return None if self.stale_check.stage == "over" else _DISTRUSTED
 
     def drop_values(self, slots: Collection[int], before: Version) -> None:
         """Drop the values of these slots that are older than a version (`zephyr.replication.repair.value_drop`)."""
@@ -137,7 +153,7 @@ class BackgroundRepair:
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
         rebalancing = self.rebalancing
-        is_fetching = rebalancing.is_copying or rebalancing.awaits_bodies
+        is_fetching = rebalancing.is_copying or rebalancing.awaits_bodies or self.stale_check.holds_up_ring
         return is_fetching or self.restore.is_waiting or self._is_auditing or bool(self._drop.pending)
 
     @property
@@ -157,8 +173,9 @@ class BackgroundRepair:
 
     @property
     def has_slices(self) -> bool:
-        """Whether slots are left to scan, to audit or to drop. `poll` needs time for that."""
-        return self._is_scanning or self._is_auditing or self.cleanup.deadline() == -inf or bool(self._drop.pending)
+        """Whether slots are left to scan, to audit, to search or to drop. `poll` needs time for that."""
+        is_dropping = self.cleanup.deadline() == -inf or bool(self._drop.pending)
+        return self._is_scanning or self._is_auditing or self.stale_check.has_slices or is_dropping
 
     @property
     def _is_scanning(self) -> bool:
@@ -171,6 +188,7 @@ class BackgroundRepair:
         fetching_s = inf if self.rebalancing.is_scanning else self.rebalancing.deadline()
         return min(
             self.restore.deadline() if self._checks_file else fetching_s,
+            self.stale_check.deadline(),
             self.anti_entropy.deadline(),
             self._use_reports.deadline(),
             self.loss_log.deadline(),
@@ -184,6 +202,7 @@ class BackgroundRepair:
         is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
         self.cleanup.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
         self.rebalancing.ring_changed(ring, record.version, now, before)
+        self.stale_check.ring_changed(record)
 
     def follow_stops(self, view: ClusterView, now: Instant, *, is_ring_frozen: bool) -> None:
         """Compare at once with the members that stop while the ring cannot change. No hand-off brings their writes."""
@@ -205,6 +224,7 @@ class BackgroundRepair:
             self._run_queue.spend(SLICES_WORK)
             self.audit.copies.forget(self.cleanup.poll(ring))
             self._drop.poll()
+            self.stale_check.search()
         if self._drop.pending:  # A transfer would skip the versions that this node still has.
             return []
         self.rebalancing.follow_bodies()
@@ -226,8 +246,15 @@ class BackgroundRepair:
             self.rebalancing.holders.rest()
         if self._store.is_catching_up and self.rebalancing.is_done and not self.restore.is_checking:
             self._store.end_catching_up()
-        effects += self._poll_audit(living, now, has_time=has_time)
+        effects += self._poll_stale_check(living, now) + self._poll_audit(living, now, has_time=has_time)
         return effects + self.anti_entropy.poll(living, now) + self._use_reports.poll(living, now)
+
+    def _poll_stale_check(self, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
+        effects = self.stale_check.poll(living, now)
+        if count := self.stale_check.take_dropped():
+            text = f"this node has missed writes, and drops {count} older values that no other owner knows"
+            effects.append(note(now, "values-dropped", self._own_id, text, source="repair"))
+        return effects
 
     def _poll_audit(self, living: dict[NodeId, bool], now: Instant, *, has_time: bool) -> list[Effect]:
         audit, rebalancing, restore = self.audit, self.rebalancing, self.restore
@@ -239,5 +266,6 @@ class BackgroundRepair:
         if may_judge and has_time:
             audit.poll({key_slot(key) for key in rebalancing.missing_bodies()}, now)
         self._is_auditing = may_judge and audit.has_work
-        audit.correct_reports(now)
+        if not self.stale_check.withholds_pages:  # Until then, it is open which data this node has come back with.
+            audit.correct_reports(now)
         return audit.log.poll(living, now)

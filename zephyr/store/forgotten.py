@@ -8,12 +8,15 @@ holds a copy back checks `may_hide`.
 
 from __future__ import annotations
 
+from array import array
 from typing import Final
 
+from zephyr.config import SLOTS
+from zephyr.protocol.loss_report import slot_set
 from zephyr.protocol.model import Version
 from zephyr.protocol.pages import GHOST, SlotPart
 from zephyr.store.ranges import key_hash_bytes
-from zephyr.store.record import VERSION_BYTES, record_is_tombstone
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone, version_unix_ms
 from zephyr.store.removals import TIME_BYTES
 from zephyr.store.signatures import NewestVersions
 
@@ -33,15 +36,25 @@ class ForgottenGhosts:
         self._newest = NewestVersions()
         self._newest_of_full: dict[int, NewestVersions] = {}
         """Slot -> the highest version that was forgotten because that slot was full. It says nothing of other slots."""
+        self._newest_unix_ms = array("q", bytes(8 * SLOTS))
+        """For each slot, the time of the highest version that was forgotten in it."""
 
-    def add(self, ghost: bytes, full_slot: int = -1) -> None:
-        """Log a packed ghost. `full_slot` is its slot if the per-slot limit has pushed it out."""
+    def add(self, ghost: bytes, slot: int, *, is_slot_full: bool = False) -> None:
+        """Log a packed ghost of a slot. `is_slot_full` says that the per-slot limit has pushed it out."""
         self.count += 1
         self._listed += ghost
         if self.count > LISTED_MAX:
             del self._listed[:_GHOST_BYTES]
-        newest = self._newest if full_slot < 0 else self._newest_of_full.setdefault(full_slot, NewestVersions())
-        newest.add(ghost[_HASH_BYTES:])
+        version = ghost[_HASH_BYTES:]
+        newest = self._newest_of_full.setdefault(slot, NewestVersions()) if is_slot_full else self._newest
+        newest.add(version)
+        unix_ms = version_unix_ms(version)
+        self._newest_unix_ms[slot] = max(self._newest_unix_ms[slot], unix_ms)
+
+    def slots_since(self, unix_ms: int) -> int:
+        """Return the set of the slots in which a version from this time or later was forgotten."""
+        times = self._newest_unix_ms
+        return slot_set([slot for slot in range(SLOTS) if times[slot] >= unix_ms]) if self.count else 0
 
     def _newest_of(self, slot: int) -> Version:
         return max(self._newest.first, self._newest_of_full.get(slot, self._newest).first)

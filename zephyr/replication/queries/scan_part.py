@@ -58,9 +58,10 @@ def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now
     for slot in range(request.first, request.end):
         if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
             continue
-        if not replica.knows_all_of(slot):
+        is_withheld = slot in replica.dropping or slot in replica.doubted
+        if is_withheld or not replica.knows_all_of(slot):
             part.out_of_sync.append(slot)
-        if slot not in replica.dropping and (full := part.add(slot)) is not None:
+        if not is_withheld and (full := part.add(slot)) is not None:
             return full
     return part.ending_at(request.end)
 

@@ -8,7 +8,8 @@ slices.
 Two cases differ:
 
 - A node that was removed from the ring drops nothing while it is out. It may have been cut off, and hold the last
-  copies of writes from its side of a partition. It brings them along when it joins again.
+  copies of writes from its side of a partition. It brings them along when it joins again, apart from the stale
+  ones (`zephyr.replication.repair.stale_check`).
 - A node that an operator drained drops all its data. It followed each step of the change, so the new owners have their
   copies.
 """

@@ -11,9 +11,8 @@ from typing import Final
 from zephyr.chaos.sim.operations.steps import Sequence
 
 EXPECTED_FAILURES: Final[dict[str, str]] = {
-    # A node that was removed during a pause brings back what the others have forgotten.
-    "3-no-etcd pause:n1 term-all resume": "revived",
-    "3 pause:n1 term-all kill:n2@copy": "revived",
+    # A joining node takes the ring over during `copy`, and its audit misses the writes that only the others had.
+    "3 kill:n2 kill:n1 start-all etcd-stop@copy kill:n2 pause:n3 etcd-start": "silent",
 }
 
 

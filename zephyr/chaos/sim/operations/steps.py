@@ -114,5 +114,9 @@ NAMED: Final = {
     "stop-without-etcd-at-one": "3-one-copy cut-etcd:n3 stop",
     "stop-while-handing-off": "3 kill:n1 term:n2@copy stop@copy",
     "one-stays-away": "3 stop start:n1 start:n2",
+    "pause-during-a-join": "3 add pause:n1@copy term-all@copy resume",
+    "pause-without-etcd": "3 etcd-stop pause:n1 term-all etcd-start resume",
+    "removed-sleeper": "3-no-etcd pause:n1 term-all resume",
+    "two-stops-without-etcd": "3 etcd-stop term:n2 term:n3@stopping",
 }
 """Sequences that must need no excuse. They are played at any depth."""

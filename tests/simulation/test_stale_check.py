@@ -1,0 +1,324 @@
+"""A node that has missed deletions brings no old value back, and drops no more than it must."""
+
+from itertools import count, islice
+
+import pytest
+
+from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
+from tests.support.simulation.restarts import forget_deletions, start_and_sync, stop_and_save
+from zephyr.protocol import features
+from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.protocol.operations import Compare, Fetch
+from zephyr.protocol.peer import Operation, Status
+from zephyr.redis.requests import request_for
+from zephyr.replication.repair import stale_check
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import pack_record, record_value
+
+DELETED = [b"deleted-%d" % number for number in range(10)]
+KEPT = [b"kept-%d" % number for number in range(10)]
+SOLE = b"{deleted-0}sole"
+"""It is in the slot of a deleted key."""
+ELSEWHERE = b"sole in another slot"
+
+
+def cluster_of(nodes=3, *, has_etcd=True, **options):
+    """Return nodes that remember about 110 deletions, and remove a silent member within seconds."""
+    options |= {} if has_etcd else {"etcd": (), "join": gossip_seeds(nodes)}
+    cluster = start_cluster(nodes, **{"memory": 128 << 10, "lease_ttl": 3.0, "evict_after": 1.0, **options})
+    cluster.poll_s = 0.02
+    write(cluster, [*DELETED, *KEPT, SOLE, ELSEWHERE], quorum="all")
+    cluster.wait(2)  # A value from the last moment before a cut may be from after it, by another clock.
+    return cluster
+
+
+def write(cluster, keys, *, by="n2", is_deletion=False, **options):
+    tickets = [cluster.submit(by, WriteRequest(key, None if is_deletion else b"old", **options)) for key in keys]
+    assert [cluster.finish(ticket).failure for ticket in tickets] == [None] * len(keys)
+
+
+def found(cluster, keys, by="n1", quorum="all"):
+    outcomes = [*map(cluster.finish, [cluster.submit(by, ReadRequest(key, quorum)) for key in keys])]
+    assert [outcome.detail for outcome in outcomes if outcome.failure] == []
+    return [key for key, outcome in zip(keys, outcomes, strict=True) if outcome.record and record_value(outcome.record)]
+
+
+def leave_only_at(cluster, keys, *holders):
+    """Take keys from all other nodes, as an eviction does whose ghost is long forgotten."""
+    for node_id in cluster.nodes.keys() - holders:
+        for key in keys:
+            cluster.node(node_id).store.drop_value(key_slot(key), key)
+
+
+def drops_at(cluster, node_id):
+    """Return a list that gets each key that the node drops from now on."""
+    store, dropped = cluster.node(node_id).store, []
+    drop_value = store.drop_value
+    store.drop_value = lambda slot, key: dropped.append(key) or drop_value(slot, key)
+    return dropped
+
+
+def until_removed(cluster, *away):
+    rest = [node_id for node_id in cluster.hosts if node_id not in away]
+    cluster.until(lambda: cluster.is_serving(rest) and cluster.node(rest[0]).record.step == "settled")
+
+
+def sleep_until_removed(cluster, *sleepers):
+    for node_id in sleepers:
+        cluster.stop(node_id)
+    until_removed(cluster, *sleepers)
+
+
+def delete_and_forget(cluster, keys=DELETED, by="n2"):
+    write(cluster, keys, by=by, is_deletion=True)
+    for number in range(len(cluster.hosts) - 2):
+        write(cluster, [b"many/%d/%d" % (number, more) for more in range(150)], by=by, is_deletion=True)
+    forget_deletions(cluster, by)
+
+
+def until_whole(cluster):
+    nodes = [cluster.node(node_id) for node_id in cluster.hosts]
+    cluster.until(lambda: cluster.is_serving(cluster.hosts) and all(node.record.step == "settled" for node in nodes))
+    cluster.until(lambda: all(node.stale_check.stage == "over" for node in nodes), within_s=2)
+
+
+def wake(cluster, *sleepers):
+    for node_id in sleepers:
+        cluster.resume(node_id)
+    cluster.wait(0.1)
+    until_whole(cluster)
+
+
+# --- a node that was removed during its pause -----------------------------------------------------------
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "no etcd"])
+@pytest.mark.parametrize(("nodes", "replicas"), [(3, 3), (5, 3), (2, 2), (4, 2), (5, 5)])
+def test_deleted_keys_stay_deleted_and_no_other_value_is_dropped(nodes, replicas, has_etcd):
+    cluster = cluster_of(nodes, replicas=replicas, has_etcd=has_etcd)
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    dropped = drops_at(cluster, "n1")
+    wake(cluster, "n1")
+    assert set(dropped) <= set(DELETED)
+    assert found(cluster, DELETED + KEPT) == KEPT
+    assert any("n1 note values-dropped" in line for line in cluster.log)
+
+
+def test_a_sole_copy_goes_only_in_a_slot_where_a_version_from_the_pause_was_forgotten():
+    cluster = cluster_of()
+    write(cluster, [b"{%b}older" % ELSEWHERE], is_deletion=True)
+    cluster.wait(1)
+    leave_only_at(cluster, [SOLE, ELSEWHERE], "n1")
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    assert cluster.node("n2").store.forgotten.slots_since(1) >> key_slot(ELSEWHERE) & 1
+    wake(cluster, "n1")
+    assert found(cluster, [SOLE, ELSEWHERE]) == [ELSEWHERE]
+
+
+def test_a_value_that_one_other_owner_has_is_not_dropped():
+    cluster = cluster_of()
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    leave_only_at(cluster, [SOLE], "n1", "n3")
+    dropped = drops_at(cluster, "n1")
+    wake(cluster, "n1")
+    assert set(dropped) == set(DELETED)
+
+
+@pytest.mark.parametrize("keeps_place", [True, False], ids=["same place", "new place"])
+def test_an_owner_that_has_restarted_is_a_witness_only_in_its_old_place(keeps_place):
+    cluster = cluster_of(shutdown_delay=0.1)
+    leave_only_at(cluster, [ELSEWHERE], "n1")
+    sleep_until_removed(cluster, "n1")
+    if not keeps_place:
+        cluster.leave("n2")
+        cluster.until(lambda: not cluster.is_running("n2"))
+    cluster.restart("n2")
+    cluster.wait(0.1)
+    until_removed(cluster, "n1")
+    wake(cluster, "n1")
+    assert found(cluster, [ELSEWHERE, *KEPT]) == [ELSEWHERE] * (not keeps_place) + KEPT
+
+
+@pytest.mark.nightly
+def test_owners_that_were_all_removed_in_turn_merge_their_values():
+    cluster = cluster_of()
+    leave_only_at(cluster, [SOLE], "n1")
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    for node_id, other in (("n2", "n3"), ("n3", "n2")):
+        cluster.stop(node_id)
+        cluster.until(lambda other=other: cluster.is_serving([other]))
+        cluster.resume(node_id)
+        cluster.until(lambda: cluster.is_serving(["n2", "n3"]) and cluster.node("n2").record.step == "settled")
+    wake(cluster, "n1")
+    assert found(cluster, [SOLE]) == [SOLE]
+
+
+def test_a_slot_that_has_gone_to_a_new_node_keeps_no_older_value_during_the_join():
+    cluster = cluster_of()
+    sleep_until_removed(cluster, "n1")
+    cluster.start("n4")
+    until_removed(cluster, "n1")
+    cluster.copy_s = 5.0
+    cluster.resume("n1")
+    node = cluster.node("n1")
+    cluster.until(lambda: node.stale_check.stage == "catching up")
+    owned = [key for key in DELETED + KEPT if "n1" in node.ring.owners(key_slot(key))]
+    assert [key for key in DELETED + KEPT if node.store.stored(key_slot(key), key)] == owned != DELETED + KEPT
+
+
+def test_deletions_that_are_forgotten_while_the_node_catches_up_stay_deleted():
+    cluster = cluster_of()
+    sleep_until_removed(cluster, "n1")
+    write(cluster, DELETED, is_deletion=True)
+    send = cluster._send
+    cluster._send = lambda caller, call: call.operation == Operation.PULL_RANGES or send(caller, call)
+    cluster.resume("n1")
+    cluster.until(lambda: cluster.node("n1").stale_check.stage == "catching up")
+    forget_deletions(cluster, "n2")
+    cluster._send = send
+    until_whole(cluster)
+    assert found(cluster, DELETED + KEPT) == KEPT
+
+
+@pytest.mark.nightly
+def test_pages_of_many_long_keys_and_large_collections_are_compared(monkeypatch):
+    cluster = cluster_of(memory=3 << 20, packed_max=1, redis="6379")
+    crowded = [b"{one slot}%d" % number for number in range(2 * stale_check.PAGE_KEYS_MAX)]
+    long = [b"{one slot}%d" % number + b"k" * 16000 for number in range(50)]
+    hashes = [b"hash-%d" % number for number in range(4)]
+    write(cluster, crowded + long, quorum="all")
+    for key in hashes:
+        assert not cluster.ask("n2", request_for(key, [[b"hset", key, b"a", b"1", b"b", b"2"]], 1 << 20)).failure
+    cluster.wait(1)
+    sizes, send = [], cluster._send
+
+    def measure(caller, call):
+        if call.operation == Operation.CHECK_KEYS:
+            sizes.append(sum(map(len, call.arguments[0])))
+        send(caller, call)
+
+    monkeypatch.setattr(cluster, "_send", measure)
+    sleep_until_removed(cluster, "n1")
+    everything = crowded + long + hashes
+    write(cluster, everything[::2], is_deletion=True)
+    write(cluster, [b"many/%d" % number for number in range(3500)], is_deletion=True)
+    wake(cluster, "n1")
+    store = cluster.node("n1").store
+    assert [key for key in everything if store.values.get(key_slot(key), key)] == everything[1::2]
+    assert stale_check.PAGE_BYTES_MAX / 2 < max(sizes) < stale_check.PAGE_BYTES_MAX + len(long[-1])
+    store.check_invariants()
+
+
+@pytest.mark.nightly(but=["older version"])
+@pytest.mark.parametrize(
+    "options", [{"replicas": 1}, {"version_max": features.STALE_CHECK - 1}], ids=["one replica", "older version"]
+)
+def test_a_node_keeps_all_its_values_with(options):
+    cluster = cluster_of(**options)
+    own = [key for key in DELETED if "n1" in cluster.node("n1").ring.owners(key_slot(key))]
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    wake(cluster, "n1")
+    assert found(cluster, DELETED) == own != []
+
+
+# --- a node that has kept its place ---------------------------------------------------------------------
+
+
+def sleep_through_deletions_without_etcd(cluster):
+    cluster.switch_etcd(is_up=False)
+    cluster.stop("n1")
+    cluster.wait(2)
+    delete_and_forget(cluster)
+    cluster.wait(2)
+
+
+def test_a_node_that_has_kept_its_place_returns_no_deleted_value_even_in_its_first_reads():
+    cluster = cluster_of(hint_window=0.5)
+    leave_only_at(cluster, [SOLE], "n1", "n3")
+    sleep_through_deletions_without_etcd(cluster)
+    send = cluster._send
+    cluster._send = lambda caller, call: call.operation == Operation.CHECK_KEYS or send(caller, call)
+    cluster.resume("n1")
+    cluster.wait(0.3)
+    assert found(cluster, DELETED + KEPT, quorum=None) == KEPT
+    node = cluster.node("n1")
+    assert node.stale_check.stage == "only round"
+    for operation, request in ((Operation.FETCH, Fetch((SOLE,))), (Operation.COMPARE, Compare("n2", 0, 1, b""))):
+        status, _ = node.serve_peer(operation, request.encode(), node.view.version, cluster.instant())
+        assert status == Status.UNCONFIRMED
+
+
+@pytest.mark.nightly(but=["nothing"])
+@pytest.mark.parametrize("obstacle", ["nothing", "silence", "an eviction"])
+def test_a_node_that_has_kept_its_place_drops_only_what_all_other_owners_lack(obstacle):
+    cluster = cluster_of(hint_window=0.5)
+    leave_only_at(cluster, [SOLE], "n1", "n3")
+    sleep_through_deletions_without_etcd(cluster)
+    if obstacle == "silence":
+        cluster.stop("n3")
+    elif obstacle == "an eviction":
+        cluster.node("n3").store.lose(key_slot(SOLE), SOLE)
+    cluster.resume("n1")
+    cluster.wait(stale_check.SILENCE_MAX_S + 0.1)
+    node = cluster.node("n1")
+    held = [key for key in (*DELETED, SOLE) if node.store.values.get(key_slot(key), key)]
+    assert (node.stale_check.stage, held) == ("over", [SOLE] if obstacle == "nothing" else [*DELETED, SOLE])
+
+
+@pytest.mark.nightly
+def test_owners_that_have_restarted_meanwhile_fetch_no_deleted_value():
+    cluster = cluster_of(state_dir="state", shutdown_delay=0.3, drain_timeout=6.0)
+    sleep_through_deletions_without_etcd(cluster)
+    stop_and_save(cluster, "n2", "n3")
+    cluster.switch_etcd(is_up=True)
+    cluster.resume("n1")
+    cluster.wait(5)
+    start_and_sync(cluster, "n2", "n3")
+    assert found(cluster, DELETED + KEPT) == KEPT
+
+
+# --- a node that was cut off ----------------------------------------------------------------------------
+
+
+def heal(cluster):
+    cluster.heal()
+    cluster.wait(0.1)
+    until_whole(cluster)
+
+
+@pytest.mark.nightly(but=["without etcd"])
+@pytest.mark.parametrize("reaches_etcd", [False, True], ids=["without etcd", "with etcd"])
+def test_a_node_that_was_cut_off_keeps_only_what_it_has_written_since(reaches_etcd):
+    cluster = cluster_of()
+    leave_only_at(cluster, [SOLE])
+    cluster.split("n1")
+    cluster.cut_etcd(*["n1"] * (not reaches_etcd))
+    node, now_ms = cluster.node("n1"), cluster.instant().unix_ms
+    node.store.apply(key_slot(SOLE), SOLE, pack_record(node.clock.stamp(now_ms), b"during the cut"), now_ms)
+    until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    heal(cluster)
+    assert found(cluster, DELETED + KEPT) == KEPT
+    assert record_value(cluster.ask("n2", ReadRequest(SOLE, "all")).record) == b"during the cut"
+
+
+def test_a_split_brain_loses_no_key_of_the_slots_that_were_reported():
+    cluster = cluster_of(5)
+    ring, majority = cluster.node("n1").ring, node_ids(3)
+    names = (b"key-%d" % number for number in count())
+    keys = [*islice((key for key in names if len({*ring.owners(key_slot(key))} - {*majority}) == 1), 8)]
+    write(cluster, keys, quorum="all")
+    leave_only_at(cluster, keys, *majority)
+    cluster.wait(2)
+    cluster.split(*majority)
+    cluster.cut_etcd(*majority)
+    until_removed(cluster, *majority)
+    delete_and_forget(cluster, [b"{%b}other" % key for key in keys], by="n4")
+    heal(cluster)
+    assert found(cluster, keys + KEPT) == keys + KEPT

@@ -1,0 +1,20 @@
+"""The values that a node withholds from reads, because it has yet to check them after an outage."""
+
+from __future__ import annotations
+
+from zephyr.protocol.model import Version
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone
+
+
+class Doubt:
+    """The values of some slots below a version. `zephyr.replication.repair.stale_check` sets and lifts it."""
+
+    def __init__(self) -> None:
+        self.slots: set[int] = set()
+        self.before: Version = b""
+
+    def covers(self, slot: int, record: bytes | None) -> bool:
+        """Return whether a record is a value in doubt."""
+        if not record or slot not in self.slots:
+            return False
+        return record[:VERSION_BYTES] < self.before and not record_is_tombstone(record)

@@ -1,0 +1,345 @@
+"""After an outage, a node checks its older values against the other owners, and drops those that are stale.
+
+`zephyr.membership.outages` says when, and `zephyr.replication.repair.stale_evidence` has the rules. A *round* first
+asks each member in which slots it has forgotten. Only there are the keys compared, page by page, so a round normally
+takes one round trip. Until the check is over, the older values count for no read, and take part in no repair.
+
+    stage         the node                              goes on when
+    out           has lost its place                    it has a new one
+    first round   gives nobody a page                   all members have answered
+    catching up   fetches its slots                     it is in sync
+    last round    asks members that are in sync too     all have answered; the check is then over
+    only round    has kept its place, and gives no page all have answered, or one shows that nothing can be dropped
+
+The last round is needed because the others go on forgetting until this node has fetched their tombstones. None of these
+stages costs a request, because the ring change that gives the node its place waits for them. The only round could, so
+the node gives it up once a member has answered and `SILENCE_MAX_S` pass without progress.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container
+from functools import partial
+from math import inf
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+from msgspec import ValidationError
+
+from zephyr.config import SLOTS
+from zephyr.protocol import features
+from zephyr.protocol.events import Effect, PeerAnswered
+from zephyr.protocol.keys import Key
+from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
+from zephyr.protocol.model import Instant, NodeId, RingVersion, Version
+from zephyr.protocol.operations import AskForgotten, CheckKeys, ForgottenSlots, Message, Refusal, Vouched
+from zephyr.protocol.peer import Status
+from zephyr.replication.pacing import RESTORE, PacedCaller
+from zephyr.replication.repair.rebalancing import Rebalancing
+from zephyr.replication.repair.restore import Restore
+from zephyr.replication.repair.stale_evidence import ABSENT, KNOWN, has_evicted, is_enough, tell_of_keys
+from zephyr.replication.repair.transfer import TransferContext
+from zephyr.ring.outage import Outage
+from zephyr.ring.record import RingRecord
+from zephyr.store.ranges import POSITIONS, range_positions
+from zephyr.store.record import VERSION_BYTES, version_after
+
+SILENCE_MAX_S: Final = 1.0
+SLICE_STEPS: Final = 1024
+"""A slice ends with the range in which it has seen so many entries and ranges."""
+_ALL_SLOTS: Final = (1 << SLOTS) - 1
+
+Stage: TypeAlias = Literal["over", "out", "first round", "catching up", "last round", "only round"]
+
+
+class _Value:
+    """An older value, and what the other owners have said of its key."""
+
+    def __init__(self, slot: int, key: Key, version: Version, owners: list[NodeId]) -> None:
+        self.slot = slot
+        self.key = key
+        self.version = version
+        self.owners = owners
+        self.is_known = False
+        self.witnesses = 0
+
+
+class _Question(NamedTuple):
+    """A call to one member, which is repeated until it is answered."""
+
+    caller: PacedCaller
+    request: Message
+    values: list[_Value]
+
+
+class _Round:
+    """The progress of one round."""
+
+    def __init__(self) -> None:
+        self.questions: dict[NodeId, _Question] = {}
+        self.forgotten: dict[NodeId, bytes] = {}
+        """Each member that has kept its place, and has forgotten anywhere -> a bit for each slot."""
+        self.slot = self.position = 0
+        """Where the search for older values goes on."""
+        self.found: deque[_Value] = deque()
+        self.page: list[_Value] = []
+        self.gives_up_s = inf
+
+    def has_forgotten(self, node_id: NodeId, slot: int) -> bool:
+        """Return whether a member that has kept its place has forgotten in a slot."""
+        bits = self.forgotten.get(node_id)
+        return bits is not None and bits[slot >> 3] >> (slot & 7) & 1 == 1
+
+
+class StaleCheck:
+    """Runs this node's check, and answers those of its peers."""
+
+    def __init__(
+        self, node_id: NodeId, transfers: TransferContext, rebalancing: Rebalancing, restore: Restore, now: Instant
+    ) -> None:
+        self.stage: Stage = "over"
+        self._dropped = 0
+        self._id = node_id
+        self._transfers = transfers
+        self._store = transfers.store
+        self._doubt = transfers.doubt
+        self._rebalancing = rebalancing
+        self._restore = restore
+        self._started_unix_ms = now.unix_ms
+        self._outage: Outage | None = None
+        self._record: RingRecord | None = None
+        """That of the ring in use."""
+        self._round: _Round | None = None
+
+    # --- state for other modules ----------------------------------------------------------------------
+
+    @property
+    def withholds_pages(self) -> bool:
+        """Whether no peer may fetch slots. Afterwards it must, because the last round waits until it is in sync."""
+        return self.stage in ("out", "first round", "only round")
+
+    @property
+    def holds_up_ring(self) -> bool:
+        """Whether the ring change that gives this node its place must wait."""
+        return self.stage in ("first round", "catching up", "last round")
+
+    @property
+    def has_slices(self) -> bool:
+        """Whether `search` has work."""
+        return self._round is not None and not self._round.questions and not self._round.page
+
+    def take_dropped(self) -> int:
+        """Return how many values a check has dropped, once, when it is over."""
+        count = self._dropped if self.stage == "over" else 0
+        self._dropped -= count
+        return count
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        round_ = self._round
+        if round_ is None:
+            return inf
+        return min([round_.gives_up_s, *[question.caller.due_s for question in round_.questions.values()]])
+
+    # --- the stages -----------------------------------------------------------------------------------
+
+    def begin(self, outage: Outage) -> None:
+        """Begin a check, unless it cannot find anything. One that is under way begins again."""
+        if self._outage is not None:
+            outage = self._outage.joined(outage)
+        holders = outage.record.holders
+        may_be_outvoted = min(holders.config.replicas, len(holders.places)) > 2 and not has_evicted(self._store)
+        is_possible = holders.config.replicas > 1 and self._transfers.cluster_version.has(features.STALE_CHECK)
+        if is_possible and (outage.has_lost_place or may_be_outvoted):
+            self.stage = "out" if outage.has_lost_place else "only round"
+            self._outage, self._round = outage, None
+            self._doubt.before = version_after(outage.doubted_unix_ms)
+            self._doubt.slots.update(range(SLOTS))
+
+    def ring_changed(self, record: RingRecord) -> None:
+        """Follow a new ring."""
+        self._record = record
+
+    def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
+        """Go on to the next stage if this one is done, and send the calls that are due."""
+        outage, record = self._outage, self._record
+        if outage is None or record is None:
+            return []
+        self._advance(outage, record, now)
+        round_ = self._round
+        if round_ is None:
+            return []
+        effects: list[Effect] = []
+        for node_id, question in list(round_.questions.items()):
+            if record.owner_place(node_id) is None:
+                del round_.questions[node_id]
+            elif node_id not in living:
+                question.caller.put_off(now)
+            elif question.caller.is_due(now):
+                take = partial(self._take_answer, round_, node_id)
+                effects.append(question.caller.call(node_id, question.request, take, now))
+        if round_.page and not round_.questions:
+            self._decide_page(round_, outage)
+        return effects
+
+    def _advance(self, outage: Outage, record: RingRecord, now: Instant) -> None:
+        has_new_place = record.owner_place(self._id) is not None and not outage.has_stayed(self._id, record)
+        if self.stage == "only round":
+            have_all_stayed = all(outage.has_stayed(node_id, record) for node_id in outage.record.holder_ids)
+            if not have_all_stayed or (self._round is not None and now.monotonic_s >= self._round.gives_up_s):
+                self._end()
+            elif self._round is None:
+                self._begin_round(outage, record)
+        elif not has_new_place:
+            self.stage, self._round = "out", None
+        elif self.stage == "out" or (self.stage == "catching up" and self._rebalancing.is_done):
+            self.stage = "first round" if self.stage == "out" else "last round"
+            self._begin_round(outage, record)
+
+    def _begin_round(self, outage: Outage, record: RingRecord) -> None:
+        self._round = round_ = _Round()
+        if outage.has_lost_place:
+            self._drop_unowned()
+        request = AskForgotten(outage.since_unix_ms, self.stage == "last round", not outage.is_pause)
+        for node_id in dict.fromkeys((*record.holder_ids, *record.ids)):
+            if node_id != self._id and outage.has_stayed(node_id, record):
+                round_.questions[node_id] = _Question(PacedCaller(self._transfers.calls, RESTORE), request, [])
+
+    def _drop_unowned(self) -> None:
+        """Drop the older values of the slots that have gone to other nodes, as the cleanup will once the ring settles.
+
+        No round checks them, and a further change of the ring could give them back before that.
+        """
+        slots = set(self._store.occupied_slots())
+        for ring in self._rebalancing.rings:
+            slots.difference_update(ring.slots_of(self._id))
+        if slots:
+            self._transfers.drop.begin(slots, self._doubt.before)
+
+    def _end_round(self) -> None:
+        if self.stage == "first round":
+            self.stage, self._round = "catching up", None
+        else:
+            self._end()
+
+    def _end(self) -> None:
+        self.stage, self._outage, self._round = "over", None, None
+        self._doubt.slots.clear()
+
+    # --- a round --------------------------------------------------------------------------------------
+
+    def search(self) -> None:
+        """Do one time slice: look for older values in the forgotten slots, and prepare the next page."""
+        round_, outage = self._round, self._outage
+        if round_ is None or outage is None or not self.has_slices:
+            return
+        steps = 0
+        while round_.forgotten and round_.slot < SLOTS and steps < SLICE_STEPS and len(round_.found) < PAGE_KEYS_MAX:
+            steps += 1 + self._search_range(round_, outage)
+        is_searched = not round_.forgotten or round_.slot == SLOTS
+        if len(round_.found) >= PAGE_KEYS_MAX or (is_searched and round_.found):
+            self._prepare_page(round_)
+        elif is_searched:
+            self._end_round()
+
+    def _search_range(self, round_: _Round, outage: Outage) -> int:
+        """Note the older values of the next range, if its slot can have stale ones. Return the entries seen."""
+        store, slot = self._store, round_.slot
+        owners = list(self._rebalancing.others(slot)) if store.size(slot) and self._rebalancing.owns(slot) else []
+        forgetful = sum([round_.has_forgotten(node_id, slot) for node_id in owners])
+        entries: dict[Key, bytes] = {}
+        end = POSITIONS
+        if is_enough(forgetful, len(owners), has_lost_place=outage.has_lost_place):
+            leaf = store.leaf_at(slot, round_.position)
+            entries, end = store.entries(leaf), range_positions(leaf)[1]
+        for key, record in entries.items():
+            if self._doubt.covers(slot, record):
+                round_.found.append(_Value(slot, key, record[:VERSION_BYTES], owners))
+        round_.slot, round_.position = (slot, end) if end < POSITIONS else (slot + 1, 0)
+        return len(entries)
+
+    def _prepare_page(self, round_: _Round) -> None:
+        asked: dict[NodeId, list[_Value]] = {}
+        size_bytes = 0
+        while round_.found and len(round_.page) < PAGE_KEYS_MAX and size_bytes < PAGE_BYTES_MAX:
+            value = round_.found.popleft()
+            round_.page.append(value)
+            size_bytes += len(value.key) + VERSION_BYTES
+            for node_id in value.owners:
+                asked.setdefault(node_id, []).append(value)
+        for node_id, values in asked.items():
+            request = CheckKeys(tuple([value.key for value in values]), b"".join([value.version for value in values]))
+            round_.questions[node_id] = _Question(PacedCaller(self._transfers.calls, RESTORE), request, values)
+
+    def _take_answer(self, round_: _Round, node_id: NodeId, event: PeerAnswered, now: Instant) -> None:
+        question = round_.questions.get(node_id)
+        if round_ is not self._round or question is None:
+            return
+        if self.stage == "only round" and event.status in (Status.OK, Status.UNCONFIRMED):
+            due_s = now.monotonic_s + SILENCE_MAX_S
+            round_.gives_up_s = due_s if event.status == Status.OK else min(round_.gives_up_s, due_s)
+        if event.status != Status.OK:
+            return
+        if question.values:
+            self._take_statements(round_, node_id, question.values, Vouched.decode(event.payload).statements)
+        else:
+            self._take_forgotten(round_, node_id, ForgottenSlots.decode(event.payload))
+        del round_.questions[node_id]
+        self._transfers.progress += 1
+
+    def _take_forgotten(self, round_: _Round, node_id: NodeId, reply: ForgottenSlots) -> None:
+        if len(reply.slots) not in (0, SLOTS // 8):
+            raise ValidationError("a bit for each slot")
+        if reply.slots:
+            round_.forgotten[node_id] = reply.slots
+        if self.stage == "only round" and (reply.has_evicted or not reply.slots):
+            self._end()
+
+    def _take_statements(self, round_: _Round, node_id: NodeId, values: list[_Value], statements: bytes) -> None:
+        if len(statements) != len(values):
+            raise ValidationError("a statement for each key")
+        for number, value in enumerate(values):
+            value.is_known = value.is_known or statements[number] == KNOWN
+            value.witnesses += statements[number] == ABSENT and round_.has_forgotten(node_id, value.slot)
+
+    def _decide_page(self, round_: _Round, outage: Outage) -> None:
+        store, copies = self._store, self._rebalancing.audit.copies
+        for value in round_.page:
+            is_shown = is_enough(value.witnesses, len(value.owners), has_lost_place=outage.has_lost_place)
+            is_unchanged = (store.stored(value.slot, value.key) or b"")[:VERSION_BYTES] == value.version
+            if is_shown and is_unchanged and not value.is_known:
+                store.drop_value(value.slot, value.key)
+                self._dropped += 1
+                if outage.has_lost_place and not copies.is_audited(value.slot):
+                    copies.forget([value.slot])  # It must not seem to have come back with data that was lost.
+        round_.page = []
+
+    # --- replies to peers -----------------------------------------------------------------------------
+
+    def serve_forgotten(self, request: AskForgotten, version: RingVersion, _now: Instant) -> ForgottenSlots | Refusal:
+        """Tell a node that has missed writes in which slots this one has forgotten."""
+        if refusal := self._objection(version, awaits_sync=request.awaits_sync):
+            return refusal
+        store, audit, since_ms = self._store, self._rebalancing.audit, request.since_unix_ms
+        slots = _ALL_SLOTS if self._started_unix_ms > since_ms else store.forgotten.slots_since(since_ms)
+        if request.spares_losses:
+            slots = slots if audit.is_idle else 0
+            for report in audit.log.reports:
+                slots &= ~report.affected
+        return ForgottenSlots(slots.to_bytes(SLOTS // 8, "little") if slots else b"", has_evicted(store))
+
+    def serve_keys(self, request: CheckKeys, version: RingVersion, now: Instant) -> Vouched | Refusal:
+        """Tell it which of its keys this one knows. Raises ValidationError."""
+        unix_ms = self._transfers.clock.now_unix_ms(now.unix_ms)
+        refusal = self._objection(version, awaits_sync=False)
+        return refusal or tell_of_keys(request, self._store, self._rebalancing.is_whole, unix_ms)
+
+    def _objection(self, version: RingVersion, *, awaits_sync: bool) -> Refusal | None:
+        """A caller with an older ring may have lost its place, and must learn so. A state file may have its keys."""
+        if version < self._rebalancing.version:
+            return Refusal(Status.OTHER_RING, (self._rebalancing.version,))
+        if self._record is None or self._restore.pages_left:
+            return Refusal(Status.OVERLOADED, ("has yet to learn the ring, or to check its state file",))
+        if self._restore.is_waiting or (awaits_sync and not self._rebalancing.is_done):
+            return Refusal(Status.UNCONFIRMED, ("still catching up",))
+        return None

@@ -1,0 +1,61 @@
+"""The rules by which a node that has missed writes finds the values whose deletion the other owners have forgotten.
+
+Tombstones and ghosts normally reach such a node by repair. But their memory is limited, so the others may no longer
+have them, and the node's old value would then be the only version of its key. It would return.
+
+An owner has *forgotten* in a slot if it has dropped a ghost there that is from the outage or later, or if it has
+restarted since the outage began. It is a *witness* if it has also kept its place throughout, and holds the slot whole.
+
+    this node has     an older value is stale if no other owner knows its key, and
+    lost its place    any other owner is a witness. The value may instead be the last copy of a full cache's cold key,
+                      but a miss is better than a stale value
+    kept its place    all other owners are witnesses, and nobody has evicted. Then no majority can have acknowledged the
+                      value as the key's last write, so nothing is lost
+
+An owner that is silent is no witness. Nor is one that has lost its place too, so such owners merge their values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import ValidationError
+
+from zephyr.protocol.operations import CheckKeys, Vouched
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone
+from zephyr.store.store import Store
+
+# What an owner says of a key, in one byte.
+UNSURE: Final = 0
+KNOWN: Final = 1
+"""It has a value of the key, or a tombstone or ghost that is at least as new. Repair then settles the matter."""
+ABSENT: Final = 2
+"""It holds the slot whole, and knows nothing of the key."""
+
+
+def is_enough(witnesses: int, other_owners: int, *, has_lost_place: bool) -> bool:
+    """Return whether so many witnesses show that a value is stale, if no owner knows its key."""
+    return witnesses > 0 and (has_lost_place or witnesses == other_owners)
+
+
+def has_evicted(store: Store) -> bool:
+    """Return whether memory may be why a store lacks a key. A full one may have evicted before its restart."""
+    return store.evictions > 0 or store.refused > 0 or store.is_nearly_full
+
+
+def tell_of_keys(request: CheckKeys, store: Store, is_whole: Callable[[int], bool], now_unix_ms: int) -> Vouched:
+    """Answer a node that checks its values. Raises ValidationError."""
+    keys, versions = request.keys, request.versions
+    if len(versions) != len(keys) * VERSION_BYTES:
+        raise ValidationError("a version for each key")
+    statements: list[int] = []
+    for number, key in enumerate(keys):
+        slot, version = key_slot(key), versions[number * VERSION_BYTES : (number + 1) * VERSION_BYTES]
+        record, mark = store.current(slot, key, now_unix_ms)
+        if (record[:VERSION_BYTES] if record else mark) >= version or (record and not record_is_tombstone(record)):
+            statements.append(KNOWN)
+        else:
+            statements.append(ABSENT if is_whole(slot) else UNSURE)
+    return Vouched(bytes(statements))

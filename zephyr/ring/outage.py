@@ -1,0 +1,35 @@
+"""A time in which a member has missed writes, with the ring record from before it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zephyr.protocol.model import NodeId
+from zephyr.ring.record import RingRecord
+
+
+class Outage(NamedTuple):
+    """A pause or a cut of this node. Its bounds allow for the differences between clocks."""
+
+    since_unix_ms: int
+    """No missed write has an older version."""
+    doubted_unix_ms: int
+    """Values are in doubt up to this time. None of them was written after a pause, or during a cut."""
+    record: RingRecord
+    """The last one before it."""
+    is_pause: bool
+    has_lost_place: bool = False
+
+    def has_stayed(self, node_id: NodeId, record: RingRecord) -> bool:
+        """Return whether a member has kept its place from before the outage until this record."""
+        before, place = self.record.owner_place(node_id), record.owner_place(node_id)
+        is_same_cluster = record.created_unix_ms == self.record.created_unix_ms
+        return is_same_cluster and before is not None and place is not None and place.since == before.since
+
+    def joined(self, later: Outage) -> Outage:
+        """Return one outage for this one and a later one."""
+        return self._replace(
+            doubted_unix_ms=max(self.doubted_unix_ms, later.doubted_unix_ms),
+            is_pause=self.is_pause and later.is_pause,
+            has_lost_place=self.has_lost_place or later.has_lost_place,
+        )
