@@ -395,6 +395,7 @@ def test_one_kill_excuses_a_loss_only_if_the_ring_had_one_member():
     lone, kill = [*settled("n1", owners=("n1",)), *settled("n1", at_s=3.0)], Fault("kill", ("n1",), 4, 5)
     verdict = Story().add(*lone, kill).put("a", 0).kept(n1=None).judged("acknowledged-lost")
     assert (verdict.colour, verdict.unknown) == ("unknown", 1)
+    assert Story().add(*lone, kill._replace(nodes=("n2",))).put("a", 0).kept(n1=None).is_red("acknowledged-lost")
     assert Story().add(*lone).put("a", 0).kept(n1=None).is_red("acknowledged-lost")
     assert Story().add(*lone, Recovered(3.5), kill).put("a", 0).kept(n1=None).is_red("acknowledged-lost")
 

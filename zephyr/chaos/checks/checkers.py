@@ -144,7 +144,7 @@ class Facts:
         """Periods without a stable ring, sorted and disjoint."""
         self.losses = _losses(history, changes)
         """When each node has lost its data, or its place in the ring. They are sorted."""
-        self._lone = Periods(_lone_rings(history))
+        self._lone = _lone_members(history)
         self.eras_s = self.eras_of(self.losses)
         """Moments at which more replicas were lost than the promises allow."""
         self.faults = fault_periods(history)
@@ -281,18 +281,19 @@ def _waves(changes: list[_Change], settle_s: float) -> list[tuple[float, float]]
     return spans + list(waves.values())
 
 
-def _lone_rings(history: History) -> list[tuple[float, float]]:
-    """Return the periods in which a node's ring had a single member, from the first request on."""
+def _lone_members(history: History) -> dict[NodeId, Periods]:
+    """Return the periods in which each node was the only member of its ring, from the first request on."""
     firsts_s = [item.invoked_s for item in history.operations[:1]] + [item.invoked_s for item in history.calls[:1]]
-    first_s = min(firsts_s, default=inf)
-    spans = []
+    spans: dict[NodeId, list[tuple[float, float]]] = defaultdict(list)
     since_s: dict[NodeId, float] = {}
     for sample in history.samples:
-        if len(sample.owners) == 1:
+        if sample.owners == (sample.node,):
             since_s.setdefault(sample.node, sample.at_s)
-        elif sample.owners and sample.node in since_s:
-            spans.append((since_s.pop(sample.node), sample.at_s))
-    return [span for span in spans if span[1] > first_s] + [(from_s, inf) for from_s in since_s.values()]
+        elif sample.owners and (from_s := since_s.pop(sample.node, inf)) < inf and sample.at_s > min(firsts_s or [inf]):
+            spans[sample.node].append((from_s, sample.at_s))
+    for node, from_s in since_s.items():
+        spans[node].append((from_s, inf))
+    return {node: Periods(periods) for node, periods in spans.items()}
 
 
 def _divided(history: History) -> list[tuple[float, float]]:
@@ -348,10 +349,12 @@ def _losses(history: History, changes: list[_Change]) -> list[tuple[float, NodeI
     return sorted(losses)
 
 
-def eras(history: History, losses: list[tuple[float, NodeId]], replicas: int, lone_rings: Periods) -> list[float]:
+def eras(
+    history: History, losses: list[tuple[float, NodeId]], replicas: int, lone: dict[NodeId, Periods]
+) -> list[float]:
     """Return the moments at which so many replicas were lost that a key may hold anything.
 
-    The count restarts when all replicas are in sync again.
+    The count restarts when all replicas are in sync again. `lone` says when a node has had the only replica.
     """
     recovered_s = [item.at_s for item in history.recoveries]
     eras_s = []
@@ -361,8 +364,8 @@ def eras(history: History, losses: list[tuple[float, NodeId]], replicas: int, lo
         if bisect_right(recovered_s, at_s) != epoch:
             epoch, lost = bisect_right(recovered_s, at_s), {}
         lost[node] = True
-        owners = 1 if lone_rings.touch(recovered_s[epoch - 1] if epoch else -inf, at_s) else replicas
-        if allows_anything(facts_of_unseen_copies(len(lost), owners)):
+        was_alone = node in lone and lone[node].touch(recovered_s[epoch - 1] if epoch else -inf, at_s)
+        if allows_anything(facts_of_unseen_copies(len(lost), 1 if was_alone else replicas)):
             eras_s.append(at_s)
             lost = {}
     return eras_s
