@@ -270,10 +270,7 @@ VERSION_8 = {
 PAYLOAD = at_once(dump(Draft(UnpackedEntry(b"v"), 0, 1)))
 TYPED = [RESTORE_TYPED, KEY, b"%d" % EXPIRY_MS, PAYLOAD, b"absttl", b"replace", b"text/html"]
 VERSION_9 = {
-    "forgotten": (
-        op.AskForgotten(NOW_MS, awaits_sync=True, spares_losses=False),
-        op.ForgottenSlots(b"\5\0", has_evicted=True),
-    ),
+    "forgotten": (op.AskForgotten(NOW_MS, awaits_sync=True, outage="pause"), op.ForgottenSlots(b"\5\0")),
     "check keys": (op.CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), op.Vouched(b"\1\2")),
     "restore with a content type": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([TYPED]), b"", None, 0, None, 1500),

@@ -7,7 +7,7 @@ import pytest
 from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
 from tests.support.simulation.restarts import forget_deletions, start_and_sync, stop_and_save
 from zephyr.protocol import features
-from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.protocol.model import ReadRequest, ScanCursor, ScanRequest, WriteRequest
 from zephyr.protocol.operations import Compare, Fetch
 from zephyr.protocol.peer import Operation, Status
 from zephyr.redis.requests import request_for
@@ -158,6 +158,38 @@ def test_owners_that_were_all_removed_in_turn_merge_their_values():
     assert found(cluster, [SOLE]) == [SOLE]
 
 
+def test_owners_that_were_paused_together_lose_nothing_by_the_restart_of_their_successor():
+    cluster = cluster_of(5, replicas=2, memory=1 << 20)
+    ring, names = cluster.node("n1").ring, (b"key-%d" % number for number in range(400))
+    keys = [key for key in names if {*ring.owners(key_slot(key))} == {"n1", "n2"}]
+    write(cluster, keys, quorum="all")
+    sleep_until_removed(cluster, "n1", "n2")
+    cluster.restart("n3")
+    cluster.wait(1)
+    until_removed(cluster, "n1", "n2")
+    cluster.resume("n1")
+    cluster.wait(3)
+    wake(cluster, "n2")
+    assert found(cluster, keys) == keys != []
+
+
+def test_hints_from_before_the_pause_bring_no_deleted_value_to_a_restarted_owner():
+    cluster = cluster_of()
+    cluster.tcp_stalled = {"n3": True}
+    write(cluster, DELETED, by="n1")
+    cluster.wait(2.5)
+    assert cluster.node("n1").hints.pending
+    cluster.stop("n1")
+    cluster.tcp_stalled = {}
+    until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    cluster.restart("n3")
+    cluster.wait(1)
+    wake(cluster, "n1")
+    cluster.until(lambda: not cluster.node("n1").hints.pending)
+    assert found(cluster, DELETED) == []
+
+
 def test_a_slot_that_has_gone_to_a_new_node_keeps_no_older_value_during_the_join():
     cluster = cluster_of()
     sleep_until_removed(cluster, "n1")
@@ -272,6 +304,40 @@ def test_a_node_that_has_kept_its_place_drops_only_what_all_other_owners_lack(ob
 
 
 @pytest.mark.nightly
+def test_a_member_that_has_forgotten_nothing_speaks_only_for_its_own_slots():
+    cluster = cluster_of(5, hint_window=0.5)
+    ring, tags = cluster.node("n1").ring, (b"{%d}" % number for number in count())
+    tag = next(tag for tag in tags if {"n1", "n2"} <= {*ring.owners(key_slot(tag))})
+    keys = [tag + key for key in DELETED]
+    write(cluster, keys, quorum="all")
+    cluster.switch_etcd(is_up=False)
+    cluster.pause("n1", 9)
+    cluster.wait(6)
+    write(cluster, keys + [tag + b"%d" % number for number in range(300)], is_deletion=True)
+    cluster.wait(6)
+    assert found(cluster, keys) == []
+
+
+@pytest.mark.nightly(but=["no etcd"])
+@pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "no etcd"])
+def test_nodes_that_are_paused_together_withhold_nothing_although_they_have_forgotten_between_two_pauses(has_etcd):
+    cluster = cluster_of(has_etcd=has_etcd)
+    for is_last in (False, True):
+        for node_id in cluster.hosts:
+            cluster.pause(node_id, 2)
+        cluster.wait(2.0001)
+        scan, began_s = cluster.submit("n1", ScanRequest(b"", 1000, ScanCursor(0, b""))), cluster.now_s
+        assert found(cluster, KEPT, quorum=None) == KEPT
+        assert has_etcd or cluster.now_s - began_s < 0.1
+        cluster.until(lambda scan=scan: scan in cluster.surveys)
+        assert cluster.surveys[scan].failure is None
+        if not is_last:
+            delete_and_forget(cluster)
+            cluster.wait(1)
+    assert not any(cluster.node(node_id).coordinator.replica.doubted for node_id in cluster.hosts)
+
+
+@pytest.mark.nightly
 def test_owners_that_have_restarted_meanwhile_fetch_no_deleted_value():
     cluster = cluster_of(state_dir="state", shutdown_delay=0.3, drain_timeout=6.0)
     sleep_through_deletions_without_etcd(cluster)
@@ -306,6 +372,40 @@ def test_a_node_that_was_cut_off_keeps_only_what_it_has_written_since(reaches_et
     heal(cluster)
     assert found(cluster, DELETED + KEPT) == KEPT
     assert record_value(cluster.ask("n2", ReadRequest(SOLE, "all")).record) == b"during the cut"
+
+
+@pytest.mark.nightly
+def test_a_pause_during_a_cut_does_not_hide_the_cut():
+    cluster = cluster_of()
+    cluster.split("n1")
+    cluster.cut_etcd("n1")
+    until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    cluster.wait(2)
+    cluster.pause("n1", 2)
+    cluster.wait(3)
+    heal(cluster)
+    assert found(cluster, DELETED + KEPT) == KEPT
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("nodes", [4, 10])
+def test_a_cut_is_not_dated_by_an_earlier_silence_of_another_member(nodes):
+    cluster = cluster_of(nodes)
+    cluster.switch_etcd(is_up=False)
+    cluster.split("n4")
+    cluster.wait(8)
+    write(cluster, DELETED)
+    cluster.wait(5)
+    cluster.heal()
+    cluster.switch_etcd(is_up=True)
+    cluster.wait(1.5)
+    cluster.split("n1")
+    cluster.cut_etcd("n1")
+    until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    heal(cluster)
+    assert found(cluster, DELETED) == []
 
 
 def test_a_split_brain_loses_no_key_of_the_slots_that_were_reported():

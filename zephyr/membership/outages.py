@@ -4,7 +4,8 @@ An outage stays on record until this node has heard all members for `--lease-ttl
 they have removed it. `zephyr.replication.repair.stale_check` then looks for the values whose deletion it has missed.
 
 A node cannot tell a cut from the death of the others. So each suspicion begins an outage, which has no effect unless
-this node loses its place.
+this node loses its place. A cut began after the last packet from any suspect. Further suspects make that time more
+exact, until they are half of the ring.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ class OutageWatch:
         self._last: Outage | None = None
         self._ends_s = inf
         """When the last outage ceases to count; inf while a member is not heard."""
+        self._is_cut_off = False
+        """Whether half of the ring or more is silent."""
 
     def on_pause(self, pause: LongPause, record: RingRecord | None) -> Outage | None:
         """Return the outage that a pause is. `record` is the newest from before it."""
@@ -38,10 +41,13 @@ class OutageWatch:
         began_ms = pause.began_unix_ms
         doubted_ms = max(began_ms + CLOCK_DRIFT_MAX_MS, pause.ended_unix_ms - CLOCK_DRIFT_MAX_MS)
         outage, last = Outage(began_ms - CLOCK_DRIFT_MAX_MS, doubted_ms, record, is_pause=True), self._last
-        if last is not None and last.is_pause and pause.ended_s - pause.length_s < self._ends_s:
-            outage = last.joined(outage)
-        is_anyone_silent = last is not None and self._ends_s == inf
-        self._last, self._ends_s = outage, inf if is_anyone_silent else pause.ended_s + self._lasts_s
+        if last is None or pause.ended_s - pause.length_s >= self._ends_s:
+            self._last = outage
+        elif last.is_pause:
+            self._last = last.joined(outage)
+        elif not self._is_cut_off:
+            self._last = outage
+        self._ends_s = inf if last is not None and self._ends_s == inf else pause.ended_s + self._lasts_s
         return outage
 
     def on_view(self, view: ClusterView, record: RingRecord | None, now: Instant) -> Outage | None:
@@ -50,8 +56,11 @@ class OutageWatch:
         if record is None or (last is not None and not last.has_stayed(self._own_id, record)):
             self._last = None
             return None if last is None else last._replace(has_lost_place=True)
-        silent = [row for row in view.members if row.in_ring and row.gossip != "alive"]
-        self._last = last or self._cut([row.member.id for row in silent if row.gossip != "left"], record, now)
+        members = [row for row in view.members if row.in_ring]
+        silent = [row for row in members if row.gossip != "alive"]
+        if last is None or not (last.is_pause or self._is_cut_off):
+            last = self._cut([row.member.id for row in silent if row.gossip != "left"], record, now) or last
+        self._last, self._is_cut_off = last, 2 * len(silent) >= len(members)
         self._ends_s = inf if silent else min(self._ends_s, now.monotonic_s + self._lasts_s)
         return None
 

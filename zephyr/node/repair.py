@@ -224,7 +224,7 @@ class BackgroundRepair:
             self._run_queue.spend(SLICES_WORK)
             self.audit.copies.forget(self.cleanup.poll(ring))
             self._drop.poll()
-            self.stale_check.search()
+            self.stale_check.search(now)
         if self._drop.pending:  # A transfer would skip the versions that this node still has.
             return []
         self.rebalancing.follow_bodies()

@@ -82,6 +82,11 @@ class LossAudit:
         return not (self.open or self._due or self._deferred or self._passed_on)
 
     @property
+    def unjudged(self) -> set[int]:
+        """The slots whose result is still to come from this node."""
+        return self.open | self._due | self._deferred
+
+    @property
     def wants_grades(self) -> bool:
         """Whether sources should send grades."""
         return bool(self.open) and not self._lacks_grades
@@ -217,8 +222,7 @@ class LossAudit:
         lost, files_min = set(last.holders.lost), min(self._write_quorum(before), before) - (before - count)
         if not lost or 2 * files_min > count:
             return
-        unjudged = self.open | self._due | self._deferred
-        slots = [slot for slot in unjudged if any(self._sent_grade(owner, slot) is None for owner in record.ids)]
+        slots = [slot for slot in self.unjudged if any(self._sent_grade(owner, slot) is None for owner in record.ids)]
         if self._unheard:  # They were counted as complete, but now have only their files.
             holders = self._holders
             slots += [slot for slot in holders.slots_of(self._id) if not self._unheard.isdisjoint(holders.owners(slot))]

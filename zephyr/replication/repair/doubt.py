@@ -12,6 +12,12 @@ class Doubt:
     def __init__(self) -> None:
         self.slots: set[int] = set()
         self.before: Version = b""
+        self.hints_before: Version = b""
+        """No check covers hints. So once this node has lost its place, those below this version go as removals."""
+
+    def covers_hint(self, record: bytes) -> bool:
+        """Return whether a hint has a value from before an outage that has cost this node its place."""
+        return record[:VERSION_BYTES] < self.hints_before and not record_is_tombstone(record)
 
     def covers(self, slot: int, record: bytes | None) -> bool:
         """Return whether a record is a value in doubt."""

@@ -2,18 +2,19 @@
 
 `zephyr.membership.outages` says when, and `zephyr.replication.repair.stale_evidence` has the rules. A *round* first
 asks each member in which slots it has forgotten. Only there are the keys compared, page by page, so a round normally
-takes one round trip. Until the check is over, the older values count for no read, and take part in no repair.
+takes one round trip. A value in doubt counts for no quorum, and takes part in no repair.
 
     stage         the node                              goes on when
     out           has lost its place                    it has a new one
     first round   gives nobody a page                   all members have answered
     catching up   fetches its slots                     it is in sync
     last round    asks members that are in sync too     all have answered; the check is then over
-    only round    has kept its place, and gives no page all have answered, or one shows that nothing can be dropped
+    only round    has kept its place, and gives no page all have answered, or `SILENCE_MAX_S` pass since one has
 
-The last round is needed because the others go on forgetting until this node has fetched their tombstones. None of these
-stages costs a request, because the ring change that gives the node its place waits for them. The only round could, so
-the node gives it up once a member has answered and `SILENCE_MAX_S` pass without progress.
+The last round is needed because the others go on forgetting until this node has fetched their tombstones. A node that
+has lost its place doubts all its older values, which costs no request, because the ring change that gives it a new one
+waits for the check. A node that has kept its place is needed for reads. So it doubts only the slots that it compares,
+and gives up if a member keeps it waiting.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from zephyr.protocol import features
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
+from zephyr.protocol.loss_report import slot_set
 from zephyr.protocol.model import Instant, NodeId, RingVersion, Version
 from zephyr.protocol.operations import AskForgotten, CheckKeys, ForgottenSlots, Message, Refusal, Vouched
 from zephyr.protocol.peer import Status
@@ -41,13 +43,14 @@ from zephyr.replication.repair.stale_evidence import ABSENT, KNOWN, has_evicted,
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.outage import Outage
 from zephyr.ring.record import RingRecord
+from zephyr.ring.transition import AnyRing
 from zephyr.store.ranges import POSITIONS, range_positions
 from zephyr.store.record import VERSION_BYTES, version_after
 
 SILENCE_MAX_S: Final = 1.0
 SLICE_STEPS: Final = 1024
 """A slice ends with the range in which it has seen so many entries and ranges."""
-_ALL_SLOTS: Final = (1 << SLOTS) - 1
+_ALL_SLOTS: Final = int.from_bytes(b"\xff" * (SLOTS // 8))
 
 Stage: TypeAlias = Literal["over", "out", "first round", "catching up", "last round", "only round"]
 
@@ -79,8 +82,11 @@ class _Round:
         self.questions: dict[NodeId, _Question] = {}
         self.forgotten: dict[NodeId, bytes] = {}
         """Each member that has kept its place, and has forgotten anywhere -> a bit for each slot."""
-        self.slot = self.position = 0
-        """Where the search for older values goes on."""
+        self.next_slot = 0
+        self.slots: deque[int] = deque()
+        """The slots below `next_slot` that may have stale values, and are still to be searched."""
+        self.position = 0
+        """Where the search goes on in the first of them."""
         self.found: deque[_Value] = deque()
         self.page: list[_Value] = []
         self.gives_up_s = inf
@@ -109,6 +115,8 @@ class StaleCheck:
         self._outage: Outage | None = None
         self._record: RingRecord | None = None
         """That of the ring in use."""
+        self._rings: tuple[AnyRing, ...] = ()
+        """The rings from before the outage."""
         self._round: _Round | None = None
 
     # --- state for other modules ----------------------------------------------------------------------
@@ -145,16 +153,23 @@ class StaleCheck:
 
     def begin(self, outage: Outage) -> None:
         """Begin a check, unless it cannot find anything. One that is under way begins again."""
-        if self._outage is not None:
+        if self._outage is not None and (self._outage.has_lost_place or not outage.has_lost_place):
             outage = self._outage.joined(outage)
+        elif self._outage is None:
+            self._rings = self._rebalancing.rings
         holders = outage.record.holders
         may_be_outvoted = min(holders.config.replicas, len(holders.places)) > 2 and not has_evicted(self._store)
-        is_possible = holders.config.replicas > 1 and self._transfers.cluster_version.has(features.STALE_CHECK)
-        if is_possible and (outage.has_lost_place or may_be_outvoted):
+        if holders.config.replicas > 1 and self._is_offered and (outage.has_lost_place or may_be_outvoted):
             self.stage = "out" if outage.has_lost_place else "only round"
             self._outage, self._round = outage, None
             self._doubt.before = version_after(outage.doubted_unix_ms)
-            self._doubt.slots.update(range(SLOTS))
+            if outage.has_lost_place:
+                self._doubt.slots.update(range(SLOTS))
+                self._doubt.hints_before = max(self._doubt.hints_before, self._doubt.before)
+
+    @property
+    def _is_offered(self) -> bool:
+        return self._transfers.cluster_version.has(features.STALE_CHECK)
 
     def ring_changed(self, record: RingRecord) -> None:
         """Follow a new ring."""
@@ -184,23 +199,37 @@ class StaleCheck:
 
     def _advance(self, outage: Outage, record: RingRecord, now: Instant) -> None:
         has_new_place = record.owner_place(self._id) is not None and not outage.has_stayed(self._id, record)
-        if self.stage == "only round":
-            have_all_stayed = all(outage.has_stayed(node_id, record) for node_id in outage.record.holder_ids)
-            if not have_all_stayed or (self._round is not None and now.monotonic_s >= self._round.gives_up_s):
-                self._end()
-            elif self._round is None:
-                self._begin_round(outage, record)
+        if not self._is_offered:
+            self._end()
+        elif self.stage == "only round":
+            self._advance_only_round(outage, record, now)
         elif not has_new_place:
             self.stage, self._round = "out", None
         elif self.stage == "out" or (self.stage == "catching up" and self._rebalancing.is_done):
             self.stage = "first round" if self.stage == "out" else "last round"
             self._begin_round(outage, record)
 
+    def _advance_only_round(self, outage: Outage, record: RingRecord, now: Instant) -> None:
+        """A value that a removed member has acknowledged may now be at this node alone, so a removal ends the check."""
+        round_ = self._round
+        is_overdue = round_ is not None and now.monotonic_s >= round_.gives_up_s
+        if not all(outage.has_stayed(node_id, record) for node_id in outage.record.holder_ids):
+            self._end()
+        elif round_ is None:
+            self._begin_round(outage, record)
+        elif is_overdue and round_.page:
+            self._end()
+        elif is_overdue:
+            round_.questions.clear()
+            round_.gives_up_s = inf
+
     def _begin_round(self, outage: Outage, record: RingRecord) -> None:
         self._round = round_ = _Round()
         if outage.has_lost_place:
             self._drop_unowned()
-        request = AskForgotten(outage.since_unix_ms, self.stage == "last round", not outage.is_pause)
+        kind: Literal["pause", "cut"] = "pause" if outage.is_pause else "cut"
+        is_last = self.stage == "last round"
+        request = AskForgotten(outage.since_unix_ms, is_last, kind if outage.has_lost_place else "place kept")
         for node_id in dict.fromkeys((*record.holder_ids, *record.ids)):
             if node_id != self._id and outage.has_stayed(node_id, record):
                 round_.questions[node_id] = _Question(PacedCaller(self._transfers.calls, RESTORE), request, [])
@@ -223,39 +252,53 @@ class StaleCheck:
             self._end()
 
     def _end(self) -> None:
-        self.stage, self._outage, self._round = "over", None, None
+        self.stage, self._outage, self._round, self._rings = "over", None, None, ()
         self._doubt.slots.clear()
 
     # --- a round --------------------------------------------------------------------------------------
 
-    def search(self) -> None:
-        """Do one time slice: look for older values in the forgotten slots, and prepare the next page."""
+    def search(self, now: Instant) -> None:
+        """Do one time slice: select slots, or look for older values in them and prepare the next page."""
         round_, outage = self._round, self._outage
         if round_ is None or outage is None or not self.has_slices:
             return
+        if round_.forgotten and round_.next_slot < SLOTS:
+            self._select_slots(round_, outage)
+            return
         steps = 0
-        while round_.forgotten and round_.slot < SLOTS and steps < SLICE_STEPS and len(round_.found) < PAGE_KEYS_MAX:
-            steps += 1 + self._search_range(round_, outage)
-        is_searched = not round_.forgotten or round_.slot == SLOTS
-        if len(round_.found) >= PAGE_KEYS_MAX or (is_searched and round_.found):
+        while round_.slots and steps < SLICE_STEPS and len(round_.found) < PAGE_KEYS_MAX:
+            steps += 1 + self._search_range(round_)
+        if len(round_.found) >= PAGE_KEYS_MAX or (round_.found and not round_.slots):
             self._prepare_page(round_)
-        elif is_searched:
+            round_.gives_up_s = now.monotonic_s + SILENCE_MAX_S if self.stage == "only round" else inf
+        elif not round_.slots:
             self._end_round()
 
-    def _search_range(self, round_: _Round, outage: Outage) -> int:
-        """Note the older values of the next range, if its slot can have stale ones. Return the entries seen."""
-        store, slot = self._store, round_.slot
-        owners = list(self._rebalancing.others(slot)) if store.size(slot) and self._rebalancing.owns(slot) else []
-        forgetful = sum([round_.has_forgotten(node_id, slot) for node_id in owners])
-        entries: dict[Key, bytes] = {}
-        end = POSITIONS
-        if is_enough(forgetful, len(owners), has_lost_place=outage.has_lost_place):
-            leaf = store.leaf_at(slot, round_.position)
-            entries, end = store.entries(leaf), range_positions(leaf)[1]
+    def _select_slots(self, round_: _Round, outage: Outage) -> None:
+        """Doubt those of the next slots in which enough owners have forgotten."""
+        first, round_.next_slot = round_.next_slot, min(SLOTS, round_.next_slot + SLICE_STEPS)
+        for slot in range(first, round_.next_slot):
+            owners = self._rebalancing.others(slot) if self._store.size(slot) and self._rebalancing.owns(slot) else {}
+            forgetful = sum([self._may_testify(round_, node_id, slot) for node_id in owners])
+            if is_enough(forgetful, len(owners), has_lost_place=outage.has_lost_place):
+                round_.slots.append(slot)
+                self._doubt.slots.add(slot)
+
+    def _may_testify(self, round_: _Round, node_id: NodeId, slot: int) -> bool:
+        """Return whether a member is a witness for a slot, provided that it holds the slot whole."""
+        return round_.has_forgotten(node_id, slot) and any(node_id in ring.owners(slot) for ring in self._rings)
+
+    def _search_range(self, round_: _Round) -> int:
+        """Note the older values of the next range. Return the number of its entries."""
+        slot = round_.slots[0]
+        leaf, owners = self._store.leaf_at(slot, round_.position), list(self._rebalancing.others(slot))
+        entries = self._store.entries(leaf)
         for key, record in entries.items():
             if self._doubt.covers(slot, record):
                 round_.found.append(_Value(slot, key, record[:VERSION_BYTES], owners))
-        round_.slot, round_.position = (slot, end) if end < POSITIONS else (slot + 1, 0)
+        round_.position = range_positions(leaf)[1] % POSITIONS
+        if round_.position == 0:
+            round_.slots.popleft()
         return len(entries)
 
     def _prepare_page(self, round_: _Round) -> None:
@@ -292,15 +335,13 @@ class StaleCheck:
             raise ValidationError("a bit for each slot")
         if reply.slots:
             round_.forgotten[node_id] = reply.slots
-        if self.stage == "only round" and (reply.has_evicted or not reply.slots):
-            self._end()
 
     def _take_statements(self, round_: _Round, node_id: NodeId, values: list[_Value], statements: bytes) -> None:
         if len(statements) != len(values):
             raise ValidationError("a statement for each key")
         for number, value in enumerate(values):
             value.is_known = value.is_known or statements[number] == KNOWN
-            value.witnesses += statements[number] == ABSENT and round_.has_forgotten(node_id, value.slot)
+            value.witnesses += statements[number] == ABSENT and self._may_testify(round_, node_id, value.slot)
 
     def _decide_page(self, round_: _Round, outage: Outage) -> None:
         store, copies = self._store, self._rebalancing.audit.copies
@@ -322,11 +363,13 @@ class StaleCheck:
             return refusal
         store, audit, since_ms = self._store, self._rebalancing.audit, request.since_unix_ms
         slots = _ALL_SLOTS if self._started_unix_ms > since_ms else store.forgotten.slots_since(since_ms)
-        if request.spares_losses:
-            slots = slots if audit.is_idle else 0
+        if request.outage == "place kept":
+            slots = 0 if has_evicted(store) else slots
+        elif request.outage == "cut":
+            slots &= ~slot_set(audit.unjudged)
             for report in audit.log.reports:
-                slots &= ~report.affected
-        return ForgottenSlots(slots.to_bytes(SLOTS // 8, "little") if slots else b"", has_evicted(store))
+                slots &= ~report.affected if report.last_unix_ms >= since_ms else _ALL_SLOTS
+        return ForgottenSlots(slots.to_bytes(SLOTS // 8, "little") if slots else b"")
 
     def serve_keys(self, request: CheckKeys, version: RingVersion, now: Instant) -> Vouched | Refusal:
         """Tell it which of its keys this one knows. Raises ValidationError."""
@@ -340,6 +383,7 @@ class StaleCheck:
             return Refusal(Status.OTHER_RING, (self._rebalancing.version,))
         if self._record is None or self._restore.pages_left:
             return Refusal(Status.OVERLOADED, ("has yet to learn the ring, or to check its state file",))
-        if self._restore.is_waiting or (awaits_sync and not self._rebalancing.is_done):
+        is_in_sync = self._rebalancing.is_done and not self._rebalancing.audit.unjudged
+        if self._restore.is_waiting or (awaits_sync and not is_in_sync):
             return Refusal(Status.UNCONFIRMED, ("still catching up",))
         return None

@@ -4,7 +4,7 @@ Tombstones and ghosts normally reach such a node by repair. But their memory is 
 have them, and the node's old value would then be the only version of its key. It would return.
 
 An owner has *forgotten* in a slot if it has dropped a ghost there that is from the outage or later, or if it has
-restarted since the outage began. It is a *witness* if it has also kept its place throughout, and holds the slot whole.
+restarted since the outage began. It is a *witness* if it has also owned the slot throughout, and holds it whole.
 
     this node has     an older value is stale if no other owner knows its key, and
     lost its place    any other owner is a witness. The value may instead be the last copy of a full cache's cold key,
@@ -12,7 +12,8 @@ restarted since the outage began. It is a *witness* if it has also kept its plac
     kept its place    all other owners are witnesses, and nobody has evicted. Then no majority can have acknowledged the
                       value as the key's last write, so nothing is lost
 
-An owner that is silent is no witness. Nor is one that has lost its place too, so such owners merge their values.
+An owner that is silent is no witness. Nor is one that has lost its place too, so owners that were all removed merge
+their values. After a cut, a slot with a reported loss has no witness: the other side may lack what this node has.
 """
 
 from __future__ import annotations
