@@ -26,7 +26,7 @@ from zephyr.membership.progress import RingProgress
 from zephyr.membership.removals import leaving_ids
 from zephyr.membership.turns import ANSWER_S, TURN_MAX_S, ProposalTurns, patience_for
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
-from zephyr.protocol.model import Instant, Member, NodeId
+from zephyr.protocol.model import NO_RING, Instant, Member, NodeId
 from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_record
 
 FIRST_RING_WAIT_S = 2.0
@@ -58,7 +58,8 @@ class RingFounder:
         self._founders: set[NodeId] = set()
         """The nodes that have been present since then."""
         self._deserted_s = inf
-        """Time since which no member of the ring is registered or heard."""
+        """Time since which no member of the ring is registered or heard, or has changed the record."""
+        self._deserted_version = NO_RING
 
     def on_state_file(self, full_stop: RingRecord | None, *, expects_others: bool) -> None:
         """Take note of the stop that this node's state file is from."""
@@ -149,7 +150,9 @@ class RingFounder:
         if not self._is_deserted(record) or is_waiting or self._settings.id not in present:
             self._deserted_s = inf
             return None
-        self._deserted_s = min(self._deserted_s, now.monotonic_s)
+        if record.version != self._deserted_version and record.by in record.ids:
+            self._deserted_s = inf  # A member has made this record, even if this node has yet to hear it.
+        self._deserted_s, self._deserted_version = min(self._deserted_s, now.monotonic_s), record.version
         wait_s = max(absent_max_s(self._settings), 0 if record.absence is None else record.absence.grace)
         is_due = is_ordered and self.may_take_over_now(record)
         is_early = not is_due and self._turns.wait_until(self._deserted_s + wait_s, now)
