@@ -21,13 +21,11 @@ def watched(**settings):
 
 
 def write(cluster, watch, value):
-    """Write all keys through n3, and return their versions."""
     versions = {key: cluster.ask("n3", WriteRequest(key, value)).version for key in KEYS}
     cluster.wait(0.05)
     for key, version in versions.items():
-        watch.note_write(Copies(key, version, value is None))
+        watch.note_write(Copies(key, version, value))
     watch.follow()
-    return versions
 
 
 def misses(watch):
@@ -37,7 +35,7 @@ def misses(watch):
 
 def stale_values(watch):
     watch.look()
-    return {watch.excuse_stale(key, lambda _version: True) for key in KEYS}
+    return {watch.excuse_stale(key, b"old") for key in KEYS}
 
 
 @pytest.mark.parametrize(("left_s", "excuse"), [(3.0, None), (1.0, Excuse.LATE_HAND_OFF)], ids=["early", "late"])
@@ -86,4 +84,4 @@ def test_the_values_of_a_removed_owner_are_excused_at_its_return_only_without_a_
         pass
     cluster.resume("n1")
     cluster.until(lambda: watch.look() or "n1" in watch.record.ids, poll_s=0.05)
-    assert watch.excuse_stale(key, lambda _version: True) == excuse
+    assert watch.excuse_stale(key, b"old") == excuse

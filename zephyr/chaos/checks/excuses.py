@@ -32,7 +32,8 @@ LossFact: TypeAlias = Literal["owner lost", "drain timeout ran out", "stop misse
 
     owner lost              it was killed, was removed while paused or cut off, lost its file, or could not hand off
     drain timeout ran out   that is why it could not hand off
-    stop missed             it saved, and a member that was paused meanwhile has changed the ring
+    stop missed             it saved without etcd, and a member that was paused or down meanwhile, and that hears
+                            half of the ring, has changed it
     no owner stayed         it saved while etcd was down, no owner kept running, and another member has changed the ring
 """
 CopyFact: TypeAlias = Literal["minority left", "no copy left", "copy in a file", "older copy left"]
@@ -40,8 +41,8 @@ CopyFact: TypeAlias = Literal["minority left", "no copy left", "copy in a file",
 ForgettingFact: TypeAlias = Literal["deletions forgotten", "place kept", "no witness"]
 """The scenario has deleted more keys than nodes remember, while an owner with an older copy was still unrepaired.
 
-That owner has kept its place. Or it was removed, and at its return there is one replica, no other owner has kept its
-place, or another node that was removed has a value of the key too.
+That owner has kept its place. Or it was removed, and at its return no other owner has had the slot all the time, or
+another node that was removed has a value of the key too.
 """
 RequestFact: TypeAlias = Literal[
     "weak quorum", "sloppy write", "w=1 write from a wrong clock", "unknown outcome", "version without its value",

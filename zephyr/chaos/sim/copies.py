@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from zephyr.chaos.checks.excuses import Fact, facts_of_copies
 from zephyr.node import Node
 from zephyr.protocol.model import NodeId, Version
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import VERSION_BYTES, record_is_tombstone
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone, record_value
 
 
 def has_unchecked(node: Node) -> bool:
@@ -23,22 +24,25 @@ class Copies:
 
     key: bytes
     version: Version = b""
-    is_deletion: bool = False
-    hinted: frozenset[Version] = frozenset()
-    """Older writes that an owner was made to miss, so that hints may have them."""
+    value: bytes | None = b""
+    """None for a deletion."""
+    hinted: frozenset[bytes] = frozenset()
+    """Older values that an owner was made to miss, so that hints may have them."""
+    earlier: dict[Version, bytes | None] = field(default_factory=dict)
+    """What the key's earlier acknowledged writes were. The record of a large collection does not show it."""
     holders: set[NodeId] = field(default_factory=set)
     """The nodes that have the write, in memory or in a file."""
-    saved: set[NodeId] = field(default_factory=set)
-    """Those that have exited with it, and have not had it in memory since."""
+    saved: dict[NodeId, str] = field(default_factory=dict)
+    """Those that have exited with it, and have not had it in memory since -> the stop in which they saved."""
     facts: set[Fact] = field(default_factory=set)
     """What has happened to the holders since all owners last had it."""
-    older: set[Version] = field(default_factory=set)
+    older: set[bytes] = field(default_factory=set)
     """The older values that other nodes still had when its last holder was lost."""
-    unrepaired: dict[NodeId, Version] = field(default_factory=dict)
+    unrepaired: dict[NodeId, bytes] = field(default_factory=dict)
     """The older values that members had while the others were made to forget their deletions."""
-    removed: dict[NodeId, Version] = field(default_factory=dict)
+    removed: dict[NodeId, bytes] = field(default_factory=dict)
     """The same of nodes that are out of the ring. Whether they may bring those back is decided at their return."""
-    unchecked: set[Version] = field(default_factory=set)
+    unchecked: set[bytes] = field(default_factory=set)
     """Those that have returned without a witness."""
 
     def __post_init__(self) -> None:
@@ -55,14 +59,14 @@ class Copies:
             if record and record[:VERSION_BYTES] >= self.version:
                 self.holders.add(node_id)
                 if not has_left:
-                    self.saved.discard(node_id)
-            elif not (self.is_deletion or has_left or has_unchecked(node)):
+                    self.saved.pop(node_id, None)
+            elif not (self.value is None or has_left or has_unchecked(node)):
                 self.holders.discard(node_id)
 
-    def older_values(self, nodes: Mapping[NodeId, Node]) -> dict[NodeId, Version]:
-        """Return the versions of the older values that these nodes store."""
+    def older_values(self, nodes: Mapping[NodeId, Node]) -> dict[NodeId, bytes]:
+        """Return the older values that these nodes store."""
         return {
-            node_id: record[:VERSION_BYTES]
+            node_id: self.earlier.get(record[:VERSION_BYTES]) or record_value(record)
             for node_id, node in nodes.items()
             if (record := node.store.stored(self.slot, self.key))
             and record[:VERSION_BYTES] < self.version
@@ -76,21 +80,35 @@ class Copies:
         if node_id not in self.holders and node_id not in self.saved:
             return
         self.holders.discard(node_id)
-        self.facts.update(causes, facts_of_copies(len(self.holders.intersection(owners)), len(owners)))
+        self.facts.update(causes)
+        self._count(owners)
         if self.holders.isdisjoint(owners):
             self.older.update(self.older_values(others).values())
             if any(node.hints.pending for node in others.values()):
                 self.older.update(self.hinted)
 
-    def facts_of(self, is_answer: Callable[[Version], bool]) -> set[Fact]:
-        """Return the facts for a wrong answer. `is_answer` tells whether a version has the value that was read."""
+    def save(self, node_id: NodeId, stop: str, owners: Collection[NodeId]) -> None:
+        """Take note of a node that has exited with a file. `stop` is empty if no record shows it."""
+        if node_id in self.holders:
+            self.saved[node_id] = stop
+            if "owner lost" in self.facts:
+                self._count(owners)
+
+    def _count(self, owners: Collection[NodeId]) -> None:
+        """Count the copies that are left. Files count together only if they are of one stop, and confirm each other."""
+        left = self.holders.intersection(owners)
+        stops = Counter(self.saved[holder] for holder in left if holder in self.saved)
+        self.facts |= facts_of_copies(len(left) - stops.total() + max(stops.values(), default=0), len(owners))
+
+    def facts_of(self, answer: bytes | None) -> set[Fact]:
+        """Return the facts for a wrong answer."""
         facts = set(self.facts)
         if self.saved:
             facts.add("copy in a file")
-        if any(map(is_answer, self.older)):
+        if answer in self.older:
             facts.add("older copy left")
-        if any(map(is_answer, self.unrepaired.values())):
+        if answer in self.unrepaired.values():
             facts.update(("older copy left", "deletions forgotten", "place kept"))
-        if any(map(is_answer, self.unchecked)):
+        if answer in self.unchecked:
             facts.update(("older copy left", "deletions forgotten", "no witness"))
         return facts

@@ -19,7 +19,7 @@ from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.chaos.values import around_threshold
 from zephyr.protocol.limits import memory_shares
-from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request, Version, WriteRequest
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.store.record import record_value
 from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
@@ -44,8 +44,6 @@ class Ledger:
         self._acknowledged: dict[bytes, bytes | None] = dict.fromkeys(KEYS)
         self._unknown: dict[bytes, set[bytes | None]] = {key: set() for key in KEYS}
         """The values of writes with an unknown outcome since the acknowledged one."""
-        self._values: dict[Version, bytes | None] = {}
-        """What each version has written."""
         self._count = 0
         self._revived, self._lost, self._reported = map(Verdict, ("none-revived", "none-lost", "losses-reported"))
         self.watch = LossWatch(simulation)
@@ -97,7 +95,7 @@ class Ledger:
         text = f"{key.decode()} holds {value!r} at {self._simulation.now_s:.2f} s, and not {expected!r}"
         if value is None and not self.watch.excuse_miss(key):
             self._lost.add(text)
-        elif value is not None and not self.watch.excuse_stale(key, lambda it: self._values.get(it) == value):
+        elif value is not None and not self.watch.excuse_stale(key, value):
             self._revived.add(text)
 
     def check_reports(self) -> None:
@@ -136,10 +134,9 @@ class Ledger:
         for request in requests:
             request.quorum = quorum
         for (key, value), outcome in zip(values.items(), self._ask(requests), strict=True):
-            self._values[outcome.version] = value
             if outcome.failure is None:
                 self._acknowledged[key], self._unknown[key] = value, set()
-                self.watch.note_write(Copies(key, outcome.version, value is None))
+                self.watch.note_write(Copies(key, outcome.version, value))
             elif outcome.failure is Failure.UNKNOWN:
                 self._unknown[key].add(value)
         self.watch.follow()

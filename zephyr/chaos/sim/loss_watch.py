@@ -8,16 +8,16 @@ removed, and decides whose copies no longer count, and why:
     stays away for longer than the restart grace                  owner lost
     has no state folder, and a fault cuts its handoff short       owner lost
     runs out of time while others could take its data             owner lost, drain timeout ran out
-    has saved, and a member that slept changes the ring           stop missed
+    has saved, and a member that missed that changes the ring     stop missed
     has saved while etcd was down, and is removed                 no owner stayed, for the keys of which that is true
     exits without a handoff or loses its place in any other way   none, so no loss is excused by that alone
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from math import inf
 from typing import Final
 
@@ -25,8 +25,8 @@ from zephyr.chaos.checks.excuses import Excuse, Fact, excuse_for, has_timed_out
 from zephyr.chaos.sim.copies import Copies, has_unchecked
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.node import Node
-from zephyr.protocol.model import NodeId, Version
-from zephyr.ring.record import RingRecord
+from zephyr.protocol.model import NodeId
+from zephyr.ring.record import Place, RingRecord
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 
@@ -36,15 +36,22 @@ LOST: Final[tuple[Fact, ...]] = ("owner lost",)
 TIMED_OUT: Final[tuple[Fact, ...]] = ("owner lost", "drain timeout ran out")
 
 
+def _ring_of(places: Iterable[Place], record: RingRecord) -> Ring:
+    members = [RingMember(place.id, place.weight, place.zone) for place in places]
+    return build_ring(members, record.config.replicas, record.config.virtual_nodes)
+
+
 @dataclass
 class _Life:
     """One process, and what has gone on between its signal and its exit."""
 
     process: SimulatedNode
     is_over: bool = False
-    sleepers: set[str] = field(default_factory=set)
-    """The addresses of the processes that were paused."""
+    awake: set[str] | None = None
+    """The addresses of the processes that ran all that time. None before the signal."""
+    is_cut_from_etcd: bool = False
     lacked_etcd: bool = False
+    """Whether it could not reach etcd itself, and whether no node that stayed could."""
     is_hindered: bool = False
     """Whether there was any fault, or no node stayed."""
 
@@ -68,14 +75,16 @@ class LossWatch:
         """The keys for which those rows demand a report."""
         self._simulation = simulation
         self._ring: Ring = build_ring((), 1, 1)
-        self._out: dict[NodeId, int] = {}
-        """Each node that is out of the ring -> the number of the last record that it had in use before."""
+        self._out: dict[NodeId, RingRecord] = {}
+        """Each node that is out of the ring -> the last record that it had in use before."""
         self._lives: dict[NodeId, _Life] = {}
 
     # --- what the scenario does -------------------------------------------------------------------------
 
     def note_write(self, copies: Copies) -> None:
         """Take note of an acknowledged write. No earlier loss excuses anything for it."""
+        if last := self.copies.get(copies.key):
+            copies.earlier = last.earlier | {last.version: last.value}
         self.copies[copies.key] = copies
 
     def note_lost_file(self, node_id: NodeId) -> None:
@@ -89,9 +98,9 @@ class LossWatch:
         before = {key: copies.older_values(self._nodes()) for key, copies in self.copies.items()}
         yield
         for key, copies in self.copies.items():
-            for node_id, version in copies.older_values(self._nodes()).items() & before[key].items():
+            for node_id, value in copies.older_values(self._nodes()).items() & before[key].items():
                 has_place = self.record is not None and self.record.owner_place(node_id) is not None
-                (copies.unrepaired if has_place else copies.removed)[node_id] = version
+                (copies.unrepaired if has_place else copies.removed)[node_id] = value
 
     def note_settled(self) -> None:
         """Forget the losses before a write was at all its owners again. One that the ring has given up is none."""
@@ -107,14 +116,14 @@ class LossWatch:
 
     def excuse_miss(self, key: bytes, *more: Fact) -> Excuse | None:
         """Return why a key may be gone. `more` are the scenario's own facts."""
-        return self._use(key, excuse_for("miss", {*self._facts(key, lambda _version: False), *more}))
+        return self._use(key, excuse_for("miss", {*self._facts(key, None), *more}))
 
-    def excuse_stale(self, key: bytes, is_answer: Callable[[Version], bool]) -> Excuse | None:
-        """Return why a key may have an older value. `is_answer` tells whether a version has the one that was read."""
-        return self._use(key, excuse_for("stale", self._facts(key, is_answer)))
+    def excuse_stale(self, key: bytes, value: bytes) -> Excuse | None:
+        """Return why a key may have this older value."""
+        return self._use(key, excuse_for("stale", self._facts(key, value)))
 
-    def _facts(self, key: bytes, is_answer: Callable[[Version], bool]) -> set[Fact]:
-        facts = self.copies[key].facts_of(is_answer) if key in self.copies else set()
+    def _facts(self, key: bytes, answer: bytes | None) -> set[Fact]:
+        facts = self.copies[key].facts_of(answer) if key in self.copies else set()
         return facts | {"split brain"} if self.is_split else facts
 
     def _use(self, key: bytes, excuse: Excuse | None) -> Excuse | None:
@@ -139,15 +148,17 @@ class LossWatch:
         return self._ring.owners(key_slot(key))
 
     def follow(self) -> None:
-        """Note which nodes have each write. A paused node keeps what it had."""
-        simulation = self._simulation
+        """Note which nodes have each write. The copies of one that was removed count again when it has a place."""
         nodes = {
             node_id: life.process.node
             for node_id, life in self._lives.items()
-            if not life.is_over and life.process.resumes_s <= simulation.now_s
+            if not life.is_over and not self._is_out(node_id)
         }
         for copies in self.copies.values():
             copies.follow(nodes)
+
+    def _is_out(self, node_id: NodeId) -> bool:
+        return node_id in self._out and self.record is not None and self.record.owner_place(node_id) is None
 
     def look(self) -> None:
         """See what has happened since the last look."""
@@ -162,15 +173,17 @@ class LossWatch:
                 self._note_end(node_id, life)
         for node_id, process in simulation.nodes.items():
             if node_id not in self._lives or self._lives[node_id].process is not process:
-                self._note_start(node_id)
                 self._lives[node_id] = _Life(process)
 
     def _note_stopping(self, node_id: NodeId, life: _Life) -> None:
         simulation, others = self._simulation, self._lives.keys() - {node_id}
         paused = {item.address for item in simulation.nodes.values() if item.resumes_s > simulation.now_s}
-        life.sleepers |= paused
+        awake = {item.address for item in simulation.nodes.values()} - paused
+        life.awake = awake if life.awake is None else life.awake & awake
+        life.is_cut_from_etcd |= not (simulation.settings.etcd and simulation.etcd_reachable(node_id))
         staying = self._staying()
-        life.lacked_etcd |= bool(simulation.settings.etcd) and not any(map(simulation.etcd_reachable, staying))
+        is_unreachable = bool(staying) and not any(map(simulation.etcd_reachable, staying))
+        life.lacked_etcd |= bool(simulation.settings.etcd) and (is_unreachable or not simulation.etcd_up)
         is_cut = bool(simulation.cuts or simulation.cut_from_etcd) or not simulation.etcd_up
         life.is_hindered |= is_cut or bool(paused) or not staying or not others.issubset(simulation.nodes)
 
@@ -182,26 +195,18 @@ class LossWatch:
             self._lose(node_id, LOST)
             return
         self._note_stopping(node_id, life)
+        record = process.node.record
+        absence = None if record is None else record.absence
+        stop = absence.stop if absence is not None and absence.stops(process.node.member) else ""
         for copies in self.copies.values() if node_id in simulation.files else ():
-            if node_id in copies.holders:
-                copies.saved.add(node_id)
-        absence = None if process.node.record is None else process.node.record.absence
-        if process.has_handed_off or (absence is not None and absence.stops(process.node.member)):
+            copies.save(node_id, stop, self.owners(copies.key))
+        if process.has_handed_off or stop:
             return
         if self._has_timed_out(process):
-            self._lose(node_id, TIMED_OUT if self._staying() or node_id not in simulation.files else ())
+            is_handing_off = record is not None and record.place(node_id) is None
+            self._lose(node_id, TIMED_OUT if is_handing_off or self._staying() or not self._has_saved(node_id) else ())
         elif node_id not in simulation.files:
             self._lose(node_id, LOST if life.is_hindered and not simulation.settings.state_dir else ())
-
-    def _note_start(self, node_id: NodeId) -> None:
-        """Without etcd, a node that saved may get another ring from a member that has slept through its stop."""
-        life = self._lives.get(node_id)
-        if life is None or self._simulation.settings.etcd or not self._has_saved(node_id):
-            return
-        saved = life.process.node.record
-        rings = [item.node.record for item in self._simulation.nodes.values() if item.address in life.sleepers]
-        if saved is not None and any(item is not None and item.holder_ids != saved.holder_ids for item in rings):
-            self._lose(node_id, ("stop missed",))
 
     def _note_record(self, record: RingRecord) -> None:
         last = self.record
@@ -211,23 +216,23 @@ class LossWatch:
         if last is not None:
             self._note_change(last, record)
         places = record.former.places if record.step == "copy" and record.former is not None else record.places
-        members = [RingMember(place.id, place.weight, place.zone) for place in places]
-        self.record, self._ring = record, build_ring(members, record.config.replicas, record.config.virtual_nodes)
-        for node_id in [item for item in self._out if record.owner_place(item) is not None]:
-            self._note_return(node_id, record)
+        self.record, self._ring = record, _ring_of(places, record)
+        for node_id, known in list(self._out.items()):
+            if record.owner_place(node_id) not in (None, known.owner_place(node_id)):
+                self._note_return(node_id, record)
 
     def _note_return(self, node_id: NodeId, record: RingRecord) -> None:
         """Decide which older values of a node that was removed have no witness against them."""
         known = self._out.pop(node_id)
-        stayed = {place.id for place in record.places if place.since <= known}
-        members = [RingMember(place.id, place.weight, place.zone) for place in record.places]
-        ring = build_ring(members, record.config.replicas, record.config.virtual_nodes)
+        stayed = {place.id for place in record.places if place.since <= known.number}
+        before, ring = _ring_of(known.holders.places, known), _ring_of(record.places, record)
         for copies in self.copies.values():
             if node_id in copies.removed:
                 is_alone = len(copies.removed) == 1 and not copies.unchecked
-                version = copies.removed.pop(node_id)
-                if not is_alone or stayed.isdisjoint(ring.owners(copies.slot)):
-                    copies.unchecked.add(version)
+                value = copies.removed.pop(node_id)
+                witnesses = stayed.intersection(before.owners(copies.slot), ring.owners(copies.slot))
+                if not (is_alone and witnesses):
+                    copies.unchecked.add(value)
 
     def _note_change(self, last: RingRecord, record: RingRecord) -> None:
         if record.full_stop is not None and last.full_stop is None:
@@ -237,15 +242,20 @@ class LossWatch:
                     self._lose(node_id, ())
         if (record.step, record.holder_ids) == (last.step, last.holder_ids):
             return
-        author = self._lives.get(record.by)
         for node_id, life in self._lives.items():
             is_removed = node_id in last.holder_ids and record.owner_place(node_id) is None
             if is_removed:
-                self._out[node_id] = min(last.number, (life.process.node.record or last).number)
-            if self._has_saved(node_id) and author is not None and author.process.address in life.sleepers:
+                self._out[node_id] = min(last, life.process.node.record or last, key=lambda item: item.number)
+            if self._has_saved(node_id) and self._is_stop_missed(life, last, record.by):
                 self._lose(node_id, ("stop missed",))
             elif is_removed:
                 self._note_removal(node_id, life)
+
+    def _is_stop_missed(self, life: _Life, record: RingRecord, by: NodeId) -> bool:
+        """Return whether etcd and the node that changes a ring have missed a stop, and half of that ring runs."""
+        author, running = self._lives.get(by), self._running()
+        has_missed = life.is_cut_from_etcd and author is not None and author.process.address not in (life.awake or ())
+        return has_missed and 2 * len(running.keys() & record.voters) >= len(record.voters)
 
     def _note_removal(self, node_id: NodeId, life: _Life) -> None:
         simulation, process = self._simulation, life.process

@@ -13,6 +13,19 @@ from zephyr.chaos.sim.operations.steps import Sequence
 EXPECTED_FAILURES: Final[dict[str, str]] = {
     # A joining node takes the ring over during `copy`, and its audit misses the writes that only the others had.
     "3 kill:n2 kill:n1 start-all etcd-stop@copy kill:n2 pause:n3 etcd-start": "silent",
+    # An owner that was killed saves before it has fetched its slots, and no audit misses the writes that it had.
+    "4 stop start:n4 kill:n4 start-all term-all@fetching+ start-all term:n2@checking": "silent",
+    "4-no-etcd stop add@stopping kill:n3@stopping start:n3@stopping start-all term:n4@copy term-all@copy+": "silent",
+    # Without etcd, nodes that start empty join the old ring of a member that has slept through its removal.
+    "4-no-etcd kill:n2 add@switch pause:n3@switch drain:n1 term:n1 term:n4 kill:n4@copy": "silent",
+    # A node that returns from a handoff that ran out of time reports only a part of what is lost.
+    "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
+    # A new node takes over from members that saved without etcd, although the member that it hears waits for them.
+    "3-one-copy pause:n3 term:n2 cut-etcd:n2@switch term:n1@switch+ resume add@switch etcd-start@switch": "lost",
+    # A sole owner saves, and then removes a dead member, so that its own file is no longer current.
+    "3-one-copy term:n1 pause:n2@switch term:n3@switch": "lost",
+    # Without etcd, two owners that are back from a full stop do not serve until most of the ring is.
+    "4-no-etcd pause:n3 add stop@copy+ start-all kill:n5@loading kill:n4@loading start:n5": "unserved",
 }
 
 

@@ -26,7 +26,7 @@ from zephyr.chaos.sim.copies import Copies
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.operations.world import MISSED_BY, World, ring_of
 from zephyr.protocol.limits import memory_shares
-from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, Request, Version, WriteRequest
+from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.ring.record import RingRecord
 from zephyr.ring.slots import key_slot
@@ -57,8 +57,8 @@ class _Key:
     """That of the last acknowledged write."""
     unknown: set[bytes | None] = field(default_factory=set)
     """The values of later writes whose outcome is unknown."""
-    missed: frozenset[Version] = frozenset()
-    """The writes that an owner was made to miss."""
+    missed: frozenset[bytes] = frozenset()
+    """The values that an owner was made to miss."""
     is_read: bool = True
 
     @property
@@ -76,8 +76,6 @@ class Keys:
         self._watch = watch
         self._wait = wait
         self._keys: dict[bytes, _Key] = {}
-        self._written: dict[Version, bytes | None] = {}
-        """What each version has written. The record of a large hash does not show it."""
         self._tags = _tags(world)
         self._round = self._values = self._turn = 0
 
@@ -129,13 +127,13 @@ class Keys:
         changes = [(key, self._new_value()) for key in written] + [(key, None) for key in deleted]
         outcomes = self._ask([self._change(key, value) for key, value in changes], without)
         for (key, value), outcome in zip(changes, outcomes, strict=False):
-            key.is_read, self._written[outcome.version] = True, value
+            key.is_read = True
             if without and value is not None:
-                key.missed |= {outcome.version}
+                key.missed |= {value}
             if outcome.failure is None:
                 self._world.dropped.discard(key.name)
                 key.value, key.unknown = value, set()
-                self._watch.note_write(Copies(key.name, outcome.version, value is None, key.missed - {outcome.version}))
+                self._watch.note_write(Copies(key.name, outcome.version, value, key.missed))
             elif outcome.failure is Failure.UNKNOWN:
                 key.unknown.add(value)
         self._watch.follow()
@@ -212,7 +210,7 @@ class Keys:
         if value == key.value or value in key.unknown:
             return
         if value is not None:
-            if not self._watch.excuse_stale(key.name, lambda version: self._written.get(version) == value):
+            if not self._watch.excuse_stale(key.name, value):
                 raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
         elif not self._watch.excuse_miss(key.name, *self._facts_of_unknown_write(key)):
             raise ViolationError(f"lost: {key.name.decode()}")
@@ -225,11 +223,13 @@ class Keys:
         return ["version without its value"] if key.unknown and (has_version or key.name in self._world.dropped) else []
 
     def _judge_failure(self, key: _Key, detail: str, record: RingRecord) -> str:
+        """After a full stop, an owner without a file counts for reads only when all others have sent it the slot."""
         copies, owners, running = self._watch.copies[key.name], self._watch.owners(key.name), self._world.running()
         if "owner lost" in copies.facts:
             return ""
         back = [item for item in owners if item in running]
-        if 2 * len(copies.holders.intersection(back)) > len(owners):
+        waiting = self._world.started_empty if record.full_stop is not None and len(back) < len(owners) else set()
+        if 2 * len(copies.holders.intersection(back) - waiting) > len(owners):
             return f"unserved: {key.name.decode()} fails although {', '.join(back)} run: {detail}"
         absent = [item for item in owners if item not in running]
         is_awaited = record.full_stop is not None and 2 * len(back) > len(owners)

@@ -68,13 +68,10 @@ class Play:
         self._has_order = False
         """Whether `zephyr stop` was ever accepted."""
         self._ever_paused: set[NodeId] = set()
-        """They may have missed their signal. A full stop in which they have no place then takes them along."""
-        self._with_file: set[NodeId] = set()
-        """The nodes whose last start found a file."""
+        """They may have missed their signal. A full stop takes them along, as it does a node whose join it undoes."""
         self._saved: dict[NodeId, Hashable] = {}
         """What each node knew when it last exited."""
         self._resumed_s = -inf
-        world.on_start = self._on_start
         for number in range(1, cluster.nodes + 1):
             world.launch(f"n{number}")
         self.keys = Keys(world, self.watch, self._wait)
@@ -289,11 +286,12 @@ class Play:
         clusters = len(self.watch.clusters)
         self.watch.look()
         if 0 < clusters < len(self.watch.clusters) and not self.sequence.cluster.has_etcd:
-            self.watch.is_split |= self._with_file.isdisjoint(world.running())  # A new node has started alone.
+            self.watch.is_split |= world.started_empty.issuperset(world.running())  # A new node has started alone.
         for node_id, simulated in list(world.nodes.items()):
             node = simulated.node
             record = node.reconciler.record
-            is_told = self._has_order or (node_id in self._ever_paused and record is not None and record.full_stop)
+            may_lack_signal = node_id in self._ever_paused or record is None or record.place(node_id) is None
+            is_told = self._has_order or (may_lack_signal and record is not None and record.full_stop is not None)
             if is_told and node_id not in world.signalled and node._shutdown.has_begun:  # noqa: SLF001
                 world.signalled[node_id] = world.now_s
             if simulated.stopped:
@@ -320,11 +318,6 @@ class Play:
         world.end(node_id)
         if not world.signalled and self._release_s < inf:
             self._release_s = world.now_s
-
-    def _on_start(self, node_id: NodeId) -> None:
-        self._with_file.discard(node_id)
-        if node_id in self.world.files:
-            self._with_file.add(node_id)
 
     def _state(self) -> list[object]:
         """Return what changes while the cluster has not settled."""

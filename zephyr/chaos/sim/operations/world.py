@@ -83,7 +83,8 @@ class World(Simulation):
         """The keys whose hints have only removed older values (`zephyr.replication.repair.hints`)."""
         self.held = ""
         """The phase that is held."""
-        self.on_start: Callable[[NodeId], None] = lambda _node_id: None
+        self.started_empty: set[NodeId] = set()
+        """The nodes whose last start found no file."""
         self._spared = ""
         self._withheld: list[Callable[[], None]] = []
         self._pages_asked: dict[NodeId, int] = {}
@@ -132,7 +133,7 @@ class World(Simulation):
             self._withheld.append(partial(self._end_loading, node_id))
         elif node_id in self.loading:
             self.loading.remove(node_id)
-            self.on_start(node_id)
+            (self.started_empty.discard if node_id in self.files else self.started_empty.add)(node_id)
             self.start(node_id)
 
     def terminate(self, node_id: NodeId) -> None:
