@@ -73,7 +73,7 @@ def test_killing_all_owners_excuses_a_loss():
 @pytest.mark.nightly
 def test_an_owner_that_was_removed_while_paused_stays_lost_in_an_unfinished_ring_change():
     result = played("3-one-copy pause:n1 etcd-stop resume")
-    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
+    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED, Excuse.UNCHECKED_OWNER})
 
 
 @pytest.mark.nightly
@@ -85,7 +85,7 @@ def test_an_owner_that_exits_without_a_hand_off_after_a_kill_excuses_a_stale_val
 @pytest.mark.nightly
 def test_a_deletion_may_be_undone_if_all_owners_that_know_it_exit_before_their_hand_offs_end():
     result = played("4-no-etcd drain:n1 term:n2@switch term:n3@copy+")
-    assert (result.failure, result.excuses) == ("", {Excuse.LATE_HAND_OFF})
+    assert (result.failure, result.excuses) == ("", {Excuse.ONLY_STALE_OWNER})
 
 
 @pytest.mark.nightly
@@ -114,35 +114,47 @@ def test_a_read_may_wait_while(text):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("text", ["3 add pause:n1@copy term-all@copy", "4 kill:n1 pause:n2@switch term-all@switch+"])
-def test_a_paused_member_that_outlasts_a_handoff_has_missed_the_stop(text):
-    result = played(text)
-    assert result.failure == ""
-    assert Excuse.MISSED_STOP in result.excuses
-
-
-@pytest.mark.nightly
 @pytest.mark.parametrize(
-    ("drain_timeout", "excuses"), [(6.0, {Excuse.LATE_HAND_OFF}), (Settings().drain_timeout, set())]
+    "text",
+    [
+        "3 add pause:n1@copy term-all@copy",
+        "4 kill:n1 pause:n2@switch term-all@switch+",
+        "3-no-etcd drain:n1 pause:n1@copy term-all@copy",
+    ],
 )
-@pytest.mark.parametrize("steps", ["cut-etcd:n1 add term:n1@copy", "term:n1 pause:n2@switch term:n3@switch"])
-def test_only_copies_are_lost_behind_a_ring_change_only_with_a_short_drain_timeout(
-    monkeypatch, steps, drain_timeout, excuses
-):
-    monkeypatch.setattr(world, "settings_for", lambda it: replace(settings_for(it), drain_timeout=drain_timeout))
-    result = played(f"3-one-copy {steps}")
-    assert (result.failure, result.excuses - {Excuse.OWNERS_KILLED}) == ("", excuses)
+def test_a_paused_member_that_outlasts_a_handoff_costs_no_key(text):
+    result = played(text)
+    assert (result.failure, result.excuses - {Excuse.UNREPAIRED_OWNER}) == ("", set())
 
 
 @pytest.mark.nightly
-def test_values_that_are_dropped_because_an_owner_stayed_up_without_them_are_reported():
-    result = played("3-no-etcd drain:n1 pause:n1@copy term-all@copy")
-    assert (result.failure, result.excuses) == ("", {Excuse.LATE_HAND_OFF})
+def test_a_node_that_has_missed_a_stop_and_hears_half_of_the_ring_excuses_a_loss():
+    result = played("3-one-copy pause:n3 kill:n2 cut-etcd:n1 term:n1 add start:n2 resume@copy")
+    assert (result.failure, Excuse.MISSED_STOP in result.excuses) == ("", True)
+
+
+def test_a_sole_owner_without_etcd_hands_off_behind_a_ring_change():
+    result = played("3-one-copy cut-etcd:n1 add term:n1@copy")
+    assert (result.failure, result.excuses) == ("", set())
+
+
+@pytest.mark.nightly
+def test_a_sole_owner_whose_heir_is_paused_loses_nothing_with_the_default_drain_timeout(monkeypatch):
+    drain_timeout = Settings().drain_timeout
+    monkeypatch.setattr(world, "settings_for", lambda it: replace(settings_for(it), drain_timeout=drain_timeout))
+    result = played("3-one-copy term:n1 pause:n2@switch term:n3@switch")
+    assert (result.failure, result.excuses - {Excuse.OWNERS_KILLED, Excuse.UNCHECKED_OWNER}) == ("", set())
+
+
+@pytest.mark.nightly
+def test_no_stale_value_returns_after_a_pause_a_stop_and_a_kill():
+    result = played("3 pause:n1 term-all kill:n2@copy")
+    assert (result.failure, result.excuses) == ("", {Excuse.KILL_AND_RESTART})
 
 
 @pytest.mark.nightly
 def test_a_key_may_miss_if_an_owner_gets_only_the_version_of_an_unknown_write():
-    result = played("3 add kill:n4@switch pause:n1@switch")
+    result = played("3-no-etcd term-all start-all term:n3 drain:n2 term:n2@copy start:n3@switch term:n3@loading")
     assert (result.failure, result.excuses) == ("", {Excuse.UNKNOWN_WRITE})
 
 

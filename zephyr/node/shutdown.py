@@ -40,10 +40,10 @@ from zephyr.protocol.events import (
     Stop,
     StopRequested,
 )
-from zephyr.protocol.model import Instant, MemberState, NodeId
+from zephyr.protocol.model import NO_RING, Instant, MemberState, NodeId
 from zephyr.pubsub.shutdown import PubSubShutdown
 from zephyr.ring.absence import Absence
-from zephyr.ring.record import RingRecord
+from zephyr.ring.record import RingRecord, version_of
 from zephyr.store.store import Store
 
 HAND_OVER_LOOK_S: Final = 0.05
@@ -107,6 +107,7 @@ class Shutdown:
         """The earliest end of the states `finishing` and `lingering`."""
         self._times: _Times | None = None
         """None before the signal."""
+        self._version_at_signal = NO_RING
         self._command: StopRequested | None = None
         self._command_until_s = -inf
         self._plan: StopPlan | None = None
@@ -155,6 +156,7 @@ class Shutdown:
         """Take note of the signal."""
         if self._times is None:
             self._times = _Times(now.monotonic_s, event.serve_s, self._settings)
+            self._version_at_signal = version_of(self._reconciler.record)
             self._due_s = self._times.delay_until_s if self.state == "running" else self._due_s
         return self._follow_table(now)
 
@@ -293,7 +295,10 @@ class Shutdown:
             return "stranded"
         if not reconciler.objection():
             return "can hand off"
-        return "must try to hand off" if self._rings.ring.owners_per_slot == 1 else "stranded"
+        if self._rings.ring.owners_per_slot > 1:
+            return "stranded"
+        is_ring_moving = version_of(reconciler.record) != self._version_at_signal  # Then the others reach etcd.
+        return "can hand off" if is_ring_moving else "must try to hand off"
 
     def _can_save(self) -> bool:
         return bool(self._settings.state_dir)
