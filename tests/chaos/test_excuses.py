@@ -33,7 +33,6 @@ WITHOUT_A_ROW = {
         "paused-nodes",
     },
     "updates and messages": {"commands-that-divide-a-transaction", "an-owner-that-crashes-and-returns", "messages"},
-    "cases of the rows OWNERS_KILLED and ONLY_STALE_OWNER": {"when-most-nodes-die-during-a-pause"},
     "cases of the rows WEAK_QUORUM and WRONG_CLOCK": {"in-a-network-partition", "2-convergence"},
 }  # fmt: skip
 OF_LOSSES = [*get_args(LossFact), *get_args(CopyFact), *get_args(ForgettingFact)]

@@ -85,3 +85,13 @@ def test_the_values_of_a_removed_owner_are_excused_at_its_return_only_without_a_
     cluster.resume("n1")
     cluster.until(lambda: watch.look() or "n1" in watch.record.ids, poll_s=0.05)
     assert watch.excuse_stale(key, b"old") == excuse
+
+
+@pytest.mark.parametrize(("pause_s", "excuse"), [(0.5, None), (2.0, Excuse.LONE_SLEEPER)], ids=["short", "long"])
+def test_the_survivor_of_two_kills_may_lose_its_values_only_after_a_long_pause(pause_s, excuse):
+    cluster, watch = watched(lease_ttl=3.0, evict_after=1.0, restart_grace=5.0)
+    cluster.pause("n1", pause_s)
+    cluster.crash("n2")
+    cluster.crash("n3")
+    cluster.until(lambda: watch.look() or watch.record.holder_ids == ("n1",), poll_s=0.05)
+    assert set(map(watch.excuse_miss, KEYS)) == {excuse}

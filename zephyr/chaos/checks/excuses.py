@@ -27,7 +27,7 @@ EXIT_RESERVE_S: Final = 2.0
 
 Anomaly: TypeAlias = Literal["miss", "stale"]
 
-LossFact: TypeAlias = Literal["owner lost", "drain timeout ran out", "stop missed", "no owner stayed"]
+LossFact: TypeAlias = Literal["owner lost", "drain timeout ran out", "stop missed", "no owner stayed", "woke alone"]
 """What has become of a node that had the key's last write, since all owners last had that write.
 
     owner lost              it was killed, was removed while paused or cut off, lost its file, or could not hand off
@@ -35,6 +35,8 @@ LossFact: TypeAlias = Literal["owner lost", "drain timeout ran out", "stop misse
     stop missed             it saved without etcd, and a member that was paused or down meanwhile, and that hears
                             half of the ring, has changed it
     no owner stayed         it saved while etcd was down, no owner kept running, and another member has changed the ring
+    woke alone              it has a state folder, less than half of the ring was there after its long pause, and then
+                            a member was removed
 """
 CopyFact: TypeAlias = Literal["minority left", "no copy left", "copy in a file", "older copy left"]
 """Which owners had the write after such a loss. The older copy is the one that the read has returned."""
@@ -74,6 +76,9 @@ class Excuse(enum.Enum):
     """The table, in the order in which its rows are tried."""
 
     SPLIT_BRAIN = Limit("split-brain", ("split brain",), BOTH)
+    LONE_SLEEPER = Limit(
+        "when-most-nodes-die-during-a-pause", ("woke alone", "no copy left"), MISS, demands_report=True
+    )
     EVICTED = Limit("when-memory-is-full", ("evicted",), MISS)
     WRONG_CLOCK = Limit("clock-skew", ("w=1 write from a wrong clock",), BOTH)
 

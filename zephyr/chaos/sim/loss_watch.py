@@ -10,6 +10,7 @@ removed, and decides whose copies no longer count, and why:
     runs out of time while others could take its data             owner lost, drain timeout ran out
     has saved, and a member that missed that changes the ring     stop missed
     has saved while etcd was down, and is removed                 no owner stayed, for the keys of which that is true
+    wakes without half of the ring, which then loses a member     woke alone
     exits without a handoff or loses its place in any other way   none, so no loss is excused by that alone
 """
 
@@ -43,10 +44,14 @@ def _ring_of(places: Iterable[Place], record: RingRecord) -> Ring:
 
 @dataclass
 class _Life:
-    """One process, and what has gone on between its signal and its exit."""
+    """One process, its last pause, and what has gone on between its signal and its exit."""
 
     process: SimulatedNode
     is_over: bool = False
+    paused_s: float = inf
+    """When its present pause was first seen."""
+    has_woken_alone: bool = False
+    """Whether it has not had half of the ring within reach since a long pause."""
     awake: set[str] | None = None
     """The addresses of the processes that ran all that time. None before the signal."""
     is_cut_from_etcd: bool = False
@@ -167,6 +172,10 @@ class LossWatch:
         if records := [node.record for node in awake if node.record is not None]:
             self._note_record(max(records, key=lambda record: record.version))
         for node_id, life in self._lives.items():
+            if life.process.resumes_s > simulation.now_s:
+                life.paused_s = min(life.paused_s, simulation.now_s)
+            elif life.paused_s < inf or life.has_woken_alone:
+                self._note_waking(node_id, life)
             if not life.is_over and life.process.signalled_s < inf:
                 self._note_stopping(node_id, life)
             if not life.is_over and life.process.stopped:
@@ -174,6 +183,14 @@ class LossWatch:
         for node_id, process in simulation.nodes.items():
             if node_id not in self._lives or self._lives[node_id].process is not process:
                 self._lives[node_id] = _Life(process)
+
+    def _note_waking(self, node_id: NodeId, life: _Life) -> None:
+        simulation, settings = self._simulation, self._simulation.settings
+        was_long = bool(settings.state_dir) and simulation.now_s - life.paused_s > settings.lease_ttl / 2
+        voters = () if life.process.node.record is None else life.process.node.record.voters
+        heard = [item for item in voters if simulation.is_running(item) and simulation.is_open(node_id, item)]
+        is_alone = not life.is_over and 2 * len(heard) < len(voters)
+        life.has_woken_alone, life.paused_s = (life.has_woken_alone or was_long) and is_alone, inf
 
     def _note_stopping(self, node_id: NodeId, life: _Life) -> None:
         simulation, others = self._simulation, self._lives.keys() - {node_id}
@@ -235,13 +252,18 @@ class LossWatch:
                     copies.unchecked.add(value)
 
     def _note_change(self, last: RingRecord, record: RingRecord) -> None:
+        for node_id, life in self._lives.items():
+            if life.has_woken_alone and not set(last.voters).issubset(record.voters):
+                self._lose_as_last_seen(node_id, ("woke alone",))  # It may have dropped its values already.
         if record.full_stop is not None and last.full_stop is None:
             nodes = self._nodes()
             for node_id in self._lives:
                 if node_id not in nodes or has_unchecked(nodes[node_id]):  # It was away, so its file cannot vote.
                     self._lose(node_id, ())
-        if (record.step, record.holder_ids) == (last.step, last.holder_ids):
-            return
+        if (record.step, record.holder_ids) != (last.step, last.holder_ids):
+            self._note_new_holders(last, record)
+
+    def _note_new_holders(self, last: RingRecord, record: RingRecord) -> None:
         for node_id, life in self._lives.items():
             is_removed = node_id in last.holder_ids and record.owner_place(node_id) is None
             if is_removed:
@@ -276,6 +298,11 @@ class LossWatch:
     def _lose(self, node_id: NodeId, causes: tuple[Fact, ...], *, without_owner: tuple[Fact, ...] = ()) -> None:
         """Take note of a node whose copies no longer count. The keys whose owners are all down get further causes."""
         self.follow()
+        self._lose_as_last_seen(node_id, causes, without_owner)
+
+    def _lose_as_last_seen(
+        self, node_id: NodeId, causes: tuple[Fact, ...], without_owner: tuple[Fact, ...] = ()
+    ) -> None:
         self.lost_nodes += 1
         others = {host: node for host, node in self._nodes().items() if host != node_id}
         for copies in self.copies.values():
