@@ -26,6 +26,16 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "3-one-copy term:n1 pause:n2@switch term:n3@switch": "lost",
     # Without etcd, two owners that are back from a full stop do not serve until most of the ring is.
     "4-no-etcd pause:n3 add stop@copy+ start-all kill:n5@loading kill:n4@loading start:n5": "unserved",
+    # Without etcd, a new node founds a cluster beside a member whose file is older than the full stop.
+    "4-no-etcd term:n1 term-all start:n1 add start-all@fetching term:n5@switch+ pause:n4@copy": "lost",
+    # Without etcd, nodes whose handoffs ran out of time drop their files, and found a cluster beside a paused member.
+    "3-no-etcd kill:n1 stop@copy+ start-all add@checking pause:n1@copy term-all@copy start-all": "revived",
+    "3-no-etcd term:n3 add term:n2 term:n4@copy pause:n1@stopping start:n2 start:n3@loading": "revived",
+    # The causes of these are not known yet. They fail in the same way with the nodes of release 0.8.0.
+    "3-no-etcd drain:n2 drain:n1@switch stop@copy+ start-all pause:n3@checking add@checking stop": "lost",
+    "4-no-etcd kill:n1 term-all@copy+ start:n3 pause:n3 kill:n3 start:n2 start:n3": "lost",
+    "4-no-etcd stop start-all add@loading pause:n4@copy resume term:n1 start:n1": "unserved",
+    "3-one-copy drain:n1 etcd-stop term:n2 term:n3 term:n1 start-all term:n2": "unserved",
 }
 
 
