@@ -231,7 +231,7 @@ def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
     for node_id, key in product(["n1", "n2", "n3"], deleted):  # As after a deletion with w=1 that is forgotten.
         store = cluster.node(node_id).store
         store.drop_slot(key_slot(key))
-        store.forgotten.add(GHOST.pack(0, version_after(cluster.instant().unix_ms)))
+        store.forgotten.add(GHOST.pack(0, version_after(cluster.instant().unix_ms)), key_slot(key))
     begin(cluster, "n4", "n5", wait_s=5)
     assert {read(cluster, key) for key in deleted} == {None}
     cluster.switch_etcd(is_up=True)
