@@ -11,6 +11,8 @@ from tests.support.short_memory import empty, fill
 from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.api.admission.queues import InFlightLimit
 from zephyr.protocol.model import Failure
+from zephyr.protocol.operations import ShareScript
+from zephyr.redis.lua.interpreter import script_sha
 
 MIB = 1 << 20
 
@@ -93,6 +95,41 @@ async def test_the_script_cache_drops_the_least_recently_used(redis):
     for number in range(80):
         assert (await redis(["SCRIPT", "LOAD", f"--{number:60000}"], ["EVALSHA", used.upper(), 0]))[1] == 1
     assert (await redis(["EVALSHA", unused, 0])).startswith("-NOSCRIPT")
+
+
+def long_script(number):
+    """Return a script of which 69 fill the cache."""
+    return b"return 1--%60000d" % number
+
+
+async def cached(redis, texts):
+    return await redis(["SCRIPT", "EXISTS", *map(script_sha, texts)])
+
+
+async def test_one_off_scripts_do_not_push_out_one_that_was_loaded_or_called_by_its_sha(served, redis):
+    here, later, at_peer, later_at_peer, called, one_off = texts = [b"return %d" % number for number in range(6)]
+    await redis(["SCRIPT", "LOAD", here], *(["EVAL", text, 0] for text in texts if text != at_peer))
+    await redis(
+        ["SCRIPT", "LOAD", later], ["EVALSHA", script_sha(called), 0], ["SCRIPT", "EXISTS", script_sha(one_off)]
+    )
+    for text in (at_peer, later_at_peer):
+        served.api.scripts._receive(ShareScript(text), None, None)
+    for number in range(80):
+        assert await redis(["EVAL", long_script(number), 0]) == 1
+    assert await cached(redis, texts) == [1, 1, 1, 1, 1, 0]
+
+
+async def test_the_newest_one_off_scripts_keep_a_quarter_of_the_cache(redis):
+    one_offs, loaded = [*map(long_script, range(30))], [*map(long_script, range(30, 110))]
+    for text in one_offs:
+        await redis(["EVAL", text, 0])
+    for text in loaded:
+        await redis(["SCRIPT", "LOAD", text])
+    assert await cached(redis, one_offs) == [0] * 13 + [1] * 17
+    assert await cached(redis, loaded) == [0] * 28 + [1] * 52
+    await redis("SCRIPT FLUSH", *(["SCRIPT", "LOAD", text] for text in loaded))
+    assert await cached(redis, loaded) == [0] * 11 + [1] * 69
+    assert await redis("EVAL return(5) 0", ["EVALSHA", script_sha(b"return(5)"), 0]) == [5, 5]
 
 
 # --- limits and memory --------------------------------------------------------------------------------

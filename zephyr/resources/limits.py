@@ -75,7 +75,7 @@ BUFFERS: Final = {
     "subscriptions": Buffer("Subscribed channels and patterns", "`SUBSCRIBE` gets an error"),
     "pushes": Buffer("Messages that subscribers have not read", "The slowest subscriber is disconnected"),
     "monitors": Buffer("Lines that `MONITOR` clients have not read", "The slowest monitor is disconnected"),
-    "scripts": Buffer("The texts of cached scripts", "The least recently used script is dropped"),
+    "scripts": Buffer("The texts of cached scripts", "The least recently used are dropped, one-off scripts first"),
     "journal": Buffer(
         "The keys that have changed in the last seconds, while any node has tracking clients",
         "The oldest are dropped. A node that has missed them invalidates copies",

@@ -23,8 +23,14 @@ from zephyr.redis.publishing import may_publish
 from zephyr.resources.ledger import MemoryAccount
 
 SCRIPT_OVERHEAD_BYTES: Final = 256
+ONE_OFF_SHARE: Final = 0.25
+"""The part of the cache that the newest one-off scripts always keep, since many clients follow an EVAL with EVALSHA."""
 CLEARING_MAX: Final = 4
 """Limit of the split scripts that run at the same time, each with an interpreter."""
+
+
+def _size_bytes(text: bytes) -> int:
+    return len(text) + SCRIPT_OVERHEAD_BYTES
 
 
 class ClearingLimits:
@@ -45,10 +51,16 @@ class ClearingLimits:
 
 
 class ScriptCache:
-    """An LRU cache of script texts by their SHA. Clients send an evicted script again."""
+    """Script texts by their SHA, in two LRU lists.
+
+    A script is *loaded* once SCRIPT LOAD has sent it to any node, or EVALSHA has called it here. Some clients never
+    send such a script again, and a transaction cannot. So *one-off* scripts, which only EVAL has sent, go first.
+    """
 
     def __init__(self, account: MemoryAccount) -> None:
-        self.texts: OrderedDict[bytes, bytes] = OrderedDict()
+        self._loaded: OrderedDict[bytes, bytes] = OrderedDict()
+        self._one_offs: OrderedDict[bytes, bytes] = OrderedDict()
+        self._one_off_bytes = 0
         self.plain: set[bytes] = set()
         """The texts that are known to be atomic without a trial run."""
         self._account = account
@@ -68,8 +80,8 @@ class ScriptCache:
     def _receive(self, message: ShareScript, _version: RingVersion, _now: Instant) -> Done:
         if message.text is None:
             self.clear()
-        elif (sha := script_sha(message.text)) not in self.texts:
-            self._keep(sha, message.text)
+        elif self.mark_loaded(sha := script_sha(message.text)) is None:
+            self._keep(sha, message.text, is_loaded=True)
         return Done()
 
     @property
@@ -79,34 +91,66 @@ class ScriptCache:
             self._interpreter = Scripts()
         return self._interpreter
 
-    def add(self, text: bytes) -> bytes:
+    def add(self, text: bytes, *, is_loaded: bool) -> bytes:
         """Keep a script, and return its SHA. Raises `CommandError` if it does not compile."""
         sha = script_sha(text)
-        if self.get(sha) is None:
+        if not self.touch(sha):
             self.interpreter.compile(text)
-            self._keep(sha, text)
+            self._keep(sha, text, is_loaded=is_loaded)
+        elif is_loaded:
+            self.mark_loaded(sha)
         return sha
 
-    def _keep(self, sha: bytes, text: bytes) -> None:
-        self.texts[sha] = text
-        self._account.add(len(text) + SCRIPT_OVERHEAD_BYTES)
+    def _keep(self, sha: bytes, text: bytes, *, is_loaded: bool) -> None:
+        if is_loaded:
+            self._loaded[sha] = text
+        else:
+            self._one_offs[sha] = text
+            self._one_off_bytes += _size_bytes(text)
+        self._account.add(_size_bytes(text))
         if is_plainly_atomic(text):
             self.plain.add(text)
         while self._account.used_bytes > self._account.bytes_max:
-            oldest = self.texts.popitem(last=False)[1]
-            self._account.add(-len(oldest) - SCRIPT_OVERHEAD_BYTES)
-            self.plain.discard(oldest)
+            self._evict()
 
-    def get(self, sha: bytes) -> bytes | None:
-        """Return the text of a script."""
-        text = self.texts.get(sha.lower())
+    def _evict(self) -> None:
+        if self._one_off_bytes > self._account.bytes_max * ONE_OFF_SHARE:
+            oldest = self._one_offs.popitem(last=False)[1]
+            self._one_off_bytes -= _size_bytes(oldest)
+        else:
+            oldest = self._loaded.popitem(last=False)[1]
+        self._account.add(-_size_bytes(oldest))
+        self.plain.discard(oldest)
+
+    def touch(self, sha: bytes) -> bool:
+        """Note a use of a script, and return whether it is known."""
+        texts = self._loaded if sha in self._loaded else self._one_offs
+        if sha not in texts:
+            return False
+        texts.move_to_end(sha)
+        return True
+
+    def mark_loaded(self, sha: bytes) -> bytes | None:
+        """Note that a client relies on a SHA. Return the script's text, if it is known."""
+        text = self._loaded.get(sha)
         if text is not None:
-            self.texts.move_to_end(sha.lower())
+            self._loaded.move_to_end(sha)
+        elif (text := self._one_offs.pop(sha, None)) is not None:
+            self._one_off_bytes -= _size_bytes(text)
+            self._loaded[sha] = text
         return text
+
+    def count(self) -> int:
+        """Return the number of scripts."""
+        return len(self._loaded) + len(self._one_offs)
 
     def text_of(self, argv: list[bytes]) -> bytes | None:
         """Return the script of an EVAL or EVALSHA, if it is known."""
-        return self.texts.get(argv[1].lower()) if b"sha" in argv[0].lower() else argv[1]
+        if b"sha" not in argv[0].lower():
+            return argv[1]
+        sha = argv[1].lower()
+        text = self._loaded.get(sha)
+        return self._one_offs.get(sha) if text is None else text
 
     def may_publish(self, argv: list[bytes], *, if_unknown: bool) -> bool:
         """Return whether the script of an EVAL or EVALSHA may publish."""
@@ -115,6 +159,8 @@ class ScriptCache:
 
     def clear(self) -> None:
         """Forget all scripts."""
-        self.texts.clear()
+        self._loaded.clear()
+        self._one_offs.clear()
+        self._one_off_bytes = 0
         self.plain.clear()
         self._account.add(-self._account.used_bytes)

@@ -127,7 +127,7 @@ def _memory(session: RedisSession, store: StoreStatus) -> Fields:
         **_size("used_memory", used_bytes),
         **_size("used_memory_rss", rss_bytes),
         **_size("used_memory_peak", samples.peak_bytes),
-        "number_of_cached_scripts": len(session.api.scripts.texts),
+        "number_of_cached_scripts": session.api.scripts.count(),
         **_size("maxmemory", session.commands.settings.memory),
         "maxmemory_policy": EVICTION_POLICY,
         "mem_fragmentation_ratio": f"{rss_bytes / used_bytes:.2f}" if rss_bytes and used_bytes else None,

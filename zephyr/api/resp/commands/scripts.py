@@ -37,13 +37,13 @@ def eval_(name: bytes, session: RedisSession, text: bytes, *arguments: bytes) ->
     """EVAL script numkeys [key] [argument ...], or EVAL_RO."""
     argv = [name, text, *arguments]
     declared_keys(argv)
-    _cache(session).add(text)
+    _cache(session).add(text, is_loaded=False)
     return argv
 
 
 def evalsha(name: bytes, session: RedisSession, sha: bytes, *arguments: bytes) -> list[bytes]:
     """EVALSHA sha numkeys [key] [argument ...], or EVALSHA_RO. `name` is that of the command with the text."""
-    text = _cache(session).get(sha)
+    text = _cache(session).mark_loaded(sha.lower())
     if text is None:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
     return [name, text, *arguments]
@@ -91,7 +91,7 @@ async def run_with_room(session: RedisSession, spec: CommandSpec, argv: list[byt
 
 def load(session: RedisSession, text: bytes) -> object:
     """SCRIPT LOAD script."""
-    sha = _cache(session).add(text)
+    sha = _cache(session).add(text, is_loaded=True)
     session.api.scripts.share(text)
     return sha
 
@@ -99,7 +99,7 @@ def load(session: RedisSession, text: bytes) -> object:
 def exists(session: RedisSession, *shas: bytes) -> object:
     """SCRIPT EXISTS sha [sha ...]."""
     cache = _cache(session)
-    return [int(cache.get(sha) is not None) for sha in shas]
+    return [int(cache.touch(sha.lower())) for sha in shas]
 
 
 def flush(session: RedisSession, *options: bytes) -> object:
