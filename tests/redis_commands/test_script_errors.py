@@ -110,7 +110,9 @@ def test_scripts_that_end_inside_pcall_leave_nothing_in_the_interpreter():
         with pytest.raises(LimitError):
             interpreter.next_call(Copier(Draft(None, 0, 100), 100))
         interpreter.finish()
-        sizes.append(interpreter._lua.execute("collectgarbage() return collectgarbage('count')"))
+        # `rep` leaves Lua's buffer for concatenations at a size that depends on when the collector last ran. Each cycle
+        # of the collector only halves that buffer.
+        sizes.append(interpreter._lua.execute("for _ = 1, 12 do collectgarbage() end return collectgarbage('count')"))
     assert sizes[-1] <= sizes[9] + 2
 
 
