@@ -24,7 +24,7 @@ REFUSED = {
     "redis.call('info')": UNSUPPORTED,
     "redis.call('memory', 'usage', KEYS[1])": UNSUPPORTED,
     "cmsgpack.pack(1)": UNSUPPORTED,
-    "local packer = struct": UNSUPPORTED,
+    "local packer = cmsgpack": UNSUPPORTED,
     "math.random()": UNSUPPORTED,
     "local draw = math.random; draw()": UNSUPPORTED,
     "pcall(redis.setresp, 2)": UNSUPPORTED,

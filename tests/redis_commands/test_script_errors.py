@@ -147,7 +147,7 @@ def test_each_function_of_redis_is_there_or_gets_advice(server):
             lacking.append(name)
             text = key(*words_for(f"{name}()")).text
             assert f"has no {name}; " in text or f"has no {name.partition('.')[0]}; " in text
-    assert {"struct.pack", "math.random", "xpcall"} <= {*lacking}
+    assert {"cmsgpack.pack", "math.random", "xpcall"} <= {*lacking}
 
 
 @pytest.mark.parametrize("script", ["strcut.pack()", "math.rnadom()", "local t = {random = 1} t.random()"])

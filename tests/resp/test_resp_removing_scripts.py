@@ -106,7 +106,7 @@ async def test_the_name_of_its_command_may_be_an_argument_and_it_need_not_send_a
         "for i = 1, 9 do del('no') end if srem('set', 'x', 'y') == 2 then del('c') end",
         "for i = 1, 9 do del('no') end if del('a') > del('no') then del('c') end",
         # On Redis, this goes on to write.
-        " del('a') del('b') set('new', struct.pack('b', 1))",
+        " del('a') del('b') set('new', cmsgpack.pack(1))",
     ],
 )
 async def test_any_other_is_refused_with_nothing_applied(served, redis, text):

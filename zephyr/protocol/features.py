@@ -118,5 +118,7 @@ BACKLOG_REPORTS: Final = 8
 
 TYPED_RESTORES: Final = 9
 """RENAME and COPY keep the content type of a string that has a TTL, with the command `restore|typed`."""
+SCRIPT_STRUCT: Final = 9
+"""Scripts have the library `struct`."""
 STALE_CHECK: Final = 9
 """Owners tell a node that has missed writes where they have forgotten deletions, and which of its keys they know."""

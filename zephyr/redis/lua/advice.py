@@ -8,7 +8,7 @@ from zephyr.protocol import features
 from zephyr.protocol.versions import needs_version
 
 _BY_ADVICE: Final = {
-    "use cjson or string.format": "struct cmsgpack",
+    "use cjson or struct": "cmsgpack",
     "use pcall": "xpcall",
     "use string.gmatch": "string.gfind",
     "use pairs or ipairs": "table.foreach table.foreachi",
@@ -37,6 +37,7 @@ _LACKING: Final = {
 _VERSIONS: Final = {
     **dict.fromkeys(("cjson", "bit", "string.find", "redis.sha1hex"), features.FULL_SCRIPTS),
     **dict.fromkeys(("pcall", "string.match", "string.gmatch", "string.gsub", "pattern"), features.SCRIPT_PATTERNS),
+    "struct": features.SCRIPT_STRUCT,
 }
 NAMES_OF_REDIS: Final = [name.encode() for name in (*_LACKING, *_VERSIONS)]
 """The names that Redis defines and that may be missing here. `scripts.lua` notes when a script looks one up in vain."""

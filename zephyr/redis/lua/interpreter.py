@@ -64,7 +64,8 @@ WITH_OWN_KEYS: Final = (
 """Lets a script find its declared keys among its arguments. It has no line break, so errors name the right line."""
 _HOST: Final = files(__package__).joinpath("scripts.lua").read_bytes()
 _LIBRARIES: Final = [
-    files(__package__).joinpath(f"script_{name}.lua").read_bytes() for name in ("standard", "patterns", "bit", "cjson")
+    files(__package__).joinpath(f"script_{name}.lua").read_bytes()
+    for name in ("standard", "patterns", "bit", "cjson", "struct")
 ]
 
 
@@ -127,7 +128,7 @@ class Interpreter:
         """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` or `LimitError`."""
         if self._cluster_version != cluster_version:  # A script gets the same result from owners of older releases.
             self._cluster_version = cluster_version
-            offers = features.FULL_SCRIPTS, features.SCRIPT_PATTERNS, features.REFUSALS
+            offers = features.FULL_SCRIPTS, features.SCRIPT_PATTERNS, features.REFUSALS, features.SCRIPT_STRUCT
             self._host["offer"](*[cluster_version >= version for version in offers])
         self.refusals, self._error = (), None
         script, keys_end = self.compile(argv[1]), 3 + int(argv[2])

@@ -33,6 +33,7 @@ local function common(a, b)
   end
   return bits
 end
+support.common_bits = common
 
 local function define_fold(name, combine)
   bit[name] = function(...)

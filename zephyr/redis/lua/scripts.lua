@@ -231,9 +231,11 @@ end
 
 local libraries_offered = {globals.cjson, globals.bit, strings.find, redis.sha1hex}
 local patterns_offered = {globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern}
+local struct_offered = globals.struct
 
-function host.offer(has_libraries, has_patterns, has_refusals)
+function host.offer(has_libraries, has_patterns, has_refusals, has_struct)
   is_strict = has_refusals
+  globals.struct = has_struct and struct_offered or nil
   globals.cjson, globals.bit, strings.find, redis.sha1hex = unpack(has_libraries and libraries_offered or {})
   globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern =
     unpack(has_patterns and patterns_offered or {})
