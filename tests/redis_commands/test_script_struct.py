@@ -150,13 +150,13 @@ def test_a_call_cannot_escape_the_limits(script):
     assert key(b"exists", KEY) == 0
 
 
-def test_a_script_can_read_two_thousand_grants_of_redissons_limiter():
+def test_a_script_can_read_five_thousand_grants_of_redissons_limiter():
     script = b"""
     local grant, sum = struct.pack('Bc0I', 16, ('x'):rep(16), 1), 0
-    for _ = 1, 2000 do sum = sum + select(2, struct.unpack('Bc0I', grant)) end
+    for _ = 1, 5000 do sum = sum + select(2, struct.unpack('Bc0I', grant)) end
     return sum
     """
-    assert OneKey()(b"eval", script, b"1", KEY) == 2000
+    assert OneKey()(b"eval", script, b"1", KEY) == 5000
 
 
 def test_it_comes_with_its_cluster_version():

@@ -20,6 +20,7 @@ globals.struct = struct
 local INTEGER_BYTES_MAX = 32
 local VALUE_BYTES = 8 -- A longer integer is filled with zeros.
 local COUNT_MAX = 2 ^ 31 - 1
+local KEPT_FORMATS_MAX = 32
 local STACK_MAX = 7998 -- For the arguments and the results of `unpack` together.
 
 -- Numbers, in little endian ----------------------------------------------------------------------------
@@ -29,25 +30,24 @@ local function bytes_of(number, size)
   return number % 256, bytes_of(floor(number / 256), size - 1)
 end
 
-local function number_in(bytes, first, last)
-  local number = 0
-  for at = last, first, -1 do number = number * 256 + byte(bytes, at) end
-  return number
-end
-
 local function pack_integer(number, size)
   if number >= 2 ^ 64 then number = 0 elseif not (number >= -2 ^ 63) then number = -2 ^ 63 end
   if size > VALUE_BYTES then return pack_integer(number, VALUE_BYTES) .. string.rep("\0", size - VALUE_BYTES) end
   return char(bytes_of(modf(number), size))
 end
 
+local function unpack_unsigned(bytes)
+  local first, second, third, fourth, fifth = byte(bytes, 1, 5)
+  if not second then return first or 0 end
+  local low = first + second * 2 ^ 8 + (third or 0) * 2 ^ 16 + (fourth or 0) * 2 ^ 24
+  return fifth and unpack_unsigned(sub(bytes, 5, VALUE_BYTES)) * 2 ^ 32 + low or low
+end
+
 -- The upper half gets its sign first, so that only the last addition rounds.
-local function unpack_integer(bytes, option)
-  local size = #bytes < VALUE_BYTES and #bytes or VALUE_BYTES
-  local low_bytes = size > 4 and 4 or 0
-  local high = number_in(bytes, low_bytes + 1, size)
-  if option.is_signed and size > 0 and byte(bytes, size) >= 128 then high = high - 256 ^ (size - low_bytes) end
-  return low_bytes == 0 and high or high * 2 ^ 32 + number_in(bytes, 1, 4)
+local function unpack_signed(bytes)
+  if #bytes > 4 then return unpack_signed(sub(bytes, 5, VALUE_BYTES)) * 2 ^ 32 + unpack_unsigned(sub(bytes, 1, 4)) end
+  local number = unpack_unsigned(bytes)
+  return 2 * number < 256 ^ #bytes and number or number - 256 ^ #bytes
 end
 
 -- The last two bytes of a float are its `top`: the sign, the exponent, and a few bits of the fraction. In the top,
@@ -79,8 +79,9 @@ end
 
 local function unpack_float(bytes, option)
   local size, unit = #bytes, option.unit
-  local top = number_in(bytes, size - 1, size)
-  local exponent, fraction = floor(top % SIGN / unit), top % unit * 256 ^ (size - 2) + number_in(bytes, 1, size - 2)
+  local top = unpack_unsigned(sub(bytes, -2))
+  local exponent = floor(top % SIGN / unit)
+  local fraction = top % unit * 256 ^ (size - 2) + unpack_unsigned(sub(bytes, 1, -3))
   local magnitude
   if exponent > 2 * option.bias then
     magnitude = fraction == 0 and math.huge or NAN
@@ -95,7 +96,8 @@ end
 -- Formats ----------------------------------------------------------------------------------------------
 
 local function integer(size, is_signed, has_count)
-  return {size = size, is_signed = is_signed, has_count = has_count, pack = pack_integer, unpack = unpack_integer}
+  local read = is_signed and unpack_signed or unpack_unsigned
+  return {size = size, has_count = has_count, pack = pack_integer, unpack = read}
 end
 
 local function float(size, fraction_bits, bias)
@@ -112,54 +114,66 @@ local NUMBERS = {
   f = float(4, 23, 127), d = float(8, 52, 1023),
 }
 
+-- A format is translated into steps, which the script keeps, because it may read thousands of entries with one
+-- format. A step has a `letter` and a `size`. That of a number also has its row of NUMBERS, `is_big`, and a `mask` if
+-- it is aligned. A `mistake` is an error only for a call that gets this far.
+
 -- Returns the number at a position of the format, and the position after it.
 local function count_at(format, at, default)
-  local digits = match(format, "^%d+", at)
-  if not digits then return default, at end
+  local digits = match(format, "^%d*", at)
   support.scan(#digits)
-  if tonumber(digits) > COUNT_MAX then error("integral size overflow") end
-  return tonumber(digits), at + #digits
+  return tonumber(digits) or default, at + #digits
 end
 
--- Returns the letter of the option at a position of the format, its size, and the position after it.
-local function option_at(format, at)
-  local letter = sub(format, at, at)
+-- Returns the step of a letter, or nil if it only changes the `mode`; and the position after its count.
+local function next_step(letter, format, at, mode)
   local number = NUMBERS[letter]
-  if letter == "c" then return letter, count_at(format, at + 1, 1) end
-  if not number then return letter, letter == "x" and 1 or 0, at + 1 end
-  if not number.has_count then return letter, number.size, at + 1 end
-  local size, after = count_at(format, at + 1, number.size)
-  if size > INTEGER_BYTES_MAX then
-    error("integral size " .. size .. " is larger than limit of " .. INTEGER_BYTES_MAX)
+  local size = number and number.size or letter == "!" and VALUE_BYTES or (letter == "c" or letter == "x") and 1 or 0
+  if letter == "c" or letter == "!" or number and number.has_count then size, at = count_at(format, at, size) end
+  if size > COUNT_MAX then return {size = 0, mistake = "integral size overflow"} end
+  if number and size > INTEGER_BYTES_MAX then
+    return {size = 0, mistake = "integral size " .. size .. " is larger than limit of " .. INTEGER_BYTES_MAX}
+  elseif number then
+    local mask = math.min(size, mode.alignment) - 1
+    return {letter = letter, size = size, number = number, is_big = mode.is_big, mask = mask > 0 and mask}, at
+  elseif letter == "!" then
+    if math.frexp(size) ~= 0.5 then return {size = 0, mistake = "alignment " .. size .. " is not a power of 2"} end
+    mode.alignment = size
+  elseif letter == ">" or letter == "<" then
+    mode.is_big = letter == ">"
+  elseif letter ~= " " then
+    return {letter = letter, size = size}, at
   end
-  return letter, size, after
+  return nil, at
 end
 
--- Applies an option without bytes to the `mode`. Takes the position after its letter, and returns the next one.
-local function set_mode(mode, letter, format, at)
-  if letter == ">" or letter == "<" then
-    mode.is_big = letter == ">"
-  elseif letter == "!" then
-    mode.alignment, at = count_at(format, at, VALUE_BYTES)
-    if math.frexp(mode.alignment) ~= 0.5 then error("alignment " .. mode.alignment .. " is not a power of 2") end
-  elseif letter ~= " " then
-    refuse(mode.name, 1, "invalid format option '" .. letter .. "'")
+local function translate(format)
+  format = sub(format, 1, (find(format, "\0", 1, true) or 0) - 1)
+  local steps, mode, at = {is_empty = format == ""}, {alignment = 1, is_big = false}, 1
+  while at and at <= #format do
+    steps[#steps + 1], at = next_step(sub(format, at, at), format, at + 1, mode)
   end
-  return at
+  return steps
+end
+
+local function steps_of(name, ...)
+  local kept = support.kept.formats
+  local steps = kept and kept.steps[(...)]
+  if steps then return steps end
+  local format = support.argument("string", name, 1, ...)
+  if not kept or kept.count == KEPT_FORMATS_MAX then kept = {count = 0, steps = {}} end
+  kept.steps[format], kept.count, support.kept.formats = translate(format), kept.count + 1, kept
+  return kept.steps[format]
+end
+
+local function refuse_step(name, step)
+  if step.mistake then error(step.mistake) end
+  refuse(name, 1, "invalid format option '" .. step.letter .. "'")
 end
 
 -- Returns the bytes to skip before a number. Redis masks the offset, also if the size is no power of 2.
-local function padding(mode, offset, size)
-  if mode.alignment == 1 or size == 0 then return 0 end
-  local mask = math.min(size, mode.alignment) - 1
+local function padding(offset, mask)
   return support.common_bits(mask + 1 - support.common_bits(offset % INTEGER_BYTES_MAX, mask), mask)
-end
-
--- Returns the format, which ends at a zero byte, and its first mode.
-local function begin(name, ...)
-  local format = support.argument("string", name, 1, ...)
-  local zero = find(format, "\0", 1, true)
-  return zero and sub(format, 1, zero - 1) or format, {name = name, alignment = 1, is_big = false}
 end
 
 -- The functions ----------------------------------------------------------------------------------------
@@ -174,27 +188,24 @@ local function value_at(arguments, position, kind)
 end
 
 function struct.pack(...)
-  local format, mode = begin("pack", ...)
-  local arguments, position, pieces, offset, at = {...}, 2, {}, 0, 1
-  while at <= #format do
-    local letter, size, after = option_at(format, at)
-    local number, piece = NUMBERS[letter], ""
+  local arguments, position, pieces, offset = {...}, 2, {}, 0
+  for index, step in ipairs(steps_of("pack", ...)) do
+    local letter, size, number, piece = step.letter, step.size, step.number, "\0"
     if number then
       piece = number.pack(value_at(arguments, position, "number"), size, number)
-      piece = string.rep("\0", padding(mode, offset, size)) .. (mode.is_big and reverse(piece) or piece)
       position = position + 1
+      if step.is_big then piece = reverse(piece) end
+      if step.mask then piece = string.rep("\0", padding(offset, step.mask)) .. piece end
     elseif letter == "c" or letter == "s" then
       piece = value_at(arguments, position, "string")
       position = position + 1
       if #piece < size then refuse("pack", position, "string too short") end -- Redis names the next argument too.
       piece = letter == "s" and piece .. "\0" or size > 0 and sub(piece, 1, size) or piece
-    elseif letter == "x" then
-      piece = "\0"
-    else
-      after = set_mode(mode, letter, format, after)
+    elseif letter ~= "x" then
+      refuse_step("pack", step)
     end
-    pieces[#pieces + 1] = piece
-    offset, at = offset + #piece, after
+    pieces[index] = piece
+    offset = offset + #piece
   end
   return table.concat(pieces)
 end
@@ -202,56 +213,57 @@ end
 local function refuse_data() refuse("unpack", 2, "data string too short") end
 
 function struct.unpack(...)
-  local format, mode = begin("unpack", ...)
-  local data, offset = support.argument("string", "unpack", 2, ...), support.integer(1, "unpack", 3, ...) - 1
-  if offset == -1 then refuse("unpack", 3, "offset must be 1 or greater") end
-  local values, count, count_max, at = {}, 0, STACK_MAX - select("#", ...), 1
-  while at <= #format do
-    local letter, size, after = option_at(format, at)
-    local number, value = NUMBERS[letter], nil
-    if offset < 0 then refuse_data() end
-    if number then offset = offset + padding(mode, offset, size) end
-    if offset + size > #data then refuse_data() end
+  local steps, _, data, start = steps_of("unpack", ...), ...
+  if type(data) ~= "string" then data = support.argument("string", "unpack", 2, ...) end
+  local offset = 0
+  if start ~= nil then
+    offset = support.integer(1, "unpack", 3, ...) - 1
+    if offset == -1 then refuse("unpack", 3, "offset must be 1 or greater") end
+    if (offset < 0 or offset > #data) and not steps.is_empty then refuse_data() end
+  end
+  local values, count, count_max = {}, 0, STACK_MAX - select("#", ...)
+  for index = 1, #steps do
+    local step = steps[index]
+    local number = step.number
+    if step.mask then offset = offset + padding(offset, step.mask) end
+    local last = offset + step.size
+    if last > #data then refuse_data() end
     if count > count_max then error("stack overflow (too many results)") end
     if number then
-      value = sub(data, offset + 1, offset + size)
-      value = number.unpack(mode.is_big and reverse(value) or value, number)
-    elseif letter == "c" then
-      if size == 0 then
-        size = modf(count > 0 and tonumber(values[count]) or error("format 'c0' needs a previous size"))
-        if not (size >= 0 and offset + size <= #data) then refuse_data() end
-        count = count - 1
-      end
-      value = sub(data, offset + 1, offset + size)
-    elseif letter == "s" then
-      size = (find(data, "\0", offset + 1, true) or error("unfinished string in data")) - offset
-      value = sub(data, offset + 1, offset + size - 1)
-    elseif letter ~= "x" then
-      after = set_mode(mode, letter, format, after)
-    end
-    if value then
+      local bytes = sub(data, offset + 1, last)
       count = count + 1
-      values[count] = value
+      values[count] = number.unpack(step.is_big and reverse(bytes) or bytes, number)
+    elseif step.letter == "c" then
+      if last > offset then
+        count = count + 1
+      else
+        last = offset + modf(tonumber(values[count]) or error("format 'c0' needs a previous size"))
+        if not (last >= offset and last <= #data) then refuse_data() end
+      end
+      values[count] = sub(data, offset + 1, last)
+    elseif step.letter == "s" then
+      last = find(data, "\0", offset + 1, true) or error("unfinished string in data")
+      count = count + 1
+      values[count] = sub(data, offset + 1, last - 1)
+    elseif step.letter ~= "x" then
+      refuse_step("unpack", step)
     end
-    offset, at = offset + size, after
+    offset = last
   end
   values[count + 1] = offset + 1
   return unpack(values)
 end
 
 function struct.size(...)
-  local format, mode = begin("size", ...)
-  local offset, at = 0, 1
-  while at <= #format do
-    local letter, size, after = option_at(format, at)
-    if letter == "s" or letter == "c" and size == 0 then
+  local offset = 0
+  for _, step in ipairs(steps_of("size", ...)) do
+    local letter = step.letter
+    if letter == "s" or letter == "c" and step.size == 0 then
       refuse("size", 1, "option '" .. (letter == "s" and "s" or "c0") .. "' has no fixed size")
-    elseif NUMBERS[letter] then
-      offset = offset + padding(mode, offset, size)
-    elseif not find(letter, "[0-9A-Za-z]") then -- Here, Redis ignores a letter or digit that is no option.
-      after = set_mode(mode, letter, format, after)
+    elseif step.mistake or not find(letter, "[0-9A-Za-z]") then -- Here, Redis ignores an unknown letter or digit.
+      refuse_step("size", step)
     end
-    offset, at = offset + size, after
+    offset = offset + (step.mask and padding(offset, step.mask) or 0) + step.size
   end
   return offset
 end
