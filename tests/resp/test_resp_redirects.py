@@ -164,7 +164,7 @@ def test_commands_behind_a_redirected_one_follow_it_although_the_slot_has_come_b
     world.see("b", "bac")
     assert [connection(text) for text in ("SET k 2", "MGET j k", "GET j")] == ["a", "a", None]
     connection.redirects.end_burst()
-    connection.multi.open()
+    connection.multi.open(0)
     assert connection("SET k 3") == "a", "it may have crossed the MOVED on its way"
     connection.redirects.end_burst()
     world.wait(STICKY_S + 0.01)

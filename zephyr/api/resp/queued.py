@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from zephyr.api.resp.spec import CommandKind, CommandSpec
-from zephyr.protocol.keys import Key
+from zephyr.protocol.keys import Key, record_name
 from zephyr.protocol.model import Condition
 from zephyr.resources.slices import Work
 
@@ -31,9 +31,11 @@ class QueuedCommand(NamedTuple):
     spec: CommandSpec
     argv: list[bytes]
     size_bytes: int
+    database: int = 0
+    """The database in which it runs, unless a SELECT before it fails."""
 
     def names(self) -> list[bytes]:
-        """Return the keys that the command may use, in whichever database."""
+        """Return the keys that the command may use."""
         return self.argv[_key_positions(self.spec)]
 
 
@@ -43,7 +45,7 @@ def _key_positions(spec: CommandSpec) -> slice:
 
 
 class CommandQueue:
-    """Stores the commands of a transaction, and finds out which of them share keys.
+    """Stores the commands of a transaction, and finds out which of them share records.
 
     It has a list for each field, and no object for a command, because the garbage collector ignores tuples of bytes.
     """
@@ -54,29 +56,32 @@ class CommandQueue:
         self.reaches: list[int] = []
         """Each command must run together with all up to this place, if that is a later one. See `linking`."""
         self._specs: list[CommandSpec] = []
+        self._databases = bytearray()
         self._places: dict[bytes, int] = {}
-        """For each key, one command that uses it."""
+        """For the name of each record, in whichever database, one command that uses it."""
         self._unlinked: list[int] = []
         """The commands that were too long to be linked as they arrived."""
 
     def __len__(self) -> int:
         return len(self.argvs)
 
-    def add(self, spec: CommandSpec, argv: list[bytes], size_bytes: int) -> None:
+    def add(self, spec: CommandSpec, argv: list[bytes], size_bytes: int, database: int) -> None:
         """Append a command."""
         place = len(self.argvs)
         self.argvs.append(tuple(argv))
         self.sizes_bytes.append(size_bytes)
         self.reaches.append(0)
         self._specs.append(spec)
+        self._databases.append(database)
         if len(argv) > WORDS_PER_STEP:
             self._unlinked.append(place)
         else:
             self._link(argv[_key_positions(spec)], place)
 
     def _link(self, names: Sequence[bytes], place: int) -> None:
+        database = self._databases[place]
         for name in names:
-            other = self._places.setdefault(name, place)
+            other = self._places.setdefault(record_name(database, name), place)
             if other != place:
                 first = min(other, place)
                 self.reaches[first] = max(self.reaches[first], max(other, place))  # noqa: PLW3301  # compiles inline
@@ -94,7 +99,8 @@ class CommandQueue:
         """Return the commands between two places, and let go of them."""
         commands: list[QueuedCommand] = []
         for place in range(start, end):
-            commands.append(QueuedCommand(self._specs[place], list(self.argvs[place]), self.sizes_bytes[place]))
+            argv = list(self.argvs[place])
+            commands.append(QueuedCommand(self._specs[place], argv, self.sizes_bytes[place], self._databases[place]))
             self.argvs[place] = ()
             if not len(commands) % WORDS_PER_STEP:
                 yield
@@ -114,8 +120,10 @@ class CommandQueue:
 class Transaction:
     """The commands between MULTI and EXEC."""
 
-    def __init__(self) -> None:
+    def __init__(self, database: int) -> None:
         self.commands = CommandQueue()
+        self.database = database
+        """The database of the next command."""
         self.size_bytes = self.word_count = 0
         self.may_write = self.may_publish = self.has_script = False
         self.is_cached = False
@@ -127,11 +135,15 @@ class Transaction:
     def add(self, spec: CommandSpec, argv: list[bytes], size_bytes: int) -> None:
         """Keep a command, unless the transaction is doomed."""
         if not self.error:
-            self.commands.add(spec, argv, size_bytes)
+            self.commands.add(spec, argv, size_bytes, self.database)
             self.size_bytes += size_bytes
             self.word_count += len(argv)
         self.may_write |= spec.may_write
         self.may_publish |= spec.kind is CommandKind.PUBLISH
+
+    def note_select(self, database: int) -> None:
+        """Note that the last command is a valid SELECT."""
+        self.database = database
 
     def note_script(self, *, may_publish: bool) -> None:
         """Note that one of the commands is a script."""
@@ -164,9 +176,9 @@ class MultiState:
         """Return whether the client has sent WATCH or MULTI, and not yet what ends them."""
         return self.transaction is not None or self.watch is not None
 
-    def open(self) -> None:
-        """Queue the following commands."""
-        self.transaction = Transaction()
+    def open(self, database: int) -> None:
+        """Queue the following commands, which begin in this database."""
+        self.transaction = Transaction(database)
 
     def set_watch(self, watched: WatchedKey | None) -> None:
         """Replace the watched key."""

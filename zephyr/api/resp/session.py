@@ -31,7 +31,7 @@ from zephyr.api.resp.window import SlidingWindow
 from zephyr.api.resp.wire.parser import RespParser
 from zephyr.api.resp.wire.pushes import PushBuffers
 from zephyr.config import parse_address
-from zephyr.protocol.keys import Key, in_database
+from zephyr.protocol.keys import Key, record_key
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address
 from zephyr.protocol.pubsub import CHANNEL
@@ -207,8 +207,8 @@ class RedisSession:
         self.api.statistics.count_refusals(self.sender(), spec, refusals)
 
     def key(self, name: bytes) -> Key:
-        """Return the key with this name in the selected database."""
-        return in_database(self.database, name)
+        """Return the key of the record that holds this name in the selected database."""
+        return record_key(self.database, name)
 
     def spawn(self, work: Coroutine[Any, Any, Any], done: Callable[[asyncio.Task[Any]], None]) -> asyncio.Task[Any]:
         """Start a task for this client. `done` is called when it ends, unless it is cancelled."""

@@ -12,7 +12,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.databases import database_index
 from zephyr.api.resp.failures import refusal_of
 from zephyr.api.resp.session import RedisSession
-from zephyr.protocol.keys import Key, in_database
+from zephyr.protocol.keys import Key, record_key
 from zephyr.protocol.model import Failure, Outcome, ReadRequest
 from zephyr.redis.arguments import SYNTAX_ERROR
 from zephyr.redis.moves import KeyMove, MoveError, Steps, advance
@@ -81,7 +81,7 @@ def copy(session: RedisSession, old_name: bytes, new_name: bytes, *options: byte
             database, at = database_index(options[at]), at + 1
         else:
             raise CommandError(SYNTAX_ERROR)
-    old, new = session.key(old_name), in_database(database, new_name)
+    old, new = session.key(old_name), record_key(database, new_name)
     return MoveCommand(session, "copy", old, new, partial(KeyMove.copy, may_replace=may_replace), removes_old=False)
 
 

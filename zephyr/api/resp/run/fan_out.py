@@ -24,7 +24,7 @@ from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind, Trait
 from zephyr.api.resp.window import BlockGroup, CommandBlock
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
-from zephyr.protocol.keys import Key
+from zephyr.protocol.keys import Key, key_name
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.listings import compacted
@@ -65,7 +65,7 @@ class FanOut(BlockGroup):
         self.steps = 0
         """The number of atomic steps so far."""
         self.reused: dict[bytes, int] | None = None if alone is None else {}
-        """The uses that are left of each name that has several, if that is known. Any other name has one."""
+        """The uses that are left of each record's name that has several, if that is known. Any other has one."""
         self._complete: list[Key] | None = []
         """The keys in `shares` that have all their commands. None if these are to wait for `run`."""
         self._session = session
@@ -140,24 +140,26 @@ class FanOut(BlockGroup):
                 has_given_up = pending.served == served  # Each further part would wait for its deadlines too.
                 if has_given_up and not reused:
                     break
-            key, shares = session.key(name), self.shares if reused is None or name in reused else complete
+            key = session.key(name)
+            shares = self.shares if reused is None or key_name(key) in reused else complete
             if session.pace.is_over():
                 await session.pace.turn()
             if has_given_up and shares is complete:
                 continue
             _join_share(shares, key, argv, pending)
-            if shares is not complete and self._count_use(name, key):
+            if shares is not complete and self._count_use(key):
                 await self._run_complete()
         if complete:
             await self._run([*complete.values()])
             await session.pace.run(pending.collecting())
         return pending
 
-    def _count_use(self, name: bytes, key: Key) -> bool:
+    def _count_use(self, key: Key) -> bool:
         """Note that a share has got a command. Return whether enough shares are complete to run them."""
         reused, complete = self.reused, self._complete
         if not reused or complete is None or self.shares[key].has_script:
             return False
+        name = key_name(key)
         left = reused.get(name, 1) - 1
         if left:
             reused[name] = left

@@ -1,8 +1,8 @@
 """Splits a long transaction into parts that run and reply one after another.
 
 redis-py wraps each pipeline in MULTI, so bulk loads arrive as transactions. In one piece, such a transaction would need
-several times its size in memory, and its client would time out before the first reply. All commands on a key are in the
-same part, so they are still one atomic command block.
+several times its size in memory, and its client would time out before the first reply. All commands on a record are in
+the same part, so they are still one atomic command block.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Final
 
 from zephyr.api.resp.queued import WORDS_PER_STEP, QueuedCommand, Transaction
 from zephyr.api.resp.spec import CommandKind
+from zephyr.protocol.keys import record_name
 from zephyr.resources.slices import Work
 
 PART_COMMANDS_USUAL: Final = 512
@@ -51,7 +52,7 @@ def split(transaction: Transaction, *, is_whole: bool) -> Work[list[TransactionP
 
 
 def reused_names(part: list[QueuedCommand], narrow_max: int) -> Work[tuple[dict[bytes, int], int]]:
-    """Count the uses of the keys that a part names twice. Also return the shares for those and for narrow commands.
+    """Count the uses of the records that a part names twice. Also return the shares for those and for narrow commands.
 
     A narrow command has at most `narrow_max` keys. A script may compute the name of its key, so it counts as one more
     use of every key.
@@ -66,7 +67,8 @@ def reused_names(part: list[QueuedCommand], narrow_max: int) -> Work[tuple[dict[
     for command in part:
         names = command.names()
         for start in range(0, len(names), narrow_max):
-            for name in names[start : start + narrow_max]:
+            for written in names[start : start + narrow_max]:
+                name = record_name(command.database, written)
                 is_reused = has_script or name in seen
                 if is_reused:
                     reused[name] = reused.get(name, 1) + 1

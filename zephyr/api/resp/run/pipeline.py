@@ -33,7 +33,6 @@ from zephyr.api.resp.wire.encoding import encode
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed, unpacked
 from zephyr.api.resp.wire.pushes import PushBuffer
-from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Instant, ReadRequest
 from zephyr.redis.replies import CommandError, Error, Publishing
 from zephyr.redis.requests import command_request
@@ -253,7 +252,7 @@ class Pipeline:
 
     def _call_for(self, spec: CommandSpec, name: bytes, argv: list[bytes], *, is_checked: bool) -> CommandBlock:
         session = self._session
-        key = in_database(session.database, name) if session.database else name
+        key = session.key(name)
         try:
             if not is_checked:
                 self._check_port(spec, argv)

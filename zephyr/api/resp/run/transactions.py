@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from zephyr.api.admission.queues import RequestStage
 from zephyr.api.errors import RefusedError
+from zephyr.api.resp.commands.databases import database_index, select
 from zephyr.api.resp.commands.tracking import caching
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.queued import CommandQueue, QueuedCommand, Transaction, WatchedKey, aborted
@@ -31,7 +33,7 @@ from zephyr.api.resp.tracking import encode_invalidations
 from zephyr.api.resp.wire.encoding import COPIED_BYTES_MAX, NULL_ARRAY, PIECE_ITEMS_MAX, ChunkedReply, encode_into
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol import features
-from zephyr.protocol.keys import key_name
+from zephyr.protocol.keys import key_name, record_name
 from zephyr.protocol.model import ReadRequest
 from zephyr.redis.objects import OBJECTS
 from zephyr.redis.replies import OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
@@ -52,6 +54,9 @@ def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, 
     transaction.add(spec, argv, argv_bytes(argv))
     if spec.handler is caching and argv[2].lower() == b"yes":
         transaction.note_caching()
+    if spec.handler is select:
+        with suppress(CommandError):  # EXEC reports it.
+            transaction.note_select(database_index(argv[1]))
     if spec.kind is CommandKind.SCRIPT:  # An unknown script may be loaded before it runs.
         transaction.note_script(may_publish=session.api.scripts.may_publish(argv, if_unknown=True))
     if limit := session.api.bulk.transaction.exceeded_by(transaction.size_bytes, transaction.word_count):
@@ -79,7 +84,7 @@ def multi(session: RedisSession) -> object:
     """MULTI."""
     if session.multi.transaction is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    session.multi.open()
+    session.multi.open(session.database)
     return OK
 
 
@@ -101,7 +106,7 @@ async def watch(session: RedisSession, name: bytes, *other_names: bytes) -> obje
         session.multi.set_watch(WatchedKey(key, None))
         outcome = succeeded(await session.commands.outcome(session.caller, ReadRequest(key)))
         watched = WatchedKey(key, watch_condition(outcome.record))
-    if watched.key != key or {*other_names} - {name}:
+    if watched.key != key or any(session.key(other) != key for other in other_names):
         watched = WatchedKey(watched.key, watched.condition, has_other_keys=True)
     session.multi.set_watch(watched)
     return OK
@@ -204,6 +209,10 @@ async def _run_part(
     return PartialReply(encoded, status)
 
 
+def _spans_records(command: QueuedCommand) -> bool:
+    return len({record_name(command.database, name) for name in command.names()}) > 1
+
+
 def _shapes_blocks(spec: CommandSpec) -> bool:
     return spec.kind not in (CommandKind.LOCAL, CommandKind.TASK) or spec.has(Trait.SHAPES_BLOCKS)
 
@@ -227,7 +236,7 @@ class _ExecRun:
         reused, share_count = await session.pace.run(reused_names(commands, KEYS_AT_ONCE_MAX))
         if not is_watched:
             self.fan_out.reused = reused
-        elif any(command.spec.kind is CommandKind.KEYS and len({*command.names()}) > 1 for command in commands):
+        elif any(command.spec.kind is CommandKind.KEYS and _spans_records(command) for command in commands):
             raise CommandError(_NOT_WATCHABLE)
         size_bytes = share_count * SHARE_BYTES + len(commands) * COMMAND_BYTES
         # A usual part never waits for others in the middle of its transaction.
@@ -239,9 +248,11 @@ class _ExecRun:
     async def add_all(self, is_due: Callable[[CommandSpec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run all other commands."""
         session = self._session
-        for place, (spec, argv, _) in enumerate(self._commands):
+        for place, (spec, argv, _, database) in enumerate(self._commands):
             if not is_due(spec):
                 continue
+            if database != session.database:  # A SELECT has failed, so the uses were counted for other records.
+                self.fan_out.reused = None
             session.api.statistics.of(spec.name).replies += 1
             try:
                 reply = plan(session, spec, argv)
