@@ -21,7 +21,10 @@ from zephyr.protocol.model import Instant, Member, Outcome
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.record import ReplicationConfig, first_record
 
-DELETED = {"zephyr.api.resp.commands._tracking": {"receiver_of", "take_invalidations"}}
+DELETED = {
+    "zephyr.api.resp.commands._tracking": {"receiver_of", "take_invalidations"},
+    "zephyr.api.resp.run.plan": {"refuse"},
+}
 """Internals that no document offered, and that have no successor."""
 
 

@@ -11,7 +11,7 @@ from zephyr import config
 from zephyr.api.http.batch import OPERATIONS_MAX
 from zephyr.local.cluster import LocalCluster
 from zephyr.local.process import loopback_nodes
-from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.keys import ORDINARY_DATABASES
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.tokens import TOKENS_MAX
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
@@ -60,7 +60,7 @@ def test_the_key_that_the_page_follows_outlives_n4_and_gets_a_new_owner(cluster)
     [
         ("Key", config.KEY_BYTES_MAX),
         ("Key", config.SHORT_KEY_BYTES_MAX),
-        ("Databases", DATABASES),
+        ("Databases", ORDINARY_DATABASES),
         ("Nodes in a cluster", config.MEMBERS_MAX),
         ("Read-modify-writes that wait for one key", QUEUED_UPDATES_MAX),
         ("HTTP batch", OPERATIONS_MAX),

@@ -1,4 +1,4 @@
-"""Sixteen databases and typed values, on whole nodes: through repair, flushes and scans."""
+"""All databases and typed values, on whole nodes: through repair, flushes and scans."""
 
 import asyncio
 from functools import partial

@@ -140,7 +140,9 @@ RENAMED: dict[str, dict[str, str]] = {
     "redis.declaration": {"Group": "CommandGroup", "Words": "Argv"},
     "redis.moves": {"Move": "KeyMove"},
     "redis.publishing": {"post_of": "publication_of"},
-    "redis.replies": {"Packed": "PackedItems", "StepTooLargeError": "DeltaTooLargeError"},
+    "redis.replies": {
+        "Packed": "PackedItems", "RefusedScriptError": "RefusedBlockError", "StepTooLargeError": "DeltaTooLargeError",
+    },
     "redis.types.collection": {"Kind": "CollectionType"},
     "redis.types.large": {"Growth": "GrowthLimits"},
     "replication.batches": {"Batches": "CallBatcher"},

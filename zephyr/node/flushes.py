@@ -23,13 +23,13 @@ class FlushRequests:
     """Admits the flushes of this node's clients, and has each proposed once it has its final version."""
 
     def __init__(
-        self, versions: FlushVersions, reconciler: Reconciler, databases_refusal: Callable[[], Outcome | None]
+        self, versions: FlushVersions, reconciler: Reconciler, database_refusal: Callable[[int], Outcome | None]
     ) -> None:
-        """`databases_refusal` returns the failure while the cluster has no other database than 0."""
+        """`database_refusal` returns the failure while the cluster's version lacks a database."""
         self._versions = versions
         self._reconciler = reconciler
         self._proposer = reconciler.proposer
-        self._databases_refusal = databases_refusal
+        self._database_refusal = database_refusal
 
     def objection(self, prefix: bytes, now: Instant) -> Outcome | None:
         """Return the failure if keys cannot be removed by prefix from here. None if they can."""
@@ -42,7 +42,7 @@ class FlushRequests:
         if objection := self.objection(request.prefix, now):
             return objection
         assert not (request.database and request.prefix), "only database 0 is flushed by prefix"
-        if request.database and (refusal := self._databases_refusal()):
+        if refusal := self._database_refusal(request.database):
             if request.database != ALL_DATABASES:
                 return refusal
             request.database = 0  # Version 1 has no other databases.

@@ -10,6 +10,7 @@ from functools import partial
 from zephyr.node.links import Links
 from zephyr.protocol import features
 from zephyr.protocol.calls import Services
+from zephyr.protocol.keys import is_atomic, key_database
 from zephyr.protocol.model import (
     ExplainRequest,
     Explanation,
@@ -55,7 +56,8 @@ class KeyQueries:
     def begin(self, request: QueryRequest, now: Instant) -> int:
         """Start a query, and return the id in the `CompleteQuery` that follows."""
         context = self._context
-        if (result := _result_for_long_key(request, context.store.key_bytes_max)) is not None:
+        result = _result_for_missing_database(request, context)
+        if result is not None or (result := _result_for_long_key(request, context.store.key_bytes_max)) is not None:
             return self._running.refuse(result)
         match request:
             case ScanRequest():
@@ -93,6 +95,21 @@ class KeyQueries:
         if not context.replica.has_ring():
             return context.no_ring_detail()
         return "" if context.cluster_version.has(features.BROWSING) else needs_version(features.BROWSING, what)
+
+
+def _result_for_missing_database(request: QueryRequest, context: JobContext) -> QueryResult | None:
+    """Refuse a query about an atomic database before the cluster's version has those, so that no peer gets it."""
+    database = key_database(request.key) if isinstance(request, ExplainRequest) else request.database
+    refusal = context.database_refusal(database) if is_atomic(database) else None
+    if refusal is None:
+        return None
+    if isinstance(request, ScanRequest):
+        return ScanPage(refusal.failure, refusal.detail)
+    if isinstance(request, ExplainRequest):
+        return Explanation(request.key, 0, (), (), refusal.failure, refusal.detail)
+    if isinstance(request, InspectRequest):
+        return Inspection((), refusal.failure, refusal.detail)
+    return Sample(failure=refusal.failure, detail=refusal.detail)
 
 
 def _result_for_long_key(request: QueryRequest, bytes_max: int) -> QueryResult | None:

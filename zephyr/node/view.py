@@ -213,9 +213,9 @@ class NodeView:
 
     # --- the store and the state file -----------------------------------------------------------------
 
-    def databases_objection(self) -> str:
-        """Return why only database 0 can be used. Empty if all can."""
-        refusal = self._node.coordinator.context.version_refusal()
+    def database_objection(self, database: int) -> str:
+        """Return why a database cannot be used. Empty if it can."""
+        refusal = self._node.coordinator.context.database_refusal(database)
         return "" if refusal is None else refusal.detail
 
     def key_bytes_max(self) -> int:

@@ -122,3 +122,5 @@ SCRIPT_STRUCT: Final = 9
 """Scripts have the library `struct`."""
 STALE_CHECK: Final = 9
 """Owners tell a node that has missed writes where they have forgotten deletions, and which of its keys they know."""
+ATOMIC_DATABASES: Final = 9
+"""Databases 16 to 31, in which the keys with one hash tag share a record."""

@@ -10,6 +10,7 @@ from typing import Final
 
 from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
 from zephyr.protocol import features
+from zephyr.protocol.keys import is_atomic
 from zephyr.protocol.model import Member
 
 UPGRADE_ADVICE: Final = "run zephyr upgrade finish"
@@ -33,6 +34,11 @@ class ClusterVersion:
 def key_bytes_max(cluster_version: int) -> int:
     """Return the length of the longest key that a cluster of this version stores."""
     return KEY_BYTES_MAX if cluster_version >= features.LONG_KEYS else SHORT_KEY_BYTES_MAX
+
+
+def database_version(database: int) -> int:
+    """Return the first cluster version that has a database."""
+    return features.ATOMIC_DATABASES if is_atomic(database) else features.DATABASES if database else 1
 
 
 def release_of(member: Member) -> str:

@@ -44,6 +44,7 @@ from zephyr.protocol.limits import copy_s
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import needs_version
+from zephyr.redis.arguments import NO_SUCH_KEY, SAME_KEY
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
@@ -64,7 +65,6 @@ ATTEMPTS_MAX: Final = 8
 """How often a command reads the old key, while that changes too fast to be copied or deleted."""
 EARLY_EXPIRY_MS_MAX: Final = 500
 """An owner may see a TTL end this much earlier than the coordinator, if their clocks are off in opposite directions."""
-NO_SUCH_KEY: Final = "ERR no such key"
 _IF_PRESENT: Final = (Condition(is_match=True, versions=()),)
 _IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
 
@@ -178,7 +178,7 @@ class KeyMove:
     def copy(self, *, may_replace: bool) -> Steps:
         """Give the old key's value and expiry to the new key, unless that keeps a value of its own."""
         if self._is_in_place:
-            raise CommandError("ERR source and destination objects are the same")
+            raise CommandError(SAME_KEY)
         yield from self._copy(() if may_replace else _IF_ABSENT)
         self.reply = int(self.has_written)
 

@@ -6,6 +6,7 @@ Start with `coordinator`, which turns each request into a job. `replica` serves 
     placement, routes              the owners and quorums of a slot, and the order in which reads ask owners
     silence, backlog               the detection of peers that do not answer, and the large values that may explain that
     reads, miss_causes             quorum reads with read repair and hedging, and the cause of a miss
+    group_reads                    reads of the keys with one hash tag, which first drop the expired ones
     writes, write_states           quorum writes, and their state machine
     plain_writes, sloppy_writes    last-write-wins writes, with a strict or a sloppy quorum
     history                        what a replica remembers so that no write takes effect twice

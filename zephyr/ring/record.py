@@ -68,6 +68,7 @@ from zephyr.protocol.limits import (
 )
 from zephyr.protocol.member import EPOCH_MAX, Count, Id, Weight, Zone
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
+from zephyr.protocol.versions import database_version
 from zephyr.ring.absence import Absence
 from zephyr.ring.empty_start import EmptyStart
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
@@ -310,7 +311,7 @@ class RingRecord:
 
     def can_hold(self, mark: FlushMark) -> bool:
         """Return whether the cluster version has such flush marks. Release 0.1 would apply any to database 0."""
-        return self.cluster_version >= features.DATABASES or not mark.database
+        return self.cluster_version >= database_version(mark.database)
 
     def amend(self, by: NodeId, why: str, admin_commands: AdminCommands) -> RingRecord:
         """Return the record of the same ring and step with other admin commands."""

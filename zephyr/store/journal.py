@@ -21,7 +21,7 @@ from itertools import islice
 from typing import Final
 
 from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
-from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
+from zephyr.protocol.keys import ORDINARY_DATABASES, Key, in_database, is_atomic, key_database, key_name
 from zephyr.protocol.limits import SHARED_BYTES_MAX
 from zephyr.protocol.model import Version
 from zephyr.resources.ledger import MemoryAccount
@@ -39,7 +39,7 @@ PAGE_BYTES_USUAL: Final = 64 << 10
 """A chunk ends with the line that reaches its size, and a page with the chunk that does."""
 
 assert SHORT_KEY_BYTES_MAX < LONG_NAME <= KEY_BYTES_MAX < 1 << 16
-assert DATABASES << LENGTH_BITS <= TOMBSTONE_BIT
+assert ORDINARY_DATABASES << LENGTH_BITS <= TOMBSTONE_BIT
 assert PAGE_BYTES_USUAL + CHUNK_BYTES_USUAL + LONG_NAME_AT + KEY_BYTES_MAX <= SHARED_BYTES_MAX
 
 
@@ -59,9 +59,11 @@ class Journal:
         self._lines_bytes = 0
 
     def add(self, key: Key, version: Version, *, is_tombstone: bool = False) -> None:
-        """Append a line to an open journal."""
-        name = key_name(key)
-        fields = (TOMBSTONE_BIT if is_tombstone else 0) | key_database(key) << LENGTH_BITS
+        """Append a line to an open journal, unless its database is atomic: nothing tracks the keys of those."""
+        name, database = key_name(key), key_database(key)
+        if is_atomic(database):
+            return
+        fields = (TOMBSTONE_BIT if is_tombstone else 0) | database << LENGTH_BITS
         if len(name) < LONG_NAME:
             line = version + (fields | len(name)).to_bytes(2, "big") + name
         else:
@@ -123,7 +125,7 @@ def line_key(lines: bytes, at: int, end: int) -> Key:
     """Return the key of a whole line."""
     fields = _fields(lines, at)
     name_at = LONG_NAME_AT if fields & LONG_NAME == LONG_NAME else NAME_AT
-    return in_database((fields >> LENGTH_BITS) % DATABASES, lines[at + name_at : end])
+    return in_database((fields >> LENGTH_BITS) % ORDINARY_DATABASES, lines[at + name_at : end])
 
 
 def line_is_tombstone(lines: bytes, at: int) -> bool:

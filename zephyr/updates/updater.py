@@ -15,18 +15,20 @@ from typing import TYPE_CHECKING, Final
 
 from zephyr.config import Settings
 from zephyr.protocol import features
-from zephyr.protocol.keys import Key
+from zephyr.protocol.keys import Key, is_group, key_name
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest, Version
 from zephyr.protocol.requests import READ, WRITE
 from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
+from zephyr.redis.groups import GroupDraft
 from zephyr.redis.replies import Error
 from zephyr.redis.types.large import GrowthLimits
 from zephyr.resources.slices import SLICE_WORK
 from zephyr.store.compression import COMPRESS_WORK, VALUE_BYTES_MAX
 from zephyr.store.entry import UnpackedEntry, pack_entry, unpack_entry
+from zephyr.store.group import has_expired_keys, without_expired
 from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record, record_expanded_bytes
 from zephyr.store.removals import DELETION, retold
@@ -178,6 +180,8 @@ class Evaluation:
                 self.outcomes.append(Outcome(version=request.sent_version))
                 self._must_write = True
                 return True
+            if has_expired_keys(entry, self._now_unix_ms):  # That is a change of the group, which WATCH must notice.
+                etag = VERSION_ZERO
             if not _are_met(request.conditions, None if entry is None else etag):
                 found = "the key has no value" if entry is None else "the key has another value"
                 lost = base.origin if base.is_ghost and not self.outcomes else b""
@@ -310,6 +314,9 @@ class Updater:
     def draft(self, entry: UnpackedEntry | None, request: UpdateRequest, version: Version, now_unix_ms: int) -> Draft:
         """Return the working copy for an update in the round with this version."""
         cluster_version = self._cluster_version.number
+        if is_group(request.key):
+            alive = without_expired(entry, now_unix_ms)
+            return GroupDraft(key_name(request.key), alive, now_unix_ms, self._value_max, request.seed, cluster_version)
         draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
         draft.growth = self._growth if cluster_version >= features.LARGE_COLLECTIONS else None
         draft.revision, draft.borrowed = version, request.borrowed

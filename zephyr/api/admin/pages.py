@@ -409,7 +409,7 @@ class AdminEndpoints:
         database = parse_database((lenient_parameter(target.query, "database") or b"0").decode("latin-1"))
         key = in_database(database, parse_key(target.path, EXPLAIN_PREFIX.encode()))
         node = self.served_node()
-        if database and (objection := node.databases_objection()):
+        if objection := node.database_objection(database):
             raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
         explanation = await ask(self.backend, ExplainRequest(key), self.now())
         if explanation.failure is not None:

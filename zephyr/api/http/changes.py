@@ -134,7 +134,7 @@ class StreamWriter:
             raise RefusedError(errors.WEAK_QUORUMS, detail)
         if self._is_stopping:
             raise RefusedError(errors.NOT_READY, "the node is stopping")
-        if scope[0] and (objection := node.databases_objection()):
+        if objection := node.database_objection(scope[0]):
             raise RefusedError(errors.NOT_READY, objection)
 
     def open(self, connection: ClientSocket, scope: StreamScope, now: Instant) -> ChangeStream:

@@ -28,7 +28,7 @@ from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.routing import Routing, SlotMap
 from zephyr.documents.schema import schema_of
 from zephyr.documents.views import DataLoss, Loss, MemberVersions, UpgradeSummary, Views
-from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.keys import ORDINARY_DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
 from zephyr.protocol.model import TIMELINE_FIELDS, GossipMemberState, ReplicaState, TimelineEntry
 from zephyr.ring.plan import SlotMove
@@ -293,7 +293,9 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         ),
         "limit": _parameter("query", limit, "Limit of the keys in a page."),
         "cursor": _parameter("query", cursor, "Cursor of the previous page, from any node.", allowEmptyValue=True),
-        "database": _parameter("query", Annotated[int, Meta(ge=0, le=DATABASES - 1)], "Redis database. Default: 0."),
+        "database": _parameter(
+            "query", Annotated[int, Meta(ge=0, le=ORDINARY_DATABASES - 1)], "Redis database. Default: 0."
+        ),
         "add": _parameter("query", Annotated[int, Meta(ge=1, le=MEMBERS_MAX)], "How many new members of weight 1."),
         "remove": _parameter("query", list[Id], "Ids of members that leave; one or both are needed."),
         "hold": _parameter(

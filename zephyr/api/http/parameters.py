@@ -12,7 +12,7 @@ from zephyr.api.errors import RefusedError, shown
 from zephyr.api.http.targets import percent_decoded
 from zephyr.api.limits import STEP_MAX, STEP_MIN, TIMEOUT_S_MAX, TTL_MS_MAX
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.keys import ORDINARY_DATABASES
 from zephyr.text import readers
 
 PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
@@ -120,7 +120,7 @@ def parse_step(text: str) -> int:
 
 def parse_database(text: str) -> int:
     """Read the number of a Redis database. Raises `RefusedError` (400)."""
-    return _whole_number("database", text, 0, DATABASES - 1, f"between 0 and {DATABASES - 1}")
+    return _whole_number("database", text, 0, ORDINARY_DATABASES - 1, f"between 0 and {ORDINARY_DATABASES - 1}")
 
 
 def parse_sloppy(text: str) -> bool:

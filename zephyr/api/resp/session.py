@@ -31,6 +31,7 @@ from zephyr.api.resp.window import SlidingWindow
 from zephyr.api.resp.wire.parser import RespParser
 from zephyr.api.resp.wire.pushes import PushBuffers
 from zephyr.config import parse_address
+from zephyr.protocol import features
 from zephyr.protocol.keys import Key, record_key
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address
@@ -84,6 +85,11 @@ class RedisServerState:
         """Return whether the node has no ring yet. To clients, it is then like a Redis that loads its data."""
         node = self.commands.node
         return node is None or not node.view.owners
+
+    def has_atomic_databases(self) -> bool:
+        """Return whether the cluster's version has databases 16 to 31."""
+        node = self.commands.node
+        return node is not None and node.has(features.ATOMIC_DATABASES)
 
     def next_seed(self) -> int:
         """Return the seed for the random choices of one request."""

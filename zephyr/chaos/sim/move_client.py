@@ -34,10 +34,11 @@ from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.chaos.sim.simulator import SimulatedNode
 from zephyr.protocol.model import Failure, Outcome, Request, UpdateRequest
+from zephyr.redis.arguments import NO_SUCH_KEY
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import reference_in
-from zephyr.redis.moves import NO_SUCH_KEY, KeyMove, MoveError, advance
+from zephyr.redis.moves import KeyMove, MoveError, advance
 from zephyr.redis.replies import CommandError, Error
 
 EVICTED_ONE_IN = 4

@@ -35,7 +35,7 @@ from zephyr.client.urls import parse_url
 from zephyr.compat.responses import current_value_headers, is_first_release
 from zephyr.config import SLOTS
 from zephyr.protocol import features
-from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.keys import ORDINARY_DATABASES
 from zephyr.protocol.versions import key_bytes_max
 from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
@@ -173,8 +173,8 @@ class ZephyrCluster:
 
     def _port_for(self, database: int, key: bytes, value: Value) -> RedisTarget | None:
         """Return the Redis port if a value must be written there. Raises if there is no place for it."""
-        if database >= DATABASES:
-            raise DatabaseSkippedError(f"database {database}: the target has only {DATABASES} databases")
+        if database >= ORDINARY_DATABASES:
+            raise DatabaseSkippedError(f"database {database}: the target has only {ORDINARY_DATABASES} databases")
         check_key(key, self._key_bytes_max)
         if not self._has_by_http(database):
             return self._redis_port(database)
@@ -211,7 +211,7 @@ class ZephyrCluster:
 
     @property
     def _databases(self) -> int:
-        return DATABASES if self._id else 1
+        return ORDINARY_DATABASES if self._id else 1
 
     @property
     def _key_bytes_max(self) -> int:

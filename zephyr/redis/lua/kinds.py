@@ -7,7 +7,7 @@
     any others                                    `Atomic`
 
 A script has a key of its own if it declares exactly one. One that declares several and is not split is atomic on the
-first, if they all have one slot.
+first, if they all have one slot. In an atomic database, all keys of a group count as one.
 
 A script in which a reply decides about a later command may be a lock, and splitting it would break that silently. A
 script that removes therefore gets several dry runs, with made-up replies. They cannot try all replies of a long script,
@@ -22,6 +22,7 @@ from itertools import product
 from typing import Final, Literal, NoReturn
 
 from zephyr.config import KEY_BYTES_MAX
+from zephyr.protocol.keys import record_name
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Argv
 from zephyr.redis.draft import Draft
@@ -78,27 +79,34 @@ def atomic(argv: list[bytes], cluster_version: int) -> Atomic:
     return Atomic(argv, script_key(argv, cluster_version))
 
 
-def evident(scripts: Scripts, argv: list[bytes], key: Draft) -> Atomic | None:
+def records_of(database: int, names: Argv) -> set[bytes]:
+    """Return the names of the records that hold these keys."""
+    return {record_name(database, name) for name in names}
+
+
+def evident(scripts: Scripts, argv: list[bytes], key: Draft, database: int) -> Atomic | None:
     """Like `classifying`, but None unless the first commands show that a script is atomic. `key` is an empty draft."""
     declared_keys(argv)
     scripts.compile(argv[1])
-    opening = scripts.trying(lambda interpreter: _DryRun(interpreter, argv, key).opening())
+    opening = scripts.trying(lambda interpreter: _DryRun(interpreter, argv, key, database).opening())
     return atomic(argv, key.cluster_version) if opening == "stays" else None
 
 
-def classifying(interpreter: Interpreter, argv: list[bytes], key: Draft, count_max: int) -> Work[Atomic | Split]:
+def classifying(
+    interpreter: Interpreter, argv: list[bytes], key: Draft, database: int, count_max: int
+) -> Work[Atomic | Split]:
     """Return the kind of a valid EVAL or EVAL_RO, with a pause after each command of a dry run.
 
     Raises `CommandError` if it is refused, and `LimitError`, also beyond `count_max` removals.
     """
-    dry_run = _DryRun(interpreter, argv, key)
+    dry_run = _DryRun(interpreter, argv, key, database)
     opening = dry_run.opening()
     if opening != "removes":
         return Split(None) if opening == "lists" else atomic(argv, key.cluster_version)
     try:
         yield from dry_run.rehearsing(count_max)
     except AcrossKeysError as refusal:
-        if len({*declared_keys(argv)}) < 2:
+        if len(records_of(database, declared_keys(argv))) < 2:
             raise
         return Atomic(argv, script_key(argv, key.cluster_version, str(refusal)))
     if len(dry_run.names) == 1 and len(dry_run.removals) > 1 and can_exist(name := dry_run.names.pop()):
@@ -126,14 +134,15 @@ def deviation(removals: list[int], place: int, call: Argv | None) -> str:
 class _DryRun:
     """Runs one script with made-up replies and no effect, to find out which commands it sends."""
 
-    def __init__(self, interpreter: Interpreter, argv: Argv, key: Draft) -> None:
+    def __init__(self, interpreter: Interpreter, argv: Argv, key: Draft, database: int) -> None:
         self.removals: list[int] = []
         self.names: set[bytes] = set()
-        """The keys of the removals, collected only until there are several."""
+        """The records of the removals, collected only until there are several."""
         self._interpreter = interpreter
         self._argv = argv
         self._key = key
-        self._declared = {*declared_keys(argv)}
+        self._database = database
+        self._declared = records_of(database, declared_keys(argv))
 
     def _start(self) -> Copier:
         self._interpreter.start(self._argv, allowance_bytes(self._key.value_max), self._key.cluster_version)
@@ -159,7 +168,11 @@ class _DryRun:
                 name, reply = call[0].lower(), call_without_key(call, self._key.now_unix_ms)
                 if name in LISTINGS:
                     return "lists" if is_first or not declared else "stays"
-                if name in REMOVALS and len(declared) == 1 and declared.issuperset(removal_keys(call)):
+                if (
+                    name in REMOVALS
+                    and len(declared) == 1
+                    and declared >= records_of(self._database, removal_keys(call))
+                ):
                     is_first, reply = False, removed
                 elif name in REMOVALS and (is_first or declared):
                     return "removes"
@@ -184,7 +197,7 @@ class _DryRun:
             names = {*removal_keys(call)}
             replies_max.append(len(names) if COMMANDS[call[0].lower()].last_key < 0 else len({*call[2:]}))
             if len(self.names) < 2:
-                self.names |= names
+                self.names |= records_of(self._database, removal_keys(call))
             yield from self._giving(0)
         if not self.removals:
             return

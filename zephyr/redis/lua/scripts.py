@@ -1,4 +1,7 @@
-"""Runs a Lua script atomically on one key, and dispatches its calls. It may declare further keys of the same slot."""
+"""Runs a Lua script atomically on one key or one group, and dispatches its calls.
+
+A script may declare further keys of the same slot. On a group, it may use all keys with that hash tag, declared or not.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,8 @@ from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Argv, Command
 from zephyr.redis.draft import WORK_MAX, Draft
+from zephyr.redis.group_commands import GROUP_COMMANDS, run_in_group
+from zephyr.redis.groups import GroupDraft
 from zephyr.redis.lua.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.lua.lock_libraries import advice, is_unlock_latch
 from zephyr.redis.lua.values import OUT_OF_MEMORY, Copier
@@ -29,7 +34,7 @@ from zephyr.redis.replies import (
     LimitError,
     NoRoomError,
     Publishing,
-    RefusedScriptError,
+    RefusedBlockError,
     Reply,
     error_of,
     one_line,
@@ -126,7 +131,8 @@ def _running(interpreter: Interpreter, key: Draft, argv: Argv) -> Work[Reply]:
     except CommandError as error:
         return error_of(error)
     copier, may_write = Copier(key, allowance), argv[0].lower() != EVAL_RO
-    others = [other for other in declared_keys(argv) if other != name] if argv[2] != b"1" else _NO_KEYS
+    has_group = isinstance(key, GroupDraft)
+    others = _NO_KEYS if has_group or argv[2] == b"1" else [other for other in declared_keys(argv) if other != name]
     publications: list[Publication] = []
     try:
         while (call := interpreter.next_call(copier)) is not None:
@@ -140,8 +146,8 @@ def _running(interpreter: Interpreter, key: Draft, argv: Argv) -> Work[Reply]:
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
-            interpreter.give(_unless_refused(result, argv) if others else result, copier)
-        if others:
+            interpreter.give(_unless_refused(result, argv) if others or has_group else result, copier)
+        if others or has_group:
             _unless_refused(interpreter.reply, argv)
     except LimitError as limit:
         key.meter.work += _work_of(interpreter.used_s())
@@ -155,9 +161,9 @@ def _running(interpreter: Interpreter, key: Draft, argv: Argv) -> Work[Reply]:
 
 
 def _unless_refused(reply: Reply, script: Argv) -> Reply:
-    """Abort a script that has declared several keys at its first refusal. It relies on changing them together."""
+    """Abort a script that has several keys at its first refusal. It relies on changing them together."""
     if isinstance(reply, Error) and reply.is_refusal:
-        raise RefusedScriptError(
+        raise RefusedBlockError(
             f"ERR {advice(script)}{reply.text.removeprefix('ERR ')}; nothing was changed", reply.reason
         )
     return reply
@@ -183,7 +189,12 @@ def _aside(interpreter: Interpreter, work: Work[Reply]) -> Work[Reply]:
 
 def _call(key: Draft, name: bytes | None, argv: Argv, *, may_write: bool) -> Any:
     """Like `run_command`, for the command of a `redis.call`."""
-    command = COMMANDS.get(argv[0].lower())
+    word = argv[0].lower()
+    if isinstance(key, GroupDraft) and word in GROUP_COMMANDS:
+        if not GROUP_COMMANDS[word].accepts(argv):
+            return Error(WRONG_ARITY)
+        return run_in_group(key, GROUP_COMMANDS[word], argv) if may_write else Error(READ_ONLY)
+    command = COMMANDS.get(word)
     if command is None:
         reply = call_without_key(argv, key.now_unix_ms)
         return unknown_call(argv) if reply is None else reply
@@ -191,15 +202,17 @@ def _call(key: Draft, name: bytes | None, argv: Argv, *, may_write: bool) -> Any
         return Error(WRONG_ARITY)
     if not (may_write or command.is_read):
         return Error(READ_ONLY)
+    has_group = isinstance(key, GroupDraft)  # It refuses the keys of others by itself.
     if not command.has_several_keys(argv):
-        return run_command(key, argv) if argv[1] == name else on_other_key(argv)
+        return run_command(key, argv) if has_group or argv[1] == name else on_other_key(argv)
     if (len(argv) - 1) % command.key_step:
         return Error(wrong_arity(command.name), WRONG_ARGUMENT_COUNT)
-    return _repeating(key, command, argv) if {*argv[1 :: command.key_step]} == {name} else on_other_key(argv)
+    is_own = has_group or {*argv[1 :: command.key_step]} == {name}
+    return _repeating(key, command, argv) if is_own else on_other_key(argv)
 
 
 def _repeating(key: Draft, command: Command, argv: Argv) -> Work[Reply]:
-    """Run a command that names the script's key several times. Of MSETNX, only the last pair has an effect."""
+    """Run a command on each of its keys. Of an MSETNX that repeats one key, only the last pair has an effect."""
     step, combine = command.key_step, command.combine
     replies: list[Any] = []
     for at in range(1 if combine is not None else len(argv) - step, len(argv), step):

@@ -1,15 +1,16 @@
-"""Lists, as rate limiters and logs use them: without pops, and always packed as a msgpack array of binary items."""
+"""Lists, as rate limiters and logs use them: always packed as a msgpack array of binary items."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.msgpack import encode
 
-from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer
+from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer, wrong_arity
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, CommandGroup
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
+from zephyr.redis.replies import ITEM_BYTES, OK, ArityError, CommandError, Reply, packed_bytes
 from zephyr.redis.types.collection import Collection, CollectionType
 from zephyr.redis.types.packed import decode_array
 from zephyr.resources.slices import ITEM_WORK, Meter, Work
@@ -142,6 +143,16 @@ def lrem(key: Draft, count: bytes, item: bytes) -> int:
         found.items[start:stop] = [kept for kept in found.items[start:stop] if kept != item]
         found.size_bytes -= len(positions) * packed_bytes(item)
     return key.shrank(len(positions))
+
+
+def lpop(key: Draft, argv: Sequence[bytes]) -> Reply:
+    """LPOP key [count]. It is not in the table, because only scripts on a group have it."""
+    if len(argv) > 1:
+        raise ArityError(wrong_arity("lpop"))
+    count = count_of(argv[0]) if argv else 1
+    popped, has_list = _list(key).items[:count], key.exists
+    _splice(key, 0, len(popped), [])
+    return None if not has_list else [*popped] if argv else popped[0]
 
 
 @LISTS.command("llen", 2, FAST_READ, version=3, is_brief=True)

@@ -13,11 +13,22 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.floats import double
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, double_text, packed_bytes
 from zephyr.redis.types.collection import SCORE_BYTES, Collection, CollectionType, Ranked
-from zephyr.redis.types.members import draw, each, joined, popping, put_all, random_options, rank_pieces, remove_all
+from zephyr.redis.types.members import (
+    draw,
+    each,
+    joined,
+    open_members,
+    popping,
+    put_all,
+    random_options,
+    rank_pieces,
+    remove_all,
+)
 from zephyr.redis.types.packed import PackedRanked, decode_array
 from zephyr.redis.types.pruning import prune
 from zephyr.redis.types.scans import scan_page
 from zephyr.redis.types.score_ranges import ByIndex, ByLex, ByScore, Range, pack_score, unpack_score
+from zephyr.redis.types.sets import SET
 from zephyr.resources.slices import ITEM_WORK, Meter, Work
 from zephyr.store.record import ValueType
 
@@ -204,6 +215,28 @@ def zrandmember(key: Draft, *argv: bytes) -> Work[Reply]:
 def zscan(key: Draft, cursor: bytes, *argv: bytes) -> Work[Reply]:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
     return scan_page(key, ZSET, cursor, argv, lambda score: double_text(unpack_score(score)))
+
+
+# --- whole sets, for ZINTERSTORE in a group -----------------------------------------------------------
+
+
+def scores_of(key: Draft) -> Work[dict[bytes, float]]:
+    """Return the score of each member. Those of a plain set count as 1."""
+    is_plain = key.value_type is ValueType.SET
+    members = open_members(key, SET if is_plain else ZSET)
+    key.allow(4 * members.count() * ITEM_WORK)
+    scores: dict[bytes, float] = {}
+    for member, packed in members.items().items():
+        scores[member] = 1.0 if is_plain else unpack_score(packed)
+        if key.pauses(2 * ITEM_WORK):
+            yield
+    return scores
+
+
+def replace_scores(key: Draft, scores: dict[bytes, float]) -> Work[int]:
+    """Replace whatever the key holds with a sorted set. Return the number of members."""
+    key.vacate()
+    return put_all(key, _members(key), {member: pack_score(score) for member, score in scores.items()})
 
 
 # --- reading ranges -----------------------------------------------------------------------------------

@@ -48,8 +48,8 @@ _NOWHERE: Final = (0, 0, b"")
 def scan_refusal(context: JobContext, request: ScanRequest) -> Outcome | None:
     """Refuse a scan for keys that the cluster's version cannot hold."""
     if request.database:
-        return context.version_refusal()
-    return context.version_refusal("a type other than string") if request.value_type else None
+        return context.database_refusal(request.database)
+    return context.version_refusal(features.DATABASES, "a type other than string") if request.value_type else None
 
 
 def scan(

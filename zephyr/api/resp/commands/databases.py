@@ -19,14 +19,16 @@ from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.wire.encoding import ChunkedReply
 from zephyr.config import SLOTS
-from zephyr.protocol.keys import ALL_DATABASES, DATABASES
+from zephyr.protocol.keys import ALL_DATABASES, DATABASES, is_atomic
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.globs import KEY_PATTERN_BYTES_MAX, Glob
-from zephyr.redis.replies import OK, CommandError
+from zephyr.redis.replies import OK, CommandError, UnsupportedError
 from zephyr.redis.types.kinds import KINDS
 from zephyr.store.record import ValueType
 from zephyr.system.clock import monotonic_s
 
+NO_TRACKING: Final = "ERR databases 16 to 31 have no CLIENT TRACKING; turn the client's cache off, or use 0 to 15"
+_OUT_OF_RANGE: Final = "ERR DB index is out of range"
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 _CURSOR: Final = re.compile(rb"[-+]?[0-9]{1,20}")
 _TYPES: Final = {b"string": ValueType.STRING, **{kind.name.encode(): kind.value_type for kind in KINDS.values()}}
@@ -38,13 +40,19 @@ def database_index(text: bytes) -> int:
     if not -(1 << 31) <= database < 1 << 31:
         raise CommandError(f"ERR value is out of range, value must between {-(1 << 31)} and {(1 << 31) - 1}")
     if not 0 <= database < DATABASES:
-        raise CommandError("ERR DB index is out of range")
+        raise CommandError(_OUT_OF_RANGE)
     return database
 
 
 def select(session: RedisSession, index: bytes) -> object:
     """SELECT index."""
-    session.select(database_index(index))
+    database, node = database_index(index), session.commands.node
+    if is_atomic(database):
+        if session.tracker.tracking is not None:
+            raise UnsupportedError(NO_TRACKING)
+        if node is not None and not session.api.is_loading() and (objection := node.database_objection(database)):
+            raise CommandError(f"{_OUT_OF_RANGE}: {objection}")
+    session.select(database)
     return OK
 
 

@@ -14,7 +14,7 @@ from zephyr.api.resp.commands import sentinel
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.node.status import StoreStatus
-from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.keys import DATABASES, ORDINARY_DATABASES
 from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.pubsub import CHANNEL, PATTERN
 from zephyr.redis.arguments import glob
@@ -47,7 +47,7 @@ def config_get(session: RedisSession, *patterns: bytes) -> object:
         b"appendonly": "no",
         b"cluster-enabled": "yes" if session.server_port.is_cluster else "no",
         b"cluster-require-full-coverage": "no",
-        b"databases": DATABASES,
+        b"databases": DATABASES if session.api.has_atomic_databases() else ORDINARY_DATABASES,
         b"latency-monitor-threshold": 0,
         b"latency-tracking": "no",
         b"maxclients": settings.connections_max,

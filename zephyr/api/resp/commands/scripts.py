@@ -12,7 +12,7 @@ from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis.blocks import SCRIPTS_OFF, run_block
 from zephyr.redis.draft import Draft
-from zephyr.redis.lua.kinds import Atomic, atomic, evident
+from zephyr.redis.lua.kinds import Atomic, atomic, evident, records_of
 from zephyr.redis.lua.scripts import declared_keys
 from zephyr.redis.replies import OK, CommandError, Error, reply_bytes
 
@@ -52,12 +52,13 @@ def evalsha(name: bytes, session: RedisSession, sha: bytes, *arguments: bytes) -
 def evident_kind(session: RedisSession, argv: list[bytes]) -> Atomic | None:
     """Return how an EVAL runs, if it is atomic by its first commands. Raises `CommandError`."""
     cache = _cache(session)
-    if argv[2] in (b"0", b"1") and argv[1] in cache.plain:
+    has_one_record = argv[2] in (b"0", b"1") or len(records_of(session.database, declared_keys(argv))) == 1
+    if has_one_record and argv[1] in cache.plain:
         return atomic(argv, CLUSTER_VERSION_MAX)
     if len(argv) > EVIDENT_WORDS_MAX:
         cache.interpreter.compile(argv[1])
         return None
-    return evident(cache.interpreter, argv, local_draft(session))
+    return evident(cache.interpreter, argv, local_draft(session), session.database)
 
 
 def local_draft(session: RedisSession) -> Draft:

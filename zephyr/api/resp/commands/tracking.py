@@ -7,16 +7,18 @@ from typing import Final
 
 from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
+from zephyr.api.resp.commands.databases import NO_TRACKING
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.invalidations import direct
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.tracking import Mode, Tracking
 from zephyr.config import PREFIX_BYTES_MAX
 from zephyr.protocol import features
+from zephyr.protocol.keys import is_atomic
 from zephyr.protocol.model import TrackRequest
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
-from zephyr.redis.replies import OK, CommandError, TooLargeError, one_line
+from zephyr.redis.replies import OK, CommandError, TooLargeError, UnsupportedError, one_line
 
 PREFIXES_MAX: Final = 1000
 """Limit for one connection."""
@@ -112,6 +114,8 @@ async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object
         return OK
     if switch.lower() != b"on":
         raise CommandError(SYNTAX_ERROR)
+    if is_atomic(session.database):
+        raise UnsupportedError(NO_TRACKING)
     mode = options.mode(earlier)
     held = [] if earlier is None else earlier.reader.prefixes()
     prefixes = _new_prefixes(held, options.prefixes) if mode == "bcast" else []

@@ -1,7 +1,7 @@
 """Fans a multi-key command or a transaction out into one command block for each key (scatter-gather).
 
-A *share* (`KeyShare`) holds the commands for one key, and their result. A read of a few keys is pipelined, and gives
-all its blocks to the sliding window at once. A barrier starts its blocks in waves, each of which passes admission.
+A *share* (`KeyShare`) holds the commands for one key or group, and their result. A read of a few keys is pipelined, and
+gives all its blocks to the sliding window at once. A barrier starts its blocks in waves, which each pass admission.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.api.resp.failures import refusal_of
 from zephyr.api.resp.run.deferred_publish import DeferredPublish
+from zephyr.api.resp.run.parts import reused_groups
 from zephyr.api.resp.run.results import KeyShare, PendingReply, ReplyBudget
 from zephyr.api.resp.run.work import CommandTask, MassDeletion, PerKeyCommand, settled
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind, Trait
 from zephyr.api.resp.window import BlockGroup, CommandBlock
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
-from zephyr.protocol.keys import Key, key_name
+from zephyr.protocol.keys import Key, is_atomic, is_group, key_name
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.listings import compacted
@@ -43,6 +44,8 @@ WAVE_COMMANDS_USUAL: Final = 1024
 SHARE_BYTES: Final = 600
 KEY_REPLY_BYTES: Final = 96
 """The memory of a share, and of what remains of it until its command replies."""
+GROUPED_KEY_BYTES: Final = 256
+"""The memory of a key that waits in the share of its group."""
 UNPACKED_BYTES_MAX: Final = 256 << 10
 """Beyond this much of replies, further ones are kept as `PackedItems`."""
 SHORT_BLOCK_MAX: Final = 8
@@ -247,7 +250,7 @@ class FanOut(BlockGroup):
 
     def _request(self, share: KeyShare) -> Request:
         """Return the request of a share. One that only reads needs no owner to check its WATCH."""
-        if type(self._alone) is MassDeletion:
+        if type(self._alone) is MassDeletion and not is_group(share.key):
             return WriteRequest(share.key, None)
         seed = self._session.api.next_seed()
         if len(share.commands) == 1 and share.watched is None:
@@ -291,6 +294,8 @@ class FanOut(BlockGroup):
             share.result = refusal_of(outcome)
         elif type(request) is WriteRequest and request.value is None:
             share.result = [int(outcome.existed and not place) for place in range(len(share.commands))]
+        elif type(self._alone) is MassDeletion and type(outcome.replies) is Error:  # Its replies are added up.
+            share.result = CommandError(outcome.replies.text)
         elif len(share.commands) == 1 and share.watched is None:
             now_unix_ms = (block.ended or block.began).unix_ms
             self._keep(share, block, [command_reply(request, block.argv, outcome, now_unix_ms, self._value_max)])
@@ -378,6 +383,11 @@ def _values_bytes(share: KeyShare, replies: list[Reply], size_bytes: int) -> int
 async def run_on_keys(session: RedisSession, command: PerKeyCommand) -> tuple[PendingReply, int]:
     """Run one command as a barrier. Also return the number of its atomic steps."""
     fan_out = FanOut(session, RequestStage.NEW, command)
+    if command.count > KEYS_AT_ONCE_MAX and is_atomic(session.database):  # Each group must get all its keys at once.
+        reused = fan_out.reused = await session.pace.run(reused_groups(command))
+        if reused:
+            size_bytes = len(reused) * SHARE_BYTES + sum(reused.values()) * GROUPED_KEY_BYTES
+            await session.commands.admission.reserve(session.caller, size_bytes)
     pending = await fan_out.add(command)
     await fan_out.run()
     pending.collect()

@@ -10,8 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.api.resp.queued import WORDS_PER_STEP, QueuedCommand, Transaction
+from zephyr.api.resp.run.work import PerKeyCommand
 from zephyr.api.resp.spec import CommandKind
-from zephyr.protocol.keys import record_name
+from zephyr.protocol.keys import group_name, record_name
 from zephyr.resources.slices import Work
 
 PART_COMMANDS_USUAL: Final = 512
@@ -79,6 +80,21 @@ def reused_names(part: list[QueuedCommand], narrow_max: int) -> Work[tuple[dict[
         if not names:
             yield
     return reused, share_count
+
+
+def reused_groups(command: PerKeyCommand) -> Work[dict[bytes, int]]:
+    """Count the uses of the groups that one long command in an atomic database names twice."""
+    seen: set[bytes] = set()
+    reused: dict[bytes, int] = {}
+    for place, (name, _) in enumerate(command.shares()):
+        group = group_name(name)
+        if group in seen:
+            reused[group] = reused.get(group, 1) + 1
+        elif group:
+            seen.add(group)
+        if not place % WORDS_PER_STEP:
+            yield
+    return reused
 
 
 def part_bytes(part: list[QueuedCommand]) -> int:

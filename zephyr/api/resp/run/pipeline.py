@@ -20,7 +20,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands import monitor, sentinel, subscriptions
 from zephyr.api.resp.run import cached_reads, publishing, transactions
 from zephyr.api.resp.run.fan_out import FanOut, run_alone
-from zephyr.api.resp.run.plan import can_pipeline, is_plain, plan, plan_deletion
+from zephyr.api.resp.run.plan import can_pipeline, check_divisible, is_plain, plan, plan_deletion
 from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.run.replies import ReplyWriter
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
@@ -231,7 +231,8 @@ class Pipeline:
             argv = [command.name, *command.extremes]
         else:
             argv = unpacked(command, session.api.command_bytes_max)
-        spec = find(argv)
+        spec, transaction = find(argv), session.multi.transaction
+        check_divisible(session.database if transaction is None else transaction.database, spec, argv)
         session.info.note_command(spec)
         self._commands.access.require(session.caller, spec.role)
         if session.is_only_subscriber:

@@ -2,6 +2,7 @@
 
     command                                 plan
     on keys, or an atomic script on a key   `PerKeyCommand`
+    a move within a group                   `PerKeyCommand`
     of several steps, or a split script     `CommandTask`
     on thousands of keys                    `CommandTask`, which checks them and returns the `PerKeyCommand`
     PUBLISH                                 `Publishing`, with `RECEIVERS` as its reply
@@ -13,7 +14,7 @@ A plan is either pipelined with other commands in the sliding window, or runs al
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final
 
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length
@@ -27,6 +28,7 @@ from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.api.resp.window import SHARING_MAX
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
+from zephyr.protocol.keys import group_name, has_one_tag, is_atomic, is_group
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
 from zephyr.redis.lua.kinds import Atomic
@@ -54,6 +56,8 @@ def plan(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
             return CommandTask(partial(spec.call, session, argv), splits=spec.splits)
         case CommandKind.MOVE:
             move: MoveCommand = spec.call(session, argv)
+            if is_group(move.old) or is_group(move.new):
+                return _in_group(spec, argv, move)
             return CommandTask(move.run, splits=spec.splits, move=move)
         case CommandKind.LOCAL:
             return spec.call(session, argv)
@@ -63,18 +67,33 @@ def plan_deletion(session: RedisSession, spec: CommandSpec, keys: PackedKeys) ->
     """Like `plan`, for a DEL or UNLINK whose keys are packed. An invalid key stops it before the first."""
     for name in keys.extremes:
         _read_or_removed(session, spec, name)
-    return MassDeletion(spec, keys.parts(), keys.count)
+    return MassDeletion(spec, keys.parts, keys.count)
 
 
-def refuse() -> NoReturn:
-    """Refuse MSETNX of several keys."""
-    raise AcrossKeysError(f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}")
+def check_divisible(database: int, spec: CommandSpec, argv: list[bytes]) -> None:
+    """Refuse MSETNX of several keys, unless they are in one group."""
+    if _is_indivisible(spec, argv) and not (is_atomic(database) and has_one_tag(argv[1 :: spec.keys[2]])):
+        raise AcrossKeysError(f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}")
+
+
+def _is_indivisible(spec: CommandSpec, argv: list[bytes]) -> bool:
+    return spec.keys[1] < 0 and spec.kind is CommandKind.KEYS and spec.combine is None and len(argv) > spec.one_key[1]
+
+
+def _in_group(spec: CommandSpec, argv: list[bytes], move: MoveCommand) -> PerKeyCommand:
+    """Plan a move as one command of its group. A move of several steps would tear that group."""
+    if move.old != move.new:
+        raise AcrossKeysError(f"CROSSSLOT {spec.title} cannot move a key into or out of the group of a hash tag")
+    return PerKeyCommand(spec, [*argv[:3], *[word for word in argv[3:] if word.lower() == b"replace"]], argv[1])
 
 
 def _on_several(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> PerKeyCommand | CommandTask:
     """Plan a multi-key command. If one key or value is invalid, the command runs on none."""
     if (len(argv) - 1) % spec.keys[2]:
         raise ArityError(wrong_arity(spec.name))
+    if _is_indivisible(spec, argv):
+        check_divisible(session.database, spec, argv)  # A SELECT of its transaction may have failed.
+        return PerKeyCommand(spec, argv, argv[1])
     if len(argv) > WORDS_PER_STEP:
         return CommandTask(partial(session.pace.run, _on_many(session, spec, argv)))
     checked = [argv[0]]
@@ -135,7 +154,7 @@ def can_pipeline(session: RedisSession, spec: CommandSpec, argv: list[bytes], ke
     """Return whether a command that is not plain may enter the sliding window.
 
     True for an atomic script on a key that cannot PUBLISH, for a read of 2 to `keys_max` keys, and for a subcommand
-    on a key, such as MEMORY USAGE.
+    on a key, such as MEMORY USAGE. The window reads each key by itself, which would show several moments of a group.
     """
     if spec.subcommands and len(argv) > 1:
         subcommand = spec.subcommands.get(argv[1].lower())
@@ -146,7 +165,9 @@ def can_pipeline(session: RedisSession, spec: CommandSpec, argv: list[bytes], ke
             has_key and not session.api.scripts.may_publish(argv, if_unknown=False) and _is_atomic(session, spec, argv)
         )
     is_read = spec.kind is CommandKind.KEYS and spec.keys[1] < 0 and "readonly" in spec.flags
-    return is_read and 1 < len(argv) - 1 <= keys_max
+    if not is_read or not 1 < len(argv) - 1 <= keys_max:
+        return False
+    return not is_atomic(session.database) or not any(group_name(name) for name in argv[1:])
 
 
 def _is_atomic(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> bool:

@@ -116,7 +116,10 @@ class PendingReply:
             self.replies.append(0 if share.result is None else self._reply_of(share, self.places[index]))
         del self.shares[:count]
         del self.places[:count]
-        if type(self.command) is MassDeletion:
+        self._add_up()
+
+    def _add_up(self) -> None:
+        if type(self.command) is MassDeletion and not self._late:
             self.replies = [sum(self.replies)]
 
     def _reply_of(self, share: KeyShare, place: int) -> Reply:
@@ -138,8 +141,8 @@ class PendingReply:
         self.lacks_reply |= share.is_discarded or share.has_lost_replies or not isinstance(result, list)
         return reply
 
-    def replying(self) -> Generator[None, None, object]:
-        """Return the reply to the command, or its failure. All its shares must have run."""
+    def completing(self) -> Generator[None, None, None]:
+        """Take all results that are left. All shares must have run."""
         if len(self.shares) > SHARES_PER_STEP:
             yield from self.collecting()
         self.collect()
@@ -147,6 +150,11 @@ class PendingReply:
             at, share, place = self._late.pop()
             self.replies[at] = self._reply_of(share, place)
             yield
+        self._add_up()
+
+    def replying(self) -> Generator[None, None, object]:
+        """Return the reply to the command, or its failure. All its shares must have run."""
+        yield from self.completing()
         spec, count, replies, failure = self.command.spec, self.command.count, self.replies, self.failure
         if failure is not None:
             if self.served and "write" in spec.flags and isinstance(failure, CommandError | RefusedError):

@@ -110,7 +110,8 @@ class SplitScript:
     async def _classify(self) -> object:
         if self._session.pace.is_over():
             await self._session.pace.turn()
-        work = kinds.classifying(self._interpreter, self._argv, self._draft(), self._limits.removals_max)
+        database, count_max = self._session.database, self._limits.removals_max
+        work = kinds.classifying(self._interpreter, self._argv, self._draft(), database, count_max)
         try:
             while True:
                 next(work)
@@ -315,7 +316,9 @@ class SplitScript:
     async def _delete(self, names: list[bytes]) -> int:
         self._has_written = True
         self._listed.difference_update(names)
-        pending, _ = await run_on_keys(self._session, MassDeletion(_spec_of(COMMANDS[b"del"]), [names], len(names)))
+        deletion = MassDeletion(_spec_of(COMMANDS[b"del"]), [names].__iter__, len(names))
+        pending, _ = await run_on_keys(self._session, deletion)
+        await self._session.pace.run(pending.completing())
         self._done += pending.replies[0]
         if isinstance(pending.failure, RefusedError) and pending.failure.problem is errors.DEADLINE_PASSED:
             self._late = pending.failure

@@ -29,7 +29,7 @@ from zephyr.api.resp.commands import (
     subscriptions,
     tracking,
 )
-from zephyr.api.resp.run import plan, transactions
+from zephyr.api.resp.run import transactions
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import CommandKind, CommandSpec, Trait
 from zephyr.api.resp.wire.parser import WORDS_MAX
@@ -67,8 +67,6 @@ def find(argv: list[bytes]) -> CommandSpec:
         spec = spec.subcommands[argv[1].lower()]
     if not spec.accepts(len(argv)):
         raise ArityError(wrong_arity(spec.name))
-    if spec.keys[1] < 0 and spec.kind is CommandKind.KEYS and spec.combine is None and len(argv) > spec.one_key[1]:
-        plan.refuse()
     return spec
 
 

@@ -3,7 +3,7 @@
 EXEC groups the queued commands of each key into one atomic command block. Only a command with `CommandSpec.splits` ends
 the blocks before it. WATCH is a condition on the version of one key, so it can guard only that key's block. A long
 transaction runs and replies in parts (`zephyr.api.resp.run.parts`), unless it has a WATCH, or both writes and
-publishes.
+publishes. In an atomic database, all keys of a group count as one.
 """
 
 from __future__ import annotations
@@ -213,6 +213,11 @@ def _spans_records(command: QueuedCommand) -> bool:
     return len({record_name(command.database, name) for name in command.names()}) > 1
 
 
+def _always_splits(spec: CommandSpec) -> bool:
+    """Return whether a command divides any transaction. A move does so only outside a group, which its plan tells."""
+    return spec.splits and spec.kind is not CommandKind.MOVE
+
+
 def _shapes_blocks(spec: CommandSpec) -> bool:
     return spec.kind not in (CommandKind.LOCAL, CommandKind.TASK) or spec.has(Trait.SHAPES_BLOCKS)
 
@@ -326,7 +331,7 @@ class _ExecRun:
         """Run a transaction on the watched key. Return False if the key has changed."""
         if watched.condition is None:
             return False
-        if watched.has_other_keys or any(command.spec.splits for command in self._commands):
+        if watched.has_other_keys or any(_always_splits(command.spec) for command in self._commands):
             raise CommandError(_NOT_WATCHABLE)
         session, shares = self._session, self.fan_out.shares
         share = KeyShare(watched.key, UNKNOWN, [[b"exists", key_name(watched.key)]])  # No block is empty.

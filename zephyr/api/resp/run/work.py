@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, NamedTuple
 
 from zephyr.api.resp.commands.copying import MoveCommand
@@ -37,18 +37,18 @@ class MassDeletion(PerKeyCommand):
     """A DEL of very many keys. Spring and Flask-Caching clear a cache with KEYS and one DEL.
 
     Its keys are deleted by plain writes, as in an HTTP batch, which cost a quarter of the updates of a shorter DEL. In
-    return, two clients that delete a key at the same moment may both count it.
+    return, two clients that delete a key at the same moment may both count it. Only a group still gets an update.
     """
 
-    def __init__(self, spec: CommandSpec, parts: Iterable[list[bytes]], count: int) -> None:
+    def __init__(self, spec: CommandSpec, parts: Callable[[], Iterator[list[bytes]]], count: int) -> None:
         super().__init__(spec, [b"del"], None)
         self._parts, self.count = parts, count
 
     def shares(self) -> Iterator[tuple[bytes, list[bytes]]]:
-        """Yield each key. A plain write needs no command."""
-        for part in self._parts:
+        """Yield each key with its DEL."""
+        for part in self._parts():
             for name in part:
-                yield name, self.argv
+                yield name, [b"del", name]
 
 
 class CommandTask:

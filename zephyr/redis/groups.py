@@ -1,0 +1,140 @@
+"""The working copy of a group: the keys with one hash tag in an atomic database (`zephyr.store.group`).
+
+A `GroupDraft` shows commands one key at a time, so they run unchanged. Its collections are never large.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol.keys import group_name, is_group, key_name
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, ReadRequest
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, RefusedBlockError
+from zephyr.redis.types.collection import Collection
+from zephyr.store.entry import UnpackedEntry, unpack_entry
+from zephyr.store.group import cell_entry, cell_of, group_cells, group_entry
+
+KEYS_MAX: Final = 1000
+"""Each write copies all keys of its group."""
+PASSING_FACTOR: Final = 2
+"""Between its commands, a block may add this many times the limit of a group, if it removes enough before its end."""
+_OTHER_KEY: Final = "CROSSSLOT all keys of this script must have the hash tag of its first; nothing was changed"
+
+
+class _OpenKey:
+    """A key that a command of the block has used."""
+
+    def __init__(self, found: UnpackedEntry | None) -> None:
+        self.found = found
+        self.entry = found
+        self.collection: Collection | None = None
+        self.size_bytes = 0 if found is None else len(found.value)
+
+    def keep(self, entry: UnpackedEntry | None, collection: Collection | None) -> int:
+        """Take the key's state from its draft. Return by how many bytes it has grown."""
+        before_bytes, self.entry, self.collection = self.size_bytes, entry, collection
+        if entry is None:
+            self.size_bytes = 0
+        else:
+            self.size_bytes = len(entry.value) if collection is None or entry.value else collection.size_bytes
+        return self.size_bytes - before_bytes
+
+
+class GroupDraft(Draft):
+    """The working copy of a group. The methods of `Draft` refer to the key in focus, and all keys share the limits."""
+
+    def __init__(  # noqa: PLR0917
+        self,
+        group: bytes,
+        entry: UnpackedEntry | None,
+        now_unix_ms: int,
+        value_max: int,
+        seed: int = 0,
+        cluster_version: int = CLUSTER_VERSION_MAX,
+    ) -> None:
+        super().__init__(None, now_unix_ms, value_max, seed, cluster_version)
+        self.group = group
+        self._stored = entry
+        self._cells: dict[bytes, bytes] = {}
+        """The stored keys, from the first `focus` on."""
+        self._open: dict[bytes, _OpenKey] = {}
+        self._in_focus: _OpenKey | None = None
+        self._added_bytes = 0
+
+    def focus(self, name: bytes) -> None:
+        """Let the next calls refer to this key. Raises `LimitError`, also if the key belongs elsewhere."""
+        self._put_aside()
+        opened = self._open.get(name)
+        if opened is None:
+            if group_name(name) != self.group:
+                raise RefusedBlockError(_OTHER_KEY, ACROSS_KEYS)
+            if not self._open:
+                self._load()
+            cell = self._cells.get(name)
+            opened = self._open[name] = _OpenKey(None if cell is None else cell_entry(cell))
+        self._in_focus, self._entry, self._collection = opened, opened.entry, opened.collection
+
+    def _load(self) -> None:
+        stored = self._stored
+        if stored is not None:
+            self.spend(len(stored.value))
+            try:
+                self._cells = group_cells(stored)
+            except ValueError:
+                raise RefusedBlockError("ERR the stored group is malformed", UNSUPPORTED) from None
+
+    def _put_aside(self) -> None:
+        opened = self._in_focus
+        if opened is not None:
+            self._added_bytes += opened.keep(self._entry, self._collection)
+            if self._added_bytes > PASSING_FACTOR * self.value_max:
+                raise self._full()
+
+    def key_entry(self) -> UnpackedEntry | None:
+        """Return the entry of the key in focus."""
+        return super().entry()
+
+    def entry(self) -> UnpackedEntry | None:
+        """Return the entry of the whole group. Raises `LimitError` if it has outgrown its limits.
+
+        A removal writes the group even if it has found nothing, for the same reason as with a lone key
+        (`zephyr.updates.updater`).
+        """
+        stored, cells, is_changed = self._stored, self._cells, self.has_removed
+        for name in self._open:
+            self.focus(name)
+            entry = self.key_entry()
+            if entry is not self._open[name].found:
+                is_changed = True
+                if entry is None:
+                    cells.pop(name, None)
+                else:
+                    cells[name] = cell_of(entry)
+        self.has_new_string = False
+        if not is_changed:
+            return stored
+        changed = group_entry(cells)
+        stored_bytes = 0 if stored is None else len(stored.value)  # It may be from a higher `--value-max`.
+        if len(cells) > KEYS_MAX or (changed is not None and len(changed.value) > max(self.value_max, stored_bytes)):
+            raise self._full()
+        return changed
+
+    def check_size(self, size_bytes: int) -> None:
+        """Refuse the whole block, and not only its command, if one value cannot fit into the group."""
+        if size_bytes > self.value_max:
+            raise self._full()
+
+    def _full(self) -> RefusedBlockError:
+        limits = f"{KEYS_MAX} keys or {self.value_max} bytes (--value-max)"
+        advice = "keep larger data in an ordinary database, 0 to 15"
+        return RefusedBlockError(
+            f"ERR the group of this hash tag is full at {limits}; {advice}; nothing was changed", TOO_LARGE
+        )
+
+
+def read_draft(request: ReadRequest, record: bytes | None, now_unix_ms: int, value_max: int) -> Draft:
+    """Return the working copy of the record that a read has found."""
+    if is_group(request.key):
+        return GroupDraft(key_name(request.key), unpack_entry(record), now_unix_ms, value_max, request.seed)
+    return Draft(unpack_entry(record), now_unix_ms, value_max, request.seed)

@@ -1,0 +1,96 @@
+"""The format of a group: the record that holds all keys with one hash tag in an atomic database.
+
+The record has the type `GROUP`, and expires with its last key. Replication, Paxos and repair see an ordinary record.
+
+    value   the first expiry of any key, and then a msgpack map from each key's name to its *cell*
+    cell    the key's expiry in 7 bytes, its `ValueType` in one, and its packed value
+
+The expiry of a key is a change of its group, and only an update makes it (`without_expired`). Whoever reads a record
+sees all its keys (`zephyr.replication.group_reads`). `zephyr.redis.groups` runs commands on a group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import DecodeError
+from msgspec.msgpack import Decoder, encode
+
+from zephyr.protocol.model import Version
+from zephyr.store.entry import UnpackedEntry
+from zephyr.store.record import ValueType, pack_record, type_extension
+
+READ_GROUP: Final = b"group|read"
+"""The command whose reply is the value of a group. No client can send it."""
+EXPIRY_BYTES: Final = 7
+_NEVER: Final = b"\xff" * EXPIRY_BYTES
+"""Later than any expiry. Cells therefore compare by their expiry, and `min` and `max` need no loop in Python."""
+_EXTENSION: Final = type_extension(ValueType.GROUP)
+_TYPES: Final = {value_type.value: value_type for value_type in ValueType}
+_decode: Final[Callable[[memoryview], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
+
+
+def group_cells(group: UnpackedEntry) -> dict[bytes, bytes]:
+    """Return the cell of each key. Raises `ValueError` if the entry is no group."""
+    try:
+        cells = _decode(memoryview(group.value)[EXPIRY_BYTES:])
+    except DecodeError:
+        cells = {}
+    if group.value_type is not ValueType.GROUP or not cells or min(map(len, cells.values())) <= EXPIRY_BYTES:
+        raise ValueError("not a group")
+    return cells
+
+
+def group_entry(cells: dict[bytes, bytes]) -> UnpackedEntry | None:
+    """Return the entry of a group with these keys, or None if there are none."""
+    if not cells:
+        return None
+    value = min(cells.values())[:EXPIRY_BYTES] + encode(cells)
+    return UnpackedEntry(value, b"", cell_expires_unix_ms(max(cells.values())), ValueType.GROUP, _EXTENSION)
+
+
+def group_record(version: Version, value: bytes) -> bytes:
+    """Return the reply to `READ_GROUP` as a record for a reader, who needs only the expiries in the cells."""
+    return pack_record(version, value, extensions=_EXTENSION)
+
+
+def cell_of(entry: UnpackedEntry) -> bytes:
+    """Return the cell for a key's entry."""
+    expiry = entry.expires_unix_ms.to_bytes(EXPIRY_BYTES, "big") if entry.expires_unix_ms else _NEVER
+    return b"%b%c%b" % (expiry, entry.value_type.value, entry.value)
+
+
+def cell_entry(cell: bytes) -> UnpackedEntry:
+    """Return the entry of the key in a cell."""
+    value, extension = cell[EXPIRY_BYTES + 1 :], type_extension(cell[EXPIRY_BYTES])
+    return UnpackedEntry(value, b"", cell_expires_unix_ms(cell), cell_type(cell), extension)
+
+
+def cell_type(cell: bytes) -> ValueType:
+    """Return the type of the key in a cell."""
+    return _TYPES.get(cell[EXPIRY_BYTES], ValueType.UNKNOWN)
+
+
+def cell_expires_unix_ms(cell: bytes) -> int:
+    """Return the expiry of the key in a cell, or 0 without one."""
+    return 0 if cell.startswith(_NEVER) else int.from_bytes(cell[:EXPIRY_BYTES], "big")
+
+
+def has_expired_keys(entry: UnpackedEntry | None, now_unix_ms: int) -> bool:
+    """Return whether an entry is a group in which a key has expired."""
+    if entry is None or entry.value_type is not ValueType.GROUP:
+        return False
+    return int.from_bytes(entry.value[:EXPIRY_BYTES], "big") <= now_unix_ms
+
+
+def without_expired(entry: UnpackedEntry | None, now_unix_ms: int) -> UnpackedEntry | None:
+    """Return a group without its expired keys. If it has none, or is no valid group, return the same object."""
+    if entry is None or not has_expired_keys(entry, now_unix_ms):
+        return entry
+    try:
+        cells = group_cells(entry)
+    except ValueError:
+        return entry
+    alive = (now_unix_ms + 1).to_bytes(EXPIRY_BYTES, "big")
+    return group_entry({name: cell for name, cell in cells.items() if cell >= alive})
