@@ -7,7 +7,7 @@ add one, and `requests`, which chooses between a read, a plain write and a Paxos
     command table   declaration, commands, missing
     execution       requests, blocks, draft
     commands        types, keys, expiry, dumps, moves, objects
-    groups          groups, group_commands
+    groups          groups, group_commands, group_advice
     scripts         lua, publishing
     arguments       arguments, floats, globs
     results         replies, listings, previews

@@ -23,6 +23,8 @@ class WatchedKey(NamedTuple):
     condition: Condition | None
     """None if the key could not be read. It then counts as changed."""
     has_other_keys: bool = False
+    group: bytes = b""
+    """The hash tag of all watched keys, if they have the same."""
 
 
 class QueuedCommand(NamedTuple):

@@ -36,6 +36,7 @@ from zephyr.protocol.keys import Key, record_key
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address
 from zephyr.protocol.pubsub import CHANNEL
+from zephyr.redis.group_advice import without_advice
 from zephyr.redis.replies import Error
 from zephyr.resources.bulk import BulkLimits
 from zephyr.system.clock import monotonic_s
@@ -210,7 +211,11 @@ class RedisSession:
 
     def count_refusals(self, spec: CommandSpec, refusals: tuple[Error, ...]) -> None:
         """Show on `/debug` the refusals that this client's scripts have ignored."""
-        self.api.statistics.count_refusals(self.sender(), spec, refusals)
+        self.api.statistics.count_refusals(self.sender(), spec, map(self.shown, refusals))
+
+    def shown(self, error: Error) -> Error:
+        """Return an error as this client gets it: without the advice of a database that it cannot select."""
+        return error if self.api.has_atomic_databases() and not self.server_port.is_cluster else without_advice(error)
 
     def key(self, name: bytes) -> Key:
         """Return the key of the record that holds this name in the selected database."""

@@ -22,10 +22,11 @@ from itertools import product
 from typing import Final, Literal, NoReturn
 
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol.keys import record_name
+from zephyr.protocol.keys import is_atomic, record_name
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Argv
 from zephyr.redis.draft import Draft
+from zephyr.redis.group_advice import advised
 from zephyr.redis.lua.interpreter import WITH_OWN_KEYS, Interpreter, allowance_bytes
 from zephyr.redis.lua.scripts import (
     LISTINGS,
@@ -35,6 +36,7 @@ from zephyr.redis.lua.scripts import (
     call_without_key,
     command_name,
     declared_keys,
+    runs_in_group,
     script_key,
 )
 from zephyr.redis.lua.values import Copier
@@ -103,12 +105,16 @@ def classifying(
     opening = dry_run.opening()
     if opening != "removes":
         return Split(None) if opening == "lists" else atomic(argv, key.cluster_version)
+    refusal = ""
     try:
         yield from dry_run.rehearsing(count_max)
-    except AcrossKeysError as refusal:
-        if len(records_of(database, declared_keys(argv))) < 2:
-            raise
-        return Atomic(argv, script_key(argv, key.cluster_version, str(refusal)))
+    except AcrossKeysError as error:
+        refusal = str(error)
+    if refusal and len(records_of(database, declared_keys(argv))) > 1:
+        return Atomic(argv, script_key(argv, key.cluster_version, refusal))
+    if refusal:
+        would_run = not is_atomic(database) and (yield from runs_in_group(interpreter, key, argv))
+        raise AcrossKeysError(advised(refusal) if would_run else refusal)
     if len(dry_run.names) == 1 and len(dry_run.removals) > 1 and can_exist(name := dry_run.names.pop()):
         return Atomic([argv[0], WITH_OWN_KEYS % argv[2] + argv[1], b"1", name, *argv[3:]], name)
     return Split(dry_run.removals)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar, cast
 
 from zephyr.protocol import features
+from zephyr.protocol.keys import group_name, has_one_tag
 from zephyr.protocol.pubsub import Publication
 from zephyr.protocol.versions import needs_version
 from zephyr.redis import publishing
@@ -16,6 +17,7 @@ from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Argv, Command
 from zephyr.redis.draft import WORK_MAX, Draft
+from zephyr.redis.group_advice import advised, with_advice
 from zephyr.redis.group_commands import GROUP_COMMANDS, run_in_group
 from zephyr.redis.groups import GroupDraft
 from zephyr.redis.lua.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
@@ -111,17 +113,48 @@ class Scripts:
         After any other exception, or if the work is dropped, the interpreter is not used again.
         """
         interpreter, self._idle = self._idle or Interpreter(), None
+        refused: list[Argv] = []
+        earlier_count = len(key.refusals)
+        reply: Reply = None
+        limit: LimitError | None = None
         try:
-            reply = yield from _running(interpreter, key, argv)
-        except LimitError:
+            reply = yield from _running(interpreter, key, argv, refused)
+        except LimitError as error:
             interpreter.finish()
-            self._idle = interpreter
-            raise
+            limit = error.with_traceback(None)
+        if refused and (yield from runs_in_group(interpreter, key, argv, refused[0])):
+            key.refusals = key.refusals[:earlier_count] + tuple(map(with_advice, key.refusals[earlier_count:]))
+            reply = with_advice(reply) if isinstance(reply, Error) else reply
+            if isinstance(limit, RefusedBlockError):
+                limit = RefusedBlockError(advised(str(limit)), limit.reason)
         self._idle = interpreter
+        if limit is not None:
+            raise limit
         return reply
 
 
-def _running(interpreter: Interpreter, key: Draft, argv: Argv) -> Work[Reply]:
+def runs_in_group(interpreter: Interpreter, key: Draft, argv: Argv, refused: Argv = ()) -> Work[bool]:
+    """Return whether an atomic database would run a script that was refused here, by a trial on an empty group.
+
+    There, the script may take another branch than here. So the trial also includes the call that was `refused`.
+    """
+    names = declared_keys(argv)
+    if isinstance(key, GroupDraft) or key.cluster_version < features.ATOMIC_DATABASES or not has_one_tag(names):
+        return False
+    group = GroupDraft(group_name(names[0]), None, key.now_unix_ms, key.value_max, 0, key.cluster_version)
+    group.meter = key.meter
+    try:
+        yield from _running(interpreter, group, argv, [])
+        result = _call(group, None, refused, may_write=True) if refused else None
+        _unless_refused((yield from finishing(result)) if is_work(result) else result, argv)
+    except LimitError:
+        interpreter.finish()
+        return False
+    return True
+
+
+def _running(interpreter: Interpreter, key: Draft, argv: Argv, refused: list[Argv]) -> Work[Reply]:
+    """Run a script. The first of its calls that is refused goes into `refused`."""
     allowance = allowance_bytes(key.value_max)
     key.allow(key.script_work)
     key.script_work = 0
@@ -146,6 +179,8 @@ def _running(interpreter: Interpreter, key: Draft, argv: Argv) -> Work[Reply]:
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
+            if isinstance(result, Error) and result.is_refusal and not refused:
+                refused.append(call)
             interpreter.give(_unless_refused(result, argv) if others or has_group else result, copier)
         if others or has_group:
             _unless_refused(interpreter.reply, argv)

@@ -31,12 +31,13 @@ from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
 from zephyr.protocol.keys import group_name, has_one_tag, is_atomic, is_group
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
+from zephyr.redis.group_advice import advised
 from zephyr.redis.lua.kinds import Atomic
 from zephyr.redis.publishing import publication_of
 from zephyr.redis.replies import AcrossKeysError, ArityError, CommandError, Publishing
 from zephyr.resources.slices import Work
 
-NOT_ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
+NOT_ACROSS_KEYS: Final = "nothing is atomic across keys here"
 
 assert SHARING_MAX < WORDS_PER_STEP, "a read that can be pipelined is planned at once"
 
@@ -72,8 +73,13 @@ def plan_deletion(session: RedisSession, spec: CommandSpec, keys: PackedKeys) ->
 
 def check_divisible(database: int, spec: CommandSpec, argv: list[bytes]) -> None:
     """Refuse MSETNX of several keys, unless they are in one group."""
-    if _is_indivisible(spec, argv) and not (is_atomic(database) and has_one_tag(argv[1 :: spec.keys[2]])):
-        raise AcrossKeysError(f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}")
+    if not _is_indivisible(spec, argv):
+        return
+    refusal = f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}"
+    if not has_one_tag(argv[1 :: spec.keys[2]]):
+        raise AcrossKeysError(refusal)
+    if not is_atomic(database):
+        raise AcrossKeysError(advised(refusal))
 
 
 def _is_indivisible(spec: CommandSpec, argv: list[bytes]) -> bool:

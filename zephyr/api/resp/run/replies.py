@@ -53,7 +53,7 @@ class ReplyWriter:
 
     def failure(self, error: Exception) -> PartialReply:
         """Return the reply to a command that has failed."""
-        return PartialReply(error_reply(error, may_repeat=self._is_lone()), status_of(error))
+        return PartialReply(self._session.shown(error_reply(error, may_repeat=self._is_lone())), status_of(error))
 
     # --- commands of the window ---------------------------------------------------------------------
 
@@ -161,6 +161,7 @@ class ReplyWriter:
             reply, status = reply.reply, reply.status
             self.has_unserved |= status in UNSERVED_STATUSES
         if type(reply) is Error:
+            reply = self._session.shown(reply)
             self.accounts.count_error(spec, reply)
             if self._hangs_up(spec, reply, status):
                 return status, 0

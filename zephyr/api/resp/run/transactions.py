@@ -33,8 +33,10 @@ from zephyr.api.resp.tracking import encode_invalidations
 from zephyr.api.resp.wire.encoding import COPIED_BYTES_MAX, NULL_ARRAY, PIECE_ITEMS_MAX, ChunkedReply, encode_into
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol import features
-from zephyr.protocol.keys import key_name, record_name
+from zephyr.protocol.keys import group_name, has_one_tag, is_atomic, key_database, key_name, record_name
 from zephyr.protocol.model import ReadRequest
+from zephyr.redis.arguments import is_integer
+from zephyr.redis.group_advice import ADVICE
 from zephyr.redis.objects import OBJECTS
 from zephyr.redis.replies import OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
 from zephyr.redis.requests import watch_condition
@@ -46,7 +48,7 @@ SHORT_BYTES_MAX: Final = KEYS_AT_ONCE_MAX * WORD_OVERHEAD_BYTES
 """A shorter transaction has no command with more than `KEYS_AT_ONCE_MAX` keys, and reserves nothing."""
 _FREED: Final = QueuedCommand(UNKNOWN, [], 0)
 _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
-_NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}")
+_NOT_WATCHABLE: Final = f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}"
 
 
 def enqueue(session: RedisSession, transaction: Transaction, spec: CommandSpec, argv: list[bytes]) -> str:
@@ -105,9 +107,10 @@ async def watch(session: RedisSession, name: bytes, *other_names: bytes) -> obje
     if watched is None:
         session.multi.set_watch(WatchedKey(key, None))
         outcome = succeeded(await session.commands.outcome(session.caller, ReadRequest(key)))
-        watched = WatchedKey(key, watch_condition(outcome.record))
+        watched = WatchedKey(key, watch_condition(outcome.record), group=group_name(name))
     if watched.key != key or any(session.key(other) != key for other in other_names):
-        watched = WatchedKey(watched.key, watched.condition, has_other_keys=True)
+        group = watched.group if has_one_tag([watched.group, name, *other_names]) else b""
+        watched = WatchedKey(watched.key, watched.condition, has_other_keys=True, group=group)
     session.multi.set_watch(watched)
     return OK
 
@@ -138,7 +141,7 @@ async def exec_(session: RedisSession) -> object:
         return await _run_part(session, commands, deque(parts), head, 200)
     run = _ExecRun(session, await session.pace.run(commands.taking(0, len(commands))), RequestStage.NEW)
     if transaction.size_bytes > SHORT_BYTES_MAX:
-        await run.reserve(is_watched=watched is not None)
+        await run.reserve(watched)
     if announces:
         session.barrier.owe_messages()
     if watched is None:
@@ -196,7 +199,7 @@ async def _run_part(
     freed_bytes = part_bytes(part) if parts else 0
     run = _ExecRun(session, part, RequestStage.NEW if head else RequestStage.RUNNING)
     try:
-        await run.reserve(is_watched=False)
+        await run.reserve(None)
         await run.add_all()
         replies = await run.replies()
     except Exception as error:  # noqa: BLE001  # every announced reply must follow
@@ -218,6 +221,17 @@ def _always_splits(spec: CommandSpec) -> bool:
     return spec.splits and spec.kind is not CommandKind.MOVE
 
 
+def _fits(command: QueuedCommand, database: int, group: bytes) -> bool:
+    """Return whether a command could run under a WATCH of this group, if its database were atomic."""
+    spec, names = command.spec, command.names()
+    if spec.kind is CommandKind.SCRIPT:
+        names = command.argv[3 : 3 + int(command.argv[2])] if is_integer(command.argv[2]) else []
+    leaves_database = spec.kind is CommandKind.MOVE and b"db" in map(bytes.lower, command.argv[3:])
+    return (
+        command.database == database and not (_always_splits(spec) or leaves_database) and has_one_tag([group, *names])
+    )
+
+
 def _shapes_blocks(spec: CommandSpec) -> bool:
     return spec.kind not in (CommandKind.LOCAL, CommandKind.TASK) or spec.has(Trait.SHAPES_BLOCKS)
 
@@ -235,14 +249,14 @@ class _ExecRun:
         self._moved_keys = MovedKeys(session, self.fan_out, self._replies, self._deferred_publish.fates)
         self._is_watched = self._is_unwatchable = False
 
-    async def reserve(self, *, is_watched: bool) -> None:
+    async def reserve(self, watched: WatchedKey | None) -> None:
         """Get the memory for the shares that must exist together. Raises `RefusedError` or `CommandError`."""
         session, commands = self._session, self._commands
         reused, share_count = await session.pace.run(reused_names(commands, KEYS_AT_ONCE_MAX))
-        if not is_watched:
+        if watched is None:
             self.fan_out.reused = reused
         elif any(command.spec.kind is CommandKind.KEYS and _spans_records(command) for command in commands):
-            raise CommandError(_NOT_WATCHABLE)
+            raise self._unwatchable(watched)
         size_bytes = share_count * SHARE_BYTES + len(commands) * COMMAND_BYTES
         # A usual part never waits for others in the middle of its transaction.
         if size_bytes > PART_BYTES_USUAL and not session.caller.room.take(size_bytes):
@@ -332,7 +346,7 @@ class _ExecRun:
         if watched.condition is None:
             return False
         if watched.has_other_keys or any(_always_splits(command.spec) for command in self._commands):
-            raise CommandError(_NOT_WATCHABLE)
+            raise self._unwatchable(watched)
         session, shares = self._session, self.fan_out.shares
         share = KeyShare(watched.key, UNKNOWN, [[b"exists", key_name(watched.key)]])  # No block is empty.
         shares[share.key], share.watched, database = share, watched.condition, session.database
@@ -341,7 +355,7 @@ class _ExecRun:
         selected = session.database
         session.select(database)  # A SELECT counts only if the block runs.
         if len(shares) > 1 or self._is_unwatchable:
-            raise CommandError(_NOT_WATCHABLE)
+            raise self._unwatchable(watched)
         await self._run_blocks()
         if share.has_failed_watch():
             return False
@@ -350,6 +364,13 @@ class _ExecRun:
         session.select(selected)
         await self.add_all(lambda spec: not _shapes_blocks(spec))
         return True
+
+    def _unwatchable(self, watched: WatchedKey) -> CommandError:
+        database = key_database(watched.key)
+        would_run = not is_atomic(database) and all(
+            _fits(command, database, watched.group) for command in self._commands
+        )
+        return CommandError(aborted(ADVICE + _NOT_WATCHABLE if would_run and watched.group else _NOT_WATCHABLE))
 
     async def replies(self) -> list[object]:
         """Run the blocks that are left, and return the reply to each command."""
@@ -363,7 +384,8 @@ class _ExecRun:
         for place, result in enumerate(replies):
             reply = replies[place] = self.failed(result) if isinstance(result, Exception) else result
             if type(reply) is Error:
-                session.api.statistics.count_error(session.sender(), self._commands[place].spec, reply)
+                error = replies[place] = session.shown(reply)
+                session.api.statistics.count_error(session.sender(), self._commands[place].spec, error)
             self._commands[place] = _FREED
             if session.pace.is_over():
                 await session.pace.turn()
