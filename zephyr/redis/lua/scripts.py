@@ -145,7 +145,7 @@ def runs_in_group(interpreter: Interpreter, key: Draft, argv: Argv, refused: Arg
     group.meter = key.meter
     try:
         yield from _running(interpreter, group, argv, [])
-        result = _call(group, None, refused, may_write=True) if refused else None
+        result: Any = _call(group, None, refused, may_write=True) if refused else None
         _unless_refused((yield from finishing(result)) if is_work(result) else result, argv)
     except LimitError:
         interpreter.finish()
