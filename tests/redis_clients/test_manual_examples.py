@@ -39,3 +39,9 @@ def test_a_connection_example_stores_its_greeting_and_prints_it(nodes, urls, tmp
     with redis.from_url(urls[1]) as observer:
         assert observer.get("greeting") == f"hello from {heading}".encode()
         assert observer.ttl("greeting") > 0
+
+
+def test_the_example_of_an_atomic_database_prints_what_its_page_shows(nodes):
+    [program], [shown] = blocks(PAGE, "Atomic databases", "python"), blocks(PAGE, "Atomic databases", "text")
+    first, _, _ = nodes
+    assert subprocess.check_output([sys.executable, "-c", program.replace("6379", str(first))], text=True) == shown
