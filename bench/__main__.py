@@ -31,6 +31,7 @@ from bench import (
     eviction,
     failover,
     felt,
+    groups,
     growth,
     hits,
     http,
@@ -63,9 +64,9 @@ from zephyr.installation import IS_COMPILED
 GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
-        resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
-        cached, client, near, hits, workers, memory, compression, eviction, detection, idle, members, felt, strain,
-        quiet,
+        resp, lone, large, groups, turns, http, commits, replication, size, growth, failover, others, overload, ring,
+        store, cached, client, near, hits, workers, memory, compression, eviction, detection, idle, members, felt,
+        strain, quiet,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""

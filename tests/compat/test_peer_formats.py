@@ -272,6 +272,10 @@ TYPED = [RESTORE_TYPED, KEY, b"%d" % EXPIRY_MS, PAYLOAD, b"absttl", b"replace", 
 VERSION_9 = {
     "forgotten": (op.AskForgotten(NOW_MS, awaits_sync=True, outage="pause"), op.ForgottenSlots(b"\5\0")),
     "check keys": (op.CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), op.Vouched(b"\1\2")),
+    "list with a group": (
+        op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, 16, rank=1),
+        op.KeyList(((b"{t}", VERSION, False),), SLOT + 1, b"", (), groups=((b"{t}", (b"{t}a", b"b{t}")),)),
+    ),
     "restore with a content type": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([TYPED]), b"", None, 0, None, 1500),
         op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply(["OK"])),

@@ -19,7 +19,7 @@ from zephyr.api.commands import CommandLayer
 from zephyr.api.errors import RefusedError
 from zephyr.api.scan import BEGINNING, PAGE_BYTES_USUAL, ROUNDS_MAX
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS
-from zephyr.protocol.keys import in_database
+from zephyr.protocol.keys import record_key
 from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
 from zephyr.replication.queries.scan_part import LAST_RANK, key_rank
@@ -102,7 +102,7 @@ async def _matching(selection: Selection, names: Sequence[bytes]) -> list[bytes]
 
 def _drop_last_rank(names: list[bytes], database: int, end: ScanCursor) -> None:
     """Remove the names of the rank at which a page ends, because the next page begins with all of it."""
-    while names and key_slot(names[-1]) == end.slot and end.rank in (0, key_rank(in_database(database, names[-1]))):
+    while names and key_slot(names[-1]) == end.slot and end.rank in (0, key_rank(record_key(database, names[-1]))):
         names.pop()
 
 

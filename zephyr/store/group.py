@@ -19,7 +19,7 @@ from msgspec.msgpack import Decoder, encode
 
 from zephyr.protocol.model import Version
 from zephyr.store.entry import UnpackedEntry
-from zephyr.store.record import ValueType, pack_record, type_extension
+from zephyr.store.record import ValueType, pack_record, record_type, record_value_at, type_extension
 
 READ_GROUP: Final = b"group|read"
 """The command whose reply is the value of a group. No client can send it."""
@@ -40,6 +40,18 @@ def group_cells(group: UnpackedEntry) -> dict[bytes, bytes]:
     if group.value_type is not ValueType.GROUP or not cells or min(map(len, cells.values())) <= EXPIRY_BYTES:
         raise ValueError("not a group")
     return cells
+
+
+def live_cells(record: bytes, now_unix_ms: int) -> dict[bytes, bytes]:
+    """Return the cells of a record that have not expired, for a query that changes nothing. Empty if it is no group."""
+    if record_type(record) is not ValueType.GROUP:
+        return {}
+    try:
+        cells = _decode(memoryview(record)[record_value_at(record) + EXPIRY_BYTES :])
+    except DecodeError:
+        return {}
+    alive = (now_unix_ms + 1).to_bytes(EXPIRY_BYTES, "big")
+    return {name: cell for name, cell in cells.items() if cell >= alive and len(cell) > EXPIRY_BYTES}
 
 
 def group_entry(cells: dict[bytes, bytes]) -> UnpackedEntry | None:

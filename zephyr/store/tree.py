@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from zephyr.config import SLOTS
-from zephyr.protocol.keys import Key, key_database
+from zephyr.protocol.keys import DATABASES, ORDINARY_DATABASES, Key, is_group
 from zephyr.store.defragmentation import Move
 from zephyr.store.digest import DIGEST_MASK, record_digest
 from zephyr.store.ranges import (
@@ -41,6 +41,8 @@ LEAF_ENTRIES_MAX: Final = 1024
 MERGED_ENTRIES_MAX: Final = LEAF_ENTRIES_MAX // 4
 """A split range with no more entries becomes a leaf again."""
 _COUNT_BITS: Final = 40
+_GROUP_COUNTS: Final = DATABASES - ORDINARY_DATABASES
+"""The number of an atomic database's groups lies this many counts after that of its values."""
 
 
 class TreeNode:
@@ -79,6 +81,10 @@ class TreeNode:
     def count(self, database: int) -> int:
         """Return the number of values in a database."""
         return self.counts >> database * _COUNT_BITS & (1 << _COUNT_BITS) - 1
+
+    def has_groups(self, database: int) -> bool:
+        """Return whether any value of a database is a group."""
+        return database >= ORDINARY_DATABASES and self.count(database + _GROUP_COUNTS) > 0
 
     def account(self, added: i64, removed: i64, size: int, counts: int) -> None:
         """Account for a change: the digests of added and removed records, and the growth of `size` and `counts`."""
@@ -143,7 +149,11 @@ _UNUSED: Final = TreeNode(0)
 
 def one_value(key: Key) -> int:
     """Return what the value of a key adds to `TreeNode.counts`."""
-    return 1 if isinstance(key, bytes) else 1 << key_database(key) * _COUNT_BITS
+    if isinstance(key, bytes):
+        return 1
+    database = key.database
+    one = 1 << database * _COUNT_BITS
+    return one | one << _GROUP_COUNTS * _COUNT_BITS if database >= ORDINARY_DATABASES and is_group(key) else one
 
 
 class Tree:

@@ -19,6 +19,9 @@ without reading the whole slot, and a number can stand for a place in it. Before
 cursor from that time finishes its slot in that order. A hash stands in for the bytes of a long key, so that cursors
 stay short.
 
+A group has the place of its record, and its keys come from its newest version. A page has all of them or none, and so
+may exceed its limit by one group.
+
 To count keys, members send only a number for each slot. The median of a slot's owners in sync counts, which hides one
 replica that lags behind or has evicted more.
 """
@@ -42,6 +45,8 @@ from zephyr.ring.slots import key_slot
 
 Place: TypeAlias = tuple[int, int, bytes]
 """(slot, rank, `sort_name` of the key), which sorts in the order of a scan."""
+_Groups: TypeAlias = dict[bytes, tuple[bytes, ...]]
+"""The names of the keys in each group."""
 _NOWHERE: Final = (0, 0, b"")
 
 
@@ -94,7 +99,7 @@ def _page(context: JobContext, request: ScanRequest, listing: ListKeys, replies:
         if replies and listing.is_counting and listing.rank and answered_slot > listing.first:
             return ScanPage(cursor=request.cursor)
         return ScanPage(Failure.UNAVAILABLE, _shortfall(context, listing.first))
-    names = _live_places(listing, replies)
+    names, groups = _live_places(listing, replies)
     places = [place for place in names if start < place <= end]
     counts = _counts(context, listing.first, end[0], replies) if listing.is_counting else {}
     if request.covered is not None or request.slots:
@@ -102,37 +107,53 @@ def _page(context: JobContext, request: ScanRequest, listing: ListKeys, replies:
         places = [place for place in places if place[0] in covered]
         counts = {slot: count for slot, count in counts.items() if slot in covered}
     places.sort()
-    if len(places) > request.limit:
-        places = places[: request.limit]
+    keys, taken = _first_keys([names[place] for place in places], groups, request.limit)
+    if len(places) > taken:
+        places = places[:taken]
         end = places[-1]
     cursor = ScanCursor(end[0], end[2], end[1]) if end[0] < request.end_slot else None
-    page = ScanPage(
-        keys=tuple([names[place] for place in places]), cursor=cursor, count=len(places) + sum(counts.values())
-    )
+    page = ScanPage(keys=tuple(keys), cursor=cursor, count=len(keys) + sum(counts.values()))
     if request.is_counting:
         page.slots = tuple(counts or dict.fromkeys([place[0] for place in places]))
     return page
 
 
-def _live_places(listing: ListKeys, replies: dict[NodeId, KeyList]) -> dict[Place, bytes]:
-    """Return the keys whose newest version is a value, by their places, in no order."""
+def _first_keys(records: list[bytes], groups: _Groups, limit: int) -> tuple[list[bytes], int]:
+    """Return the keys of the first records, until they reach a limit, and the number of those records."""
+    if not groups:
+        return records[:limit], limit
+    keys: list[bytes] = []
+    taken = 0
+    while taken < len(records) and len(keys) < limit:
+        keys.extend(groups.get(records[taken]) or (records[taken],))
+        taken += 1
+    return keys, taken
+
+
+def _live_places(listing: ListKeys, replies: dict[NodeId, KeyList]) -> tuple[dict[Place, bytes], _Groups]:
+    """Return the records whose newest version is a value, by their places, in no order, and the keys of the groups."""
     versions: dict[bytes, Version] = {}
     hidden: set[bytes] = set()
+    groups: _Groups = {}
     for reply in replies.values():
+        inner = dict(reply.groups)
         for name, version, is_hidden in reply.entries:
             known = versions.get(name)
             if known is None or (known != version and known < version):
                 versions[name] = version
+                if inner and name in inner:
+                    groups[name] = inner[name]
                 if is_hidden:
                     hidden.add(name)
                 elif hidden:
                     hidden.discard(name)
     database, is_ranked = listing.database, listing.rank > 0
-    return {
+    places = {
         (key_slot(name), key_rank(in_database(database, name)) if is_ranked else 0, sort_name(name)): name
         for name in versions
         if name not in hidden
     }
+    return places, groups
 
 
 def _covered(request: ScanRequest, slots: set[int]) -> set[int]:
