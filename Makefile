@@ -55,8 +55,8 @@ help:
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 20, Go 1.21)"
 	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
-	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Redisson and the manual's examples (also needs Java 17, Maven, Ruby with redis-rb, and Debian's apt)"
-	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
+	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Symfony, NestJS, Redisson and the manual's examples (also needs redis-server, Java 17, Maven, Ruby with redis-rb, and Debian's apt)"
+	@echo "make redis-suites   run the test suites of redis-py, django-redis and limits (needs redis-server, and root for a network namespace)"
 	@echo "make django-suite   run Django's own tests for cache backends on ours"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and the tables of commands and memory"
@@ -172,8 +172,9 @@ browser: $(INSTALLED)-browser
 	$(PYTEST) --tier all:browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
 
 NODE_MODULES := tests/redis_clients/node/node_modules/.package-lock.json
-$(NODE_MODULES): tests/redis_clients/node/package-lock.json
-	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
+NEST_MODULES := tests/redis_clients/nest/node_modules/.package-lock.json
+$(NODE_MODULES) $(NEST_MODULES): %/node_modules/.package-lock.json: %/package-lock.json
+	cd $* && npm ci --ignore-scripts --no-audit --no-fund
 
 FAILOVER_TESTS := tests/redis_clients/test_following.py
 
@@ -194,17 +195,18 @@ build/java/.fetched build/redisson/.fetched: build/%/.fetched: tests/redis_clien
 build/java/Application.class: tests/redis_clients/java/Application.java build/java/.fetched
 	javac $(JVM:%=-J%) --class-path '$(@D)/*' -d $(@D) $<
 
-build/redisson/Locks.class: tests/redis_clients/redisson/Locks.java build/redisson/.fetched
+REDISSON_CLASSES := build/redisson/Locks.class build/redisson/TaggedLocks.class
+$(REDISSON_CLASSES): build/redisson/%.class: tests/redis_clients/redisson/%.java build/redisson/.fetched
 	javac $(JVM:%=-J%) --class-path '$(@D)/*' -d $(@D) $<
 
 build/php/php: tests/redis_clients/php/fetch.sh
 	$< $(@D)
 
-redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) build/java/Application.class build/redisson/Locks.class build/php/php
+redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) $(NEST_MODULES) build/java/Application.class $(REDISSON_CLASSES) build/php/php
 	$(PYTEST) --tier nightly:clients --ignore $(FAILOVER_TESTS) $(ARGS) tests/redis_clients
 
 redis-suites: $(INSTALLED)-redis
-	$(RUN)/python -m tools.redis_suites
+	$(RUN)/python -m tools.redis_suites $(ONLY)
 
 django-suite: $(INSTALLED)
 	$(RUN)/python -m tools.django_suite
@@ -299,5 +301,5 @@ publish: $(INSTALLED)-release
 
 clean:
 	rm -rf $(VENV) .venv-bench build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
-	rm -rf tests/redis_clients/node/node_modules
+	rm -rf tests/redis_clients/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

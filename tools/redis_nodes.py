@@ -1,16 +1,21 @@
-"""Three real nodes with Redis ports, for the client libraries' tests and the failover benchmark."""
+"""Three real nodes with Redis ports, or a redis-server, for the client libraries' tests and the failover benchmark."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
+import socket
+import subprocess
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from zephyr.local.cluster import LocalCluster
-from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.etcd import EmbeddedEtcd, free_port
 from zephyr.local.process import NodeProcess, loopback_nodes
+
+START_MAX_S = 30
 
 
 @contextlib.contextmanager
@@ -31,3 +36,24 @@ def redis_nodes(
             yield {node.redis_port: node for node in nodes}
         finally:
             runner.run(cluster.close())
+
+
+@contextlib.contextmanager
+def redis_server(folder: Path) -> Iterator[int]:
+    """Run a redis-server that has a database 16, and yield its port once it listens."""
+    port, deadline_s = free_port(), time.monotonic() + START_MAX_S
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--databases", "17"]
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
+        try:
+            while not _listens(port):
+                if process.poll() is not None or time.monotonic() > deadline_s:
+                    raise RuntimeError("redis-server did not start")
+                time.sleep(0.02)
+            yield port
+        finally:
+            process.kill()
+
+
+def _listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Unpacks PHP with phpredis, Predis and Laravel into a folder, without root. `FOLDER/php FILE` then runs a program.
+# Unpacks PHP with phpredis, Predis, Laravel and Symfony's Semaphore into a folder, without root. `FOLDER/php FILE` then
+# runs a program.
 #
 #     tests/redis_clients/php/fetch.sh build/php
 #
@@ -10,7 +11,8 @@ set -eu
 
 SUITE=forky
 PACKAGES="php-cli (>= 2:8.4), php-redis (>= 6.2), php-predis (>= 2.4),
-    php-illuminate-cache (>= 12.30), php-illuminate-redis, php-illuminate-config, php-illuminate-container"
+    php-illuminate-cache (>= 12.30), php-illuminate-redis, php-illuminate-config, php-illuminate-container,
+    php-symfony-semaphore (>= 7.4), php-symfony-cache"
 EXTENSIONS="ctype mbstring posix igbinary redis"
 
 mkdir -p "${1:?usage: fetch.sh FOLDER}"
@@ -40,7 +42,7 @@ APT::Install-Recommends "false";
 APT::Sandbox::User "$(id -un)";
 END
 
-echo "Unpacking PHP, Predis and Laravel into $1 ..." >&2
+echo "Unpacking PHP and its libraries into $1 ..." >&2
 apt-get --config-file apt.conf -qq --error-on=any update
 apt-get --config-file apt.conf -qq --download-only satisfy "$(echo "$PACKAGES" | tr -d '\n')"
 rm -rf "$folder/php" "$folder/root"
