@@ -26,7 +26,7 @@ def redis_port(tmp_path_factory):
     if not shutil.which("redis-server") or b" v=7.0." not in subprocess.check_output(["redis-server", "--version"]):
         pytest.skip("needs redis-server 7.0; other versions word some errors differently")
     port = free_port()
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--databases", "32"]
     with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("redis"), stdout=subprocess.DEVNULL) as process:
         try:
             block_until(lambda: listens(port))

@@ -83,12 +83,16 @@ ANY_TYPE = "TYPE k, EXISTS k, EXPIREAT k t, EXPIRETIME k, PERSIST k, COPY K copy
 _CALL = "return redis.call(unpack(ARGV))"
 _SCANS = ("HSCAN", "SSCAN", "ZSCAN")
 _LOOKUPS = {"HRANDFIELD": "HGET", "SRANDMEMBER": "SISMEMBER", "ZRANDMEMBER": "ZSCORE"}
-_WHOLE = {"string": "GET", "hash": "HGETALL", "set": "SMEMBERS", "list": "LRANGE 0 -1"}
-_UNORDERED = ("HGETALL", "HKEYS", "HVALS", "SMEMBERS", "SUNION", "SINTER", "SDIFF")
+WHOLE = {"string": "GET", "hash": "HGETALL", "set": "SMEMBERS", "list": "LRANGE 0 -1"}
+UNORDERED = ("HGETALL", "HKEYS", "HVALS", "SMEMBERS", "SUNION", "SINTER", "SDIFF")
 
 
 def _command(rng, kind):
-    form = rng.choice((ANY_TYPE if rng.random() < 0.08 else FORMS[kind]).split(",")).split()
+    return filled(rng, rng.choice((ANY_TYPE if rng.random() < 0.08 else FORMS[kind]).split(",")).split(), kind)
+
+
+def filled(rng, form, kind):
+    """Replace the letters of a form with random words. Each key is named after its type."""
     others = [name for name in FORMS if name != "lex"]
     choices = WORDS | {"K": [kind], "k": [kind] * 40 + others, "o": [kind] * 20 + others}
     return [rng.choice(choices.get(word, [word])) for word in form]
@@ -127,7 +131,7 @@ def steps(seed, count, *, is_large):
                 + ["script"] * (words[0] not in ("COPY", "MGET") and not {"other", "absent"} & {*words})
             )
             yield rng.choice(ways), words
-        name, *rest = _WHOLE.get(kind, "ZRANGE 0 -1 WITHSCORES").split()
+        name, *rest = WHOLE.get(kind, "ZRANGE 0 -1 WITHSCORES").split()
         yield from (("plain", words) for words in (["RENAME", kind, "moved"], ["RENAME", "moved", kind]))
         for old, new in pairwise([kind, kind, "moved", kind, "copy"]):
             yield "multi" if episode % 3 == 2 else "plain", ["RENAMENX", old, new]
@@ -148,7 +152,7 @@ def _pairs(items):
     return [*zip(items[::2], items[1::2], strict=True)]
 
 
-def _sorted(name, reply):
+def in_order(name, reply):
     if isinstance(reply, dict):
         return dict(sorted(reply.items()))
     return reply if isinstance(reply, str) else type(reply)(sorted(_pairs(reply) if name == "HGETALL" else reply))
@@ -183,8 +187,8 @@ async def _drawn(wire, way, words, reply):
 async def observe(wire, way, words):
     """Run a step. Return a line that is the same for all replies that Redis may give."""
     name, reply = words[0], await _ask(wire, way, words)
-    if name in _UNORDERED:
-        reply = _sorted(name, reply)
+    if name in UNORDERED:
+        reply = in_order(name, reply)
     elif name in _SCANS and not isinstance(reply, str):
         reply = await _scan(wire, way, words, reply)
     elif name in ("SPOP", *_LOOKUPS) and not isinstance(reply, str):
