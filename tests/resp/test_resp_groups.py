@@ -1,14 +1,24 @@
 """Atomic databases at the Redis port: each way in which a command could tear a group, or escape its limits."""
 
+import asyncio
+import tracemalloc
+
 import pytest
 
 from tests.support.contexts import pin_cluster_version
 from tests.support.resp.wire import serving
 from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX
 from zephyr.api.resp.run.parts import PART_COMMANDS_USUAL
+from zephyr.api.resp.run.results import KeyShare, PendingReply
+from zephyr.api.resp.run.table import TABLE
+from zephyr.api.resp.run.work import MassDeletion
 from zephyr.protocol.keys import group_name, in_database, record_key
 from zephyr.protocol.model import Instant, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.redis.groups import KEYS_MAX
+from zephyr.redis.blocks import run_block
+from zephyr.redis.globs import Glob
+from zephyr.redis.groups import KEYS_MAX, GroupDraft
+from zephyr.resources.bulk import BulkLimit
+from zephyr.resources.slices import at_once
 from zephyr.ring.slots import key_slot
 
 GROUP = in_database(16, b"{t}")
@@ -208,6 +218,74 @@ async def test_a_group_has_the_size_of_one_value():
         for command in (["SET", "{t}b", "x" * 3000], ["SADD", "{t}s", "x" * 3000], "COPY {t}a {t}b", copies):
             assert "is full" in await redis(command), command
         assert await redis("RENAME {t}a {t}b", "STRLEN {t}b") == [OK, 3000]
+
+
+async def test_a_block_stops_once_it_has_added_far_too_many_keys(redis):
+    adding = [f"SET {{t}}{number} 1" for number in range(3 * KEYS_MAX + 2)]
+    replies = await transaction(redis, *adding, script("redis.call('smove')", "{t}"))
+    assert "is full" in replies[0]
+
+
+def test_a_block_keeps_nothing_for_the_absent_keys_that_it_has_used():
+    group = GroupDraft(b"{t}", None, 1, 1 << 20)
+    block = [[b"del", b"{t}%d" % number] for number in range(2 * KEYS_MAX)]
+    tracemalloc.start()
+    replies = run_block(group, block, None)[1]
+    held_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert (replies, held_bytes < 32 * len(block)) == ([0] * len(block), True)
+
+
+@pytest.mark.parametrize("before", [[], ["MULTI"], ["MULTI", "GET {t}a"]], ids=len)
+async def test_a_read_of_a_long_collection_in_a_group_lets_the_loop_turn(redis, monkeypatch, before):
+    await redis(["SADD", "{t}s", *range(20_000)])
+    loop, matches, events = asyncio.get_running_loop(), Glob.matches, []
+
+    def note(glob, member):
+        if member == b"0":
+            loop.call_soon(events.append, "turn")
+        elif member == b"19999":
+            events.append("end")
+        return matches(glob, member)
+
+    monkeypatch.setattr(Glob, "matches", note)
+    monkeypatch.setattr("zephyr.api.resp.pace.SLICE_S", -1)
+    replies = await redis(*before, "SSCAN {t}s 0 MATCH 7", *["EXEC"] * bool(before))
+    assert (replies[-1][-1] if before else replies, events) == ([b"0", [b"7"]], ["turn", "end"])
+
+
+async def test_a_read_of_many_groups_holds_only_a_wave_of_their_records(served, redis, monkeypatch):
+    groups, held_bytes, submit = others(20, tagged=True), [], served.submit
+    await redis(*[["SET", group, bytes(50_000)] for group in groups])
+
+    def note(*arguments):
+        held_bytes.append(sum(served.admission.responses.held.values()))
+        return submit(*arguments)
+
+    monkeypatch.setattr(served, "submit", note)
+    monkeypatch.setattr("zephyr.api.resp.run.fan_out.AT_ONCE_MAX", 4)
+    assert await redis(["EXISTS", *[f"{group}{number}" for group in groups for number in range(10)]]) == 0
+    assert max(held_bytes) < 4 * 50_000
+
+
+async def test_a_long_deletion_has_the_limit_of_mget_for_its_tagged_keys(served, redis, monkeypatch):
+    monkeypatch.setattr(served.api.bulk, "step", BulkLimit(0, 1 << 30, 100))
+    names = [f"{{t}}{number}" for number in range(101)]
+    await redis(["MSET", names[0], 1, "o1", 1])
+    assert "the keys with a hash tag exceed 100 arguments" in await redis(["DEL", "o1", *names, *others(5000)])
+    assert await redis(["DEL", *names[:-1], *["o1"] * 5000]) == 2
+
+
+def test_a_long_deletion_adds_up_its_replies_while_a_group_waits():
+    pending = PendingReply(MassDeletion(TABLE[b"del"], [].__iter__, 100), 1 << 20)
+    group, *keys = pending.shares = [KeyShare(b"key", TABLE[b"del"], []) for _ in range(100)]
+    pending.places = [0] * 100
+    for share in keys:
+        share.result = [1]
+    pending.collect()
+    assert len(pending.replies) == 1
+    group.result = [1]
+    assert at_once(pending.replying()) == 100
 
 
 async def test_the_latest_expiry_stays_one_inside_a_group(redis):

@@ -18,14 +18,15 @@ from zephyr.store.group import cell_entry, cell_of, group_cells, group_entry
 KEYS_MAX: Final = 1000
 """Each write copies all keys of its group."""
 PASSING_FACTOR: Final = 2
-"""Between its commands, a block may add this many times the limit of a group, if it removes enough before its end."""
+"""Between its commands, a block may add this many times the limits of a group, if it removes enough before its end."""
 _OTHER_KEY: Final = "CROSSSLOT all keys of this script must have the hash tag of its first; nothing was changed"
 
 
 class _OpenKey:
     """A key that a command of the block has used."""
 
-    def __init__(self, found: UnpackedEntry | None) -> None:
+    def __init__(self, name: bytes, found: UnpackedEntry | None) -> None:
+        self.name = name
         self.found = found
         self.entry = found
         self.collection: Collection | None = None
@@ -59,6 +60,7 @@ class GroupDraft(Draft):
         self._cells: dict[bytes, bytes] = {}
         """The stored keys, from the first `focus` on."""
         self._open: dict[bytes, _OpenKey] = {}
+        """The key in focus, and the other used keys that have a value or had one. So the limits bound their number."""
         self._in_focus: _OpenKey | None = None
         self._added_bytes = 0
 
@@ -69,10 +71,10 @@ class GroupDraft(Draft):
         if opened is None:
             if group_name(name) != self.group:
                 raise RefusedBlockError(_OTHER_KEY, ACROSS_KEYS)
-            if not self._open:
+            if self._in_focus is None:
                 self._load()
             cell = self._cells.get(name)
-            opened = self._open[name] = _OpenKey(None if cell is None else cell_entry(cell))
+            opened = self._open[name] = _OpenKey(name, None if cell is None else cell_entry(cell))
         self._in_focus, self._entry, self._collection = opened, opened.entry, opened.collection
 
     def _load(self) -> None:
@@ -88,7 +90,9 @@ class GroupDraft(Draft):
         opened = self._in_focus
         if opened is not None:
             self._added_bytes += opened.keep(self._entry, self._collection)
-            if self._added_bytes > PASSING_FACTOR * self.value_max:
+            if opened.entry is None and opened.found is None:
+                self._open.pop(opened.name, None)
+            if self._added_bytes > PASSING_FACTOR * self.value_max or len(self._open) > (1 + PASSING_FACTOR) * KEYS_MAX:
                 raise self._full()
 
     def key_entry(self) -> UnpackedEntry | None:
@@ -102,10 +106,10 @@ class GroupDraft(Draft):
         (`zephyr.updates.updater`).
         """
         stored, cells, is_changed = self._stored, self._cells, self.has_removed
-        for name in self._open:
+        for name, opened in [*self._open.items()]:
             self.focus(name)
             entry = self.key_entry()
-            if entry is not self._open[name].found:
+            if entry is not opened.found:
                 is_changed = True
                 if entry is None:
                     cells.pop(name, None)

@@ -30,7 +30,7 @@ from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteR
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.listings import compacted
 from zephyr.redis.replies import OK, CommandError, Error, Reply, TooLargeError, growth_bytes, reply_bytes
-from zephyr.redis.requests import command_reply, command_request, replying, request_for, watch_condition
+from zephyr.redis.requests import command_reply, command_request, is_long_read, replying, request_for, watch_condition
 from zephyr.resources.request_policy import wave_keys_max
 from zephyr.resources.slices import Work, at_once
 from zephyr.system.clock import monotonic_s
@@ -49,7 +49,7 @@ GROUPED_KEY_BYTES: Final = 256
 UNPACKED_BYTES_MAX: Final = 256 << 10
 """Beyond this much of replies, further ones are kept as `PackedItems`."""
 SHORT_BLOCK_MAX: Final = 8
-"""More reads of one key run in slices, after all keys have been read."""
+"""More reads of one key run in slices, after all keys of their wave have been read."""
 SETS_BYTES_MAX: Final = 32 << 20
 """Limit of the sets that one command combines outside a transaction."""
 _VALUE_READS: Final = frozenset([name for name, command in COMMANDS.items() if command.returns_value])
@@ -84,7 +84,7 @@ class FanOut(BlockGroup):
         self._wave: list[KeyShare] = []
         self._open = 0
         self._long: list[Work[None]] = []
-        """The replies that `run` has yet to make."""
+        """The replies that are made at the end of the wave."""
         self._call: CommandBlock | None = None
         self._pending: PendingReply | None = None
         self._ended: asyncio.Future[None] | None = None
@@ -196,8 +196,6 @@ class FanOut(BlockGroup):
                 self._stage = RequestStage.RUNNING
             await self._run_waves([share for share in shares if not share.has_script])
             await self._run_waves([share for share in shares if share.has_script])
-            for work in self._long:
-                await session.pace.run(work)
             more_bytes = sum([share.more_bytes for share in shares])
             if more_bytes:
                 await session.commands.admission.reserve(session.caller, more_bytes)
@@ -205,7 +203,6 @@ class FanOut(BlockGroup):
             for share in shares:
                 if share.result is None or share.more_bytes:
                     share.result = refused.with_traceback(None)
-        self._long = []
         if self._largest is not None:
             session.barrier.note_replies(self._largest.key, self._largest_bytes)
 
@@ -222,6 +219,9 @@ class FanOut(BlockGroup):
                 self._ended = asyncio.get_running_loop().create_future()
                 await self._ended
                 session.pace.begin(monotonic_s())
+            for work in self._long:  # Each holds a record.
+                await session.pace.run(work)
+            self._long.clear()
 
     def _start_wave(self, shares: list[KeyShare]) -> int:
         """Start shares until their values fill a wave. Return their number."""
@@ -296,6 +296,8 @@ class FanOut(BlockGroup):
             share.result = [int(outcome.existed and not place) for place in range(len(share.commands))]
         elif type(self._alone) is MassDeletion and type(outcome.replies) is Error:  # Its replies are added up.
             share.result = CommandError(outcome.replies.text)
+        elif is_long_read(request, outcome):
+            self._long.append(self._converting(share, block, outcome))
         elif len(share.commands) == 1 and share.watched is None:
             now_unix_ms = (block.ended or block.began).unix_ms
             self._keep(share, block, [command_reply(request, block.argv, outcome, now_unix_ms, self._value_max)])
@@ -384,9 +386,10 @@ async def run_on_keys(session: RedisSession, command: PerKeyCommand) -> tuple[Pe
     """Run one command as a barrier. Also return the number of its atomic steps."""
     fan_out = FanOut(session, RequestStage.NEW, command)
     if command.count > KEYS_AT_ONCE_MAX and is_atomic(session.database):  # Each group must get all its keys at once.
-        reused = fan_out.reused = await session.pace.run(reused_groups(command))
+        reused, names_bytes = await session.pace.run(reused_groups(command, session.api.bulk.step))
+        fan_out.reused = reused
         if reused:
-            size_bytes = len(reused) * SHARE_BYTES + sum(reused.values()) * GROUPED_KEY_BYTES
+            size_bytes = len(reused) * SHARE_BYTES + sum(reused.values()) * GROUPED_KEY_BYTES + names_bytes
             await session.commands.admission.reserve(session.caller, size_bytes)
     pending = await fan_out.add(command)
     await fan_out.run()

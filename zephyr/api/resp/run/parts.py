@@ -12,7 +12,10 @@ from typing import Final
 from zephyr.api.resp.queued import WORDS_PER_STEP, QueuedCommand, Transaction
 from zephyr.api.resp.run.work import PerKeyCommand
 from zephyr.api.resp.spec import CommandKind
+from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES
 from zephyr.protocol.keys import group_name, record_name
+from zephyr.redis.replies import TooLargeError
+from zephyr.resources.bulk import BulkLimit
 from zephyr.resources.slices import Work
 
 PART_COMMANDS_USUAL: Final = 512
@@ -82,19 +85,27 @@ def reused_names(part: list[QueuedCommand], narrow_max: int) -> Work[tuple[dict[
     return reused, share_count
 
 
-def reused_groups(command: PerKeyCommand) -> Work[dict[bytes, int]]:
-    """Count the uses of the groups that one long command in an atomic database names twice."""
+def reused_groups(command: PerKeyCommand, limit: BulkLimit) -> Work[tuple[dict[bytes, int], int]]:
+    """Count the uses of the groups that one long command in an atomic database names twice.
+
+    Also return the size of those further names. Raises `TooLargeError` if the tagged keys exceed the limit: a DEL may
+    have far more keys than could be counted here, or wait for their groups.
+    """
     seen: set[bytes] = set()
     reused: dict[bytes, int] = {}
+    count = size_bytes = reused_bytes = 0
     for place, (name, _) in enumerate(command.shares()):
-        group = group_name(name)
-        if group in seen:
-            reused[group] = reused.get(group, 1) + 1
-        elif group:
+        if group := group_name(name):
+            count, size_bytes = count + 1, size_bytes + len(name) + WORD_OVERHEAD_BYTES
+            if exceeded := limit.exceeded_by(size_bytes, count):
+                raise TooLargeError(f"ERR the keys with a hash tag exceed {exceeded}; send fewer at a time")
+            if group in seen:
+                reused[group] = reused.get(group, 1) + 1
+                reused_bytes += len(name)
             seen.add(group)
         if not place % WORDS_PER_STEP:
             yield
-    return reused
+    return reused, reused_bytes
 
 
 def part_bytes(part: list[QueuedCommand]) -> int:

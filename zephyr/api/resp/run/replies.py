@@ -21,7 +21,7 @@ from zephyr.api.resp.window import CommandBlock, SlidingWindow, sent_bytes
 from zephyr.api.resp.wire.encoding import ChunkedReply, encode, encode_into, is_long
 from zephyr.protocol.model import Outcome
 from zephyr.redis.replies import Error
-from zephyr.redis.requests import command_reply
+from zephyr.redis.requests import command_reply, is_long_read, replying
 from zephyr.system.clock import monotonic_s
 
 
@@ -68,7 +68,7 @@ class ReplyWriter:
         done = count = first_bytes = sent = 0
         while self.task is None and done < len(calls) and calls[done].outcome is not None:
             call, done = calls[done], done + 1
-            reply = self._result(call)
+            reply = call.outcome if encoding_s and _is_long_read(call) else self._result(call)
             if _is_unusual(reply) or (encoding_s and session.pace.is_over()):
                 done += self._add_unusual(done - 1, reply, encoding_s) - 1
                 continue
@@ -123,6 +123,10 @@ class ReplyWriter:
         """Encode any reply."""
         if call.group is not None:
             reply = yield from call.group.replying()
+        elif type(reply) is Outcome:
+            now_unix_ms = (call.ended or call.began).unix_ms
+            replies = yield from replying(call.request, [call.argv], reply, now_unix_ms, self._value_max)
+            reply = replies[0]
         status, size_bytes = yield from self._encode(call.spec, reply)
         self.accounts.count_calls(call, 1, status, sent_bytes(call.argv), size_bytes, encoding_s)
 
@@ -198,6 +202,11 @@ class ReplyWriter:
         self._session.caller.room.operations -= 1
         task.result()
         self._window.notify()
+
+
+def _is_long_read(call: CommandBlock) -> bool:
+    outcome = call.outcome
+    return type(outcome) is Outcome and is_long_read(call.request, outcome)
 
 
 def _room_bytes(call: CommandBlock) -> int:

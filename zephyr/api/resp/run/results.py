@@ -116,10 +116,7 @@ class PendingReply:
             self.replies.append(0 if share.result is None else self._reply_of(share, self.places[index]))
         del self.shares[:count]
         del self.places[:count]
-        self._add_up()
-
-    def _add_up(self) -> None:
-        if type(self.command) is MassDeletion and not self._late:
+        if type(self.command) is MassDeletion:
             self.replies = [sum(self.replies)]
 
     def _reply_of(self, share: KeyShare, place: int) -> Reply:
@@ -148,9 +145,12 @@ class PendingReply:
         self.collect()
         while self._late:
             at, share, place = self._late.pop()
-            self.replies[at] = self._reply_of(share, place)
+            reply = self._reply_of(share, place)
+            if type(self.command) is MassDeletion:
+                self.replies[0] += reply
+            else:
+                self.replies[at] = reply
             yield
-        self._add_up()
 
     def replying(self) -> Generator[None, None, object]:
         """Return the reply to the command, or its failure. All its shares must have run."""
