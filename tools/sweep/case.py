@@ -34,6 +34,7 @@ class Limit(enum.StrEnum):
     KEY = "Key"
     EXPIRY = "Expiry"
     VALUE = "String, list, one member"
+    GROUP = "[Group]"
     COLLECTION = "Hash, set or sorted set"
     CHANGE = "Members changed"
     DRAWS = "Members drawn"
@@ -76,8 +77,10 @@ class Case:
     """Commands that run before, at another node. Their connection stays open and reads nothing more."""
     loses_subscriber: bool | None = False
     """Whether the node must close that connection. None if the manual lets that depend on the machine's speed."""
+    database: int = 0
+    """From 16 on, `KEY` is in a group."""
     is_slow: bool = False
     """Whether it takes several seconds, so that only the benchmark runs it by default."""
 
     def __str__(self) -> str:
-        return f"{self.command}: {self.detail}, on {self.data}"
+        return f"{self.command}: {self.detail}, on {self.data}{' in a group' if self.database else ''}"

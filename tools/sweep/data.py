@@ -12,6 +12,8 @@ VALUE_BYTES_MAX = MIB
 MEMBER_BYTES_MAX = VALUE_BYTES_MAX - 64
 """A member, or the only item of a list, shares `--value-max` with its headers."""
 KEY, OTHER = b"{sweep}key", b"other"
+ATOMIC_DATABASE, SIBLING = 16, b"{sweep}sibling"
+"""There, this key is in the group of `KEY`."""
 LONG_KEYS = tuple(KEY.ljust(size_bytes, b"k") for size_bytes in (1024, 1025, 2048, 16_384))
 MANY = 100_000
 _FILL_BYTES = 512 * KIB
@@ -22,6 +24,7 @@ SIZES = {
     "packed": ((8, 8),),
     "large": ((600, 8),),
     "lumpy": ((5, 8), (1, 40 * KIB), (600, 8)),
+    "dense": ((50_000, 8),),
     "many": ((MANY, 8),),
     "wide": ((6000, 1000),),
     "fat": ((24, 900 * KIB),),

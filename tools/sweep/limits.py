@@ -9,7 +9,18 @@ from functools import partial
 from msgspec.msgpack import encode
 
 from tools.sweep.case import Case, Form, Limit
-from tools.sweep.data import KEY, KIB, MEMBER_BYTES_MAX, MIB, OTHER, VALUE_BYTES_MAX, Data, member
+from tools.sweep.data import (
+    ATOMIC_DATABASE,
+    KEY,
+    KIB,
+    MEMBER_BYTES_MAX,
+    MIB,
+    OTHER,
+    SIBLING,
+    VALUE_BYTES_MAX,
+    Data,
+    member,
+)
 from tools.sweep.extremes import BLOCK_BYTES_MAX, COMMAND_BYTES_MAX, EITHER, HARD_PATTERN, REFUSAL, SUCCESS, WORD_BYTES
 from tools.sweep.nodes import MEMORY_BYTES
 from tools.sweep.small import payload
@@ -167,6 +178,44 @@ def _scripts() -> Iterator[Case]:
     yield Case("eval", "that clears", _one("EVAL", clearing, 0), Data(), SUCCESS, prelude=partial(_long_keys, 7000))
 
 
+def _groups() -> Iterator[Case]:
+    """Yield the cases for the limits of a group, which begins with `SIBLING`, and for the longest work on one."""
+
+    def tagged(count: int) -> Words:
+        return [b"{sweep}" + name for name in _names(count)]
+
+    def filling(name: str, count: int) -> list[Words]:
+        return [words_of(name, *[word for key in [KEY, *tagged(count - 2)] for word in (key, b"v")])]
+
+    def adding(name: str, size_bytes: int) -> list[Words]:
+        return [words_of(name, KEY, _VALUE[:size_bytes])]
+
+    def naming(name: str) -> list[Words]:
+        return [words_of(name, *tagged(25_000))]
+
+    around, case = partial(_around, database=ATOMIC_DATABASE), partial(Case, database=ATOMIC_DATABASE)
+    for name in ("mset", "msetnx"):
+        yield from around(name, "{} keys", Limit.GROUP, partial(filling, name), 1000, 1001)
+        yield case(name, "20,000 keys", partial(filling, name, 20_000), Data(), REFUSAL, Limit.GROUP)
+    for name in ("set", "sadd", "rpush"):
+        yield from around(name, "{} bytes", Limit.GROUP, partial(adding, name), MIB - KIB, MIB - 32)
+    for name in ("del", "mget"):
+        yield case(name, "25,000 absent keys", partial(naming, name), Data(), SUCCESS)
+    yield case("copy", "twice the size", _one("COPY", KEY, SIBLING, "REPLACE"), Data("dense", "zset"), REFUSAL)
+    yield case("rename", "whole", _one("RENAME", KEY, SIBLING), Data("dense", "zset"), SUCCESS)
+    storing = b"return redis.call('zinterstore', KEYS[1], #ARGV, unpack(ARGV))"
+    for count, expected in ((1, SUCCESS), (1000, REFUSAL)):
+        build = _one("EVAL", storing, 1, KEY, *[KEY] * count)
+        yield case("eval", f"ZINTERSTORE of {count}", build, Data("dense", "zset"), expected)
+    for kind, text in (
+        ("hash", "hgetall"), ("hash", "hscan 0 MATCH *1?2*"), ("set", "smembers"), ("set", "sscan 0 MATCH *1?2*"),
+        ("set", "spop 5000"), ("zset", "zrange 0 -1 WITHSCORES"), ("zset", "zscan 0 MATCH *1?2*"),
+        ("zset", "zremrangebyrank 1 -1"), ("list", "lrange 0 -1"),
+    ):  # fmt: skip
+        name, *rest = text.split()
+        yield case(name, "of many members", _one(name, KEY, *rest), Data("dense", kind), SUCCESS)
+
+
 def _messages() -> Iterator[Case]:
     patterns = {
         "short": [b"*:%d" % number for number in range(11_000)],
@@ -270,5 +319,5 @@ def _most(build: Callable[[int], list[Words]], bytes_max: int, words_max: int, f
 
 def limit_cases() -> Iterator[Case]:
     """Yield all cases of this module but the `bulk_cases`."""
-    for group in (_values, _sizes, _runs, _scripts, _messages):
+    for group in (_values, _sizes, _runs, _scripts, _groups, _messages):
         yield from group()

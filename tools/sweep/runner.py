@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from tools.sweep import verdicts
 from tools.sweep.case import Case, Form
-from tools.sweep.data import KEY, LONG_KEYS, OTHER, SMALL, Data, member
+from tools.sweep.data import KEY, LONG_KEYS, OTHER, SIBLING, SMALL, Data, member
 from tools.sweep.nodes import Nodes
 from tools.sweep.shapes import FLAGS, OF_THE_CONNECTION, SHAPES, key_type
 from tools.sweep.small import SCRIPT
@@ -97,12 +97,16 @@ class Runner:
         self._seed = seed
         self._original: Data | None = None
         """What `_ORIGINAL` holds."""
+        self._database = 0
+        """Where the last case has run."""
         self._held: tuple[Data, Words | None, object] | None = None
         """What the keys hold, with the probes and their state, if nothing has written since."""
 
     def run(self, case: Case) -> list[str]:
         """Return what is wrong with a case."""
         problems: list[str] = []
+        if case.database != self._database:
+            self._database, self._original, self._held = case.database, None, None
         try:
             problems += self._problems(case)
             problems += self._nodes.leaks()
@@ -138,13 +142,16 @@ class Runner:
         probes = probes and [word for word in probes if len(word) <= 1000]
         with contextlib.ExitStack() as stack:
             own, beside = (stack.enter_context(Wire(nodes[at].port)) for at in (0, (place + 1) % len(nodes)))
+            selecting = [words_of("SELECT", case.database)] if case.database else []
+            _must(own, selecting)
             before = self._prepare(own, case.data, probes)
-            _must(beside, prelude := case.prelude())
+            _must(beside, [*selecting, *(prelude := case.prelude())])
             wire = stack.enter_context(Wire(nodes[place].port, protocol))
+            _must(wire, selecting)
             if "sha" in SHAPES[case.command].kinds():
                 wire("SCRIPT LOAD", SCRIPT)
             if prelude:
-                before = [_state(own, key, probes) for key in (KEY, OTHER)]
+                before = self._states(own, probes)
             self._note_turn(case, "in its prelude", 0.0)
             began_s = time.monotonic()
             replies, others = _send(wire, form, commands, self._neighbours(case, form, commands, is_read=is_read))
@@ -152,7 +159,7 @@ class Runner:
             self._note_turn(case, f"{form} at {_PLACES[place]}", began_s, SCRIPT_S * is_script)
             if is_read and len(others) > 1 and form is Form.ALONE:
                 others.insert(1, replies[0])
-            after = [_state(own, key, probes) for key in (KEY, OTHER)]
+            after = self._states(own, probes)
             is_prelude_closed = bool(prelude) and beside.rest()[-1:] == [CLOSED]
             if not is_read or prelude:
                 self._held = None
@@ -163,7 +170,7 @@ class Runner:
 
     @staticmethod
     def _writes_other_keys(case: Case, commands: Sequence[Words], prelude: Sequence[Words]) -> bool:
-        is_wide = case.command in ("mset", "exec") and sum(map(len, commands)) > 50
+        is_wide = case.command in ("mset", "msetnx", "exec") and sum(map(len, commands)) > 50
         fills = any(words[0] in (b"SET", b"MSET") for words in prelude)
         return is_wide or fills or case.command in ("select", "flushdb", "flushall")
 
@@ -175,6 +182,9 @@ class Runner:
         again = commands if is_read and form is Form.PIPELINE else []
         return [[b"PERSIST", KEY], *again, words_of("PEXPIREAT", KEY, 10**13, "XX")]
 
+    def _states(self, wire: Wire, probes: Words | None) -> object:
+        return [_state(wire, key, probes) for key in (KEY, SIBLING if self._database else OTHER)]
+
     def _prepare(self, wire: Wire, data: Data, probes: Words | None) -> object:
         """Give `KEY` the data, and return the state of the keys."""
         if self._held is None or self._held[0] != data:
@@ -183,7 +193,9 @@ class Runner:
             if self._original not in (None, data):
                 _must(wire, [[b"DEL", _ORIGINAL]])
                 self._original = None
-            if data.size in ("absent", "packed", "full"):
+            if self._database:  # The group has no room for an original.
+                _must(wire, [[b"SET", SIBLING, b"1"], *data.commands(KEY)])
+            elif data.size in ("absent", "packed", "full"):
                 _must(wire, data.commands(KEY))
             else:
                 if self._original is None:
@@ -193,7 +205,7 @@ class Runner:
             self._note_turn(Case("copy", "or the commands that fill a key", list, data), "alone", began_s)
         elif self._held[1] == probes:
             return self._held[2]
-        self._held = data, probes, [_state(wire, key, probes) for key in (KEY, OTHER)]
+        self._held = data, probes, self._states(wire, probes)
         return self._held[2]
 
     def _note_turn(self, case: Case, how: str, began_s: float, extra_s: float = 0.0) -> None:

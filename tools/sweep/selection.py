@@ -21,4 +21,6 @@ def large_cases() -> list[Case]:
 
 def selected(cases: Iterable[Case], pattern: str = "") -> list[Case]:
     """Return the cases whose description has a match. Those with the same data follow each other."""
-    return sorted((case for case in cases if re.search(pattern, str(case))), key=lambda case: case.data)
+    return sorted(
+        (case for case in cases if re.search(pattern, str(case))), key=lambda case: (case.database, case.data)
+    )

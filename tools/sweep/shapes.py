@@ -84,7 +84,7 @@ _BY_NAMES = {
     "script|load": "script",
     "script|exists": "sha...",
     "script|flush flushdb flushall": "[ASYNC|SYNC]",
-    "select": "(0|15|16)",
+    "select": "(0|15|16|31|32)",
     "scan": f"{_SCAN} [TYPE (HASH|STRING)]",
     "keys": "pattern",
     "auth": "word [word]",

@@ -9,7 +9,7 @@ from random import Random
 from zlib import crc32
 
 from tools.sweep.case import Case
-from tools.sweep.data import KEY, OTHER, SMALL, Data, member
+from tools.sweep.data import ATOMIC_DATABASE, KEY, OTHER, SIBLING, SMALL, Data, member
 from tools.sweep.shapes import KEYS, SHAPES, TYPES, VARYING, Part, key_type
 from tools.sweep.wire import Words, words_of
 
@@ -118,10 +118,15 @@ def _commands(name: str, kind: str, seed: str) -> list[Words]:
     return [_command(item, rng) for item in (before, name, between, name, after)]
 
 
+def _in_group(build: Callable[[], list[Words]]) -> list[Words]:
+    """Return commands whose other key is in the group of `KEY`."""
+    return [[SIBLING if word == OTHER else word for word in words] for words in build()]
+
+
 def small_cases(seed: int, rounds: int) -> Iterator[Case]:
     """Yield so many cases for each command on a key, and a third of that for the others.
 
-    Five rounds take a command through all small sizes and a wrong type.
+    Five rounds take a command through all small sizes and a wrong type. Its first round runs in a group too.
     """
     for name in SHAPES:
         rng, own = Random(f"{seed} {name}"), key_type(name)
@@ -132,4 +137,7 @@ def small_cases(seed: int, rounds: int) -> Iterator[Case]:
                 data = Data(SMALL[place], kind)
             else:
                 data = Data(rng.choice(SMALL[1:]), rng.choice([other for other in TYPES if other != kind]))
-            yield Case(name, f"small values {number}", partial(_commands, name, kind, f"{seed} {name} {number}"), data)
+            build = partial(_commands, name, kind, f"{seed} {name} {number}")
+            yield Case(name, f"small values {number}", build, data)
+            if own and not number:
+                yield Case(name, "small values", partial(_in_group, build), data, database=ATOMIC_DATABASE)
