@@ -17,6 +17,7 @@ from pathlib import Path
 import redis
 
 from bench.load import ROUND_S, Resp, Sent, on_load_core
+from bench.rows import NotMeasurableError
 from bench.servers import RESPONSE_MAX_S, Nodes, Server
 from zephyr.chaos.redis_codec import encode_command
 from zephyr.local.etcd import free_port
@@ -68,12 +69,16 @@ def _gets_error(client: socket.socket) -> bool:
     return line.startswith(b"-")
 
 
-def in_lockstep(connections: Sequence[tuple[tuple[str, int], Iterator[bytes]]]) -> Sent:
+def in_lockstep(connections: Sequence[tuple[tuple[str, int], Iterator[bytes]]], database: bytes = b"") -> Sent:
     """Send one round, with one command under way on each (address, commands). Replies must be short, or one string."""
     completed = failed = 0
     with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
         for address, commands in connections:
             client = stack.enter_context(socket.create_connection(address, RESPONSE_MAX_S))
+            if database:
+                client.sendall(encode_command([b"SELECT", database]))
+                if _gets_error(client):
+                    raise NotMeasurableError(f"the server has no database {database.decode()}")
             selector.register(client, selectors.EVENT_READ, (client, commands))
             client.sendall(next(commands))
         began_s = time.monotonic()
