@@ -548,6 +548,15 @@ def test_a_ring_of_which_one_member_is_left_is_not_replaced(witness):
     assert side.poll(absent_max_s(SETTINGS) + 1) is None
 
 
+def test_a_ring_is_not_replaced_while_its_last_member_is_only_suspected():
+    side = ProposingMember("n1", record=ring("old1"))
+    side.gossip.says("old1", "suspect")
+    side.poll(0)
+    assert side.poll(absent_max_s(SETTINGS) + 1) is None
+    side.gossip.says("old1", "dead")
+    assert side.poll(absent_max_s(SETTINGS) + 2).ids == ("n1",), "the time of the suspicion counts"
+
+
 def test_a_record_that_etcd_lost_is_written_again_with_a_higher_number():
     side = ProposingMember(*IDS)
     side.etcd.record = None

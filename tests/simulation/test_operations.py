@@ -65,6 +65,18 @@ def test_a_leaving_owner_that_restarts_reports_no_loss_of_what_the_new_owners_ha
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("moment", ["copy", "switch"])
+def test_a_member_that_has_slept_through_a_takeover_makes_no_rival_record(moment):
+    assert played(f"3-no-etcd drain:n1 term:n2 pause:n3@{moment}").failure == ""
+
+
+@pytest.mark.nightly
+def test_a_new_node_takes_no_ring_over_from_a_drained_owner_whose_successor_is_suspected():
+    steps = "drain:n2 drain:n1@switch stop@copy+ start-all pause:n3@checking add@checking"
+    assert played(f"3-no-etcd {steps}").failure == ""
+
+
+@pytest.mark.nightly
 def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})

@@ -5,7 +5,8 @@
   With any other file, it waits for the grace time, because a new cluster would invalidate the state files of the other
   members.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The present
-  nodes then take over. A drained node waits for the end of a full stop, which may last longer than any grace time.
+  nodes then take over, unless a member is still only suspected. A drained node waits for the end of a full stop, which
+  may last longer than any grace time.
   An operator's eviction of any member makes the takeover happen at once, unless the record has a full stop.
 """
 
@@ -155,7 +156,8 @@ class RingFounder:
         self._deserted_s, self._deserted_version = min(self._deserted_s, now.monotonic_s), record.version
         wait_s = max(absent_max_s(self._settings), 0 if record.absence is None else record.absence.grace)
         is_due = is_ordered and self.may_take_over_now(record)
-        is_early = not is_due and self._turns.wait_until(self._deserted_s + wait_s, now)
+        is_suspected = any(self._swim.is_live(item) for item in record.ids)
+        is_early = not is_due and (self._turns.wait_until(self._deserted_s + wait_s, now) or is_suspected)
         if is_early or not self._turns.try_take(present, now):
             return None
         places = _first_places(present)

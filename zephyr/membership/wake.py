@@ -5,6 +5,9 @@ count, and its own values would replace the writes that it has missed. So `WakeW
 of the voters, this node included, have answered a new ping. Older packets do not count, because they may have waited in
 a socket. The wait also ends by an operator's eviction, and when the node has run for `--restart-grace`.
 
+Without etcd, the node proposes nothing during the first round of pings either, even if it is half of the voters itself.
+No compare-and-swap would stop a record that follows an outdated one, and it could outrank the record of the others.
+
 `MissedWrites` follows the same answers, but outlasts the wait, because any member may give the silent ones up:
 
     state        until                                                  then
@@ -113,7 +116,8 @@ class WakeWait:
         if now.monotonic_s >= (self._until_s if is_alone else first_round_s):
             self.end()
             return
-        self.blocks_proposals = is_alone and (record.full_stop is None or record.full_stop.stop == self._known_stop)
+        is_unsure = is_alone or self._etcd is None
+        self.blocks_proposals = is_unsure and (record.full_stop is None or record.full_stop.stop == self._known_stop)
         announce_s = self._until_s - self._settings.restart_grace + absent_max_s(self._settings)
         is_announced = is_alone and record.full_stop is None and now.monotonic_s >= announce_s
         awaited = awaited_members(silent, self._etcd) if is_announced else ()

@@ -31,14 +31,11 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # Without etcd, nodes whose handoffs ran out of time drop their files, and found a cluster beside a paused member.
     "3-no-etcd kill:n1 stop@copy+ start-all add@checking pause:n1@copy term-all@copy start-all": "revived",
     "3-no-etcd term:n3 add term:n2 term:n4@copy pause:n1@stopping start:n2 start:n3@loading": "revived",
-    # Without etcd, a drained node takes the ring over, and its writes are gone once the paused member has woken.
-    # Both make a record with the same number, and the digest of the record decides for the member that slept.
-    "3-no-etcd drain:n1 term:n2 pause:n3@copy": "revived",
-    "3-no-etcd drain:n1 term:n2 pause:n3@switch": "revived",
-    # The causes of these are not known yet. They fail in the same way with the nodes of release 0.8.0.
-    "3-no-etcd drain:n2 drain:n1@switch stop@copy+ start-all pause:n3@checking add@checking stop": "lost",
+    # A new owner saves no slot that it is still fetching, so its file confirms nothing after a second owner is killed.
     "4-no-etcd kill:n1 term-all@copy+ start:n3 pause:n3 kill:n3 start:n2 start:n3": "lost",
+    # A join begins before the owners have caught up after a full stop, and they then wait for a paused member.
     "4-no-etcd stop start-all add@loading pause:n4@copy resume term:n1 start:n1": "unserved",
+    # A drained node is ready once it reaches the owners of half of the slots, before it has heard the other sole owner.
     "3-one-copy drain:n1 etcd-stop term:n2 term:n3 term:n1 start-all term:n2": "unserved",
 }
 
