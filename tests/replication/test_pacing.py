@@ -61,3 +61,10 @@ def test_the_answer_to_a_call_that_was_given_up_changes_nothing(give_up):
     due_s = scene.caller.due_s
     scene.answer(call, 19)
     assert scene.caller.due_s == due_s
+
+
+@pytest.mark.parametrize(("second", "is_taken"), [(18, True), (25, False)])
+def test_an_answer_that_has_waited_through_a_pause_is_ignored_although_no_timer_has_run(second, is_taken):
+    scene, taken = PacedLink(), []
+    scene.answer(scene.call(10, lambda event, _now: taken.append(event)), second)
+    assert (bool(taken), scene.caller.is_due(at(second))) == (is_taken, not is_taken)

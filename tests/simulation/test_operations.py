@@ -77,6 +77,11 @@ def test_a_new_node_takes_no_ring_over_from_a_drained_owner_whose_successor_is_s
 
 
 @pytest.mark.nightly
+def test_a_joining_node_stores_no_page_that_has_waited_through_its_pause():
+    assert played("3 kill:n1 add@copy pause:n4@copy").failure == ""
+
+
+@pytest.mark.nightly
 def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})

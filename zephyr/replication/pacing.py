@@ -7,6 +7,9 @@ call counts as failed until the transfer calls `accept`.
     `call`      at the timeout
     a reply     after `TransferPace.retry_s`
     `accept`    after `TransferPace.pause_s`, or a longer pause that the transfer names
+
+A reply that has waited in the socket through a pause of this node is ignored, like any other that is overdue. Its page
+may have values whose deletion the other owners have forgotten since.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from typing import Final, NamedTuple
 
 from msgspec import ValidationError
 
-from zephyr.protocol.calls import Calls, OnAnswered
+from zephyr.protocol.calls import SWEEP_PERIOD_S, Calls, OnAnswered
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import Instant, NodeId
@@ -91,17 +94,16 @@ class PacedCaller:
 
     def call(self, node_id: NodeId, request: Message, take: OnAnswered, now: Instant, size_bytes: int = 0) -> SendPeer:
         """Send a request, instead of any open one. `take` gets its reply, and may raise ValidationError."""
-        on_answered = partial(self._on_answered, take)
-
         self.asked_s, self.due_s = now.monotonic_s, now.monotonic_s + self._pace.timeout_s + transfer_s(size_bytes)
         self._silent_from_s = min(self._silent_from_s, self.due_s)
         self.tries += 1
+        on_answered = partial(self._on_answered, take, self.due_s + SWEEP_PERIOD_S)
         call = self._calls.open(node_id, request, self.due_s, on_answered, is_control=self._pace.is_control)
         self._call_id = call.call_id
         return call
 
-    def _on_answered(self, take: OnAnswered, event: PeerAnswered, now: Instant) -> list[Effect] | None:
-        if event.call_id != self._call_id:
+    def _on_answered(self, take: OnAnswered, until_s: float, event: PeerAnswered, now: Instant) -> list[Effect] | None:
+        if event.call_id != self._call_id or now.monotonic_s > until_s:
             return None
         self._call_id, self.due_s = 0, now.monotonic_s + self._pace.retry_s
         try:
