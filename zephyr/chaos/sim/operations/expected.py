@@ -20,8 +20,6 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "4-no-etcd kill:n2 add@switch pause:n3@switch drain:n1 term:n1 term:n4 kill:n4@copy": "silent",
     # A node that returns from a handoff that ran out of time reports only a part of what is lost.
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
-    # A new node takes over from members that saved without etcd, although the member that it hears waits for them.
-    "3-one-copy pause:n3 term:n2 cut-etcd:n2@switch term:n1@switch+ resume add@switch etcd-start@switch": "lost",
     # A sole owner saves, and then removes a dead member, so that its own file is no longer current.
     "3-one-copy term:n1 pause:n2@switch term:n3@switch": "lost",
     # Without etcd, two owners that are back from a full stop do not serve until most of the ring is.
