@@ -26,6 +26,9 @@ READ_GROUP: Final = b"group|read"
 EXPIRY_BYTES: Final = 7
 _NEVER: Final = b"\xff" * EXPIRY_BYTES
 """Later than any expiry. Cells therefore compare by their expiry, and `min` and `max` need no loop in Python."""
+_SHORT_MAP: Final = 0x80
+_LONG_MAP: Final = 0xDE
+"""msgpack's markers of a map whose length is in the marker's lower half, or in the next two bytes."""
 _EXTENSION: Final = type_extension(ValueType.GROUP)
 _TYPES: Final = {value_type.value: value_type for value_type in ValueType}
 _decode: Final[Callable[[memoryview], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
@@ -52,6 +55,18 @@ def live_cells(record: bytes, now_unix_ms: int) -> dict[bytes, bytes]:
         return {}
     alive = (now_unix_ms + 1).to_bytes(EXPIRY_BYTES, "big")
     return {name: cell for name, cell in cells.items() if cell >= alive and len(cell) > EXPIRY_BYTES}
+
+
+def quick_count(record: bytes, now_unix_ms: int) -> int | None:
+    """Return the number of a group's keys from its first bytes, or None if any has expired."""
+    at = record_value_at(record)
+    header = record[at + EXPIRY_BYTES : at + EXPIRY_BYTES + 3]
+    if header and int.from_bytes(record[at : at + EXPIRY_BYTES], "big") > now_unix_ms:
+        if header[0] & 0xF0 == _SHORT_MAP:
+            return header[0] & 0x0F
+        if header[0] == _LONG_MAP:
+            return int.from_bytes(header[1:], "big")
+    return None
 
 
 def group_entry(cells: dict[bytes, bytes]) -> UnpackedEntry | None:

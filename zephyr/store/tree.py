@@ -83,8 +83,8 @@ class TreeNode:
         return self.counts >> database * _COUNT_BITS & (1 << _COUNT_BITS) - 1
 
     def has_groups(self, database: int) -> bool:
-        """Return whether any value of a database is a group."""
-        return database >= ORDINARY_DATABASES and self.count(database + _GROUP_COUNTS) > 0
+        """Return whether any value of an atomic database is a group."""
+        return self.count(database + _GROUP_COUNTS) > 0
 
     def account(self, added: i64, removed: i64, size: int, counts: int) -> None:
         """Account for a change: the digests of added and removed records, and the growth of `size` and `counts`."""

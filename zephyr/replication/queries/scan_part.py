@@ -14,13 +14,13 @@ from typing import Final
 
 from zephyr.config import SHORT_KEY_BYTES_MAX
 from zephyr.protocol import features
-from zephyr.protocol.keys import DatabaseKey, Key, group_name, in_database, is_atomic
+from zephyr.protocol.keys import DatabaseKey, Key, group_name, in_database, is_atomic, key_database
 from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import Instant, RingVersion, Version
 from zephyr.protocol.operations import KeyList, ListKeys, Refusal, bad_request
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import ring_refusal
-from zephyr.store.group import cell_type, live_cells
+from zephyr.store.group import cell_type, live_cells, quick_count
 from zephyr.store.ranges import POSITIONS, key_hash_bytes, key_position, range_positions
 from zephyr.store.record import (
     VERSION_BYTES,
@@ -88,6 +88,7 @@ class _ScanPart:
         self._store = store
         self._request = request
         self._first, self._database = request.first, request.database
+        self._is_atomic = is_atomic(request.database)
         self._unix_ms = unix_ms
         self._entries: list[tuple[bytes, Version, bool]] = []
         self._groups: list[tuple[bytes, tuple[bytes, ...]]] = []
@@ -138,16 +139,16 @@ class _ScanPart:
         count = self._store.count(slot, self._database)
         if has_groups:
             until = self._looked + LOOKED_MAX
-            for record in _by_name(self._store.entries(slot), self._database, b"").values():
+            for key, record in self._store.entries(slot).items():
                 if self._looked >= until:
                     return self.ending_at(slot)
-                if record_type(record) is ValueType.GROUP:
-                    count += len(self._inner_names(record)) - 1
+                if record_type(record) is ValueType.GROUP and key_database(key) == self._database:
+                    count += (quick_count(record, self._unix_ms) or len(self._inner_names(record))) - 1
         self._counts[slot - self._first] = count
         return None
 
     def _has_groups(self, key_range: int) -> bool:
-        return self._store.tree.node(key_range).has_groups(self._database)
+        return self._is_atomic and self._store.tree.node(key_range).has_groups(self._database)
 
     def _list(self, slot: int, key_range: int, rank: int, after_key: bytes) -> KeyList | None:
         """List the keys of a range that follow a place. Return the part if it is full before the last."""
