@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.protocol.keys import group_name, is_group, key_name
+from zephyr.protocol.keys import GROUP_KEYS_MAX, group_name, is_group, key_name
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, ReadRequest
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, RefusedBlockError
@@ -15,8 +15,7 @@ from zephyr.redis.types.collection import Collection
 from zephyr.store.entry import UnpackedEntry, unpack_entry
 from zephyr.store.group import cell_entry, cell_of, group_cells, group_entry
 
-KEYS_MAX: Final = 1000
-"""Each write copies all keys of its group."""
+KEYS_MAX: Final = GROUP_KEYS_MAX
 PASSING_FACTOR: Final = 2
 """Between its commands, a block may add this many times the limits of a group, if it removes enough before its end."""
 _OTHER_KEY: Final = "CROSSSLOT all keys of this script must have the hash tag of its first; nothing was changed"

@@ -31,6 +31,9 @@ from zephyr.client.copy.values import (
 )
 from zephyr.client.copy.walk import check_sides, each_key, target_database, until_unchanged
 from zephyr.client.errors import ClientError
+from zephyr.protocol.keys import ORDINARY_DATABASES, is_atomic
+
+_NAME_DATABASE = "to choose its database in the target, name it in both URLs, as in redis://HOST:PORT/NUMBER"
 
 
 class KeyResult(NamedTuple):
@@ -67,12 +70,21 @@ def copy_key(
     source: CopySource, target: CopyTarget, write: Callable[[int, bytes, Value], Written], listed: ListedKey
 ) -> KeyResult:
     """Read one key, and pass it to `write` with its database in the target."""
+    is_undecided = is_atomic(listed.database) and target.database is None
 
     def attempt(*, has_changed: bool) -> KeyResult:
         value = source.read(listed.database, listed.key, has_changed=has_changed)
         if value is None or value.ttl_ms() == 0:
             return KeyResult(listed, "gone")
-        outcome = write(target_database(target, listed.database), listed.key, value)
+        if is_undecided and target.is_zephyr and not source.is_zephyr:  # The limits of groups would be a surprise.
+            ordinary = f"the target has only {ORDINARY_DATABASES} ordinary databases"
+            raise DatabaseSkippedError(f"database {listed.database}: {ordinary}; {_NAME_DATABASE}")
+        try:
+            outcome = write(target_database(target, listed.database), listed.key, value)
+        except DatabaseSkippedError as error:
+            if is_undecided and source.is_zephyr:
+                raise DatabaseSkippedError(f"{error}; {_NAME_DATABASE}") from None
+            raise
         return KeyResult(listed, outcome, value.size_bytes if outcome == "copied" else 0)
 
     try:

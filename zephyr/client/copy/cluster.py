@@ -1,7 +1,8 @@
 """A ZephyrCache cluster of any release as the source or target of a copy.
 
 Strings travel by HTTP, which keeps their content types. Collections need the Redis port, and before cluster version 3
-so do the other databases. From 0.3 on, a node says which port that is; for 0.2, the user does.
+so do the other databases. Atomic databases always do. From 0.3 on, a node says which port that is; for 0.2, the user
+does.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
@@ -35,7 +36,7 @@ from zephyr.client.urls import parse_url
 from zephyr.compat.responses import current_value_headers, is_first_release
 from zephyr.config import SLOTS
 from zephyr.protocol import features
-from zephyr.protocol.keys import ORDINARY_DATABASES
+from zephyr.protocol.keys import DATABASES, ORDINARY_DATABASES, is_atomic
 from zephyr.protocol.versions import key_bytes_max
 from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
@@ -73,6 +74,7 @@ class ZephyrCluster:
         self._port: RedisTarget | str | None = None
         """A text says why the Redis port cannot be used."""
         self._port_lock = threading.Lock()
+        self._has_keys = cache(lambda database: any(self._pages(b"", database)))
 
     def identity(self) -> ServerIdentity:
         """Return the cluster's id."""
@@ -92,13 +94,22 @@ class ZephyrCluster:
         if only is not None and only >= self._databases:
             raise DatabaseSkippedError(f"the cluster in {self._option} has no database {only}")
         for number in range(self._databases) if only is None else [only]:
-            cursor: str | None = ""
-            while cursor is not None:
-                query = {"database": number, "prefix": prefix, "limit": PAGE_KEYS_MAX, "cursor": cursor}
-                given = urlencode({name: item for name, item in query.items() if item}, quote_via=quote)
-                page = _checked(self._client.request("GET", f"/scan?{given}")).json()
-                yield [ListedKey(number, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, page["keys"])]
-                cursor = page["cursor"]
+            if is_atomic(number) and not isinstance(port := self._found_port(), str):
+                yield from port.keys(prefix, number)
+            else:
+                yield from self._pages(prefix, number)
+
+    def _pages(self, prefix: bytes, database: int) -> Iterator[list[ListedKey]]:
+        """List by HTTP. Only the key browser names the keys of an atomic database, so that they count as skipped."""
+        path, limit = ("/debug/keys", None) if is_atomic(database) else ("/scan", PAGE_KEYS_MAX)
+        cursor: str | None = ""
+        while cursor is not None:
+            query = {"database": database, "prefix": prefix, "limit": limit, "cursor": cursor}
+            given = urlencode({name: item for name, item in query.items() if item}, quote_via=quote)
+            page = _checked(self._client.request("GET", f"{path}?{given}")).json()
+            names = [row["key"] for row in page["keys"]] if is_atomic(database) else page["keys"]
+            yield [ListedKey(database, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, names)]
+            cursor = page["cursor"]
 
     def has(self, database: int, key: bytes) -> bool:
         """Return whether a key exists. A miss is confirmed by `read`, because HEAD gives no reason."""
@@ -173,8 +184,9 @@ class ZephyrCluster:
 
     def _port_for(self, database: int, key: bytes, value: Value) -> RedisTarget | None:
         """Return the Redis port if a value must be written there. Raises if there is no place for it."""
-        if database >= ORDINARY_DATABASES:
-            raise DatabaseSkippedError(f"database {database}: the target has only {ORDINARY_DATABASES} databases")
+        if is_atomic(database) and database >= self._databases:
+            count = max(ORDINARY_DATABASES, self._databases)
+            raise DatabaseSkippedError(f"database {database}: the target has only {count} databases")
         check_key(key, self._key_bytes_max)
         if not self._has_by_http(database):
             return self._redis_port(database)
@@ -194,9 +206,13 @@ class ZephyrCluster:
         return not isinstance(port, str) and port.holds_collection(database, key)
 
     def _may_have(self, database: int, key: bytes) -> bool:
-        return is_valid_key(key, self._key_bytes_max) and (not database or database < self._databases)
+        if not is_valid_key(key, self._key_bytes_max) or (database and database >= self._databases):
+            return False
+        return not is_atomic(database) or not isinstance(self._found_port(), str) or self._has_keys(database)
 
     def _has_by_http(self, database: int) -> bool:
+        if is_atomic(database):
+            return False
         return not database or self._upgrade["cluster_version"] >= features.DATABASES_BY_HTTP
 
     def _first_get(self, target: str) -> Response:
@@ -211,6 +227,8 @@ class ZephyrCluster:
 
     @property
     def _databases(self) -> int:
+        if self._upgrade["cluster_version"] >= features.ATOMIC_DATABASES:
+            return DATABASES
         return ORDINARY_DATABASES if self._id else 1
 
     @property

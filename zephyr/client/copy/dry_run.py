@@ -20,7 +20,9 @@ _OF_TOOLS = re.compile(
     r"|script\|(debug|kill)|object\|(freq|idletime)"
 )
 """Commands that replicas, operators and tools such as this one send. Client libraries do without them."""
-_ONE_KEY_SCRIPTS = "a script on several keys is refused, unless it only removes data"
+_ONE_KEY_SCRIPTS = (
+    "a script on several keys is refused, unless it only removes data, or its keys share a hash tag in database 16"
+)
 _SCRIPTS_OFF = "the target runs no scripts; see its --redis-scripts"
 _CAVEATS = {
     **dict.fromkeys(("eval", "evalsha", "eval_ro", "evalsha_ro"), _ONE_KEY_SCRIPTS),

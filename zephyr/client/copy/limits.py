@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 
@@ -21,6 +22,7 @@ from zephyr.client.copy.values import (
 from zephyr.client.errors import ClientError
 from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, Settings
 from zephyr.protocol import features
+from zephyr.protocol.keys import GROUP_KEYS_MAX, group_name, is_atomic
 from zephyr.protocol.versions import UPGRADE_ADVICE
 from zephyr.redis.replies import ITEM_BYTES, packed_bytes
 
@@ -28,6 +30,10 @@ LIST_HEADER_BYTES = 5
 SCORE_BYTES = 8
 MEMBER_EXTRA_BYTES, MEMBER_EXTRA_SHARE = 15, 0.06
 """About the most that a member of a large collection takes beyond its own bytes. A sorted set holds each twice."""
+GROUPED_EXTRA_BYTES = 16
+"""About the most that a key takes in a group beyond its name and value."""
+GROUPS_MAX = 100_000
+"""Only so many groups are added up. One with many keys is nearly always among the first."""
 LISTED_BUT_REFUSED = ("renamenx",)
 """Up to 0.6.0, our nodes list these commands only to explain their refusal, and without Redis's flag `fast`."""
 SCRIPT_COMMANDS = ("eval", "evalsha", "eval_ro", "evalsha_ro", "script", "script|exists", "script|flush", "script|load")
@@ -65,6 +71,9 @@ class Limits:
 
     def __init__(self, servers: Servers) -> None:
         self._servers = servers
+        self._groups: dict[tuple[int, bytes], tuple[int, int]] = {}
+        """The keys and bytes that each group would have so far."""
+        self._groups_lock = threading.Lock()
 
     def check(self, database: int, key: bytes, value: Value) -> None:
         """Read all of a value, and raise what writing it would."""
@@ -75,18 +84,32 @@ class Limits:
                 raise RefusedKeyError(f"above the target's proto-max-bulk-len of {self._value_bytes_max:,} bytes")
             return
         check_key(key, port_key_bytes_max(self._servers.first.info))
+        size_bytes = len(value.data)
         if value.kind is None:
-            check_value("a string", len(value.data), self._value_bytes_max)
+            check_value("a string", size_bytes, self._value_bytes_max)
         elif value.kind in self._missing_kinds:
             raise SkippedError(f"the target has no type {value.type_name} before cluster version 3")
         else:
-            self._check_members(value)
+            size_bytes = self._check_members(value)
+        if is_atomic(database) and (group := group_name(key)):
+            self._add_to_group((database, group), len(key) + size_bytes + GROUPED_EXTRA_BYTES)
 
     def lacking(self, names: Iterable[str]) -> set[str]:
         """Return the commands, named like `get` or `client|list`, that the target lacks. Raises SkippedError."""
         return {name for name in names if not self._has_command(name)}
 
-    def _check_members(self, value: Value) -> None:
+    def _add_to_group(self, group: tuple[int, bytes], added_bytes: int) -> None:
+        bytes_max = self._value_bytes_max
+        with self._groups_lock:
+            keys, size_bytes = self._groups.get(group, (0, 0))
+            if keys >= GROUP_KEYS_MAX or size_bytes + added_bytes > bytes_max:
+                limits = f"{GROUP_KEYS_MAX:,} keys or {bytes_max:,} bytes"
+                raise RefusedKeyError(f"the group of its hash tag would exceed {limits}; use a database from 0 to 15")
+            if keys or len(self._groups) < GROUPS_MAX:
+                self._groups[group] = keys + 1, size_bytes + added_bytes
+
+    def _check_members(self, value: Value) -> int:
+        """Return the size of the collection as one value."""
         whole_bytes, memory_bytes = ITEM_BYTES + LIST_HEADER_BYTES, 0.0
         for item in value.items:
             parts = [bytes(SCORE_BYTES) + item[1]] if value.kind is SORTED_SET else item
@@ -99,6 +122,7 @@ class Limits:
         elif memory_bytes * (2 if value.kind is SORTED_SET else 1) > self._collection_bytes_max:
             limit = f"{self._collection_bytes_max:,} bytes (--collection-max, or half of a node's store)"
             raise RefusedKeyError(f"a collection near or above the target's limit of {limit}")
+        return whole_bytes
 
     def _has_command(self, name: str) -> bool:
         """Look a command up with COMMAND INFO. A server from before Redis 7 lists no subcommands."""

@@ -18,6 +18,8 @@ _TRANSIENT = re.compile(
     r"|(ERR|EXECABORT .*) (unavailable|overloaded|conflict|clock skew|deadline passed|not ready|outcome unknown)\b"
 )
 _FATAL = ("NOAUTH", "NOPERM", "READONLY", "MISCONF", "NOREPLICAS", "DENIED")
+_ONLY_SOME_KEYS = ("ERR key too long", "ERR DB index")
+"""An unfinished upgrade that causes these errors does not stop the copy of other keys."""
 _ASKING = [b"ASKING"]
 
 Address: TypeAlias = tuple[str, int]
@@ -171,7 +173,7 @@ class RedisLink:
             return HalfMovedError(error.text, (named[1].strip("?") or self.url.host, int(named[2])))
         if error.code == "TRYAGAIN" and "rehashing" in error.text:
             return HalfMovedError(error.text, None)
-        if error.code in _FATAL or (UPGRADE_ADVICE in error.text and not error.text.startswith("ERR key too long")):
+        if error.code in _FATAL or (UPGRADE_ADVICE in error.text and not error.text.startswith(_ONLY_SOME_KEYS)):
             return ClientError(f"{self.url}: {error.text}")
         if _TRANSIENT.match(error.text):
             return TransientError(error.text)

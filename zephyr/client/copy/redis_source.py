@@ -31,7 +31,7 @@ from zephyr.client.copy.values import (
     Value,
 )
 from zephyr.client.errors import ClientError
-from zephyr.protocol.keys import ORDINARY_DATABASES
+from zephyr.protocol.keys import DATABASES, ORDINARY_DATABASES
 from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
 
@@ -166,7 +166,13 @@ def _key_counts(link: RedisLink, *, may_probe: bool) -> dict[int, int]:
         return _probed_key_counts(link) if may_probe else {}
     found = ((re.fullmatch(r"db(\d+)", name), re.match(r"keys=(\d+)", text)) for name, text in link.info.items())
     counts = {int(database[1]): int(count[1]) for database, count in found if database and count}
-    return dict.fromkeys(range(ORDINARY_DATABASES if link.is_zephyr else 1), 0) | counts
+    return dict.fromkeys(range(_our_databases(link) if link.is_zephyr else 1), 0) | counts
+
+
+def _our_databases(link: RedisLink) -> int:
+    """Return how many databases one of our nodes has. It has the atomic ones from cluster version 9 on."""
+    [reply] = link.attempt([b"CONFIG", b"GET", b"databases"])
+    return DATABASES if reply == [b"databases", b"%d" % DATABASES] else ORDINARY_DATABASES
 
 
 def _probed_key_counts(link: RedisLink) -> dict[int, int]:

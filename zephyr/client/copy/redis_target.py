@@ -4,12 +4,16 @@ A small collection is one transaction. A transaction cannot roll back, so a coll
 under a scratch key first. A large collection is built under a scratch key, which then takes the key's place. If the
 copy is killed, the scratch key expires. In a migrating slot the two keys can be at different servers, so only the job
 that moves one onto the other names both.
+
+In an atomic database, the scratch key of a key with a hash tag is in the same group. A small collection goes through it
+too, in one transaction, because WATCH would fail whenever another key of the group is written.
 """
 
 from __future__ import annotations
 
 import contextlib
 import secrets
+from binascii import crc_hqx
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 from itertools import chain, count
@@ -22,6 +26,7 @@ from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, CollectionCommands, Item, Value, Written
 from zephyr.config import SLOTS
 from zephyr.errors import ZephyrError
+from zephyr.protocol.keys import group_name, in_database, is_atomic, is_group
 from zephyr.ring.slots import key_slot
 
 PAGE_BYTES = 256 << 10
@@ -61,9 +66,13 @@ class RedisTarget(RedisSource):
             return "kept"
         pages = _pages(value.items)
         first, second = next(pages), next(pages, None)
+        has_groups = self.is_zephyr and is_atomic(database)
+        group = group_name(key) if has_groups else b""
+        if second is None and group:
+            return run(partial(_write_into_group, key, value, first, overwrite=overwrite))
         if second is None and not exists:
             return run(partial(_write_small, key, value, first, overwrite=overwrite, is_tried=False))
-        scratch, length = _scratch_key(key), 0
+        scratch, length = _atomic_scratch_key(key) if has_groups else _scratch_key(key), 0
         if second is None:
             run(partial(_try_page, scratch, _adding(kind, scratch, first)))
             return run(partial(_write_small, key, value, first, overwrite=overwrite, is_tried=True))
@@ -97,6 +106,20 @@ def _adding(kind: CollectionCommands, key: bytes, page: list[Item]) -> Command:
 def _scratch_key(key: bytes) -> bytes:
     """Return a new name in the key's slot."""
     return b"%b{%b}:%b" % (SCRATCH_PREFIX, _tags()[key_slot(key)], secrets.token_hex(8).encode())
+
+
+def _atomic_scratch_key(key: bytes) -> bytes:
+    """Return a new name in the key's group. For a key without a tag, the name has none either, but the key's slot."""
+    name = SCRATCH_PREFIX + secrets.token_hex(8).encode()
+    if group := group_name(key):
+        return name + group
+    return name + (_endings()[key_slot(key)] ^ crc_hqx(name, 0)).to_bytes(2, "big")
+
+
+@cache
+def _endings() -> dict[int, int]:
+    """Return two bytes for each slot. After a name, they lead to the same slot once its CRC16 is added by XOR."""
+    return {crc_hqx(ending.to_bytes(2, "big"), 0): ending for ending in range(1 << 16)}
 
 
 @cache
@@ -139,6 +162,18 @@ def _write_small(
     return "copied"
 
 
+def _write_into_group(key: bytes, value: Value, page: list[Item], link: RedisLink, *, overwrite: bool) -> Written:
+    assert value.kind is not None
+    if (ttl_ms := value.ttl_ms()) == 0:
+        return "gone"
+    scratch = _atomic_scratch_key(key)
+    expiry = [[b"PEXPIRE", scratch, b"%d" % ttl_ms]] if ttl_ms else []
+    move = [b"RENAME" if overwrite else b"RENAMENX", scratch, key]
+    block = [_adding(value.kind, scratch, page), *expiry, move, [b"UNLINK", scratch]]
+    *_, is_moved, _ = link.ask([b"UNWATCH"], [b"MULTI"], *block, [b"EXEC"])[-1]
+    return "copied" if is_moved else "kept"
+
+
 def _add_page(scratch: bytes, adding: Command, link: RedisLink) -> None:
     link.ask([b"UNWATCH"], [b"MULTI"], adding, _renewal(scratch), [b"EXEC"])
 
@@ -157,7 +192,7 @@ def _publish(scratch: bytes, key: bytes, value: Value, length: int, link: RedisL
     if ttl_ms:  # Apart from the move, which must not run if this fails.
         link.ask([b"PEXPIRE", scratch, b"%d" % ttl_ms])
     lasting = [] if ttl_ms else [[b"PERSIST", scratch]]  # With the move, or a killed copy would leave it for ever.
-    if link.is_zephyr:  # Up to 0.6.0, it has no RENAMENX.
+    if link.is_zephyr and not is_group(in_database(link.database, key)):  # Up to 0.6.0, it has no RENAMENX.
         move = [b"COPY", scratch, key, *([b"REPLACE"] if overwrite else [])]
     else:
         move = [b"RENAME" if overwrite else b"RENAMENX", scratch, key]
