@@ -52,7 +52,7 @@ async def test_bad_parameters_are_refused_before_any_node_is_asked():
     long = "x" * 16385
     queries = {
         "keys": ["limit=0", f"limit={INSPECTED_KEYS_MAX + 1}", "cursor=%FF", "cursor=x", f"prefix={long}", "prefix=%"],
-        "value": ["", "key=", "key=%", "key=k&database=16", "key=a&key=b"],
+        "value": ["", "key=", "key=%", "key=k&database=32", "key=a&key=b"],
         "prefixes": ["database=-1", "database=x", "database=", f"prefix={long}"],
     }
     async with serving() as served:

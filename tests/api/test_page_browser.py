@@ -23,6 +23,8 @@ from tests.support.api.page_documents import (
 )
 from zephyr.api.admin import browser
 from zephyr.protocol.keys import in_database
+from zephyr.store.entry import UnpackedEntry
+from zephyr.store.group import cell_of, group_entry
 from zephyr.store.record import ValueType, type_extension
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
@@ -35,13 +37,13 @@ class Browsed(Backend):
 
     def __init__(self, served):
         super().__init__(cluster(answer(views("n1", member("n1")), info("n1"))))
-        self.served, self.refusals = served, {}
+        self.served, self.refusals, self.passed_on = served, {}, ()
 
     async def serve(self, route):
         url = urlsplit(route.request.url)
         if url.path in self.refusals:
             await route.fulfill(**self.refusals[url.path])
-        elif url.path in ("/debug/keys", "/debug/value", "/debug/prefixes"):
+        elif url.path in ("/debug/keys", "/debug/value", "/debug/prefixes", *self.passed_on):
             found = await (await self.served.connect()).ask("GET", f"{url.path}?{url.query}")
             await route.fulfill(status=found.status, content_type="application/json", body=found.body)
         else:
@@ -149,6 +151,26 @@ async def test_keys_are_not_overlooked_in_another_database_or_beside_a_large_one
         await answered(page, page.locator(".listing").get_by_role("button", name="db 1").click())
         await expect(page.locator(".browser option:checked")).to_have_text("db 1: ~2 keys")
         await expect(page.locator(".prefixes tbody th")).to_have_text(["image:", "flag:"])
+        assert seen.complaints == []
+
+
+async def test_the_keys_of_a_group_are_browsed_previewed_and_explained(browsing):
+    async with browsing() as (page, seen, backend):
+        group = group_entry({name: cell_of(UnpackedEntry(b"7")) for name in (b"hits:{t}", b"lock:{t}")})
+        backend.served.node.put(in_database(16, b"{t}"), group.value, extensions=group.extensions)
+        backend.pages["/debug/cluster"]["nodes"][0]["info"]["items_by_database"] = {"16": 1}
+        backend.passed_on = ("/debug/ring", "/cluster/explain/hits%3A%7Bt%7D", "/cluster/explain/gone%7Bt%7D")
+        await browse(page)
+        await answered(page, page.locator(".listing").get_by_role("button", name="db 16").click())
+        await expect(page.locator(".browser option:checked")).to_have_text("db 16: ~1 record")
+        await expect(page.locator(".prefixes tbody th")).to_have_text(["hits:", "lock:"])
+        await page.locator(".listing").get_by_role("button", name="hits:{t}").click()
+        await expect(page.locator(".preview .string")).to_have_text("7")
+        await page.evaluate("location.hash = '#key=hits%3A%7Bt%7D&database=16'")
+        await expect(page.locator(".outcome")).to_have_text("hits:{t} in db 16 is a string of 1 B.")
+        await expect(page.locator("p.group")).to_contain_text("Its group {t} has 2 keys")
+        await page.evaluate("location.hash = '#key=gone%7Bt%7D&database=16'")
+        await expect(page.locator(".miss")).to_contain_text("it is not in its group")
         assert seen.complaints == []
 
 

@@ -249,11 +249,15 @@ def test_explain_names_the_other_databases_that_have_a_missing_key(node, capfdbi
     node.will_answer(200, absent)
     code, table, err = run(capfdbinary, "explain", "k", "-n", "0")
     assert (code, "database" in err) == (0, False)
-    for database in range(16):
-        node.will_answer(200, EXPLAINED if database in (3, 15) else absent)
+    for database in range(32):
+        node.will_answer(200, EXPLAINED if database in (3, 31) else absent)
     code, out, err = run(capfdbinary, "explain", "k")
-    assert (code, out, node.requests[-1][1]) == (0, table, "/cluster/explain/k?database=15")
-    assert err.endswith("the key is in databases 3, 15: add --database 3\n")
+    assert (code, out, node.requests[-1][1]) == (0, table, "/cluster/explain/k?database=31")
+    assert err.endswith("the key is in databases 3, 31: add --database 3\n")
+    for _ in range(16):
+        node.will_answer(200, absent)
+    node.will_answer(400, {"detail": "an older release has no database 16"})
+    assert "database" not in run(capfdbinary, "explain", "k")[2]
     node.will_answer(200, absent)
     node.will_answer(400, {"detail": "no"})
     code, out, err = run(capfdbinary, "explain", "k")

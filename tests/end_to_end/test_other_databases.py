@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from tests.support.processes.lone_process import get, node
-from tests.support.waiting import block_until
+from tests.support.waiting import NEVER_S, block_until
 from zephyr.cli import main
 from zephyr.local.etcd import free_port
 
@@ -54,7 +54,28 @@ def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
 
 @pytest.mark.parametrize("command", ["get", "explain", "del"])
 def test_a_database_that_does_not_exist_is_refused(zephyr, command):
-    assert "between 0 and 15" in zephyr(command, "-n", "16", "key", code=1)
+    assert f"between 0 and {31 if command == 'explain' else 15}" in zephyr(command, "-n", "32", "key", code=1)
+
+
+@pytest.mark.parametrize(
+    "command", ["get k", "put k v", "del k", "incr k", "ttl k", "ttl k 1h", "scan", "flush --prefix="]
+)
+def test_the_commands_on_keys_name_redis_cli_for_an_atomic_database(zephyr, command):
+    assert "redis-cli -n 16" in zephyr(*command.split(), "-n", "16", code=1)
+
+
+def test_explain_shows_a_key_inside_its_group(served, capfd, monkeypatch):
+    monkeypatch.setattr("zephyr.cli.databases.SEARCH_MAX_S", NEVER_S)
+    with redis.Redis(port=served[1].connection_pool.connection_kwargs["port"], db=16) as atomic:
+        atomic.mset({"a{t}": 1, "b{t}": 1})
+    for words, texts in {
+        "a{t}": ["the key is in database 16"],
+        "a{t} -n 16": ["its group {t} has 2 keys in ", "value"],
+        "c{t} -n 16": ["not-in-group", "a read misses: the key is not in its group"],
+    }.items():
+        assert main(["explain", *words.split(), "--url", served[0]]) == 0
+        output = "".join(capfd.readouterr())
+        assert all(text in output for text in texts), output
 
 
 def test_a_hash_has_a_ttl_like_any_value(served, zephyr):

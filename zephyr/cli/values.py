@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
+from urllib.parse import unquote_to_bytes
 
 import click
 
@@ -398,18 +399,25 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
     names = MemberNames.at(urls, timeout_s)
     owners = printable(", ".join(map(names.of, document["owners"])))
     click.echo(f"{readable(key)}: slot {document.get('slot')}, owners {owners}", err=True)
+    if group := document.get("group"):
+        size = f"{group['keys']:,} {'key' if group['keys'] == 1 else 'keys'} in {group['size_bytes']:,} bytes"
+        name = readable(unquote_to_bytes(group["name"]))
+        click.echo(f"its group {name} has {size if group['keys'] else 'no keys'}", err=True)
     hint_at_other_databases(key, document, urls, timeout_s)
     rows = [_replica_cells(row, names) for row in document["replicas"]]
     names.print_table(("node", "owner", "in sync", "state", "version", "expires", "hints for"), rows)
     losses = document.get("data_loss", {}).get("reports", ())
     if miss := document.get("miss"):
-        click.echo(printable(names.within(f"a read misses: {_miss_text(miss, has_losses=bool(losses))}")), err=True)
+        text = _miss_text(miss, has_losses=bool(losses), has_group=bool(group and group["keys"]))
+        click.echo(printable(names.within(f"a read misses: {text}")), err=True)
     for loss in losses:
         state = "lost all its copies" if loss.get("slot_state") == "lost" else "may have lost writes"
         click.echo(f"this key's slot {state}. {printable(names.within(str(loss.get('summary'))))}", err=True)
 
 
-def _miss_text(miss: Mapping[str, Any], *, has_losses: bool) -> str:
+def _miss_text(miss: Mapping[str, Any], *, has_losses: bool, has_group: bool = False) -> str:
+    if miss.get("unix_ms") is None and has_group and not has_losses:
+        return "the key is not in its group, which does not remember the keys that it had"
     if miss.get("unix_ms") is None:
         guess = "may have been lost with its nodes" if has_losses else "was never written, or too few owners remember"
         return f"the cause is not known; the key {guess}"

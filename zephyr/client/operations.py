@@ -95,7 +95,9 @@ class Operations:
         if not (timeout and timeout > 0 and retries >= 0 and max_wait >= 0):
             raise ValueError("timeout must be above 0, and retries and max_wait at least 0")
         if type(database) is not int or not 0 <= database < DATABASES:
-            raise ValueError(f"database is a number from 0 to {DATABASES - 1}")
+            is_atomic = type(database) is int and DATABASES <= database < 2 * DATABASES
+            advice = f"; an atomic database needs a Redis client: redis-cli -n {database}" if is_atomic else ""
+            raise ValueError(f"database is a number from 0 to {DATABASES - 1}{advice}")
         self._database = database
         deadline = _duration(timeout * DEADLINE_SHARE) if timeout < TIMEOUT_S else None
         self._parameters = _present({"timeout": deadline, "database": database or None})

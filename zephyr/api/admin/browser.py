@@ -16,7 +16,7 @@ from typing import Any
 from zephyr.api import errors
 from zephyr.api.backend import Backend, ask
 from zephyr.api.errors import RefusedError
-from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_prefix
+from zephyr.api.http.parameters import lenient_parameter, parse_any_database, parse_count, parse_prefix
 from zephyr.api.http.scan import cursor_text, parse_cursor
 from zephyr.api.http.targets import key_text
 from zephyr.api.limits import checked_key
@@ -61,7 +61,7 @@ class KeyBrowser:
         self._in_flight = 0
 
     async def keys(self, query: bytes) -> Json:
-        """Return the next keys with a prefix, each with its type, size and TTL."""
+        """Return the next keys with a prefix, each with its type, size and TTL. The last group is whole."""
         database, cursor = _database(query), _text(query, "cursor")
         limit = parse_count("limit", _text(query, "limit", str(INSPECTED_KEYS_MAX)), INSPECTED_KEYS_MAX)
         start = parse_cursor(cursor) if cursor else BEGINNING
@@ -72,7 +72,7 @@ class KeyBrowser:
                 scan.take(await ask(self._backend, request, self._now()), self._now().monotonic_s - began_s)
             is_detailed = self._node().has(features.BROWSING)
             if is_detailed and scan.keys:
-                count, rows = INSPECTED_BYTES_MAX // max(map(len, scan.keys)), []
+                count, rows = min(INSPECTED_KEYS_MAX, INSPECTED_BYTES_MAX // max(map(len, scan.keys))), []
                 for at in range(0, len(scan.keys), count):
                     rows += await self._inspected(InspectRequest(database, tuple(scan.keys[at : at + count])))
             else:
@@ -150,7 +150,7 @@ def _text(query: bytes, name: str, default: str = "") -> str:
 
 
 def _database(query: bytes) -> int:
-    return parse_database(_text(query, "database", "0"))
+    return parse_any_database(_text(query, "database", "0"))
 
 
 def _check(result: Inspection | Sample) -> None:

@@ -26,7 +26,7 @@ from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node.status import DataLossStatus, GossipStatus, NodeStatus
 from zephyr.node.view import NodeView
-from zephyr.protocol.keys import Key, key_database, key_name
+from zephyr.protocol.keys import Key, group_name, is_group, key_database, key_name
 from zephyr.protocol.loss_report import LossReport, slot_share
 from zephyr.protocol.model import TIMELINE_FIELDS, ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
 from zephyr.protocol.versions import release_of
@@ -109,7 +109,9 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
 
 
 def _hot_key_text(key: Key) -> str:
-    return key_text(key) if isinstance(key, bytes) else f"{key_text(key.name)} (database {key.database})"
+    if isinstance(key, bytes):
+        return key_text(key)
+    return f"{key_text(key.name)} ({'group in ' if is_group(key) else ''}database {key.database})"
 
 
 def hot_keys_page(node: NodeStatus) -> dict[str, Any]:
@@ -259,6 +261,7 @@ def explain_page(explanation: Explanation, data_loss: DataLossStatus) -> dict[st
     return {
         "key": key_text(key_name(explanation.key)),
         "database": key_database(explanation.key),
+        **({"group": _group_fields(explanation)} if is_group(explanation.key) else {}),
         "slot": explanation.slot,
         "owners": list(explanation.owners),
         "miss": miss and {"cause": miss.cause, "unix_ms": miss.unix_ms or None, "node": miss.node_id or None},
@@ -279,6 +282,11 @@ def explain_page(explanation: Explanation, data_loss: DataLossStatus) -> dict[st
             for replica in explanation.replicas
         ],
     }
+
+
+def _group_fields(explanation: Explanation) -> dict[str, Any]:
+    keys, size_bytes = explanation.group or (0, 0)
+    return {"name": key_text(group_name(key_name(explanation.key))), "keys": keys, "size_bytes": size_bytes}
 
 
 def timeline_page(node: NodeView, since_unix_ms: int) -> dict[str, Any]:

@@ -41,7 +41,13 @@ from zephyr.api.http import openapi
 from zephyr.api.http.headers import parse_event_id
 from zephyr.api.http.limits import ENCODED_KEY_BYTES_MAX, HttpLimits
 from zephyr.api.http.page import AdminTransport
-from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_unix_ms, read_parameter
+from zephyr.api.http.parameters import (
+    lenient_parameter,
+    parse_any_database,
+    parse_count,
+    parse_unix_ms,
+    read_parameter,
+)
 from zephyr.api.http.request_stats import OTHER_PATH, count_problems
 from zephyr.api.http.response import HttpResponse
 from zephyr.api.http.responses import CLOSE, ResponseBuilder
@@ -406,7 +412,7 @@ class AdminEndpoints:
 
     async def _explain(self, request: web.Request) -> web.Response:
         target = _target(request)
-        database = parse_database((lenient_parameter(target.query, "database") or b"0").decode("latin-1"))
+        database = parse_any_database((lenient_parameter(target.query, "database") or b"0").decode("latin-1"))
         key = in_database(database, parse_key(target.path, EXPLAIN_PREFIX.encode()))
         node = self.served_node()
         if objection := node.database_objection(database):

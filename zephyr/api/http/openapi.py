@@ -28,7 +28,7 @@ from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.routing import Routing, SlotMap
 from zephyr.documents.schema import schema_of
 from zephyr.documents.views import DataLoss, Loss, MemberVersions, UpgradeSummary, Views
-from zephyr.protocol.keys import ORDINARY_DATABASES
+from zephyr.protocol.keys import DATABASES, ORDINARY_DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
 from zephyr.protocol.model import TIMELINE_FIELDS, GossipMemberState, ReplicaState, TimelineEntry
 from zephyr.ring.plan import SlotMove
@@ -296,6 +296,10 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         "database": _parameter(
             "query", Annotated[int, Meta(ge=0, le=ORDINARY_DATABASES - 1)], "Redis database. Default: 0."
         ),
+        "anyDatabase": _parameter(
+            "query", Annotated[int, Meta(ge=0, le=DATABASES - 1)], "Redis database, also an atomic one. Default: 0.",
+            name="database",
+        ),
         "add": _parameter("query", Annotated[int, Meta(ge=1, le=MEMBERS_MAX)], "How many new members of weight 1."),
         "remove": _parameter("query", list[Id], "Ids of members that leave; one or both are needed."),
         "hold": _parameter(
@@ -380,6 +384,23 @@ _Retryable = Annotated[bool, Meta(description="The same request may be sent agai
 _MISS = _object(cause={"enum": list(CAUSES)}, unix_ms=int | None, node=Id | None)
 
 
+def _explanation(key_owners: Any) -> Json:
+    replica = _object(
+        node=Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"], version=_Version | None,
+        expires_unix_ms=int | None, hinted=list[Id], type=str | None, size_bytes=int | None,
+        **old_routes.old_replica_fields(bool),
+    )  # fmt: skip
+    schema = _object(
+        key_owners,
+        database=int,
+        data_loss=_object(DataLoss, reports=[_object(Loss, slot_state=Literal["lost", "at-risk"])]),
+        miss={"anyOf": [_MISS, {"type": "null"}]},
+        replicas=[replica],
+    )
+    schema["properties"]["group"] = _object(name=_Key, keys=int, size_bytes=int)  # Only for a key in a group.
+    return schema
+
+
 def _batch_operation() -> Json:
     def operation(name: Any, optional: Json, **required: Any) -> Json:
         schema = _object(op=name, key=_Key, **required)
@@ -443,20 +464,7 @@ def _schemas() -> dict[str, Json]:
             prefix=Annotated[str, Meta(description="Percent-encoded.")], flushed=Literal[True], version=_Version
         ),
         "ScanPage": _object(keys=Annotated[list[_Key], Meta(max_length=SCAN_LIMIT_MAX)], cursor=str | None),
-        "Explanation": _object(
-            key_owners,
-            database=int,
-            data_loss=_object(DataLoss, reports=[_object(Loss, slot_state=Literal["lost", "at-risk"])]),
-            miss={"anyOf": [_MISS, {"type": "null"}]},
-            replicas=[
-                _object(
-                    node=Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],
-                    version=_Version | None, expires_unix_ms=int | None, hinted=list[Id], type=str | None,
-                    size_bytes=int | None,
-                    **old_routes.old_replica_fields(bool),
-                )
-            ],
-        ),
+        "Explanation": _explanation(key_owners),
         "KeyOwners": _object(key_owners, explain=str),
         "Info": _schema(Info),
         "Views": _schema(Views),

@@ -12,7 +12,7 @@ from zephyr.api.errors import RefusedError, shown
 from zephyr.api.http.targets import percent_decoded
 from zephyr.api.limits import STEP_MAX, STEP_MIN, TIMEOUT_S_MAX, TTL_MS_MAX
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol.keys import ORDINARY_DATABASES
+from zephyr.protocol.keys import DATABASES, ORDINARY_DATABASES
 from zephyr.text import readers
 
 PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
@@ -53,6 +53,10 @@ def lenient_parameter(query: bytes, name: str) -> bytes | None:
 def form_decoded(text: bytes, what: str) -> bytes:
     """Decode a name or a value of a query, where `+` is a space (WHATWG URL, section 5.1)."""
     return percent_decoded(text.replace(b"+", b" "), errors.BAD_PARAMETER, what)
+
+
+_ORDINARY: Final = f"between 0 and {ORDINARY_DATABASES - 1}"
+_ATOMIC: Final = frozenset(map(str, range(ORDINARY_DATABASES, DATABASES)))
 
 
 def wrong(name: str, text: str, reason: str) -> RefusedError:
@@ -119,8 +123,22 @@ def parse_step(text: str) -> int:
 
 
 def parse_database(text: str) -> int:
-    """Read the number of a Redis database. Raises `RefusedError` (400)."""
-    return _whole_number("database", text, 0, ORDINARY_DATABASES - 1, f"between 0 and {ORDINARY_DATABASES - 1}")
+    """Read the number of an ordinary Redis database. Raises `RefusedError` (400)."""
+    refuse_atomic_database(text)
+    return _whole_number("database", text, 0, ORDINARY_DATABASES - 1, _ORDINARY)
+
+
+def refuse_atomic_database(text: str) -> None:
+    """Raise `RefusedError` (400) for the number of an atomic database, and say how to reach it."""
+    if text in _ATOMIC:
+        raise wrong(
+            "database", text, f"is not {_ORDINARY}; an atomic database needs a Redis client: redis-cli -n {text}"
+        )
+
+
+def parse_any_database(text: str) -> int:
+    """Read the number of any Redis database, for a diagnosis. Raises `RefusedError` (400)."""
+    return _whole_number("database", text, 0, DATABASES - 1, f"between 0 and {DATABASES - 1}")
 
 
 def parse_sloppy(text: str) -> bool:

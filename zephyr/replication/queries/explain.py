@@ -1,4 +1,8 @@
-"""Explains a key for `/cluster/explain`: what each member has of it, and why a read would miss it."""
+"""Explains a key for `/cluster/explain`: what each member has of it, and why a read would miss it.
+
+A key in a group (`zephyr.store.group`) has the version and the fate of that record. The group itself remembers only the
+expiry of a key, until its next update.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +11,24 @@ from functools import partial
 from typing import Final
 
 from zephyr.protocol import features
-from zephyr.protocol.keys import Key
-from zephyr.protocol.model import ExplainRequest, Explanation, Instant, MissCause, NodeId, ReplicaState, RingVersion
+from zephyr.protocol.keys import Key, is_group, key_database, key_name, record_key
+from zephyr.protocol.model import (
+    ExplainRequest,
+    Explanation,
+    GroupSize,
+    Instant,
+    MissCause,
+    NodeId,
+    ReplicaState,
+    RingVersion,
+)
 from zephyr.protocol.operations import Explain, KeyState
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.miss_causes import OwnerCopy, agreed_removal
 from zephyr.replication.queries.coverage import CoverageQuery
 from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot
+from zephyr.store.group import cell_entry, live_cells
 from zephyr.store.large.head import value_bytes
 from zephyr.store.record import (
     VERSION_ZERO,
@@ -27,6 +41,7 @@ from zephyr.store.removals import (
     CAUSES,
     DELETED,
     EVICTED,
+    EXPIRED,
     UNKNOWN,
     is_retold,
     removal_cause,
@@ -51,7 +66,15 @@ def _explanation(context: JobContext, key: Key, replies: dict[NodeId, KeyState])
     owners = context.placements.of(slot).owners
     holders = [node_id for node_id, reply in replies.items() if reply.state != "absent" or reply.hinted]
     rows = [_row(node_id, replies.get(node_id)) for node_id in dict.fromkeys((*owners, *sorted(holders)))]
-    return Explanation(key, slot, owners, tuple(rows), miss=_miss(context, slot, replies))
+    return Explanation(key, slot, owners, tuple(rows), miss=_miss(context, slot, replies), group=_group(replies))
+
+
+def _group(replies: dict[NodeId, KeyState]) -> GroupSize | None:
+    newest = max([reply.version for reply in replies.values()], default=b"")
+    for reply in replies.values():
+        if reply.group_keys and reply.version == newest:
+            return GroupSize(reply.group_keys, reply.group_bytes)
+    return None
 
 
 def _miss(context: JobContext, slot: int, replies: dict[NodeId, KeyState]) -> MissCause | None:
@@ -64,6 +87,9 @@ def _miss(context: JobContext, slot: int, replies: dict[NodeId, KeyState]) -> Mi
     searched = [replies[node_id] for node_id in (*placement.owners, *placement.second) if node_id in replies]
     if any(reply.state == "value" and reply.version >= newest for reply in searched):
         return None
+    for reply in searched:
+        if reply.state == "not-in-group" and reply.version >= newest:
+            return MissCause(CAUSES[EXPIRED if reply.expires_unix_ms else UNKNOWN], reply.expires_unix_ms)
     removal = agreed_removal(copies, newest, placement.default_read_need)
     cause = removal_cause(removal)
     if cause == UNKNOWN:
@@ -77,7 +103,7 @@ def _miss(context: JobContext, slot: int, replies: dict[NodeId, KeyState]) -> Mi
 
 
 def _copy(reply: KeyState) -> OwnerCopy:
-    if reply.state in ("value", "tombstone"):
+    if reply.state in ("value", "tombstone", "not-in-group"):
         return OwnerCopy(reply.version, reply.mark, reply.is_in_sync)
     return OwnerCopy(b"", reply.mark or reply.version, reply.is_in_sync)
 
@@ -92,10 +118,11 @@ def _row(node_id: NodeId, reply: KeyState | None) -> ReplicaState:
 
 def serve_explain(context: JobContext, request: Explain, _version: RingVersion, now: Instant) -> KeyState:
     """Return this node's state of a key."""
-    replica, key, slot = context.replica, request.key, key_slot(request.key)
+    replica, slot, unix_ms = context.replica, key_slot(request.key), context.clock.now_unix_ms(now.unix_ms)
+    key = record_key(key_database(request.key), key_name(request.key))
     is_owner = context.placements.of(slot).is_owner
     role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
-    record, mark = context.store.current(slot, key, context.clock.now_unix_ms(now.unix_ms), with_removal=True)
+    record, mark = context.store.current(slot, key, unix_ms, with_removal=True)
     mark = mark if mark != VERSION_ZERO and context.cluster_version.has(features.REMOVAL_CAUSES) else b""
     if record is None:
         ghost = context.store.ghost(slot, key)
@@ -103,9 +130,24 @@ def serve_explain(context: JobContext, request: Explain, _version: RingVersion, 
     version, expires_unix_ms = record_version(record), record_expires_unix_ms(record)
     if record_is_tombstone(record):
         return KeyState("tombstone", version, expires_unix_ms, *role, mark=mark)
+    if is_group(key):
+        return _inside_group(KeyState("not-in-group", version, 0, *role), record, key_name(request.key), unix_ms)
     if not context.cluster_version.has(
         features.GROWING_MESSAGES
     ):  # A node of version 1 refuses a reply with more fields.
         return KeyState("value", version, expires_unix_ms, *role)
     size_bytes = value_bytes(record)
     return KeyState("value", version, expires_unix_ms, *role, record_type(record).name.lower(), size_bytes)
+
+
+def _inside_group(state: KeyState, record: bytes, name: bytes, unix_ms: int) -> KeyState:
+    """Complete the state of a key from its group's record."""
+    cells = live_cells(record, 0)
+    state.group_keys = len(live_cells(record, unix_ms))
+    state.group_bytes = value_bytes(record)
+    if name in cells:
+        entry = cell_entry(cells[name])
+        state.expires_unix_ms = entry.expires_unix_ms
+        if not 0 < entry.expires_unix_ms <= unix_ms:
+            state.state, state.value_type, state.size_bytes = "value", entry.value_type.name.lower(), len(entry.value)
+    return state

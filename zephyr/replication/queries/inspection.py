@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from zephyr.protocol.keys import Key, in_database
+from zephyr.protocol.keys import Key, is_group, record_key
 from zephyr.protocol.model import (
     Failure,
     Inspection,
@@ -27,6 +27,8 @@ from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
 from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot
+from zephyr.store.entry import pack_entry
+from zephyr.store.group import cell_entry, live_cells
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, revision_of, value_bytes
 from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_type, record_version
@@ -86,21 +88,40 @@ def serve_inspect(
         return bad_request("a preview is of one key")
     if refusal := ring_refusal(context, version, now):
         return refusal
-    replica = context.replica
+    replica, unix_ms = context.replica, context.clock.now_unix_ms(now.unix_ms)
+    group = _OpenGroup(unix_ms)
     rows: list[KeyFacts | None] = []
     for name in request.names:
-        key, slot = in_database(request.database, name), key_slot(name)
+        key, slot = record_key(request.database, name), key_slot(name)
         if not context.placements.of(slot).is_owner:
             rows.append(None)
             continue
-        record, mark = context.store.current(slot, key, context.clock.now_unix_ms(now.unix_ms))
+        record, mark = context.store.current(slot, key, unix_ms)
         facts = KeyFacts(mark if record is None else record_version(record), replica.knows(slot, key, record or mark))
+        if record is not None and is_group(key):
+            record = group.record_of(record, name)
         if record is not None and not record_is_tombstone(record):
             preview = preview_of(record, _body(context, key, record)) if request.wants_preview else None
             type_name = record_type(record).name.lower()
             facts.value = ValueFacts(type_name, value_bytes(record), record_expires_unix_ms(record), preview)
         rows.append(facts)
     return Inspected(tuple(rows))
+
+
+class _OpenGroup:
+    """The last group that was unpacked. A listing has the keys of a group side by side."""
+
+    def __init__(self, unix_ms: int) -> None:
+        self._unix_ms = unix_ms
+        self._record = b""
+        self._cells: dict[bytes, bytes] = {}
+
+    def record_of(self, group: bytes, name: bytes) -> bytes | None:
+        """Return a key of a group as a record of its own."""
+        if group is not self._record:
+            self._record, self._cells = group, live_cells(group, self._unix_ms)
+        cell = self._cells.get(name)
+        return None if cell is None else pack_entry(cell_entry(cell), record_version(group))
 
 
 def _body(context: JobContext, key: Key, record: bytes) -> Body | None:

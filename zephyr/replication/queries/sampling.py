@@ -6,6 +6,8 @@ has the same chance, however hash tags crowd them, and the count is exact if the
 
 One large collection may outweigh a million other keys. So the memory of large collections has a sample of its own,
 which picks at even distances among their bytes, and cannot miss a very large one.
+
+A group (`zephyr.store.group`) is picked as one key. Some of the keys inside it then stand for the others.
 """
 
 from __future__ import annotations
@@ -16,13 +18,14 @@ from functools import partial
 from typing import Final
 
 from zephyr.config import SLOTS
-from zephyr.protocol.keys import Key, key_database, key_name
+from zephyr.protocol.keys import Key, is_group, key_database, key_name
 from zephyr.protocol.limits import LIST_PAGE_SLOTS_MAX, SAMPLE_KEYS_MAX, SAMPLE_SEGMENT_BYTES_MAX
 from zephyr.protocol.model import Failure, Instant, NodeId, PrefixSum, RingVersion, Sample, SampleRequest
 from zephyr.protocol.operations import Refusal, Sampled, SampleKeys
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
 from zephyr.ring.slots import key_slot
+from zephyr.store.group import live_cells
 from zephyr.store.large.head import is_head
 from zephyr.store.record import record_is_tombstone
 from zephyr.store.store import Store
@@ -32,6 +35,8 @@ TIMEOUT_S: Final = 1.0
 """The sample lacks the slots of the members that have not answered by then."""
 KEYS_OF_ALL: Final = 3 * SAMPLE_KEYS_MAX
 """Number of keys that the members pick together."""
+KEYS_OF_GROUP: Final = 16
+"""Number of keys that are picked inside a group."""
 _SEGMENT: Final = re.compile(rb"[^:/|]*[:/|]|[^._-]*[._-]")
 """`user_profile:` is one segment, and `user_` is one only in a name without the usual separators."""
 
@@ -101,10 +106,27 @@ class _Sums:
         count = min(total, self._request.limit)
         keys = _keys_at(nodes, database, [(2 * number + 1) * total // (2 * count) for number in range(count)])
         for number, key in enumerate(keys):
-            if record := self._value(key):
-                weight = (number + 1) * total // count - number * total // count
-                self._add(key, weight, 0 if is_head(record) else weight * store.values.size(key, record))
+            weight = (number + 1) * total // count - number * total // count
+            if is_group(key):
+                self._add_group(key, weight)
+            elif record := self._value(key):
+                self._add(key_name(key), weight, 0 if is_head(record) else weight * store.values.size(key, record))
         return count
+
+    def _add_group(self, key: Key, weight: int) -> None:
+        """Share the memory of a group among its keys by their sizes."""
+        record = self._store.peek(key_slot(key), key, self._unix_ms) or b""
+        cells = live_cells(record, self._unix_ms) if record else {}
+        names = [name for name in cells if name.startswith(self._request.prefix)]
+        if not names:
+            return
+        memory_bytes = weight * self._store.values.size(key, record)
+        packed_bytes = sum(map(len, cells)) + sum(map(len, cells.values()))
+        count = min(len(names), KEYS_OF_GROUP)
+        for number in range(count):
+            alike = names[number * len(names) // count : (number + 1) * len(names) // count]
+            size_bytes = sum(map(len, alike)) + sum(map(len, map(cells.__getitem__, alike)))
+            self._add(alike[len(alike) // 2], weight * len(alike), memory_bytes * size_bytes // packed_bytes)
 
     def add_large_collections(self, slots: set[int]) -> None:
         """Estimate the memory of the large collections in some slots."""
@@ -113,7 +135,7 @@ class _Sums:
             if is_head(record := self._value(key)):
                 sizes[key] = self._store.values.size(key, record)
         for key, size_bytes in _picked_by_size(sizes).items():
-            self._add(key, 0, size_bytes)
+            self._add(key_name(key), 0, size_bytes)
 
     def _value(self, key: Key) -> bytes:
         """Return the live record of a key that the sample is about. Otherwise, return empty bytes."""
@@ -122,10 +144,12 @@ class _Sums:
         record = self._store.peek(key_slot(key), key, self._unix_ms)
         return b"" if record is None or record_is_tombstone(record) else record
 
-    def _add(self, key: Key, keys: int, size_bytes: int) -> None:
+    def _add(self, name: bytes, keys: int, size_bytes: int) -> None:
         start = len(self._request.prefix)
-        match = _SEGMENT.match(key_name(key), start, start + SAMPLE_SEGMENT_BYTES_MAX)
+        match = _SEGMENT.match(name, start, start + SAMPLE_SEGMENT_BYTES_MAX)
         segment = b"" if match is None else match.group()
+        if segment not in self.by_segment and len(self.by_segment) >= 2 * SAMPLE_KEYS_MAX - 1:
+            segment = b""  # Groups can have more segments than a reply. These keys count only in the sums.
         found = self.by_segment.setdefault(segment, PrefixSum(segment, 0, 0))
         found.keys += keys
         found.size_bytes += size_bytes

@@ -3,7 +3,13 @@
 import { html } from "./vendor/lit-html.js";
 import { rough } from "./words.js";
 
-export const DATABASES = [...Array(16).keys()].map(String);
+export const DATABASES = [...Array(32).keys()].map(String);
+const FIRST_ATOMIC = 16;
+
+/** Whether a database keeps the keys with one hash tag in one record, their group. */
+export function isAtomic(database) {
+  return Number(database) >= FIRST_ATOMIC;
+}
 
 /**
  * The estimated number of keys in each database that has any.
@@ -25,9 +31,15 @@ function tellsCounts(info) {
 }
 
 export function databaseSelector(label, counts) {
-  const keys = (number) => (number ? `: ~${rough(number)} ${number > 1 ? "keys" : "key"}` : "");
+  const option = (database) => {
+    // Nodes count a group as one.
+    const [number, noun] = [counts.get(database), isAtomic(database) ? "record" : "key"];
+    const count = number ? `: ~${rough(number)} ${noun}${number > 1 ? "s" : ""}` : "";
+    return html`<option value=${database}>db ${database}${count}</option>`;
+  };
   return html`<select name="database" aria-label=${label}>
-    ${DATABASES.map((database) => html`<option value=${database}>db ${database}${keys(counts.get(database))}</option>`)}
+    ${DATABASES.slice(0, FIRST_ATOMIC).map(option)}
+    <optgroup label="Atomic databases">${DATABASES.slice(FIRST_ATOMIC).map(option)}</optgroup>
   </select>`;
 }
 

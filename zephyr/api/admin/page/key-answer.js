@@ -5,13 +5,14 @@ import { databaseButtons } from "./databases.js";
 import { nameOf } from "./names.js";
 import { keyName, named, quiet } from "./parts.js";
 import { typeName } from "./preview.js";
-import { clock, size } from "./words.js";
+import { clock, count, size } from "./words.js";
 
 const STATES = {
   value: "has a value",
   tombstone: "has a tombstone",
   absent: "has nothing",
   ghost: "remembers only a version",
+  "not-in-group": "has the group without this key",
   unreachable: "is unreachable",
 };
 
@@ -40,7 +41,8 @@ export function keyAnswer({ key, database, slot, owners, explanation, refusal },
   const buttons = databaseButtons(elsewhere, (other) => known.askKey(key, other));
   return html`<p class="outcome"><b>${keyName(key)}</b> in db ${database} ${outcome(explanation, refusal)}.</p>
     ${elsewhere.length ? html`<p class="elsewhere">It has a value in ${buttons}.</p>` : nothing}
-    ${missed(explanation?.miss, explanation?.data_loss?.reports.at(-1))}
+    ${grouped(explanation?.group)}
+    ${missed(explanation?.miss, explanation?.data_loss?.reports.at(-1), explanation?.group)}
     <h3>Slot ${slot}, which ${owners.length ? "belongs to" : "nobody owns"}</h3>
     <ol class="owners">
       ${owners.map(holder)}
@@ -59,15 +61,24 @@ function outcome(explanation, refusal) {
   if (explanation.miss) return html`has <b>no value</b>`;
   const value = valueOf(explanation);
   // Without a quorum, the node names no miss, even if the value is older than a deletion.
-  if (!value || explanation.replicas.some(({ state, version }) => state === "tombstone" && version > value.version))
+  const isRemoval = ({ state }) => state === "tombstone" || state === "not-in-group";
+  if (!value || explanation.replicas.some((replica) => isRemoval(replica) && replica.version > value.version))
     return html`<b>cannot be read</b>: too few of its owners answer and are in sync`;
   const until = value.expires_unix_ms ? `, until ${moment(value.expires_unix_ms)}` : "";
   if (!value.type) return `has a value${until}`;
   return html`is a <b>${typeName(value.type)}</b> of <b>${size(value.size_bytes)}</b>${until}`;
 }
 
-function missed(miss, loss) {
+function grouped(group) {
+  if (!group) return nothing;
+  const keys = `${count(group.keys)} ${group.keys === 1 ? "key" : "keys"} in ${size(group.size_bytes)}`;
+  return html`<p class="group">Its group <b>${keyName(group.name)}</b> has ${group.keys ? keys : "no keys"}.</p>`;
+}
+
+function missed(miss, loss, group) {
   if (!miss) return nothing;
+  if (miss.cause === "unknown" && group?.keys && !loss)
+    return html`<p class="miss">A read misses: it is not in its group, which does not remember the keys that it had.</p>`;
   const told = (MISSES[miss.cause] ?? MISSES.unknown)(moment(miss.unix_ms), nameOf(miss.node));
   return html`<p class="miss">A read misses: ${loss && miss.cause === "unknown" ? perhapsLost(loss) : told}.</p>`;
 }

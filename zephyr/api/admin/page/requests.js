@@ -1,6 +1,7 @@
 /** The requests that went wrong: those that were refused or failed, and the slowest and largest. */
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
+import { isAtomic } from "./databases.js";
 import { listed } from "./names.js";
 import { keyName, outside, quiet } from "./parts.js";
 import { records } from "./records.js";
@@ -34,12 +35,17 @@ export function clientOf({ client, client_name: name }) {
 /** A request's key. A click asks the key box about it. */
 export function keyOf(row, known) {
   if (!row.key) return nothing;
-  const database = row.database ? ` in database ${row.database}` : "";
+  const database = row.database ? ` ${isGroup(row) ? "(a group) " : ""}in database ${row.database}` : "";
   const name = keyName(row.key.slice(0, TEXT_CHARACTERS_MAX));
   if (row.key.length >= TEXT_CHARACTERS_MAX) return html`${name}…${database}`;
   if (SHORTENED_KEY.test(row.key)) return html`${name}${database}`;
   const ask = () => known.askKey(row.key, row.database ?? 0);
   return html`<button type="button" class="plain" @click=${ask}>${name}</button>${database}`;
+}
+
+/** A request on a key with a hash tag in an atomic database is logged under the name of its group. */
+function isGroup({ key, database }) {
+  return isAtomic(database) && /^%7B.+%7D$/.test(key);
 }
 
 /** The phase that took the longest, as the words that follow "spent". */
