@@ -131,9 +131,11 @@ class InTransaction(InDatabase):
         with socket.create_connection(address, RESPONSE_MAX_S) as client, client.makefile("rb") as replies:
             client.sendall(b"SELECT %b\r\nMULTI\r\n%bEXEC\r\n" % (self.database, commands))
             *_, count = [replies.readline() for _ in range(self.requests + 3)]
-            is_run = count == b"*%d\r\n" % self.requests
-            completed = sum(replies.readline() == b"+OK\r\n" for _ in range(self.requests * is_run))
-        return Sent(completed, self.requests - completed, time.monotonic() - began_s)
+            if not count.startswith(b"*"):
+                raise NotMeasurableError(count.decode().strip())
+            if errors := {replies.readline() for _ in range(self.requests)} - {b"+OK\r\n"}:
+                raise NotMeasurableError(errors.pop().decode().strip())
+        return Sent(self.requests, 0, time.monotonic() - began_s)
 
 
 on_group = Side("a script on a group of three keys, three nodes", THREE, Scripts("EVALSHA", database=ATOMIC))
@@ -143,9 +145,9 @@ for name, label, traffic, command in (
     ("get", "GET", InDatabase, "GET"),
     ("set", "SET", InDatabase, "SET"),
     ("incr", "INCR", InDatabase, "INCR"),
-    ("transaction", "20,000 SETs in one transaction", InTransaction, "SET"),
+    ("transaction", "10,000 SETs in one transaction", InTransaction, "SET"),
 ):
-    atomic, ordinary = (traffic(command, requests=20_000, database=database) for database in (ATOMIC, ORDINARY))
+    atomic, ordinary = (traffic(command, requests=10_000, database=database) for database in (ATOMIC, ORDINARY))
     ours = Side(f"{label} without a tag in database 16, three nodes", THREE, atomic)
     baseline = Side("database 1", THREE, ordinary)
     compare("groups", f"groups-{name}", ours, baseline, by_cpu=True, goal=1.05)
