@@ -288,6 +288,11 @@ def test_a_long_deletion_adds_up_its_replies_while_a_group_waits():
     assert at_once(pending.replying()) == 100
 
 
+async def test_a_value_that_fits_no_group_refuses_its_whole_transaction(redis):
+    replies = await transaction(redis, "SET {t}a 1", "SETRANGE {t}b 2000000 x")
+    assert (["is full" in reply for reply in replies], await redis("GET {t}a")) == ([True, True], NULL)
+
+
 async def test_the_latest_expiry_stays_one_inside_a_group(redis):
     await redis("SET {t}a 1 PXAT 9000000000000000", "SET {t}b 1")
     assert await redis("PEXPIRETIME {t}a", "PEXPIRETIME {t}b") == [(1 << 48) - 1, -1]

@@ -168,13 +168,12 @@ def current_parts(store: Store, parts: list[SlotPart], forgotten_count: int) -> 
 
 
 def without_barred_keys(store: Store, parts: list[SlotPart]) -> list[SlotPart]:
-    """Filter out the keys that are too long for the cluster's version."""
-    bytes_max = store.key_bytes_max
-    if bytes_max == KEY_BYTES_MAX:
+    """Filter out the keys that the cluster's version lacks."""
+    if store.key_bytes_max == KEY_BYTES_MAX and not store.bars_atomic:
         return parts
     return [
-        part.only({key for key in part.entries if len(key) <= bytes_max})
-        if any(len(key) > bytes_max for key in part.entries)
+        part.only({key for key in part.entries if not store.bars_key(key)})
+        if any(store.bars_key(key) for key in part.entries)
         else part
         for part in parts
     ]

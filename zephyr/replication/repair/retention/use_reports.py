@@ -162,7 +162,7 @@ class UseReports:
         size_bytes = 0
         while waiting.keys and len(keys) < PULL_PAGE_KEYS_MAX and size_bytes < PULL_PAGE_BYTES_MAX:
             key = waiting.pop()
-            if len(key) <= self._store.key_bytes_max:  # The cluster's version may have fallen.
+            if not self._store.bars_key(key):  # The cluster's version may have fallen.
                 keys.append(key)
                 size_bytes += len(key)
         return ReportUses(tuple(keys))
@@ -187,7 +187,7 @@ class UseReports:
         missing = []
         for key in request.keys:
             slot = key_slot(key)
-            is_wanted = len(key) <= store.key_bytes_max and self._rebalancing.owns(slot)
+            is_wanted = not store.bars_key(key) and self._rebalancing.owns(slot)
             if not store.note_use(slot, key, unix_ms, unix_ms) and is_wanted:
                 missing.append(key)
         return MissingKeys(tuple(missing))

@@ -1,0 +1,276 @@
+"""The core's rules for the groups of an atomic database, on whole nodes."""
+
+from dataclasses import replace
+
+import pytest
+from msgspec.msgpack import encode
+
+from tests.support.contexts import pin_cluster_version
+from tests.support.simulation.cluster import gossip_seeds, start_cluster
+from tests.support.simulation.restarts import stop_and_save
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.protocol import features
+from zephyr.protocol.keys import in_database
+from zephyr.protocol.model import (
+    CLUSTER_VERSION_MAX,
+    ExplainRequest,
+    Failure,
+    FlushMark,
+    FlushRequest,
+    InspectRequest,
+    ReadRequest,
+    SampleRequest,
+    ScanCursor,
+    ScanRequest,
+    UpdateRequest,
+    WriteRequest,
+)
+from zephyr.protocol.operations import KeepHint, ReadRecord, RepairRecord, WriteRecord, call_of
+from zephyr.protocol.peer import Status
+from zephyr.redis.requests import replies_for, request_for, watch_condition
+from zephyr.replication.coordinator import NOT_FOR_GROUPS
+from zephyr.replication.jobs import CLUSTER_VERSION_FELL
+from zephyr.replication.repair.pairs import PairSource
+from zephyr.ring.slots import key_slot
+from zephyr.store.pages import SlotPart, current_parts
+from zephyr.store.record import pack_record, record_version
+
+BEFORE = features.ATOMIC_DATABASES - 1
+TAG = b"{the tag}"
+GROUP, UNTAGGED = in_database(16, TAG), in_database(16, b"the tag")
+SLOT = key_slot(GROUP)
+VALUE_MAX = 1 << 20
+AHEAD_MS = 200
+
+
+class Watched(Simulation):
+    """Notes whether a frame between nodes has named `GROUP` or `UNTAGGED`."""
+
+    has_sent = False
+
+    def _arrive(self, caller, effect, version):
+        self.has_sent |= b"the tag" in encode(effect.arguments)
+        super()._arrive(caller, effect, version)
+
+    def _return(self, caller, call_id, reply):
+        self.has_sent |= b"the tag" in encode(reply[1])
+        super()._return(caller, call_id, reply)
+
+
+def block_of(*commands):
+    """Return commands in which `*` stands for the tag."""
+    return [[word.replace(b"*", TAG) for word in command.encode().split()] for command in commands]
+
+
+def run(cluster, node_id, *commands):
+    block = block_of(*commands)
+    request = request_for(GROUP, block, VALUE_MAX)
+    outcome = cluster.ask(node_id, request)
+    assert outcome.failure is None, outcome.detail
+    return replies_for(request, block, outcome, cluster.instant(node_id).unix_ms, VALUE_MAX)
+
+
+def stored(cluster):
+    return [simulated.node.store.stored(SLOT, GROUP) for simulated in cluster.nodes.values()]
+
+
+def owners(cluster):
+    return cluster.node("n1").ring.owners(SLOT)
+
+
+def with_an_expired_key(count=3):
+    cluster = start_cluster(count)
+    run(cluster, "n1", "set *kept 1", "set *lease 1 px 100")
+    cluster.wait(0.2)
+    return cluster
+
+
+# --- what may change a group ------------------------------------------------------------------------------
+
+
+def test_only_a_block_of_commands_changes_a_group_and_no_record_lies_beside_it():
+    cluster, inner = start_cluster(1), in_database(16, TAG + b"a")
+    run(cluster, "n1", "set *a 1")
+    before = stored(cluster)
+    for request in (
+        WriteRequest(GROUP, b"v"), WriteRequest(GROUP, None), WriteRequest(GROUP, b"v", is_sloppy=True),
+        UpdateRequest(GROUP, "put", value=b"v"), UpdateRequest(GROUP, "delete"), UpdateRequest(GROUP, "increment"),
+        UpdateRequest(GROUP, "expire", ttl_ms=1),
+        ReadRequest(inner), WriteRequest(inner, b"v"), UpdateRequest(inner, "commands", commands=block_of("incr *a")),
+    ):  # fmt: skip
+        assert cluster.ask("n1", request).detail == NOT_FOR_GROUPS, request
+    assert (stored(cluster), cluster.node("n1").store.items) == (before, 1)
+
+
+@pytest.mark.parametrize("has_keys", [False, True])
+def test_a_removal_that_finds_nothing_still_writes_the_group(has_keys):
+    cluster = start_cluster(1)
+    if has_keys:
+        run(cluster, "n1", "set *kept 1")
+    [before] = stored(cluster)
+    assert run(cluster, "n1", "del *absent", "exists *kept") == [0, has_keys]
+    assert record_version(stored(cluster)[0] or b"") > record_version(before or b"")
+
+
+def test_a_change_of_a_group_is_in_no_journal():
+    cluster = start_cluster(1)
+    journal = cluster.node("n1").store.journal
+    journal.open()
+    before = journal.end()
+    run(cluster, "n1", "set *a 1")
+    assert (journal.is_open, journal.end()) == (True, before)
+
+
+# --- the expiry of a key inside its group -----------------------------------------------------------------
+
+
+@pytest.mark.parametrize("others", [["set *kept 1"], []], ids=["inner", "last"])
+def test_a_key_that_one_read_has_missed_does_not_return_at_a_slower_clock(others):
+    cluster = start_cluster(4)
+    for fast in cluster.nodes:
+        ends_ms = cluster.instant().unix_ms + AHEAD_MS
+        run(cluster, "n1", *others, f"set *lease 1 pxat {ends_ms}")
+        cluster.wait(0.01)
+        cluster.clock_offsets_ms[fast] = AHEAD_MS
+        seen = [run(cluster, node_id, "exists *lease")[0] for node_id in (fast, *owners(cluster))]
+        assert cluster.instant().unix_ms < ends_ms
+        assert seen == sorted(seen, reverse=True), fast
+        assert seen[0] == 0 or fast != owners(cluster)[0], "the owner that runs the update has the fast clock"
+        cluster.clock_offsets_ms[fast] = 0
+        cluster.wait(2 * AHEAD_MS / 1000)
+
+
+def test_a_read_without_an_expired_key_writes_nothing():
+    cluster = start_cluster(1)
+    run(cluster, "n1", "set *lease 1 px 60000")
+    before = stored(cluster)
+    assert cluster.submit("n1", ReadRequest(GROUP)).record == before[0], "a lone node answers at once"
+    assert stored(cluster) == before
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_reads_that_drop_an_expired_key_together_each_return_the_rest(count):
+    cluster = with_an_expired_key(count)
+    request, block = ReadRequest(GROUP), block_of("get *kept", "get *lease")
+    tickets = [cluster.submit(node_id, request) for node_id in [*cluster.nodes] * 2]
+    assert len(set(tickets)) == len(tickets)
+    for ticket in tickets:
+        assert replies_for(request, block, cluster.finish(ticket), 0, VALUE_MAX) == [b"1", None]
+    cluster.wait(0.1)
+    assert [b"lease" in record for record in stored(cluster)] == [False] * count
+
+
+@pytest.mark.parametrize("is_known", [False, True], ids=["owners are silent", "owners are dead"])
+def test_a_read_fails_if_it_cannot_drop_an_expired_key(is_known):
+    cluster = with_an_expired_key()
+    if is_known:
+        cluster.crash("n2")
+        cluster.crash("n3")
+        cluster.wait(0.1)
+    else:
+        cluster.split("n1")
+    outcome = cluster.ask("n1", ReadRequest(GROUP, quorum="1"))
+    assert (outcome.failure, outcome.record) == (Failure.UNAVAILABLE, None)
+    assert "a key of the group has expired" in outcome.detail
+
+
+def test_a_watch_whose_expired_key_another_update_has_dropped_does_not_miss_a_later_change():
+    cluster = with_an_expired_key(1)
+    tickets = [
+        cluster.submit("n1", request)
+        for request in (ReadRequest(GROUP), request_for(GROUP, block_of("incr *kept"), VALUE_MAX))
+    ]
+    watched = watch_condition(cluster.finish(tickets[0]).record)
+    assert cluster.finish(tickets[1]).replies == [2]
+    guarded = request_for(GROUP, block_of("set *kept 0"), VALUE_MAX, watched)
+    assert cluster.ask("n1", guarded).failure is Failure.PRECONDITION
+
+
+# --- the cluster version ----------------------------------------------------------------------------------
+
+
+def test_before_the_finish_each_request_for_an_atomic_database_is_refused_and_reaches_no_peer():
+    cluster = start_cluster(3, kind=Watched, version_max=BEFORE)
+    version = cluster.node("n1").clock.stamp(cluster.instant().unix_ms)
+    for request in (
+        ReadRequest(GROUP), ReadRequest(UNTAGGED), WriteRequest(UNTAGGED, b"v"), WriteRequest(UNTAGGED, None),
+        UpdateRequest(UNTAGGED, "increment"), UpdateRequest(GROUP, "commands", commands=block_of("incr *a")),
+        FlushRequest(b"", version, 1.0, 16), ScanRequest(TAG, 10, ScanCursor(0, b""), database=16),
+        ExplainRequest(GROUP), InspectRequest(16, (TAG,)), SampleRequest(16, TAG),
+    ):  # fmt: skip
+        ticket = cluster.submit("n1", request)
+        cluster.until(lambda ticket=ticket: cluster.has_ended(ticket) or ticket in cluster.surveys, poll_s=0.005)
+        answer = cluster.outcome(ticket) if cluster.has_ended(ticket) else cluster.surveys[ticket]
+        assert answer.detail == "database 16 needs cluster version 9: run zephyr upgrade finish", request
+    assert not cluster.has_sent
+
+
+def test_a_ring_record_before_the_finish_holds_no_flush_of_an_atomic_database():
+    record = start_cluster(1, version_max=BEFORE).node("n1").record
+    assert [record.can_hold(FlushMark(b"", b"\xff", 0, database)) for database in (15, 16)] == [True, False]
+
+
+def test_a_request_that_waits_while_the_version_falls_reaches_no_peer():
+    cluster = start_cluster(3, kind=Watched)
+    cluster.node("n1").coordinator.replica.confirmed_until_s = 0.0  # As after a long pause.
+    ticket = cluster.submit("n1", ReadRequest(GROUP))
+    pin_cluster_version(cluster.node("n1"), BEFORE)
+    assert (cluster.finish(ticket).detail, cluster.has_sent) == (CLUSTER_VERSION_FELL, False)
+
+
+def test_no_hint_or_page_carries_a_group_after_the_version_has_fallen():
+    cluster = start_cluster(3, kind=Watched)
+    first, _, last = owners(cluster)
+    cluster.tcp_stalled[last] = True
+    run(cluster, first, "set *a 1")
+    cluster.until(lambda: cluster.node(first).hints.pending)
+    for node_id in cluster.nodes:
+        pin_cluster_version(cluster.node(node_id), BEFORE)
+    cluster.has_sent, cluster.tcp_stalled = False, {}
+    cluster.until(lambda: not cluster.node(first).hints.pending)
+    assert not cluster.has_sent
+    assert cluster.node(first).store.stored(SLOT, GROUP)
+    node = cluster.node(first)
+    assert PairSource(node.store, node.context.cluster_version).sendable(SLOT, GROUP) is None
+
+
+def test_the_store_drops_its_groups_when_the_version_falls():
+    cluster = start_cluster(1)
+    run(cluster, "n1", "set *a 1")
+    store = cluster.node("n1").store
+    store.allow_atomic(is_allowed=False)
+    assert store.stored(SLOT, GROUP) is None
+    store.check_invariants()
+
+
+def test_a_node_before_the_finish_takes_no_group_from_a_peer_or_a_file():
+    cluster = start_cluster(3, version_max=BEFORE)
+    node, now = cluster.node("n1"), cluster.instant()
+    record, tombstone = (pack_record(node.clock.stamp(now.unix_ms), b"", tombstone=is_it) for is_it in (False, True))
+    for message in (
+        ReadRecord(GROUP), WriteRecord(GROUP, record), RepairRecord(GROUP, record),
+        KeepHint(target="n2", key=GROUP, record=record),
+    ):  # fmt: skip
+        assert node.serve_peer(*call_of(message), b"\xff" * 17, now)[0] == Status.OTHER_RING
+    assert not any(node.store.apply(SLOT, GROUP, item, 0).applied for item in (record, tombstone))
+    [part] = current_parts(node.store, [SlotPart(SLOT, {GROUP: record, TAG: record}, [])], 0)
+    assert [*part.entries] == [TAG]
+
+
+@pytest.mark.nightly
+def test_a_node_that_joins_an_older_cluster_brings_no_group_onto_the_wire_or_into_its_file():
+    cluster = start_cluster(
+        2, kind=Watched, version_max=BEFORE, etcd=(), join=gossip_seeds(3), state_dir="state", shutdown_delay=0.1
+    )
+    cluster.version_max, cluster.settings = CLUSTER_VERSION_MAX, replace(cluster.settings, join=())
+    cluster.start("n3")
+    cluster.split("n3")
+    cluster.until(lambda: not cluster.node("n3").readiness())
+    run(cluster, "n3", "set *a 1")
+    assert cluster.ask("n3", WriteRequest(UNTAGGED, None)).failure is None
+    cluster.heal()
+    cluster.until(lambda: cluster.is_serving(["n1", "n2", "n3"]), within_s=60)
+    cluster.wait(1)
+    assert cluster.node("n3").record.cluster_version == BEFORE
+    stop_and_save(cluster, "n1", "n2", "n3")
+    assert (cluster.has_sent, [b"the tag" in file for file in cluster.files.values()]) == (False, [False] * 3)
