@@ -10,6 +10,7 @@ from zephyr.chaos.sim.late_scenarios import LateCluster
 from zephyr.chaos.simulate import cases, play
 from zephyr.config import Settings
 from zephyr.pubsub.inbox import Inbox
+from zephyr.replication import group_reads
 from zephyr.replication.loss import audit
 from zephyr.replication.repair import restore, restore_evidence
 from zephyr.replication.repair.transfer import Transfer
@@ -29,6 +30,7 @@ MUTANTS = {
     "tracking": ((TrackingTable, "report", lambda *_, **__: 0), r"told of changes \d+x"),
     "messages": ((Inbox, "receive", acknowledges_without_delivering), r"no silent loss \d+x"),
     "restarts": ((restore, "weigh", lambda *_: restore_evidence.NOTHING), r"none-lost \d+x"),
+    "groups": ((group_reads, "has_expired_keys", lambda *_: False), r"(values|leases end) \d+x"),
     "losses": ((audit, "judge", lambda *_, **__: "lost"), "a false report|outlives|lost other slots"),
     "late": ((LateCluster, "deadline_s", lambda *_: inf), "was undone"),
     "transfers": ((Transfer, "_remember_listed", lambda *_: None), "overwritten value"),

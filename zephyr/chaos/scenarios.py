@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple, Protocol
 
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as gossip
+from zephyr.chaos.sim import group_scenarios as groups
 from zephyr.chaos.sim import growth_scenarios as growth
 from zephyr.chaos.sim import late_scenarios as late
 from zephyr.chaos.sim import loss_scenarios as losses
@@ -102,6 +103,10 @@ SCENARIOS = {
     "restarts": Scenario(
         "the same, while nodes save their state and start again", Recorded(restarts.RestartsRun, restarts.node_count),
         default=Plan(300), ci=Plan(2), nightly=Plan(100),
+    ),
+    "groups": Scenario(
+        "the keys of one hash tag change together", Recorded(groups.new_run, groups.node_count),
+        default=Plan(300), ci=Plan(1), nightly=Plan(100),
     ),
     "messages": Scenario(
         "clients publish and subscribe", Recorded(messages.MessagesRun, messages.node_count),

@@ -28,6 +28,7 @@ smembers                 a,b                        lrange                a,b
 rpush, lpush ITEM        length                     rpushx, lpushx ITEM   length; they make no list
 ltrim COUNT              OK; the last COUNT stay    linsert PIVOT ITEM    length, 0, or -1 without the pivot
 lset ITEM                OK or NOKEY; the first     lrem ITEM             how many were removed
+hlapse FIELD VALUE       OK; it removes the field if that has this value, as the expiry of a key in a group does
 hfill, sfill, zfill FIRST COUNT NUMBER              how many of these `numbered` members are new
 hcut, scut, zcut FIRST COUNT                        how many of them were removed
 
@@ -61,7 +62,7 @@ _STEPS = {
     },
     "hash": {
         "hget": "t", "hgetall": "", "hlen": "", "hset": "tn", "hmset": "tn", "hsetnx": "tn", "hincr": "tn", "hdel": "t",
-        "hfill": "nnn", "hcut": "nn",
+        "hfill": "nnn", "hcut": "nn", "hlapse": "tt",
     },
     "set": {"sadd": "t", "srem": "t", "spop": "", "smembers": "", "scard": "", "sfill": "nnn", "scut": "nn"},
     "zset": {
@@ -281,6 +282,10 @@ def _on_members(members: dict[str, str], step: Step) -> StepReply:
             if how != "hsetnx" or name not in members:
                 members[name] = "".join(value)
             return OK if how == "hmset" else len(members) - count
+        case ("hlapse", name, expected):
+            if members.get(name) == expected:
+                del members[name]
+            return OK
         case ("hfill" | "sfill" | "zfill", *_):
             members.update(numbered(step))
             return len(members) - count

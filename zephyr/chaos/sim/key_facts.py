@@ -7,11 +7,13 @@ from functools import partial
 
 from zephyr.chaos.checks.calls import Step
 from zephyr.chaos.checks.history import History, KeyFact
+from zephyr.chaos.mixed.groups import stored_content
 from zephyr.chaos.sim.contents import body_content, find_body, packed_content, product_key, whole_step
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
-from zephyr.protocol.keys import Key
+from zephyr.protocol.keys import Key, is_group, key_name
 from zephyr.protocol.model import NodeId
 from zephyr.redis.draft import Draft
+from zephyr.redis.groups import GroupDraft
 from zephyr.replication.writes import QuorumWrite
 from zephyr.ring.slots import key_slot
 from zephyr.store.entry import unpack_entry
@@ -84,6 +86,9 @@ class KeyFacts:
             return ()
         if record_is_tombstone(newest):
             return ("drop",)
+        if is_group(key):
+            group = GroupDraft(key_name(key), unpack_entry(newest), 0, simulation.settings.value_max)
+            return "put", "hash", stored_content(group)
         draft = Draft(unpack_entry(newest), 0, simulation.settings.value_max)
         if not is_head(newest):
             return whole_step("put", packed_content(draft), draft.expires_unix_ms, simulation.now_s)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import count
+from typing import Any
 
 from zephyr.chaos.checks.calls import MOVES, Call, StepReply, split_key
 from zephyr.chaos.checks.key_model import NOT_A_NUMBER, OK, WRONG_TYPE
+from zephyr.chaos.mixed import groups
 from zephyr.chaos.mixed.redis_words import commands_of, step_reply
 from zephyr.chaos.mixed.workload import Client
 from zephyr.chaos.sim.contents import product_key
 from zephyr.chaos.sim.move_client import MoveClient
+from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.recorded import CLIENT_LATENCY_MAX_S, RecordedSimulation
 from zephyr.chaos.sim.simulator import SimulatedNode
-from zephyr.protocol.keys import ALL_DATABASES, in_database
+from zephyr.protocol.keys import ALL_DATABASES, in_database, is_group
 from zephyr.protocol.model import (
     Condition,
     Failure,
@@ -106,10 +109,17 @@ class MixedClients:
                 lambda outcome: answer(_ended(call, outcome, ())),
             )
             return
-        block = commands_of(call, simulation.instant().unix_ms) if call.protocol == "redis" else []
+        is_of_group = is_group(product_key(call.key))
+        if is_of_group:
+            block = groups.block_of(call, EPOCH_UNIX_MS)
+        else:
+            block = commands_of(call, simulation.instant().unix_ms) if call.protocol == "redis" else []
         request = self._redis_request(call, block) if block else self._http_request(call)
 
         def done(outcome: Outcome) -> None:
+            if is_of_group:
+                answer(self._ended_in_group(call, block, request, outcome))
+                return
             replies = self._replies(call, block, request, outcome) if block else self._http_replies(call, outcome)
             answer(_ended(call, outcome, replies))
 
@@ -156,6 +166,23 @@ class MixedClients:
         now = simulation.instant(call.coordinator)
         replies = replies_for(request, block, outcome, now.unix_ms, simulation.settings.value_max)
         return tuple(step_reply(step, reply) for step, reply in zip(call.steps, replies, strict=True))
+
+    def _ended_in_group(self, call: Call, block: Block, request: Request, outcome: Outcome) -> Call:
+        """Return an answered call of `zephyr.chaos.mixed.groups`. One that must be refused claims to change nothing."""
+        replies: list[Any] = []
+        if outcome.failure is None:
+            now_unix_ms = self._simulation.instant(call.coordinator).unix_ms
+            replies = replies_for(request, block, outcome, now_unix_ms, self._simulation.settings.value_max)
+        if refusal := groups.REFUSALS.get(call.steps[-1][0]):
+            assert all(refusal in str(reply) for reply in replies), f"[{call.text()}] was not refused: {replies}"
+            return _ended(call._replace(steps=(("watch",),)), outcome, (OK,))
+        if not replies:
+            return _ended(call, outcome, ())
+        if call.steps[0] == ("watch",):
+            self._tags[call.number] = watch_condition(outcome.record)
+        if block[0][0] == b"eval" and isinstance(replies[0], list):
+            replies = replies[0]
+        return _ended(call, outcome, tuple(groups.step_replies(call, replies)))
 
     # --- HTTP ---------------------------------------------------------------------------------------------
 

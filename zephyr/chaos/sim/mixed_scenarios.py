@@ -24,12 +24,15 @@ from zephyr.chaos.checks.values import check_values
 from zephyr.chaos.long_keys import has_long_keys
 from zephyr.chaos.mixed.keys import moved
 from zephyr.chaos.mixed.workload import FILLER_SHARE, Workload, filler_keys
+from zephyr.chaos.sim.contents import product_key
 from zephyr.chaos.sim.faults import SETTINGS, WATCH_DELAY_S
 from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.tally import Tally
 from zephyr.chaos.values import incompressible
+from zephyr.config import Settings
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, UpdateRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
@@ -93,13 +96,16 @@ class MixedRun(RandomFaults):
             evicts=self.is_full, seed=seed, replay=replay_command(seed, len(ids)),
         )  # fmt: skip
         self._lasts_s = FAULTY_S if self.is_faulty else HEALTHY_S
-        self._workload = Workload(
-            rng, ids, has_scripts=settings.runs_scripts, is_simulated=True, has_long_keys=has_long_keys(seed)
-        )
+        self._workload = self._new_workload(seed, ids, settings)
         simulation = RecordedSimulation(seed, settings=settings, run=run, keys=self._workload.keys)
         super().__init__(simulation, ids, WARM_S + self._lasts_s)
         self._clients = MixedClients(self.simulation)
         self.tally = Tally(self.simulation, ids, seed)
+
+    def _new_workload(self, seed: int, ids: list[NodeId], settings: Settings) -> Workload:
+        return Workload(
+            self._rng, ids, has_scripts=settings.runs_scripts, is_simulated=True, has_long_keys=has_long_keys(seed)
+        )
 
     def run(self) -> Report:
         """Play the whole run, and judge it. Raises AssertionError when the cluster itself fails."""
@@ -132,7 +138,10 @@ class MixedRun(RandomFaults):
         self._finish_clients()
         simulation.check_buffers()
         simulation.history.sort()
-        return check_values(simulation.history)
+        return self._judge()
+
+    def _judge(self) -> Report:
+        return check_values(self.simulation.history)
 
     def _burst(self) -> None:
         for client in self._workload.burst(self.simulation.now_s):
@@ -170,7 +179,7 @@ class MixedRun(RandomFaults):
                 simulation.nodes[node_id], UpdateRequest(counter, "increment"), lambda _outcome: None
             )
 
-    def _is_partly_evicted(self, key: bytes) -> bool:
+    def _is_partly_evicted(self, key: Key) -> bool:
         stores, slot = [item.node.store for item in self.simulation.nodes.values()], key_slot(key)
         kept = {record_version(record) for store in stores if (record := store.stored(slot, key))}
         return any(not store.stored(slot, key) and store.ghost(slot, key) in kept for store in stores)
@@ -183,7 +192,7 @@ class MixedRun(RandomFaults):
 
     def _visit_evicted(self) -> None:
         for key in self._workload.small_keys:
-            if self._is_partly_evicted(key.encode()):
+            if self._is_partly_evicted(product_key(key)):
                 self.evicted += 1
                 self._clients.start(self._workload.after_eviction(key))
 

@@ -29,6 +29,7 @@ from zephyr.chaos.sim.faults import SETTINGS, FaultyCluster
 from zephyr.chaos.sim.ledger import Ledger
 from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
+from zephyr.config import Settings
 from zephyr.protocol.events import StateRoomChanged
 from zephyr.protocol.model import NodeId
 
@@ -87,20 +88,23 @@ class RestartsRun(FaultyCluster):
             "restarts", tuple(ids), self._copies, 0, rng.choice(SKEWS_MS), settings.request_timeout, SETTLE_S,
             seed=seed, replay=replay_command(seed, len(ids)),
         )  # fmt: skip
-        self._workload = Workload(
-            rng,
-            ids,
-            has_scripts=settings.runs_scripts,
-            flushes_all=False,
-            is_simulated=True,
-            has_long_keys=has_long_keys(seed),
-        )
+        self._workload = self._new_workload(seed, ids, settings)
         super().__init__(RecordedSimulation(seed, settings=settings, run=run, keys=self._workload.keys), ids, 0.0)
         self._clients = MixedClients(self.simulation)
         self._ledger = Ledger(self.simulation, rng, self._wait_until)
         self._is_loaded = True
         self._old_files: dict[NodeId, bytes] = {}
         self._is_rough = False
+
+    def _new_workload(self, seed: int, ids: list[NodeId], settings: Settings) -> Workload:
+        return Workload(
+            self._rng,
+            ids,
+            has_scripts=settings.runs_scripts,
+            flushes_all=False,
+            is_simulated=True,
+            has_long_keys=has_long_keys(seed),
+        )
 
     def run(self) -> Report:
         """Play the whole run, and judge it. Raises AssertionError when the cluster itself fails."""
@@ -122,8 +126,11 @@ class RestartsRun(FaultyCluster):
         self._wait_until(lambda: not self._clients.open_count, "a request was never answered")
         simulation.check_buffers()
         simulation.history.sort()
-        report = check_values(simulation.history)
+        report = self._judge()
         return Report([*report.verdicts, *self._ledger.verdicts()], report.operations, report.served)
+
+    def _judge(self) -> Report:
+        return check_values(self.simulation.history)
 
     def _burst(self) -> None:
         if self._is_loaded:
