@@ -11,7 +11,7 @@ from tests.support.network_faults import never_a_network_fault, until_warnings
 from tests.support.processes.forks import run_zephyr
 from tests.support.processes.full_nodes import FullNodes
 from tests.support.processes.settled_ring import settled_ring
-from tests.support.processes.upgrading import NEW, RedisData, Upgrade, old_program
+from tests.support.processes.upgrading import NEW, AtomicDatabases, RedisData, Upgrade, old_program
 from tests.support.processes.upgrading_collections import Collections, HeavyCommands, NearCaches, Subscribers
 from tests.support.real_etcd import require_etcd
 from tests.support.waiting import WAIT_MAX_S, until
@@ -148,7 +148,9 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
     first, second, third = cluster.nodes
     heavy, stack = HeavyCommands(cluster), contextlib.AsyncExitStack()
     near_caches = NearCaches(cluster, has_long_keys=version >= features.LONG_KEYS)
-    parts = [Collections(), Subscribers(cluster.nodes, stack), heavy, *[near_caches] * (version >= features.TRACKING)]
+    atomic = AtomicDatabases(cluster)
+    parts = [Collections(), Subscribers(cluster.nodes, stack), heavy, atomic]
+    parts += [near_caches] * (version >= features.TRACKING)
 
     async def running():
         return [(await cluster.json(node, "/info"))["version"] for node in cluster.nodes]
@@ -173,7 +175,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
             assert await running() == [release] * 3
         assert await identities(cluster) == {(version, cluster_id)}
 
-        near_caches.has_long_keys = True  # From the check that follows the finish on.
+        near_caches.has_long_keys = atomic.is_finished = True  # From the check that follows the finish on.
         await upgrade.finish()
         assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
         if has_new_version:
@@ -187,6 +189,42 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
     assert heavy.refusals == []
     assert len(upgrade.traffic.failed) < upgrade.traffic.done / 20, upgrade.traffic.failed[:10]
     check_logs(cluster, 3)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+async def test_release_0_8_meets_no_atomic_database_and_groups_survive_a_full_stop_afterwards(start_cluster, tmp_path):
+    old, folder = old_program(8), tmp_path / "state"
+    cluster = await start_cluster(3, "--state-dir", str(folder), "--evict-after", "1h", program=old, redis=True)
+    first, second, third = cluster.nodes
+    atomic = AtomicDatabases(cluster)
+
+    def is_saved():
+        files = [path for path in folder.rglob("*") if path.is_file()]
+        assert any(b"to-copy" in path.read_bytes() for path in files)
+        return any(b"in-a-group" in path.read_bytes() for path in files)
+
+    await cluster.wait_healthy()
+    await RedisData.ask(second, 15, "SET flushed 1")
+    assert await asyncio.to_thread(first.terminate) == 0
+    first.program = NEW
+    cluster.start(first)
+    await cluster.wait_healthy()
+    assert await RedisData.ask(first, 0, "FLUSHALL") == ["+OK"]  # Its mark stays in the ring record, and in the files.
+    async with Upgrade(cluster, keys=100, parts=[atomic]) as upgrade:
+        assert await RedisData.ask(third, 15, "EXISTS flushed") == [0]
+        await upgrade.check(first)
+        await upgrade.stop(first)
+        assert not is_saved()
+        await upgrade.start(first, old)
+        await upgrade.restart_all(NEW)
+        atomic.is_finished = True
+        await upgrade.finish()
+        await upgrade.stop(first)
+        assert is_saved()
+        await upgrade.start(first, NEW)
+        await upgrade.restart_all(NEW)
+    check_logs(cluster, 2)
 
 
 @pytest.mark.nightly

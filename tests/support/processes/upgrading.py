@@ -153,6 +153,41 @@ class RedisData:
         assert (count, sorted(names)) == (2 * self.KEYS, sorted(b"text-%d" % number for number in range(self.KEYS)))
 
 
+class AtomicDatabases:
+    """What came with cluster version 9. Until then, each node refuses each way into them."""
+
+    TAG = "{in-a-group}"
+    SCRIPT = "return {redis.call('incr', KEYS[1]), redis.call('hincrby', KEYS[2], 'sum', -1)}"
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.is_finished = False
+        self.changes = 0
+
+    async def write(self, node):
+        assert await RedisData.ask(node, 0, "SET to-copy 1") == ["+OK"]
+
+    async def change(self, node):
+        if self.is_finished:
+            self.changes += 1
+            script = ["EVAL", self.SCRIPT, 2, f"{self.TAG}credit", f"{self.TAG}debit"]
+            assert await RedisData.ask(node, 16, script) == [[self.changes, -self.changes]]
+
+    async def check(self, node):
+        assert await RedisData.ask(node, 0, "CONFIG GET databases") == [
+            [b"databases", b"32" if self.is_finished else b"16"]
+        ]
+        if self.is_finished:
+            found = await RedisData.ask(node, 16, f"GET {self.TAG}credit", f"HGET {self.TAG}debit sum")
+            assert found == [b"%d" % self.changes, b"%d" % -self.changes]
+            return
+        reason = "database 16 needs cluster version 9" if node.program == NEW else "DB index is out of range"
+        for reply in await RedisData.ask(node, 0, "SELECT 16", "COPY to-copy in-a-group DB 16"):
+            assert reason in reply
+        status, body = await self.cluster.request(node, "GET", "/cluster/explain/in-a-group?database=16")
+        assert status in (400, 503), body
+
+
 class Traffic:
     """One client that writes, deletes, counts and reads. Being alone, it knows what each read must return."""
 
