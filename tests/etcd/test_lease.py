@@ -368,17 +368,21 @@ def test_a_ring_is_proposed_over_the_one_that_stands():
     assert calls(machine.on_transacted(EtcdTransactionDone("ring", False, 12), at(1.1))) == [CheckKeys()]
 
 
-def test_a_proposal_waits_for_the_end_of_the_one_before_and_follows_the_ring_that_it_was_made_for():
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_a_proposal_waits_for_the_end_of_the_one_before_and_follows_the_ring_that_it_was_made_for(is_overtaken):
     machine = Fixture().registered()
     machine.propose(RING.next("n1", "a change"), at(1))
     theirs = RING.next("n2", "another change")
     machine.on_watched(EtcdWatched(1, 12, (KeyChange(KEYS.ring, theirs.text, 12, 0),)), at(1))
     following = theirs.next("n1", "a change")
     assert calls(machine.propose(following, at(1))) == []
-    later = theirs.next("n2", "one more change")
-    machine.on_watched(EtcdWatched(1, 13, (KeyChange(KEYS.ring, later.text, 13, 0),)), at(1))
-    put = TransactKey("ring", KEYS.ring, following.text, 0, 12)
-    assert put in calls(machine.on_transacted(EtcdTransactionDone("ring", False, 12), at(1.1)))
+    if is_overtaken:
+        later = theirs.next("n2", "one more change")
+        machine.on_watched(EtcdWatched(1, 13, (KeyChange(KEYS.ring, later.text, 13, 0),)), at(1))
+    sent = calls(machine.on_transacted(EtcdTransactionDone("ring", False, 12), at(1.1)))
+    puts = [] if is_overtaken else [TransactKey("ring", KEYS.ring, following.text, 0, 12)]
+    assert [call for call in sent if isinstance(call, TransactKey)] == puts
+    assert machine.deadline() > 1.1
 
 
 def test_a_ring_is_proposed_where_none_stands():

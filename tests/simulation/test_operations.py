@@ -82,6 +82,11 @@ def test_a_joining_node_stores_no_page_that_has_waited_through_its_pause():
 
 
 @pytest.mark.nightly
+def test_a_node_that_stops_during_a_join_sends_no_record_that_the_join_has_overtaken():
+    assert played("4 kill:n1 start:n1@switch term:n2@switch").failure == ""
+
+
+@pytest.mark.nightly
 def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})

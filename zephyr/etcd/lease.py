@@ -396,6 +396,9 @@ class EtcdMembership:
             self.left = True
             effects.append(note(now, "left", self.session.member.id, "no response from etcd; the lease will expire"))
         effects += self.mirror.poll(now)
+        if self._proposed is not None and self._proposed[1] != self.mirror.ring_revision:
+            self._proposed = None  # Another record has overtaken it, so etcd would refuse it.
+            self._propose.cancel()
         if self._proposed is not None and self._propose.start_if_due(now):
             record, followed_revision = self._proposed
             effects.append(TransactKey("ring", self.mirror.keyspace.ring, record.text, 0, followed_revision))
