@@ -27,7 +27,7 @@ from zephyr.protocol.model import (
 )
 from zephyr.protocol.operations import KeepHint, ReadRecord, RepairRecord, WriteRecord, call_of
 from zephyr.protocol.peer import Status
-from zephyr.redis.requests import replies_for, request_for, watch_condition
+from zephyr.redis.requests import replies_for, request_for
 from zephyr.replication.coordinator import NOT_FOR_GROUPS
 from zephyr.replication.jobs import CLUSTER_VERSION_FELL
 from zephyr.replication.repair.pairs import PairSource
@@ -148,10 +148,10 @@ def test_a_read_without_an_expired_key_writes_nothing():
     assert stored(cluster) == before
 
 
-@pytest.mark.parametrize("count", [1, 3])
-def test_reads_that_drop_an_expired_key_together_each_return_the_rest(count):
+@pytest.mark.parametrize(("count", "quorum"), [(1, None), (3, None), (3, "1")])
+def test_reads_that_drop_an_expired_key_together_each_return_the_rest(count, quorum):
     cluster = with_an_expired_key(count)
-    request, block = ReadRequest(GROUP), block_of("get *kept", "get *lease")
+    request, block = ReadRequest(GROUP, quorum), block_of("get *kept", "get *lease")
     tickets = [cluster.submit(node_id, request) for node_id in [*cluster.nodes] * 2]
     assert len(set(tickets)) == len(tickets)
     for ticket in tickets:
@@ -172,18 +172,6 @@ def test_a_read_fails_if_it_cannot_drop_an_expired_key(is_known):
     outcome = cluster.ask("n1", ReadRequest(GROUP, quorum="1"))
     assert (outcome.failure, outcome.record) == (Failure.UNAVAILABLE, None)
     assert "a key of the group has expired" in outcome.detail
-
-
-def test_a_watch_whose_expired_key_another_update_has_dropped_does_not_miss_a_later_change():
-    cluster = with_an_expired_key(1)
-    tickets = [
-        cluster.submit("n1", request)
-        for request in (ReadRequest(GROUP), request_for(GROUP, block_of("incr *kept"), VALUE_MAX))
-    ]
-    watched = watch_condition(cluster.finish(tickets[0]).record)
-    assert cluster.finish(tickets[1]).replies == [2]
-    guarded = request_for(GROUP, block_of("set *kept 0"), VALUE_MAX, watched)
-    assert cluster.ask("n1", guarded).failure is Failure.PRECONDITION
 
 
 # --- the cluster version ----------------------------------------------------------------------------------

@@ -185,7 +185,7 @@ class AtomicDatabases:
         for reply in await RedisData.ask(node, 0, "SELECT 16", "COPY to-copy in-a-group DB 16"):
             assert reason in reply
         status, body = await self.cluster.request(node, "GET", "/cluster/explain/in-a-group?database=16")
-        assert status in (400, 503), body
+        assert (status, reason in body.decode()) == ((503, True) if node.program == NEW else (400, False)), body
 
 
 class Traffic:
