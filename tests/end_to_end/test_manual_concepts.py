@@ -11,10 +11,9 @@ from zephyr import config
 from zephyr.api.http.batch import OPERATIONS_MAX
 from zephyr.local.cluster import LocalCluster
 from zephyr.local.process import loopback_nodes
-from zephyr.protocol.keys import ORDINARY_DATABASES
+from zephyr.protocol.keys import GROUP_KEYS_MAX, ORDINARY_DATABASES
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.tokens import TOKENS_MAX
-from zephyr.redis import groups
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
 from zephyr.resources.bulk import TRANSACTION_BYTES_MIN
 from zephyr.resources.limits import least_room_bytes
@@ -62,7 +61,7 @@ def test_the_key_that_the_page_follows_outlives_n4_and_gets_a_new_owner(cluster)
         ("Key", config.KEY_BYTES_MAX),
         ("Key", config.SHORT_KEY_BYTES_MAX),
         ("Databases", ORDINARY_DATABASES),
-        ("Keys with one hash tag in an atomic database", groups.KEYS_MAX),
+        ("Keys with one hash tag in an atomic database", GROUP_KEYS_MAX),
         ("Nodes in a cluster", config.MEMBERS_MAX),
         ("Read-modify-writes that wait for one key", QUEUED_UPDATES_MAX),
         ("HTTP batch", OPERATIONS_MAX),

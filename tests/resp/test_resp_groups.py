@@ -12,11 +12,11 @@ from zephyr.api.resp.run.parts import PART_COMMANDS_USUAL
 from zephyr.api.resp.run.results import KeyShare, PendingReply
 from zephyr.api.resp.run.table import TABLE
 from zephyr.api.resp.run.work import MassDeletion
-from zephyr.protocol.keys import group_name, in_database, record_key
+from zephyr.protocol.keys import GROUP_KEYS_MAX, group_name, in_database, record_key
 from zephyr.protocol.model import Instant, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis.blocks import run_block
 from zephyr.redis.globs import Glob
-from zephyr.redis.groups import KEYS_MAX, GroupDraft
+from zephyr.redis.groups import GroupDraft
 from zephyr.resources.bulk import BulkLimit
 from zephyr.resources.slices import at_once
 from zephyr.ring.slots import key_slot
@@ -204,7 +204,7 @@ async def test_a_watch_that_has_dropped_an_expired_key_still_holds(redis, skip_a
 
 
 async def test_a_full_group_refuses_a_whole_block_and_advises_an_ordinary_database(redis):
-    await redis(["MSET", *[word for number in range(KEYS_MAX) for word in (f"{{t}}{number}", 1)]])
+    await redis(["MSET", *[word for number in range(GROUP_KEYS_MAX) for word in (f"{{t}}{number}", 1)]])
     error, *_ = replies = await transaction(redis, "INCR {t}0", "SET {t}new 1")
     assert ("is full at 1000 keys" in error, "ordinary database" in error, replies) == (True, True, [error] * 2)
     assert await transaction(redis, "SET {t}new 1", "DEL {t}1", "GET {t}0") == [OK, 1, b"1"]
@@ -221,14 +221,14 @@ async def test_a_group_has_the_size_of_one_value():
 
 
 async def test_a_block_stops_once_it_has_added_far_too_many_keys(redis):
-    adding = [f"SET {{t}}{number} 1" for number in range(3 * KEYS_MAX + 2)]
+    adding = [f"SET {{t}}{number} 1" for number in range(3 * GROUP_KEYS_MAX + 2)]
     replies = await transaction(redis, *adding, script("redis.call('smove')", "{t}"))
     assert "is full" in replies[0]
 
 
 def test_a_block_keeps_nothing_for_the_absent_keys_that_it_has_used():
     group = GroupDraft(b"{t}", None, 1, 1 << 20)
-    block = [[b"del", b"{t}%d" % number] for number in range(2 * KEYS_MAX)]
+    block = [[b"del", b"{t}%d" % number] for number in range(2 * GROUP_KEYS_MAX)]
     tracemalloc.start()
     replies = run_block(group, block, None)[1]
     held_bytes, _ = tracemalloc.get_traced_memory()

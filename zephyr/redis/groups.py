@@ -15,7 +15,6 @@ from zephyr.redis.types.collection import Collection
 from zephyr.store.entry import UnpackedEntry, unpack_entry
 from zephyr.store.group import cell_entry, cell_of, group_cells, group_entry
 
-KEYS_MAX: Final = GROUP_KEYS_MAX
 PASSING_FACTOR: Final = 2
 """Between its commands, a block may add this many times the limits of a group, if it removes enough before its end."""
 _OTHER_KEY: Final = "CROSSSLOT all keys of this script must have the hash tag of its first; nothing was changed"
@@ -91,7 +90,8 @@ class GroupDraft(Draft):
             self._added_bytes += opened.keep(self._entry, self._collection)
             if opened.entry is None and opened.found is None:
                 self._open.pop(opened.name, None)
-            if self._added_bytes > PASSING_FACTOR * self.value_max or len(self._open) > (1 + PASSING_FACTOR) * KEYS_MAX:
+            has_too_many = len(self._open) > (1 + PASSING_FACTOR) * GROUP_KEYS_MAX
+            if has_too_many or self._added_bytes > PASSING_FACTOR * self.value_max:
                 raise self._full()
 
     def key_entry(self) -> UnpackedEntry | None:
@@ -119,7 +119,8 @@ class GroupDraft(Draft):
             return stored
         changed = group_entry(cells)
         stored_bytes = 0 if stored is None else len(stored.value)  # It may be from a higher `--value-max`.
-        if len(cells) > KEYS_MAX or (changed is not None and len(changed.value) > max(self.value_max, stored_bytes)):
+        size_bytes = 0 if changed is None else len(changed.value)
+        if len(cells) > GROUP_KEYS_MAX or size_bytes > max(self.value_max, stored_bytes):
             raise self._full()
         return changed
 
@@ -129,7 +130,7 @@ class GroupDraft(Draft):
             raise self._full()
 
     def _full(self) -> RefusedBlockError:
-        limits = f"{KEYS_MAX} keys or {self.value_max} bytes (--value-max)"
+        limits = f"{GROUP_KEYS_MAX} keys or {self.value_max} bytes (--value-max)"
         advice = "keep larger data in an ordinary database, 0 to 15"
         return RefusedBlockError(
             f"ERR the group of this hash tag is full at {limits}; {advice}; nothing was changed", TOO_LARGE

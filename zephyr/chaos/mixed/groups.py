@@ -20,9 +20,10 @@ from typing import Any
 from zephyr.chaos.checks.calls import Call, Step, StepReply, key_text, split_key
 from zephyr.chaos.checks.key_model import OK, whole_text
 from zephyr.chaos.mixed.workload import CLIENTS, FLUSH_SHARE, SPREAD_S, Client, Workload
+from zephyr.protocol.keys import GROUP_KEYS_MAX
 from zephyr.protocol.model import NodeId
 from zephyr.redis.blocks import run_block
-from zephyr.redis.groups import KEYS_MAX, GroupDraft
+from zephyr.redis.groups import GroupDraft
 from zephyr.redis.replies import Error
 
 DATABASE = 16
@@ -31,7 +32,7 @@ BUSY_COUNT = 3
 UNKNOWN_MAX = 4
 """After so many unknown outcomes, the next group takes over. No plain write settles them, so the search would grow."""
 FIELDS = ("credit", "debit", "holder", "lease")
-FILLERS = KEYS_MAX - len(FIELDS)
+FILLERS = GROUP_KEYS_MAX - len(FIELDS)
 FILL_SHARE = 0.03
 LEASE_SHARE = 0.2
 """Shares of the bursts in which a client fills a group, and takes a lease."""
@@ -144,7 +145,7 @@ def _commands(tag: str, step: Step, unix_ms_at_zero: int) -> list[str]:
         case ("hmset", "lease", value):
             return [f"set {tag}lease {value} pxat {unix_ms_at_zero + int(value)}"]
         case ("hmset", "filler", _) | ("overflow",):
-            return [f"set {tag}{number} 1" for number in range(FILLERS if step[0] == "hmset" else KEYS_MAX)]
+            return [f"set {tag}{number} 1" for number in range(FILLERS if step[0] == "hmset" else GROUP_KEYS_MAX)]
         case ("drop",):
             return [f"del {tag}{name}" for name in (*FIELDS, *range(FILLERS))]
         case ("stray",):
