@@ -21,10 +21,7 @@ from zephyr.protocol.model import Instant, Member, Outcome
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.record import ReplicationConfig, first_record
 
-DELETED = {
-    "zephyr.api.resp.commands._tracking": {"receiver_of", "take_invalidations"},
-    "zephyr.api.resp.run.plan": {"refuse"},
-}
+DELETED = {"zephyr.api.resp.commands._tracking": {"receiver_of", "take_invalidations"}}
 """Internals that no document offered, and that have no successor."""
 
 

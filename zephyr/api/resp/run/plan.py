@@ -14,7 +14,7 @@ A plan is either pipelined with other commands in the sliding window, or runs al
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, NoReturn
 
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length
@@ -73,13 +73,16 @@ def plan_deletion(session: RedisSession, spec: CommandSpec, keys: PackedKeys) ->
 
 def check_divisible(database: int, spec: CommandSpec, argv: list[bytes]) -> None:
     """Refuse MSETNX of several keys, unless they are in one group."""
-    if not _is_indivisible(spec, argv):
-        return
+    if _is_indivisible(spec, argv):
+        fits_group = has_one_tag(argv[1 :: spec.keys[2]])
+        if not (fits_group and is_atomic(database)):
+            refuse(fits_group=fits_group)
+
+
+def refuse(*, fits_group: bool = False) -> NoReturn:
+    """Refuse a command that cannot run key by key."""
     refusal = f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}"
-    if not has_one_tag(argv[1 :: spec.keys[2]]):
-        raise AcrossKeysError(refusal)
-    if not is_atomic(database):
-        raise AcrossKeysError(advised(refusal))
+    raise AcrossKeysError(advised(refusal) if fits_group else refusal)
 
 
 def _is_indivisible(spec: CommandSpec, argv: list[bytes]) -> bool:
