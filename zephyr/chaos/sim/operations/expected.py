@@ -35,6 +35,10 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "4-no-etcd stop start-all add@loading pause:n4@copy resume term:n1 start:n1": "unserved",
     # A drained node is ready once it reaches the owners of half of the slots, before it has heard the other sole owner.
     "3-one-copy drain:n1 etcd-stop term:n2 term:n3 term:n1 start-all term:n2": "unserved",
+    # A removed node brings a deleted value back, because no other owner has had the slot throughout. No audit reports
+    # the loss of the deletion's last holder, which had forgotten the deletion before it handed the slot on.
+    "4 pause:n1 drain:n2 kill:n3@switch": "silent",
+    "4 pause:n1 drain:n2 term:n3@switch+": "silent",
 }
 
 
