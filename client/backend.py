@@ -5,7 +5,7 @@ See docs/internals/decisions/client.md#standalone-package.
 Each hook assembles a plain setuptools project in a temporary folder, and lets setuptools build that. The source
 distribution is that project, so it needs neither this file nor the repository.
 
-    zephyr/client/*.py          zephyr_client/*.py
+    zephyr/client/*.py          zephyr_client/*.py, and likewise for the folder _near
     zephyr/text/readers.py      zephyr_client/_shared/text/readers.py, and so on for all of SHARED
 """
 
@@ -40,7 +40,8 @@ def lone_name(module: str) -> str:
 def assemble(project: Path) -> None:
     """Write the project into an empty folder."""
     package = project / "zephyr_client"
-    files = {source: package / source.name for source in SERVER.glob("client/*.py")}
+    sources = [*SERVER.glob("client/*.py"), *SERVER.glob("client/_near/*.py")]
+    files = {source: package / source.relative_to(SERVER / "client") for source in sources}
     for path in (f"{name.replace('.', '/')}.py" for name in SHARED):
         files[SERVER / path] = package / "_shared" / path
     for source, target in files.items():

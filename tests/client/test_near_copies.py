@@ -17,10 +17,10 @@ import pytest
 
 from tests.support.clients.near_model import ModelNode
 from zephyr.client import AsyncClient, Client, ClientError
-from zephyr.client._near import LIFE_MAX_S, OPEN_MAX_S, System
-from zephyr.client._near_copies import Copies, Reading
-from zephyr.client._near_events import Event
-from zephyr.client._near_process import caches
+from zephyr.client._near.cache import LIFE_MAX_S, OPEN_MAX_S, System
+from zephyr.client._near.copies import Copies, Reading
+from zephyr.client._near.events import Event
+from zephyr.client._near.process import caches
 from zephyr.client.messages import MARKER_TYPE
 from zephyr.client.testing import redirect
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.clients.near_model import ModelNode
 from zephyr.client import AsyncClient, Stats
-from zephyr.client._near_calls import _remembering
+from zephyr.client._near.calls import _remembering
 
 
 @pytest.fixture

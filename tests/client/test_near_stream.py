@@ -13,9 +13,9 @@ import pytest
 
 from tests.support.cli.scripted_node import StandIn, server_tls
 from tests.support.waiting import WAIT_MAX_S, block_until
-from zephyr.client import AsyncClient, Client, _near_stream
-from zephyr.client._near_events import LINE_BYTES_MAX, Event, EventParser
-from zephyr.client._near_stream import PREFIXES_MAX, QUERY_BYTES_MAX, NoStreamError, Stream, query_of
+from zephyr.client import AsyncClient, Client
+from zephyr.client._near.events import LINE_BYTES_MAX, Event, EventParser
+from zephyr.client._near.stream import PREFIXES_MAX, QUERY_BYTES_MAX, NoStreamError, Stream, query_of
 from zephyr.client._race import Leash
 from zephyr.client.testing import redirect
 from zephyr.local.etcd import free_port
@@ -107,7 +107,7 @@ def test_reading_never_waits_and_notices_the_end(has_poll, monkeypatch):
 
 
 def test_a_long_backlog_is_not_read(monkeypatch):
-    monkeypatch.setattr(_near_stream, "BACKLOG_BYTES_MAX", 1000)
+    monkeypatch.setattr("zephyr.client._near.stream.BACKLOG_BYTES_MAX", 1000)
     ours, theirs = socket.socketpair()
     with theirs, contextlib.closing(Stream(ours, b"", 0, is_chunked=False)) as stream:
         theirs.sendall(CHANGE * 20)
@@ -209,7 +209,7 @@ def test_a_refusal_is_explained(status, body, reason, is_lasting):
 
 
 def test_a_head_without_an_event_is_no_stream(streamer, monkeypatch):
-    monkeypatch.setattr(_near_stream, "monotonic_s", itertools.count().__next__)
+    monkeypatch.setattr("zephyr.client._near.stream.monotonic_s", itertools.count().__next__)
     with pytest.raises(NoStreamError, match="buffering"):
         dial(Client(streamer(HEAD).url))
 

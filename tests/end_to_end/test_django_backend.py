@@ -348,7 +348,7 @@ def outdated(alias, cache, monkeypatch):
     def find(_copies, key, *_):
         return SimpleNamespace(body=copies[key]) if key in copies else None
 
-    monkeypatch.setattr("zephyr.client._near_copies.Copies.find", find)
+    monkeypatch.setattr("zephyr.client._near.copies.Copies.find", find)
     block_until(lambda: backend.get("k") == 1)
     yield SimpleNamespace(backend=backend, copies=copies)
     backend._client.close()

@@ -217,7 +217,7 @@ async def test_threads_read_their_own_writes_and_nothing_leaks_over_many_streams
             work(Client(node.http, near=[""]), "unclosed", 0)
         block_until(lambda: all(thread.name != "zephyr-near" for thread in threading.enumerate()))
         gc.collect()
-        ours = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/zephyr/client/_near*")])
+        ours = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/zephyr/client/_near/*")])
         return len(os.listdir("/proc/self/fd")), sum(trace.size for trace in ours.traces)  # noqa: PTH208
 
     async def has_no_stream():

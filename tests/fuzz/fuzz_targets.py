@@ -35,7 +35,7 @@ from zephyr.api.http.responses import ResponseBuilder
 from zephyr.api.http.targets import RequestTarget
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.cli.settings_file import parse_settings_file
-from zephyr.client._near_events import EventParser
+from zephyr.client._near.events import EventParser
 from zephyr.client.urls import parse_url, split_urls
 from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration

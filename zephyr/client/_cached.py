@@ -21,8 +21,8 @@ from zephyr.client.messages import Stats
 from zephyr.client.operations import Key, to_bytes
 
 if TYPE_CHECKING:
-    from zephyr.client._near import NearCache
-    from zephyr.client._near_calls import NearCalls
+    from zephyr.client._near.cache import NearCache
+    from zephyr.client._near.calls import NearCalls
 
 READINGS_MAX = 64
 """The ways to read one `invalidate` that are tried. That is all of them for six ignored parameters."""
@@ -197,7 +197,7 @@ class Decorator:
             raise TypeError("Client caches plain functions, and AsyncClient those with async def")
 
     def _near_calls(self, name: str, keys: _Keys, options: CachedOptions, policy: Policy) -> NearCalls:
-        from zephyr.client._near_calls import NearCalls  # noqa: PLC0415
+        from zephyr.client._near.calls import NearCalls  # noqa: PLC0415
 
         prefix, is_shared = options.near_prefix(name), options.is_shared
         return NearCalls(self._near_cache(), prefix, keys.of_call, policy, is_shared=is_shared, remembers=keys.is_pure)

@@ -17,7 +17,7 @@ from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._loops import PerLoop
-from zephyr.client._near_process import Computation
+from zephyr.client._near.process import Computation
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities

@@ -16,7 +16,7 @@ from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps
 from zephyr.client._http import Connection, Watch
 from zephyr.client._lookups import Lookups, outcome_of
-from zephyr.client._near_process import Computation
+from zephyr.client._near.process import Computation
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client._pool import Pool

@@ -28,7 +28,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 
 from zephyr.client._django_settings import shared_client
-from zephyr.client._near_process import Computation
+from zephyr.client._near.process import Computation
 from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
 from zephyr.client.errors import ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.operations import BATCH_OPERATIONS_MAX

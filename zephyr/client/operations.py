@@ -17,7 +17,7 @@ from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, TypeAlias, TypedDict, TypeVar
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
-from zephyr.client._near_process import writing
+from zephyr.client._near.process import writing
 from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, renewed, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError
@@ -27,7 +27,7 @@ from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
 from zephyr.text.readers import unquoted
 
 if TYPE_CHECKING:
-    from zephyr.client._near import NearCache
+    from zephyr.client._near.cache import NearCache
 
 TIMEOUT_S = 5.0
 DEADLINE_SHARE = 0.4
@@ -118,8 +118,8 @@ class Operations:
     def near_cache(self) -> NearCache:
         """Return the near cache, which is made for the first prefix or function that asks for one."""
         if self.near is None:
-            from zephyr.client._near import NearCache  # noqa: PLC0415
-            from zephyr.client._near_stream import Dialer  # noqa: PLC0415
+            from zephyr.client._near.cache import NearCache  # noqa: PLC0415
+            from zephyr.client._near.stream import Dialer  # noqa: PLC0415
 
             urls, prefixes, bytes_max, session = self._near_settings
             choice = urls, self._is_redirectable, self._is_shuffled

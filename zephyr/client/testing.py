@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from zephyr.client._near_process import caches
+from zephyr.client._near.process import caches
 from zephyr.client.urls import REDIRECTS, parse_urls
 
 

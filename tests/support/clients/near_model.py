@@ -7,9 +7,9 @@ from math import inf
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from zephyr.client import Client, Response
-from zephyr.client._near import NearCache, System
-from zephyr.client._near_events import Event
-from zephyr.client._near_stream import NoStreamError
+from zephyr.client._near.cache import NearCache, System
+from zephyr.client._near.events import Event
+from zephyr.client._near.stream import NoStreamError
 from zephyr.client.asynchronous import _LoopDriver
 
 HEARTBEAT_S = 0.25

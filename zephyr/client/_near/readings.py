@@ -7,8 +7,8 @@ from base64 import b64decode
 from math import inf
 from typing import Any
 
-from zephyr.client._near_copies import Reading
-from zephyr.client._near_events import VERSION
+from zephyr.client._near.copies import Reading
+from zephyr.client._near.events import VERSION
 from zephyr.client.errors import ClientError
 from zephyr.client.messages import MARKER_TYPE, NODE_HEADER, Response, is_miss
 

@@ -1,6 +1,6 @@
 """The near cache of both clients: copies of values in this process, and the stream that keeps them fresh.
 
-`_near_copies` says when a copy may be served. No thread reads the stream: a caller drains it, without waiting, before
+`copies` says when a copy may be served. No thread reads the stream: a caller drains it, without waiting, before
 it takes a copy. So threads, greenlets and event loops share one logic. Only connecting takes a thread, and nobody waits
 for it.
 
@@ -26,14 +26,14 @@ from functools import partial
 from math import inf
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from zephyr.client import _near_readings
 from zephyr.client._http import Watch
-from zephyr.client._near_copies import CLOCK_JUMP_S, Copies, Copy, Reading
-from zephyr.client._near_events import Event
-from zephyr.client._near_process import COMPUTATIONS, register
-from zephyr.client._near_results import MAKER_BYTES, Decoder, maker_of
-from zephyr.client._near_retries import Retries
-from zephyr.client._near_stream import NoStreamError, covering
+from zephyr.client._near.copies import CLOCK_JUMP_S, Copies, Copy, Reading
+from zephyr.client._near.events import Event
+from zephyr.client._near.process import COMPUTATIONS, register
+from zephyr.client._near.readings import of_batch, of_key
+from zephyr.client._near.results import MAKER_BYTES, Decoder, maker_of
+from zephyr.client._near.retries import Retries
+from zephyr.client._near.stream import NoStreamError, covering
 from zephyr.client._race import AbandonedError, Leash
 from zephyr.client.messages import Response
 from zephyr.system.clock import monotonic_s
@@ -50,13 +50,13 @@ LIFE_MAX_S = 180.0
 OPEN_MAX_S = 60.0
 """An attempt to open a stream is given up after this time, because a DNS lookup has no timeout."""
 
-log = logging.getLogger(__package__)
+log = logging.getLogger(__name__.partition("._near")[0])
 
 Step = TypeVar("Step")
 
 
 class Source(Protocol):
-    """An open stream: see `zephyr.client._near_stream.Stream`."""
+    """An open stream: see `zephyr.client._near.stream.Stream`."""
 
     asked_s: float
 
@@ -179,11 +179,11 @@ class NearCache:
 
     def reading(self, key: bytes, steps: Generator[Step, Any, Response]) -> Generator[Step, Any, Response]:
         """Run the read of a key, and keep its result unless the key changes meanwhile."""
-        return self._keeping([key], steps, _near_readings.of_key) if key.startswith(self._prefixes) else steps
+        return self._keeping([key], steps, of_key) if key.startswith(self._prefixes) else steps
 
     def reading_batch(self, keys: list[bytes], steps: Generator[Step, Any, Response]) -> Generator[Step, Any, Response]:
         """Like `reading`, for a batch."""
-        return self._keeping(keys, steps, _near_readings.of_batch)
+        return self._keeping(keys, steps, of_batch)
 
     def _keeping(
         self,

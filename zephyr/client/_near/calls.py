@@ -7,9 +7,9 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from zephyr.client._near import NearCache
-from zephyr.client._near_results import Decoder
-from zephyr.client._near_stream import PREFIX_BYTES_MAX
+from zephyr.client._near.cache import NearCache
+from zephyr.client._near.results import Decoder
+from zephyr.client._near.stream import PREFIX_BYTES_MAX
 from zephyr.client._records import ATOMS
 
 REMEMBERED_KEYS_MAX = 4096

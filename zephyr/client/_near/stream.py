@@ -18,9 +18,9 @@ from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
-from zephyr.client import _near_session
 from zephyr.client._http import RECEIVE_BYTES, Connection, Watch
-from zephyr.client._near_events import Event, EventParser
+from zephyr.client._near.events import Event, EventParser
+from zephyr.client._near.session import headers_of, obstacle_of, tls_of
 from zephyr.client.credentials import Authorities, names_authorities, renewed, tls_context
 from zephyr.client.failover import Failed, Send
 from zephyr.client.messages import Request, Response
@@ -124,7 +124,7 @@ class Dialer(NamedTuple):
         return _RANDOM.sample(listed, len(listed)) if self.is_shuffled else listed
 
     def _ask(self, url: Url, address: str, target: str, watch: Watch) -> tuple[Stream, list[Event]]:
-        if self.session is not None and (obstacle := _near_session.obstacle_of(self.session, url, address)):
+        if self.session is not None and (obstacle := obstacle_of(self.session, url, address)):
             raise NoStreamError(obstacle, is_lasting=True)
         connection = Connection.open(address, url.port, OPEN_TIMEOUT_S, self._tls(url), url.host, watch=watch)
         with contextlib.ExitStack() as on_failure:
@@ -143,12 +143,12 @@ class Dialer(NamedTuple):
         if url.scheme != "https":
             return None
         has_say = self.session is not None and not names_authorities(self.ca)
-        of_session = _near_session.tls_of(self.session) if has_say else None
+        of_session = tls_of(self.session) if has_say else None
         return of_session or renewed(self.tls, self.ca) or tls_context(self.ca)
 
     def _headers(self, url: Url, address: str) -> dict[str, str]:
         request = Request("GET", "", None, {**self.credentials, "Accept": "text/event-stream"}, OPEN_TIMEOUT_S)
-        usual = {} if self.session is None else _near_session.headers_of(self.session)
+        usual = {} if self.session is None else headers_of(self.session)
         return {name.title(): text for name, text in (*usual.items(), *Send(url, address, request).headers.items())}
 
 

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, NamedTuple
 
-from zephyr.client._near_events import Event
+from zephyr.client._near.events import Event
 
 STALE_MAX_S = 1.0
 CLOCK_JUMP_S = 0.04
