@@ -4,7 +4,7 @@ Each URL is a `Host`, with an `Address` for each IP address that it stands for. 
 the failover order sorts by it, except that silent addresses come last. The first address is the *home* node.
 
 Threads and tasks share the table without a lock. A change only assigns fields of records, so none undoes another, and
-any mixture of two changes is a valid order.
+any mixture of two changes is a valid order. Only `AddressTable` writes the records.
 """
 
 from __future__ import annotations
@@ -123,6 +123,23 @@ class AddressTable:
             if address.id:
                 address.proxy_until_s = now_s + PROXY_S
             address.id = node_id
+
+    def note_served(self, host: Host) -> None:
+        """Record that one of a host's addresses has served a request, so that no lookup of its name is due."""
+        host.is_resolved = True
+
+    def note_facts(self, address: Address, facts: NodeFacts | None, now_s: float) -> None:
+        """Record what a node has said of itself."""
+        address.facts = facts
+        address.asked_s = now_s
+
+    def note_hung(self, address: Address) -> None:
+        """Record that another node has answered a read while this one stayed silent."""
+        address.is_hung = True
+
+    def note_checked(self, address: Address, now_s: float) -> None:
+        """Record that a check for a write has found an address silent."""
+        address.checked_s = now_s
 
     def learn(self, host: Host, ips: list[str]) -> list[Address]:
         """Record a name's addresses, and return them in a new order. A first one that works keeps its place."""

@@ -159,7 +159,7 @@ class Router:
         result = yield from self._nodes.attempt(node, asking)
         if not isinstance(result, Response) or result.is_transient:
             return None
-        node.facts, node.asked_s = NodeFacts.read(result), monotonic_s()
+        self.table.note_facts(node, NodeFacts.read(result), monotonic_s())
         self._quorums.follow([facts for other in self.table.view().addresses if (facts := other.facts)])
         return node.facts
 
@@ -187,7 +187,7 @@ class Router:
             return
         self._nodes.leave(node, second.node)
         if not node.is_hung and second.took_s < silence_s and self._budget.exempt(now_s):
-            node.is_hung = True
+            self.table.note_hung(node)
 
     def _ask_others(self, first: Address, request: Request) -> Steps[Overtaken | None]:
         """Ask one node after the other, until one gives a value or a miss, or the first attempt ends these steps."""

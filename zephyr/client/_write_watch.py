@@ -114,7 +114,7 @@ class WriteWatch:
             if (yield from self._ask_facts(other, timeout_s)):
                 if node.heard_s == heard_s and not self._quorums.is_weak(None):
                     self._nodes.leave(node, other)
-                    node.checked_s = monotonic_s()
+                    self._nodes.table.note_checked(node, monotonic_s())
                 break
             if not other.has_failed:  # It is too old to tell its quorums, or refuses to.
                 break

@@ -269,7 +269,7 @@ class Nodes:
             for node in table.view().order[host][:ADDRESSES_TRIED_MAX]:
                 result = yield from attempt(node, attempts.request)
                 if isinstance(result, Response) and not result.is_transient:
-                    host.is_resolved = True
+                    table.note_served(host)
                     return result
                 table.demote(host, node)
                 if not attempts.fail_over(result):
