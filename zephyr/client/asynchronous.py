@@ -23,6 +23,7 @@ from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
+from zephyr.client.locks import SLEEP_S, AsyncLock
 from zephyr.client.messages import Response, Stats
 from zephyr.client.operations import Key, Operations, Options, Quorum, Ttl
 from zephyr.client.urls import Url
@@ -206,6 +207,27 @@ class AsyncClient:
             keys, cursor = await self.scan_page(prefix, cursor)
             for key in keys:
                 yield key
+
+    def lock(
+        self,
+        key: Key,
+        timeout: float | None = None,
+        *,
+        sleep: float = SLEEP_S,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        thread_local: bool = True,
+    ) -> AsyncLock:
+        """Return a lock that expires `timeout` seconds after it is acquired. It is no safer than any cached value."""
+        return AsyncLock(
+            self,
+            key,
+            timeout,
+            sleep=sleep,
+            blocking=blocking,
+            blocking_timeout=blocking_timeout,
+            thread_local=thread_local,
+        )
 
     async def close(self) -> None:
         """Release the fill leases, and close the pooled connections. Closing the event loop does that too."""

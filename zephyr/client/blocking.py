@@ -23,6 +23,7 @@ from zephyr.client._pool import Pool
 from zephyr.client._race import AbandonedError, Leash, Race, in_thread
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
+from zephyr.client.locks import SLEEP_S, Lock
 from zephyr.client.messages import Response, Stats
 from zephyr.client.operations import Key, Operations, Options, Quorum, Ttl
 
@@ -143,6 +144,27 @@ class Client:
         while cursor is not None:
             keys, cursor = self.scan_page(prefix, cursor)
             yield from keys
+
+    def lock(
+        self,
+        key: Key,
+        timeout: float | None = None,
+        *,
+        sleep: float = SLEEP_S,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        thread_local: bool = True,
+    ) -> Lock:
+        """Return a lock that expires `timeout` seconds after it is acquired. It is no safer than any cached value."""
+        return Lock(
+            self,
+            key,
+            timeout,
+            sleep=sleep,
+            blocking=blocking,
+            blocking_timeout=blocking_timeout,
+            thread_local=thread_local,
+        )
 
     def close(self) -> None:
         """Close the pooled connections, and end the work in the background."""

@@ -31,6 +31,7 @@ from zephyr.client._django_settings import shared_client
 from zephyr.client._near.process import Computation
 from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
 from zephyr.client.errors import ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
+from zephyr.client.locks import SLEEP_S, Lock
 from zephyr.client.operations import BATCH_OPERATIONS_MAX
 
 __all__ = ["ZephyrCache"]
@@ -237,6 +238,25 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         prefixes = map(_prefix_of, settings.CACHES.values() if settings.configured else ())
         own = b"%b%b:" % (self._prefix, _to_bytes(str(self.version)))
         return tuple(other for other in prefixes if other.startswith(self._prefix) and not own.startswith(other))
+
+    # --- locks --------------------------------------------------------------------------------------
+
+    def lock(  # noqa: PLR0917
+        self,
+        key: str,
+        version: Any = None,
+        timeout: float | None = None,
+        sleep: float = SLEEP_S,
+        blocking: bool = True,  # noqa: FBT001, FBT002  # as in django-redis
+        blocking_timeout: float | None = None,
+        *,
+        thread_local: bool = True,
+    ) -> Lock:
+        """Return a lock on a key of this alias."""
+        from zephyr.client._django_lock import DjangoLock  # noqa: PLC0415  # it imports redis-py
+
+        waiting: dict[str, Any] = {"sleep": sleep, "blocking": blocking, "blocking_timeout": blocking_timeout}
+        return DjangoLock(self._client, self._stored_key(key, version), timeout, thread_local=thread_local, **waiting)
 
     # --- async forms: those of Django would send a request for each key, or read and then write -----
 

@@ -37,3 +37,11 @@ class ConditionFailedError(RejectedError):
 
 class AccessDeniedError(RejectedError):
     """The token is missing or wrong, or its role does not allow the request."""
+
+
+class LockError(ClientError):
+    """A lock was not acquired in time, or is released or extended by somebody who has not acquired it."""
+
+
+class LockNotOwnedError(LockError):
+    """The holder's lock has expired or was removed, so others may have held it meanwhile. Nothing was changed."""
