@@ -147,5 +147,7 @@ class Response(NamedTuple):
 
 
 def is_miss(response: Response) -> bool:
-    """Tell a missing key from the 404 of a wrong URL."""
-    return response.status == 404 and b'"urn:zephyr:problem:not-found"' in response.body
+    """Tell a missing key from the 404 of a wrong URL. The response to a HEAD has only the header."""
+    return response.status == 404 and (
+        b'"urn:zephyr:problem:not-found"' in response.body or "x-zephyr-miss" in response.headers
+    )

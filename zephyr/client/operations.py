@@ -20,10 +20,11 @@ from urllib.parse import quote, unquote_to_bytes, urlencode
 from zephyr.client._near.process import writing
 from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, renewed, tls_context
-from zephyr.client.errors import ClientError, ConditionFailedError
+from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError
 from zephyr.client.failover import Attempts, Steps
 from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, is_miss
 from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
+from zephyr.system.clock import monotonic_s
 from zephyr.text.readers import unquoted
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ SIDE_PREFIX = b"zephyr-refresh:"
 """The prefix of side keys: the refresh locks and permit counters of `zephyr.client._fills`."""
 MARKERS_MAX = 4
 """Limit of the fill leases that one operation removes from its key before it reports the node's refusal."""
+LACKING_S = 30.0
+"""How long the client does without a parameter that a node has refused. The cluster may be upgraded meanwhile."""
 _QUOTED = [quote(bytes([byte]), safe="") for byte in range(256)]
 _TARGET = re.compile(r"(/[!-~]*)?")
 _TOKEN = re.compile(r"[-\w!#$%&'*+.^`|~]+", re.ASCII)
@@ -69,6 +72,20 @@ class Options(TypedDict, total=False):
     database: int
     near: Key | Iterable[Key] | None
     near_bytes: int
+
+
+class _NewerParameter:
+    """A parameter that older nodes, or clusters in the middle of an upgrade, refuse with 400 and no effect."""
+
+    def __init__(self) -> None:
+        self._lacks_until_s = -math.inf
+
+    @property
+    def is_worth_trying(self) -> bool:
+        return monotonic_s() >= self._lacks_until_s
+
+    def note_refusal(self) -> None:
+        self._lacks_until_s = monotonic_s() + LACKING_S
 
 
 class Operations:
@@ -101,6 +118,7 @@ class Operations:
         self._database = database
         deadline = _duration(timeout * DEADLINE_SHARE) if timeout < TIMEOUT_S else None
         self._parameters = _present({"timeout": deadline, "database": database or None})
+        self._report = _NewerParameter()
         self._ca, self._is_shuffled = ca, shuffle
         self.tls: SSLContext | None = None
         self._credentials = _present({"Authorization": bearer(token) or None})
@@ -203,6 +221,21 @@ class Operations:
             yield from self._remove_fill_lease(key)
         checked((yield from self.request("DELETE", target, None, conditions(if_match), idempotent=if_match is None)))
 
+    def remove(self, key: Key) -> Steps[bool]:
+        """Delete a key, and return whether it had a value. After an unknown outcome, repeat and return True."""
+        try:
+            if self._report.is_worth_trying:
+                response = yield from self.request("DELETE", self._target(key_path(key), report="true"))
+                if not _is_bad_parameter(response):
+                    return checked(response).status != 200 or bool(response.json()["existed"])
+                self._report.note_refusal()
+            yield from self.delete(key, if_match="*")
+        except (ConditionFailedError, OutcomeUnknownError) as error:
+            # A plain deletion is retried at other nodes, and also removes a value that only some replica still has.
+            yield from self.delete(key)
+            return isinstance(error, OutcomeUnknownError)
+        return True
+
     def incr(
         self, key: Key, step: int = 1, *, ttl: Ttl = None, if_match: str | None = None, w: Quorum = None
     ) -> Steps[int]:
@@ -242,7 +275,8 @@ class Operations:
             return self._read_and_keep(key, self.timeout_s / 2, give_up_at_s)
         is_write, path = method not in ("GET", "HEAD"), key_path(key)
         target = self._target(path, ttl=_duration(ttl), incr=incr) if is_write else self._target(path)
-        request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
+        read = None if is_write else KeyRead(to_bytes(key), None)
+        request = Request(method, target, body, headers, self.timeout_s / 2, is_write, not is_write, read=read)
         return self._send(request, give_up_at_s, may_abandon=is_write)
 
     def _read_and_keep(self, key: Key, timeout_s: float, give_up_at_s: float = math.inf) -> Steps[Response]:
@@ -277,7 +311,8 @@ class Operations:
     def _remove_fill_lease(self, key: Key) -> Steps[bool | None]:
         """Invalidate a fill, as any write does. Return whether there was a lease, or None if the key is missing."""
         target = self._target(key_path(key))
-        response = yield from self.request("HEAD", target)
+        head = Request("HEAD", target, None, {}, self.timeout_s, read=KeyRead(to_bytes(key), None))
+        response = yield from self._send(head)
         if response.is_transient:
             checked(response)
         if response.headers.get("content-type") != MARKER_TYPE:
@@ -429,6 +464,10 @@ def checked(response: Response) -> Response:
     if error := response.error():
         raise error
     return response
+
+
+def _is_bad_parameter(response: Response) -> bool:
+    return response.status == 400 and b'"urn:zephyr:problem:bad-parameter"' in response.body
 
 
 def key_path(key: Key) -> str:

@@ -124,3 +124,5 @@ STALE_CHECK: Final = 9
 """Owners tell a node that has missed writes where they have forgotten deletions, and which of its keys they know."""
 ATOMIC_DATABASES: Final = 9
 """Databases 16 to 31, in which the keys with one hash tag share a record."""
+REPORTED_DELETIONS: Final = 9
+"""An update that deletes may name a content type that counts as no value."""

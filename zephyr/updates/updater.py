@@ -240,7 +240,7 @@ class Evaluation:
             if changed is not None and self._updater.is_too_large(request.key, packed):
                 outcome = Outcome(Failure.TOO_LARGE, "the item is larger than the memory bound")
             else:
-                outcome.existed = entry is not None
+                outcome.existed = entry is not None and not _is_disregarded(entry, request)
                 outcome.record = packed if request.kind == "increment" else None
                 outcome.version = unstored_version(self._version, len(self.outcomes))
                 self._entry, self.record, self._last_change = changed, packed, outcome
@@ -343,6 +343,10 @@ def unstored_version(version: Version, position: int) -> Version:
 
 def _script_hashes(request: UpdateRequest) -> list[int]:
     return [hash(argv[1]) for argv in request.commands if len(argv) > 1 and has_script([argv])]
+
+
+def _is_disregarded(entry: UnpackedEntry, request: UpdateRequest) -> bool:
+    return request.kind == "delete" and len(request.content_type) > 0 and entry.content_type == request.content_type
 
 
 def _are_met(conditions: Sequence[Condition], etag: Version | None) -> bool:

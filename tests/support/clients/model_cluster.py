@@ -128,4 +128,6 @@ class ModelCluster:
         elif request.target.startswith("/batch"):
             status, body = 200, json.dumps([{"status": status, "value": "dg=="}]).encode()
         headers = {"x-zephyr-coordinator": self.id_of(node)}
+        if request.method == "HEAD":
+            body, headers = b"", headers | ({"x-zephyr-miss": "unknown"} if status == 404 else {})
         return delay_s, Response(status, headers, self.bodies.get(request.target, body))

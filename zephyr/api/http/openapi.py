@@ -163,6 +163,10 @@ def _key_responses() -> dict[str, Json]:
     written = {"201": _answer("It was created.", *_CHANGED), "204": _answer("It replaced a value.", *_CHANGED)}
     number = {"text/plain": Annotated[str, Meta(pattern="^-?[0-9]{1,19}$")]}
     flushed = _json("All keys with the prefix and an older version are removed.", _ref("schemas", "Flush"))
+    reported = _answer(
+        "With `report`: there is no value now.", *_ORIGIN, "X-Zephyr-Hinted",
+        content={"application/json": _ref("schemas", "Deletion")},
+    )  # fmt: skip
     events = _page(
         f"Events of at most {EVENT_BYTES_MAX} bytes, at least twice a second. The data of each is a "
         "`ChangeEvent` in JSON.", {"text/event-stream": str},
@@ -171,7 +175,7 @@ def _key_responses() -> dict[str, Json]:
         "value": {"200": found, "304": _answer("The client already has the current version.", *_VALIDATORS)},
         "written": written,
         "written or number": written | {"200": _answer("With `incr`: the new number.", *_CHANGED, content=number)},
-        "deleted": {"204": _answer("There is no value now.", *_ORIGIN, "X-Zephyr-Hinted")},
+        "deleted": {"200": reported, "204": _answer("There is no value now.", *_ORIGIN, "X-Zephyr-Hinted")},
         "new expiry": {"204": _answer("The value has the new expiry, and a new version.", *_CHANGED)},
         "rows": {"200": _json("A row for each operation, in the same order.", [_ref("schemas", "BatchRow")])},
         "keys": {"200": _json("Keys, and where to go on.", _ref("schemas", "ScanPage"))},
@@ -278,7 +282,11 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         "timeout": _parameter("query", duration, f"Deadline: {deadline}, at most {TIMEOUT_S_MAX:.0f} s."),
         "sloppy": _parameter(
             "query", {"type": "boolean", "default": False},
-            "Other live nodes may keep the value and acknowledge for owners. Not with conditions or `incr`.",
+            "Other live nodes may keep the value and acknowledge for owners. "
+            "Not with conditions, `incr` or `report`.",
+        ),
+        "report": _parameter(
+            "query", {"type": "boolean", "default": False}, "Say whether there was a value. Needs cluster version 9."
         ),
         "incr": _parameter("query", step, "Number to add to the current value."),
         "prefix": _parameter("query", prefix, "Prefix of the keys, percent-encoded.", allowEmptyValue=True),
@@ -460,6 +468,7 @@ def _schemas() -> dict[str, Json]:
         "BatchOperation": _batch_operation(),
         "BatchRow": row,
         "ChangeEvent": _change_event(),
+        "Deletion": _object(existed=Annotated[bool, Meta(description="A fill lease counts as no value.")]),
         "Flush": _object(
             prefix=Annotated[str, Meta(description="Percent-encoded.")], flushed=Literal[True], version=_Version
         ),

@@ -20,7 +20,7 @@ PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
     "HEAD": ("r", "timeout", "database"),
     "PUT": ("ttl", "w", "sloppy", "timeout", "database"),
     "POST": ("ttl", "w", "sloppy", "timeout", "incr", "database"),
-    "DELETE": ("w", "sloppy", "timeout", "database"),
+    "DELETE": ("w", "sloppy", "timeout", "database", "report"),
     "PATCH": ("ttl", "w", "timeout", "database"),
     "/batch": ("r", "w", "sloppy", "timeout"),
     "/scan": ("prefix", "limit", "cursor", "database", "timeout"),
@@ -29,6 +29,8 @@ PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
 }
 """Parameters that a request may have: by method for one key, and by path for many keys."""
 MAY_BE_EMPTY: Final = ("prefix", "cursor")
+FLAGS: Final = ("sloppy", "report")
+"""Parameters that are true if they have no `=`."""
 QUERY_BYTES_MAX: Final = 8 << 10
 """Limit of a query for keys, because parsed queries are cached. A flush's longest prefix fits, fully encoded."""
 SCAN_QUERY_BYTES_MAX: Final = QUERY_BYTES_MAX + 3 * KEY_BYTES_MAX
@@ -146,6 +148,11 @@ def parse_sloppy(text: str) -> bool:
     return read_parameter(readers.parse_boolean, "sloppy", text, "true or false")
 
 
+def parse_report(text: str) -> bool:
+    """Read `report`. Raises `RefusedError` (400) unless it is true or false."""
+    return read_parameter(readers.parse_boolean, "report", text, "true or false")
+
+
 def parse_prefix(text: str) -> bytes:
     """Read the prefix of keys. Raises `RefusedError` (400) if it is longer than a key."""
     if len(text) > KEY_BYTES_MAX:
@@ -164,6 +171,7 @@ class QueryOptions:
     ttl: int | None = None
     """In ms. `none` is 0 for PATCH, which must tell it from a missing parameter, and otherwise None."""
     sloppy: bool = False
+    report: bool = False
     incr: int | None = None
     prefix: bytes | None = None
     limit: int = 100

@@ -1,0 +1,66 @@
+"""The requests that only newer nodes understand, and what the client sends to the others."""
+
+import pytest
+
+from tests.support.clients.model_cluster import HUNG, ModelCluster
+from zephyr.client import Response
+from zephyr.client.failover import Failed, Send
+from zephyr.client.operations import LACKING_S, Operations
+
+NODE = {"x-zephyr-coordinator": "n1"}
+UNKNOWN_PARAMETER = Response(400, NODE, b'{"type": "urn:zephyr:problem:bad-parameter"}')
+DONE = Response(204, NODE, b"")
+FOUND, MISSING, UNMET = (Response(status, NODE, b"") for status in (200, 404, 412))
+LOST = object()
+
+
+def play(steps, *responses):
+    """Give each request the next response. Return the result, and the requests as text."""
+    left, sent, result = list(responses), [], None
+    try:
+        while True:
+            step, result = steps.send(result), None
+            if isinstance(step, Send):
+                request, result = step.request, left.pop(0)
+                sent.append(" ".join([request.method, request.target, *request.headers.get("If-Match", "").split()]))
+                result = Failed(step.url, TimeoutError(), was_sent=True) if result is LOST else result
+    except StopIteration as end:
+        return end.value, sent
+
+
+def client(**options):
+    return Operations("127.0.0.1:1", token="", **options)
+
+
+def report(text):
+    return Response(200, NODE, b'{"existed": %b}' % text)
+
+
+@pytest.mark.parametrize(("text", "existed"), [(b"true", True), (b"false", False)])
+def test_a_removal_is_one_request(text, existed):
+    assert play(client().remove("k"), report(text)) == (existed, ["DELETE /kv/k?report=true"])
+
+
+@pytest.mark.parametrize("unknown", [LOST, Response(504, NODE, b""), Response(502, {}, b"")])
+def test_a_removal_with_an_unknown_outcome_is_repeated_and_counts_as_true(unknown):
+    assert play(client().remove("k"), unknown, DONE) == (True, ["DELETE /kv/k?report=true", "DELETE /kv/k"])
+
+
+def test_a_removal_does_without_a_refused_report_for_a_while(monkeypatch):
+    cache, conditional = client(), ["HEAD /kv/k", "DELETE /kv/k *"]
+    monkeypatch.setattr("zephyr.client.operations.monotonic_s", lambda: 0)
+    assert play(cache.remove("k"), UNKNOWN_PARAMETER, FOUND, DONE) == (True, ["DELETE /kv/k?report=true", *conditional])
+    assert play(cache.remove("k"), MISSING, UNMET, DONE) == (False, [*conditional, "DELETE /kv/k"])
+    assert play(cache.remove("k"), FOUND, LOST, DONE) == (True, [*conditional, "DELETE /kv/k"])
+    monkeypatch.setattr("zephyr.client.operations.monotonic_s", lambda: LACKING_S)
+    assert play(cache.remove("k"), report(b"true")) == (True, ["DELETE /kv/k?report=true"])
+
+
+@pytest.mark.parametrize("status", [200, 404])
+def test_the_head_before_a_conditional_write_leaves_a_hung_node(monkeypatch, status):
+    cluster = ModelCluster(monkeypatch, 3, shuffle=False)
+    cluster.read(20)
+    cluster.latency_s = lambda node: HUNG if node == 0 else 0.001
+    cluster.statuses = dict.fromkeys(range(3), status)
+    cluster.run(cluster.client.delete("k", if_match="*"))
+    assert cluster.took_s < 1
