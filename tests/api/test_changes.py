@@ -38,7 +38,7 @@ class Stream(Client):
     async def event(self):
         line = await self.reader.readuntil(b"\n\n")
         assert len(line) <= changes.EVENT_BYTES_MAX
-        event = json.loads(line.decode("ascii").removeprefix("data: "))
+        event = json.loads(line.decode("ascii").removeprefix("retry: 250\n").removeprefix("data: "))
         assert {*EVENT["required"]} <= event.keys() <= EVENT["properties"].keys()
         assert 0 <= event["watermark_ms"] <= event["sent_ms"]
         return event
@@ -83,6 +83,16 @@ async def serving(node_settings=None, **values):
         await stack.aclose()
         await until(lambda: not served.node.tracker.readers, "the streams are forgotten")
         assert served.node.ledger.in_use().keys() <= {"journal"}
+
+
+async def test_only_the_first_event_tells_an_event_source_to_reconnect_soon():
+    async with serving() as node:
+        stream = await node.connect()
+        stream.send(b"GET /changes?prefix= HTTP/1.1\r\nHost: h\r\n\r\n")
+        await stream.answer("HEAD")
+        assert (await stream.reader.readuntil(b"\n\n")).startswith(b"retry: 250\ndata: ")
+        await node.put(b"a")
+        assert (await stream.reader.readuntil(b"\n\n")).startswith(b"data: ")
 
 
 async def test_a_stream_names_the_keys_of_its_prefixes_and_its_database_with_their_etags():

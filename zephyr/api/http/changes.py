@@ -50,6 +50,8 @@ SLICE_S: Final = 0.001
 LIFE_SHARE_MIN: Final = 0.75
 """A stream ends at a random time before the maximum age, so that the workers of a deploy do not reload together."""
 _EVENT: Final = b'data: {"sent_ms":%d,"watermark_ms":%d%b}\n\n'
+_RETRY: Final = b"retry: 250\n"
+"""The ms after which an EventSource reopens a stream that has ended. Its default would leave a gap of 3 s."""
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 _RESET: Final = b',"reset":true'
 _CHANGES_BYTES_MAX: Final = EVENT_BYTES_MAX - 128
@@ -84,7 +86,7 @@ class ChangeStream:
         self.began_s = began_s
         self.ends_s = ends_s
         self.head = b""
-        """The status line and the headers, until they are sent with the first event."""
+        """The status line, the headers and the `retry` field, until they are sent with the first event."""
         self.backlog_bytes = 0
         """What the client had not received at the last measurement."""
         self.unmeasured_bytes = 0
@@ -160,7 +162,7 @@ class StreamWriter:
     def start(self, stream: ChangeStream, head: bytes) -> None:
         """Send the head and the first event in the next round. That event stands for all that was due before it."""
         _set_option(stream.connection, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
-        stream.head = head
+        stream.head = head + _RETRY
         self._starting[stream] = None
         self._wake()
 
