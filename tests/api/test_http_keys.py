@@ -165,7 +165,7 @@ async def test_a_flush_that_cannot_be_done_says_so_and_removes_nothing():
         for failure, status, problem, wait_s in (
             (Failure.UNAVAILABLE, 503, "cannot-flush", "1"), (Failure.OVERLOADED, 429, "too-many-flushes", "60"),
         ):  # fmt: skip
-            node.flush_objection = lambda _prefix, _now, failure=failure: Outcome(failure, "because")
+            node.flush_objection = lambda *_, failure=failure: Outcome(failure, "because")
             answer = await client.ask("DELETE", "/kv/?prefix=a")
             assert (answer.status, answer.problem, answer.headers["retry-after"]) == (status, problem, wait_s)
         assert served.node.asked == []

@@ -3,12 +3,14 @@
 import pytest
 
 from tests.support.clients.model_cluster import HUNG, ModelCluster
-from zephyr.client import Response
+from zephyr.client import RejectedError, Response
 from zephyr.client.failover import Failed, Send
 from zephyr.client.operations import LACKING_S, Operations
 
 NODE = {"x-zephyr-coordinator": "n1"}
-UNKNOWN_PARAMETER = Response(400, NODE, b'{"type": "urn:zephyr:problem:bad-parameter"}')
+UNKNOWN_PARAMETER = Response(
+    400, NODE, b'{"type": "urn:zephyr:problem:bad-parameter", "detail": "database is unknown"}'
+)
 DONE = Response(204, NODE, b"")
 FOUND, MISSING, UNMET = (Response(status, NODE, b"") for status in (200, 404, 412))
 LOST = object()
@@ -64,3 +66,25 @@ def test_the_head_before_a_conditional_write_leaves_a_hung_node(monkeypatch, sta
     cluster.statuses = dict.fromkeys(range(3), status)
     cluster.run(cluster.client.delete("k", if_match="*"))
     assert cluster.took_s < 1
+
+
+def test_many_keys_of_another_database_are_one_request():
+    rows = Response(200, NODE, b'[{"status": 200, "value": "dg=="}, {"status": 404}]')
+    assert play(client(database=1).get_many(["a", "b"]), rows) == ({"a": b"v"}, ["POST /batch?database=1"])
+
+
+@pytest.mark.parametrize("before", [[], [LOST]], ids=["at once", "after an unknown outcome"])
+def test_keys_go_alone_for_a_while_after_a_node_has_refused_the_database_of_a_batch(monkeypatch, before):
+    cache, batch, alone = client(database=1), "POST /batch?database=1", "DELETE /kv/a?database=1"
+    monkeypatch.setattr("zephyr.client.operations.monotonic_s", lambda: 0)
+    sent = play(cache.delete_many(["a"]), *before, UNKNOWN_PARAMETER, DONE)[1]
+    assert sent == [batch] * (len(before) + 1) + [alone]
+    assert play(cache.delete_many(["a"]), DONE)[1] == [alone]
+    monkeypatch.setattr("zephyr.client.operations.monotonic_s", lambda: LACKING_S)
+    assert play(cache.delete_many(["a"]), Response(200, NODE, b'[{"status": 204}]'))[1] == [batch]
+
+
+def test_another_bad_parameter_of_a_batch_is_an_error():
+    refusal = Response(400, NODE, b'{"type": "urn:zephyr:problem:bad-parameter", "detail": "w: 9 is too high"}')
+    with pytest.raises(RejectedError):
+        play(client(database=1).delete_many(["a"], w=9), refusal)

@@ -2,12 +2,14 @@
 
 from tests.support.membership.fake_sources import SETTINGS, Etcd, Gossip, at, ring
 from tests.support.membership.proposers import COPY, IDS, SWITCH, ProposingMember, changing
+from zephyr.config import PREFIX_BYTES_MAX
 from zephyr.etcd.lease import confirmed_for_s
 from zephyr.membership.admin_commands import PendingAdminCommands
 from zephyr.membership.turns import RETRY_S
+from zephyr.protocol.keys import ALL_DATABASES, DATABASES
 from zephyr.protocol.limits import FLUSHES_MAX
-from zephyr.protocol.model import Failure, FlushRequest, Outcome
-from zephyr.ring.record import AdminCommands, RingRecord
+from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Outcome
+from zephyr.ring.record import AdminCommands, RingRecord, decode_record
 
 
 def test_a_drain_command_changes_the_record_and_not_the_ring():
@@ -218,3 +220,25 @@ def test_the_flush_of_a_database_stays_out_of_a_record_of_version_1():
     admin_commands.flush(1, FlushRequest(b"", b"v" * 16, timeout_s=20, database=3), at(0))
     assert admin_commands.next_record(ring(*IDS), at(0)) is None
     assert admin_commands.next_record(ring(*IDS).upgrade("n1", 2), at(1)).admin_commands.flushes[0].database == 3
+
+
+def test_a_prefix_of_another_database_stays_out_of_a_record_of_version_8():
+    admin_commands = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress)
+    admin_commands.flush(1, FlushRequest(b"a", b"v" * 16, timeout_s=20, database=3), at(0))
+    assert admin_commands.next_record(ring(*IDS).upgrade("n1", 8), at(0)) is None
+    assert admin_commands.next_record(ring(*IDS).upgrade("n1", 9), at(1)).admin_commands.flushes[0].database == 3
+
+
+def test_all_databases_share_the_limit_of_prefixes_and_each_can_still_be_flushed_whole():
+    pending, ends_ms = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress), at(100).unix_ms
+    marks = [FlushMark(b"", b"0" * 16, ends_ms, ALL_DATABASES)]
+    marks += [FlushMark(b"", b"1" * 16, ends_ms, database) for database in range(DATABASES)]
+    marks += [
+        FlushMark(bytes([128 + n]) * PREFIX_BYTES_MAX, b"2" * 16, ends_ms, 14 + n % 2) for n in range(FLUSHES_MAX)
+    ]
+    record = ring(*IDS).upgrade("n1", 9).amend("n1", "", AdminCommands(flushes=tuple(sorted(marks))))
+    full = decode_record(record.text).admin_commands
+    assert sorted(full.flushes) == sorted(marks)
+    assert not any(pending.has_room_for(b"b", full, at(0), database) for database in (0, 1, 15))
+    assert [pending.has_room_for(b"\x80", full, at(0), database) for database in (14, 15)] == [True, False]
+    assert all(pending.has_room_for(b"", full, at(0), database) for database in (ALL_DATABASES, *range(DATABASES)))

@@ -48,9 +48,9 @@ NOT_A_NODE = "the response does not come from a ZephyrCache node; check --url"
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-def parse_urls(_context: click.Context, parameter: click.Parameter, text: str) -> list[str]:
+def parse_urls(context: click.Context, parameter: click.Parameter, text: str) -> list[str]:
     """Parse an option that lists nodes."""
-    return urls_of(text, parameter.opts[0])
+    return urls_of(text, parameter.opts[0], context.params.get("database"))
 
 
 def duration_s(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:

@@ -25,6 +25,7 @@ from zephyr.cli.output import (
     print_warnings,
 )
 from zephyr.cli.urls import urls_of
+from zephyr.client.urls import parse_url, split_urls
 from zephyr.system.clock import monotonic_s
 from zephyr.text.readers import unquoted
 
@@ -54,6 +55,8 @@ def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) 
     option = parameter.opts[0]
     try:
         others, redis_urls = split_sides(text)
+        if any(parse_url(url).databases for url in split_urls(others)):
+            raise ValueError("a node's URL cannot select a database, because all are copied; remove its query")  # noqa: TRY301
     except ValueError as error:
         raise CliError(f"{option}: {error}", EXIT_USAGE) from None
     return _Urls(option, urls_of(others, option) if others or not redis_urls else [], redis_urls)

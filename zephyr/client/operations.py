@@ -119,6 +119,7 @@ class Operations:
         deadline = _duration(timeout * DEADLINE_SHARE) if timeout < TIMEOUT_S else None
         self._parameters = _present({"timeout": deadline, "database": database or None})
         self._report = _NewerParameter()
+        self._batch_database = _NewerParameter()
         self._ca, self._is_shuffled = ca, shuffle
         self.tls: SSLContext | None = None
         self._credentials = _present({"Authorization": bearer(token) or None})
@@ -161,6 +162,8 @@ class Operations:
         return self.tls
 
     def _nodes_at(self, urls: list[Url]) -> Router:
+        for url in urls:
+            url.check_database(self._database, "the option `database`")
         if self.tls is None and any(url.scheme == "https" for url in urls):
             self.tls = tls_context(self._ca)
         return Router(urls, self._credentials, is_shuffled=self._is_shuffled)
@@ -372,15 +375,22 @@ class Operations:
         self, batch: Mapping[AnyKey, str], *, is_write: bool, **quorums: Quorum
     ) -> Steps[Iterable[tuple[AnyKey, Any]]]:
         body = f"[{','.join(batch.values())}]".encode()
-        if self._database or len(body) > 2 * BATCH_BYTES_MAX:  # Batches have only database 0, and no huge value.
-            return [(key, {"status": 413}) for key in batch]
+        each_alone = ((key, {"status": 413}) for key in batch)
+        if len(body) > 2 * BATCH_BYTES_MAX or not self._batch_database.is_worth_trying:
+            return each_alone
         target, headers = self._target("/batch", **quorums), {"Content-Type": "application/json"}
         read = None if is_write else KeyRead(None, quorums["r"])
         request = Request("POST", target, body, headers, self.timeout_s, is_write, read=read)
         steps = self._send(request, keys=map(to_bytes, batch))
         if self.near is not None and read is not None and read.quorum is None:
             steps = self.near.reading_batch(list(map(to_bytes, batch)), steps)
-        return zip(batch, checked((yield from steps)).json(), strict=True)
+        try:
+            return zip(batch, checked((yield from steps)).json(), strict=True)
+        except ClientError as error:  # It is an unknown outcome if an older node has refused a second attempt.
+            if not (self._database and error.status == 400 and "database" in str(error)):
+                raise
+        self._batch_database.note_refusal()
+        return each_alone
 
     def scan_page(self, prefix: Key = "", cursor: str | None = None) -> Steps[tuple[list[bytes], str | None]]:
         """Return one page of keys, which may be empty, and the cursor of the next page, or None at the end."""

@@ -7,7 +7,7 @@ import re
 from binascii import b2a_base64
 from collections.abc import Iterable
 from typing import NamedTuple
-from urllib.parse import quote, unquote_to_bytes, urlsplit
+from urllib.parse import parse_qsl, quote, unquote_to_bytes, urlsplit
 
 from zephyr.text.address_settings import ADDRESSES_MAX, DEFAULT_PORTS, LOOPBACK, bounded_addresses, split_addresses
 from zephyr.text.readers import VALUE_CHARACTERS_MAX, advice_of, format_address, parse_typed_address, unquoted
@@ -29,6 +29,16 @@ class Url(NamedTuple):
     """The path in front of the API, behind a proxy."""
     authorization: str
     """The header for the URL's own name and password, or an empty string."""
+    databases: tuple[str, ...] = ()
+    """What the query gives as `database` or `db`. It selects nothing."""
+
+    def check_database(self, database: int, option: str) -> None:
+        """Raise ValueError if the URL names another database than the one in use, which `option` selects."""
+        if any(named.strip().lstrip("0") != str(database).lstrip("0") for named in self.databases):
+            raise ValueError(
+                f"the query of {self!r} names a database, but database {database} would be used: "
+                f"a URL selects none, so set {option}"
+            )
 
     @property
     def authority(self) -> str:
@@ -81,7 +91,8 @@ def parse_url(text: str) -> Url:
     if parts.username is not None:
         pair = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
         authorization = f"Basic {b2a_base64(pair, newline=False).decode()}"
-    return Url(parts.scheme, host, port, quote(parts.path.rstrip("/"), safe="/%:+,;="), authorization)
+    databases = tuple(value for name, value in parse_qsl(parts.query) if name.lower() in ("database", "db"))
+    return Url(parts.scheme, host, port, quote(parts.path.rstrip("/"), safe="/%:+,;="), authorization, databases)
 
 
 def split_urls(text: str, *, try_port_80: bool = False) -> list[str]:

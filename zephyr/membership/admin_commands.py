@@ -106,9 +106,9 @@ class PendingAdminCommands:
             now.monotonic_s + request.timeout_s,
         )
 
-    def has_room_for(self, prefix: bytes, admin_commands: AdminCommands, now: Instant) -> bool:
+    def has_room_for(self, prefix: bytes, admin_commands: AdminCommands, now: Instant, database: int = 0) -> bool:
         """Return whether the record has room for one more flush mark. It always has for a whole database."""
-        following = admin_commands.with_flush(FlushMark(prefix, b"\xff", 0), now.unix_ms)
+        following = admin_commands.with_flush(FlushMark(prefix, b"\xff", 0, database), now.unix_ms)
         return following.fits and (
             not prefix or sum(bool(item.mark.prefix) for item in self._flushes.values()) < FLUSHES_MAX
         )

@@ -511,13 +511,13 @@ class Reconciler:
         wait = self.announced_wait
         return self.objection() or (str(wait) if wait is not None and wait.is_blocking else "")
 
-    def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
+    def flush_objection(self, prefix: bytes, now: Instant, database: int = 0) -> Outcome | None:
         """Return the reason why a flush cannot start at this node; None if it can."""
         if self.record is None or not self.record.places:
             return Outcome(Failure.UNAVAILABLE, self.no_ring_detail())
         if objection := self._command_objection():
             return Outcome(Failure.UNAVAILABLE, objection)
-        if not self.proposer.admin_commands.has_room_for(prefix, self.record.admin_commands, now):
+        if not self.proposer.admin_commands.has_room_for(prefix, self.record.admin_commands, now, database):
             first_end_ms = min((mark.ends_unix_ms for mark in self.record.admin_commands.flushes), default=now.unix_ms)
             detail = (
                 f"{FLUSHES_MAX} prefixes were flushed recently: flush a shorter one that covers some, delete the keys"

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from zephyr.membership.reconciler import Reconciler
 from zephyr.protocol.events import CompleteRequest, Effect
-from zephyr.protocol.keys import ALL_DATABASES
+from zephyr.protocol.keys import ALL_DATABASES, ORDINARY_DATABASES
 from zephyr.protocol.limits import FLUSHES_IN_FLIGHT_MAX
 from zephyr.protocol.model import Failure, FlushRequest, Instant, Outcome
 from zephyr.replication.flush_versions import FlushVersions
@@ -31,17 +31,17 @@ class FlushRequests:
         self._proposer = reconciler.proposer
         self._database_refusal = database_refusal
 
-    def objection(self, prefix: bytes, now: Instant) -> Outcome | None:
+    def objection(self, prefix: bytes, now: Instant, database: int) -> Outcome | None:
         """Return the failure if keys cannot be removed by prefix from here. None if they can."""
         if len(self._versions) + self._proposer.admin_commands.flush_count >= FLUSHES_IN_FLIGHT_MAX:
             return Outcome(Failure.OVERLOADED, f"{FLUSHES_IN_FLIGHT_MAX} flushes are under way at this node")
-        return self._reconciler.flush_objection(prefix, now)
+        return self._reconciler.flush_objection(prefix, now, database)
 
     def begin(self, request: FlushRequest, now: Instant) -> Outcome | int:
         """Start a flush. Return its refusal, or the id in the `CompleteRequest` that follows."""
-        if objection := self.objection(request.prefix, now):
+        if objection := self.objection(request.prefix, now, request.database):
             return objection
-        assert not (request.database and request.prefix), "only database 0 is flushed by prefix"
+        assert not request.prefix or 0 <= request.database < ORDINARY_DATABASES, "a prefix needs an ordinary database"
         if refusal := self._database_refusal(request.database):
             if request.database != ALL_DATABASES:
                 return refusal
@@ -56,7 +56,7 @@ class FlushRequests:
         """Pass the flushes that have their final version on to the ring record."""
         final, effects = self._versions.poll(now)
         for request_id, request in final.items():
-            objection = self._reconciler.flush_objection(request.prefix, now)
+            objection = self._reconciler.flush_objection(request.prefix, now, request.database)
             if objection is not None:
                 effects.append(CompleteRequest(request_id, objection))
             else:

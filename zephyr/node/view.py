@@ -207,9 +207,9 @@ class NodeView:
         """Return why this node cannot propose a full stop. Empty if it can."""
         return self._node.stop_objection(force=force)
 
-    def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
+    def flush_objection(self, prefix: bytes, now: Instant, database: int = 0) -> Outcome | None:
         """Return the failure if keys cannot be removed by prefix from here. None if they can."""
-        return self._node.flush_objection(prefix, now)
+        return self._node.flush_objection(prefix, now, database)
 
     # --- the store and the state file -----------------------------------------------------------------
 

@@ -126,3 +126,5 @@ ATOMIC_DATABASES: Final = 9
 """Databases 16 to 31, in which the keys with one hash tag share a record."""
 REPORTED_DELETIONS: Final = 9
 """An update that deletes may name a content type that counts as no value."""
+DATABASE_PREFIXES: Final = 9
+"""A flush mark may have both a prefix and a database other than 0."""

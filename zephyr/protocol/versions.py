@@ -41,6 +41,11 @@ def database_version(database: int) -> int:
     return features.ATOMIC_DATABASES if is_atomic(database) else features.DATABASES if database else 1
 
 
+def flush_version(database: int, prefix: bytes) -> int:
+    """Return the first cluster version that has such a flush mark."""
+    return max(database_version(database), features.DATABASE_PREFIXES if database and prefix else 1)
+
+
 def release_of(member: Member) -> str:
     """Return the release that a member runs; empty if it is not known yet. Release 0.1.0 announces none."""
     return member.extension("release") or ("0.1.0" if member.version_max < features.GROWING_MESSAGES else "")

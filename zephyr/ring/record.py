@@ -68,7 +68,7 @@ from zephyr.protocol.limits import (
 )
 from zephyr.protocol.member import EPOCH_MAX, Count, Id, Weight, Zone
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
-from zephyr.protocol.versions import database_version
+from zephyr.protocol.versions import flush_version
 from zephyr.ring.absence import Absence
 from zephyr.ring.empty_start import EmptyStart
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
@@ -148,8 +148,10 @@ class AdminCommands(NamedTuple):
 
     @property
     def fits(self) -> bool:
-        """Whether a record has room for the flush marks."""
-        return sum(not mark.database for mark in self.flushes) <= FLUSHES_MAX and len(self.flushes) <= FLUSH_MARKS_MAX
+        """Whether a record has room for the flush marks. Older releases count the whole of database 0 as a prefix."""
+        with_prefix = sum(bool(mark.prefix) for mark in self.flushes)
+        of_database_0 = sum(not mark.database for mark in self.flushes)
+        return max(with_prefix, of_database_0) <= FLUSHES_MAX and len(self.flushes) <= FLUSH_MARKS_MAX
 
     def has_flushed(self, mark: FlushMark) -> bool:
         """Return whether the existing marks remove everything that this one would."""
@@ -311,7 +313,7 @@ class RingRecord:
 
     def can_hold(self, mark: FlushMark) -> bool:
         """Return whether the cluster version has such flush marks. Release 0.1 would apply any to database 0."""
-        return self.cluster_version >= database_version(mark.database)
+        return self.cluster_version >= flush_version(mark.database, mark.prefix)
 
     def amend(self, by: NodeId, why: str, admin_commands: AdminCommands) -> RingRecord:
         """Return the record of the same ring and step with other admin commands."""

@@ -24,7 +24,7 @@ from zephyr.api.http.response import HttpResponse
 from zephyr.api.http.responses import ResponseBuilder, entity_tag
 from zephyr.api.http.targets import RequestTarget, key_text, parse_key
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol.keys import key_name
+from zephyr.protocol.keys import in_database, key_name
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX
 from zephyr.protocol.model import Outcome, ReadRequest, Request, WriteRequest
 from zephyr.store.compression import DamagedValueError
@@ -138,7 +138,8 @@ class JsonBatch:
         name = _word("op", item.get("op"), FIELDS, _SYNONYMS)
         if unknown := item.keys() - FIELDS[name]:
             raise RefusedError(BAD_OPERATION, f"{name} takes no {shown(min(unknown))}")
-        key = parse_key(_encoded("key", _literal(item.get("key"))), prefix=b"")  # Encoded as in a path.
+        encoded = _encoded("key", _literal(item.get("key")))  # It is percent-encoded, as in a path.
+        key = in_database(self._options.database, parse_key(encoded, prefix=b""))
         if name == "get":
             return ReadRequest(key, self._options.r)
         write = WriteRequest(key, None, quorum=self._options.w, is_sloppy=self._options.sloppy)

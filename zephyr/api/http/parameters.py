@@ -22,7 +22,7 @@ PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
     "POST": ("ttl", "w", "sloppy", "timeout", "incr", "database"),
     "DELETE": ("w", "sloppy", "timeout", "database", "report"),
     "PATCH": ("ttl", "w", "timeout", "database"),
-    "/batch": ("r", "w", "sloppy", "timeout"),
+    "/batch": ("r", "w", "sloppy", "timeout", "database"),
     "/scan": ("prefix", "limit", "cursor", "database", "timeout"),
     "/changes": ("prefix", "database"),
     "/kv/": ("prefix", "timeout", "database"),
