@@ -50,6 +50,7 @@ from bench import (
     size,
     store,
     strain,
+    switch,
     turns,
     workers,
 )  # fmt: skip
@@ -65,8 +66,8 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, groups, turns, http, commits, replication, size, growth, failover, others, overload, ring,
-        store, cached, client, near, hits, workers, memory, compression, eviction, detection, idle, members, felt,
-        strain, quiet,
+        store, cached, client, near, hits, switch, workers, memory, compression, eviction, detection, idle, members,
+        felt, strain, quiet,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
