@@ -20,7 +20,7 @@ PACKAGES = "from importlib.metadata import distributions; print(*sorted(item.nam
 BLOCKING = """
 import pkgutil, importlib, zephyr_client
 for module in pkgutil.walk_packages(zephyr_client.__path__, "zephyr_client."):
-    if module.name not in ("zephyr_client.asynchronous", "zephyr_client.django"):
+    if module.name not in ("zephyr_client.asynchronous", "zephyr_client.django", "zephyr_client.otel"):
         importlib.import_module(module.name)
 with zephyr_client.Client(sys.argv[1], timeout=60) as cache:
     cache.set("lone", "v", ttl="1m")
@@ -95,6 +95,7 @@ def test_the_wheel_is_pure_has_no_dependency_and_shares_no_file_with_the_server(
     assert metadata.get_all("Requires-Dist") == [
         'aiohttp>=3.12; extra == "aiohttp"',
         'msgspec>=0.19; extra == "msgspec"',
+        'opentelemetry-api>=1.35; extra == "otel"',
         'pydantic>=2.11; extra == "pydantic"',
     ]
     with tarfile.open(next(wheel.parent.glob("*.tar.gz"))) as archive:

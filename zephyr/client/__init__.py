@@ -10,6 +10,7 @@ Start with `operations` and `failover`. They are written once, in sans-I/O style
 need. `Client` performs that I/O with plain sockets and `AsyncClient` with aiohttp. Each is imported on first use, so a
 script does not pay for the other. `get_or_set` is in `_fills`, the decorator `cached` in `_cached`, and their circuit
 breaker in `_outage`. The near cache begins in `_near`, which is imported only for a client that asks for it.
+`_hooks` has the hook and the counters, and `otel` the hook that makes spans.
 """
 
 from importlib import import_module
@@ -26,11 +27,12 @@ from zephyr.client.errors import (
     UnavailableError,
     UnreachableError,
 )
-from zephyr.client.messages import Entry, Miss, Response, Stats
+from zephyr.client.messages import Call, Entry, Miss, Response, Stats
 
 __all__ = [
     "AccessDeniedError",
     "AsyncClient",
+    "Call",
     "Client",
     "ClientError",
     "ConditionFailedError",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import functools
 import inspect
 import json
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from zephyr.client._argument_types import ArgumentTypes
 from zephyr.client._definitions import FirstArgument, signature_of
+from zephyr.client._hooks import Observer, with_near_hits
 from zephyr.client._keys import call_key, function_name, shortened
 from zephyr.client._policy import Policy
 from zephyr.client._records import ATOMS
@@ -141,8 +141,9 @@ class CachedOptions:
 class Decorator:
     """Wraps the cached functions of one client, and ensures that no two of them share a name."""
 
-    def __init__(self, near_cache: Callable[[], NearCache], *, is_async: bool) -> None:
+    def __init__(self, near_cache: Callable[[], NearCache], observer: Observer, *, is_async: bool) -> None:
         self._near_cache = near_cache
+        self._observer = observer
         self._is_async = is_async
         self._functions: dict[str, tuple[Callable[..., object], object]] = {}
         """Name -> the function, and the `_run_of` its module."""
@@ -168,7 +169,7 @@ class Decorator:
 
         call: Callable[..., Any] = awaitable if self._is_async else blocking
         if options.near is not False:
-            find = self._near_calls(name, keys, options, policy).find
+            find = self._observer.reporting(name, self._near_calls(name, keys, options, policy).find)
             call = (_near_awaitable if self._is_async else _near_blocking)(find, function, get_or_set, policy, stats)
 
         def delete_each(named: list[bytes]) -> None:
@@ -184,8 +185,9 @@ class Decorator:
         vars(cached).update(
             key=keys.named,
             invalidate=lambda *args, **kwargs: remove(keys.to_invalidate(args, kwargs)),
-            stats=lambda: _with_near_hits(dataclasses.replace(stats)),
+            stats=lambda: with_near_hits(stats),
         )
+        self._observer.include(cached, stats)
         return cached
 
     def _check(self, function: object) -> None:
@@ -235,12 +237,6 @@ def _near_awaitable(
         return make()
 
     return awaitable
-
-
-def _with_near_hits(stats: Stats) -> Stats:
-    """Add the near hits to the hits. Counting them twice would slow each of them down."""
-    stats.hits += stats.near_hits
-    return stats
 
 
 class _Keys:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import pkgutil
 import ssl
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Callable, Hashable, Mapping
+from typing import Any, cast
 
 from zephyr.client.blocking import Client
 
@@ -23,6 +24,7 @@ OPTIONS: dict[str, tuple[tuple[type, ...], str]] = {
     "database": _COUNT,
     "near": ((bool,), "True or False, for all keys of the alias"),
     "near_bytes": _COUNT,
+    "hook": ((str, cast("type", Callable), type(None)), "a hook, or the dotted path of one"),
 }
 """The types of each option, and how an error describes them."""
 
@@ -38,12 +40,25 @@ def shared_client(location: object, options: object, prefix: bytes) -> Client:
     urls, arguments = _urls(location), _checked(options)
     if arguments.pop("near", False):
         arguments["near"] = (prefix,)
-    settings = urls, frozenset(arguments.items())
+    hook = arguments.pop("hook", None)
+    settings = urls, frozenset(arguments.items()), hook if isinstance(hook, Hashable) else id(hook)
     if client := _clients.get(settings):
         return client
     for oldest in list(_clients)[: 1 - CLIENTS_MAX]:
         _clients.pop(oldest, None)
-    return _clients.setdefault(settings, Client(urls, **arguments))
+    return _clients.setdefault(settings, Client(urls, hook=_imported(hook), **arguments))
+
+
+def _imported(hook: Any) -> Any:
+    if not isinstance(hook, str):
+        return hook
+    try:
+        found = pkgutil.resolve_name(hook)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise ValueError(f"the hook {hook} cannot be imported: {error}") from None
+    if not callable(found):
+        raise ValueError(f"the hook {hook} cannot be called")  # noqa: TRY004  # like all bad settings
+    return found
 
 
 def _urls(location: object) -> tuple[str, ...] | None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 from zephyr.client._async_race import AsyncRace, AsyncRaces
 from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
+from zephyr.client._hooks import Hook, Observer, Scope, keys_reader
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._loops import PerLoop
 from zephyr.client._near.process import Computation
@@ -24,8 +25,8 @@ from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.locks import SLEEP_S, AsyncLock
-from zephyr.client.messages import Response, Stats
-from zephyr.client.operations import Key, Operations, Options, Quorum, Ttl
+from zephyr.client.messages import Entry, Miss, Response, Stats
+from zephyr.client.operations import AnyKey, Key, Operations, Options, Quorum, Ttl, several
 from zephyr.client.urls import Url
 from zephyr.text.readers import format_address
 
@@ -91,9 +92,15 @@ def _begin(work: Coroutine[Any, Any, Result], tasks: set[asyncio.Task[Any]]) -> 
 def _awaitable(
     operation: Callable[Concatenate[Operations, Arguments], Steps[Result]],
 ) -> Callable[Concatenate[AsyncClient, Arguments], Coroutine[Any, Any, Result]]:
+    read_keys = keys_reader(operation)
+
     @functools.wraps(operation)
     async def method(self: AsyncClient, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-        return await self._drivers.current().run(operation(self._operations, *args, **kwargs))
+        if self._observer.hook is None:
+            return await self._drivers.current().run(operation(self._operations, *args, **kwargs))
+        keys, steps_of = read_keys(args, kwargs)
+        with self._observer.scope(operation.__name__, keys) as scope:
+            return await self._drivers.current().run(scope.carry(steps_of(self._operations)))
 
     return method
 
@@ -106,12 +113,14 @@ class AsyncClient:
         urls: str | Iterable[str] | None = None,
         *,
         session: aiohttp.ClientSession | None = None,
+        hook: Hook | None = None,
         **options: Unpack[Options],
     ) -> None:
         """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections and the loop, and stays open."""
         self._operations = Operations(urls, stream_session=session, **options)
         self._outages = Outages(self._operations)
-        self._decorator = Decorator(self._operations.near_cache, is_async=True)
+        self._observer = Observer(hook, options.get("database", 0))
+        self._decorator = Decorator(self._operations.near_cache, self._observer, is_async=True)
         has_tls = session is None or names_authorities(options.get("ca"))
         make = functools.partial(_LoopDriver, self._outages, Lookups(), session, has_tls=has_tls)
         self._drivers = PerLoop(make) if session is None else _OnOneLoop(make(), session)
@@ -120,17 +129,38 @@ class AsyncClient:
         """Return a value, or None if the key is missing."""
         near = self._operations.near
         if near is not None and r is None and (copy := near.find_key(key)) is not None:
-            return copy.body
-        return await self._drivers.current().run(self._operations.get(key, r=r))
+            observer, body = self._observer, copy.body
+            if observer.hook is not None:  # Without one, this call would cost a near hit too much.
+                observer.report_copies("get", [key], int(body is not None))
+            elif body is None:
+                observer.own.misses += 1
+            else:
+                observer.own.near_hits += 1
+            return body
+        with self._observer.scope("get", (key,)) as scope:
+            return scope.count(await self._drivers.current().run(scope.carry(self._operations.get(key, r=r))))
 
-    get_entry = _awaitable(Operations.get_entry)
-    lookup = _awaitable(Operations.lookup)
+    async def get_entry(self, key: Key, *, r: Quorum = None) -> Entry | None:
+        """Return a value with its ETag, content type and TTL, or None if the key is missing."""
+        with self._observer.scope("get_entry", (key,)) as scope:
+            return scope.count(await self._drivers.current().run(scope.carry(self._operations.get_entry(key, r=r))))
+
+    async def lookup(self, key: Key, *, r: Quorum = None) -> Entry | Miss:
+        """Return a value with its metadata, or why the key has none."""
+        with self._observer.scope("lookup", (key,)) as scope:
+            return scope.count(await self._drivers.current().run(scope.carry(self._operations.lookup(key, r=r))))
+
+    async def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> dict[AnyKey, bytes]:
+        """Return the values of those keys that exist."""
+        keys = tuple(several(keys))
+        with self._observer.scope("get_many", keys) as scope:
+            return await self._drivers.current().run(scope.carry(self._operations.get_and_count(scope.stats, keys, r)))
+
     set = _awaitable(Operations.set)
     add = _awaitable(Operations.add)
     delete = _awaitable(Operations.delete)
     incr = _awaitable(Operations.incr)
     expire = _awaitable(Operations.expire)
-    get_many = _awaitable(Operations.get_many)
     set_many = _awaitable(Operations.set_many)
     delete_many = _awaitable(Operations.delete_many)
     scan_page = _awaitable(Operations.scan_page)
@@ -152,8 +182,12 @@ class AsyncClient:
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         near = self._operations.near
         if near is not None and (from_copy := near.find_result(key, policy)) is not None:
+            if self._observer.hook is None:
+                self._observer.own.near_hits += 1
+            else:
+                self._observer.report_copies("get_or_set", [key], 1)
             return from_copy()
-        return await self._get_or_set(key, make, policy, Stats())
+        return await self._get_or_set(key, make, policy, self._observer.own)
 
     @overload
     def cached(
@@ -229,6 +263,10 @@ class AsyncClient:
             thread_local=thread_local,
         )
 
+    def stats(self) -> Stats:
+        """Return the counts of this client's reads, of `get_or_set` and of its cached functions."""
+        return self._observer.stats()
+
     async def close(self) -> None:
         """Release the fill leases, and close the pooled connections. Closing the event loop does that too."""
         await self._drivers.close()
@@ -244,8 +282,9 @@ class AsyncClient:
         """Close the client."""
         await self.close()
 
-    def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Awaitable[Any]:
-        return self._drivers.current().get_or_set(key, make, policy, stats)
+    async def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
+        with self._observer.scope_of_fill(key, policy.function_name, stats) as scope:
+            return await self._drivers.current().get_or_set(key, make, policy, scope)
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -332,21 +371,21 @@ class _LoopDriver:
             session, self._session = self._session, None
             await session.close()
 
-    async def get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
-        fill = Fill(self._outages, key, policy, stats)
+    async def get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, scope: Scope) -> Any:
+        fill = Fill(self._outages, key, policy, scope.stats)
         writes = self._fills[fill] = []
         try:
-            if found := await self._fill(fill.find(), writes):
+            if found := await self._fill(fill.find(), writes, scope):
                 return found.result
             with Computation():  # Storing belongs to it, because a result may be a generator.
                 try:
                     result = make()
                     result = await result if inspect.isawaitable(result) else result
                 except Exception as error:
-                    if found := await self._fill(fill.fall_back(error), writes):
+                    if found := await self._fill(fill.fall_back(error), writes, scope):
                         return found.result
                     raise
-                return await self._fill(fill.store(result), writes)
+                return await self._fill(fill.store(result), writes, scope)
         except BaseException as error:
             if writes and not isinstance(error, GeneratorExit):
                 await asyncio.wait([_begin(self._release(fill, writes), self._writes)], timeout=RELEASE_WAIT_MAX_S)
@@ -356,14 +395,14 @@ class _LoopDriver:
 
     async def _release(self, fill: Fill, writes: list[asyncio.Task[Any]]) -> None:
         await asyncio.gather(*writes, return_exceptions=True)  # The fill lease may still be on its way.
-        await self._fill(fill.release(), [])
+        await self._fill(fill.release(), [], Scope(Stats()))  # It can outlast the call, so no hook sees it.
 
-    async def _fill(self, steps: FillSteps[Result], writes: list[asyncio.Task[Any]]) -> Result:
+    async def _fill(self, steps: FillSteps[Result], writes: list[asyncio.Task[Any]], scope: Scope) -> Result:
         try:
             step = next(steps)
             while True:
                 try:
-                    outcome = await self._take_step(step, writes)
+                    outcome = await self._take_step(step, writes, scope)
                 except ClientError as error:  # noqa: PERF203  # each step may fail
                     step = steps.throw(error)
                 else:
@@ -372,13 +411,13 @@ class _LoopDriver:
             result: Result = stop.value
             return result
 
-    def _take_step(self, step: Operation | Pause, writes: list[asyncio.Task[Any]]) -> Awaitable[object]:
+    def _take_step(self, step: Operation | Pause, writes: list[asyncio.Task[Any]], scope: Scope) -> Awaitable[object]:
         """Run one step of a fill. Only operations take the semaphore: waiting or computing must not hold it."""
         if isinstance(step, Pause):
             return asyncio.sleep(step.seconds)
         if not step.is_write:
-            return self.run(step.steps)
-        writes.append(_begin(self.run(step.steps), self._writes))
+            return self.run(scope.carry(step.steps))
+        writes.append(_begin(self.run(scope.carry(step.steps)), self._writes))
         return asyncio.shield(writes[-1])
 
     async def run(self, steps: Steps[Result]) -> Result:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 
 from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
 from zephyr.client._fills import Fill, FillSteps
+from zephyr.client._hooks import Hook, Observer, Scope, keys_reader
 from zephyr.client._http import Connection, Watch
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._near.process import Computation
@@ -24,8 +25,8 @@ from zephyr.client._race import AbandonedError, Leash, Race, in_thread
 from zephyr.client.errors import ClientError, UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.locks import SLEEP_S, Lock
-from zephyr.client.messages import Response, Stats
-from zephyr.client.operations import Key, Operations, Options, Quorum, Ttl
+from zephyr.client.messages import Entry, Miss, Response, Stats
+from zephyr.client.operations import AnyKey, Key, Operations, Options, Quorum, Ttl, several
 
 if sys.version_info >= (3, 11):
     from typing import Self, Unpack
@@ -38,9 +39,15 @@ Arguments = ParamSpec("Arguments")
 def _blocking(
     operation: Callable[Concatenate[Operations, Arguments], Steps[Result]],
 ) -> Callable[Concatenate[Client, Arguments], Result]:
+    read_keys = keys_reader(operation)
+
     @functools.wraps(operation)
     def method(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-        return self._run(operation(self._operations, *args, **kwargs))
+        if self._observer.hook is None:
+            return self._run(operation(self._operations, *args, **kwargs))
+        keys, steps_of = read_keys(args, kwargs)
+        with self._observer.scope(operation.__name__, keys) as scope:
+            return self._run(scope.carry(steps_of(self._operations)))
 
     return method
 
@@ -48,11 +55,14 @@ def _blocking(
 class Client:
     """A client with pooled connections and failover. Threads may share it, and it survives a fork."""
 
-    def __init__(self, urls: str | Iterable[str] | None = None, **options: Unpack[Options]) -> None:
+    def __init__(
+        self, urls: str | Iterable[str] | None = None, *, hook: Hook | None = None, **options: Unpack[Options]
+    ) -> None:
         """`urls` defaults to `ZEPHYR_URL`. Connections are opened on demand."""
         self._operations = Operations(urls, **options)
         self._outages = Outages(self._operations)
-        self._decorator = Decorator(self._operations.near_cache, is_async=False)
+        self._observer = Observer(hook, options.get("database", 0))
+        self._decorator = Decorator(self._operations.near_cache, self._observer, is_async=False)
         self._lookups = Lookups()
         self._pool = Pool()
         self._background = Leash()
@@ -62,17 +72,38 @@ class Client:
         """Return a value, or None if the key is missing."""
         near = self._operations.near
         if near is not None and r is None and (copy := near.find_key(key)) is not None:
-            return copy.body
-        return self._run(self._operations.get(key, r=r))
+            observer, body = self._observer, copy.body
+            if observer.hook is not None:  # Without one, this call would cost a near hit too much.
+                observer.report_copies("get", [key], int(body is not None))
+            elif body is None:
+                observer.own.misses += 1
+            else:
+                observer.own.near_hits += 1
+            return body
+        with self._observer.scope("get", (key,)) as scope:
+            return scope.count(self._run(scope.carry(self._operations.get(key, r=r))))
 
-    get_entry = _blocking(Operations.get_entry)
-    lookup = _blocking(Operations.lookup)
+    def get_entry(self, key: Key, *, r: Quorum = None) -> Entry | None:
+        """Return a value with its ETag, content type and TTL, or None if the key is missing."""
+        with self._observer.scope("get_entry", (key,)) as scope:
+            return scope.count(self._run(scope.carry(self._operations.get_entry(key, r=r))))
+
+    def lookup(self, key: Key, *, r: Quorum = None) -> Entry | Miss:
+        """Return a value with its metadata, or why the key has none."""
+        with self._observer.scope("lookup", (key,)) as scope:
+            return scope.count(self._run(scope.carry(self._operations.lookup(key, r=r))))
+
+    def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> dict[AnyKey, bytes]:
+        """Return the values of those keys that exist."""
+        keys = tuple(several(keys))
+        with self._observer.scope("get_many", keys) as scope:
+            return self._run(scope.carry(self._operations.get_and_count(scope.stats, keys, r)))
+
     set = _blocking(Operations.set)
     add = _blocking(Operations.add)
     delete = _blocking(Operations.delete)
     incr = _blocking(Operations.incr)
     expire = _blocking(Operations.expire)
-    get_many = _blocking(Operations.get_many)
     set_many = _blocking(Operations.set_many)
     delete_many = _blocking(Operations.delete_many)
     scan_page = _blocking(Operations.scan_page)
@@ -95,8 +126,12 @@ class Client:
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         near = self._operations.near
         if near is not None and (from_copy := near.find_result(key, policy)) is not None:
+            if self._observer.hook is None:
+                self._observer.own.near_hits += 1
+            else:
+                self._observer.report_copies("get_or_set", [key], 1)
             return from_copy()
-        return self._get_or_set(key, make, policy, Stats())
+        return self._get_or_set(key, make, policy, self._observer.own)
 
     @overload
     def cached(self, function: Callable[Arguments, Result], /) -> CachedFunction[Arguments, Result, None]: ...
@@ -166,6 +201,10 @@ class Client:
             thread_local=thread_local,
         )
 
+    def stats(self) -> Stats:
+        """Return the counts of this client's reads, of `get_or_set` and of its cached functions."""
+        return self._observer.stats()
+
     def close(self) -> None:
         """Close the pooled connections, and end the work in the background."""
         self._background.is_cut, self._background = True, Leash()
@@ -183,28 +222,31 @@ class Client:
         self.close()
 
     def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
-        fill = Fill(self._outages, key, policy, stats)
+        with self._observer.scope_of_fill(key, policy.function_name, stats) as scope:
+            return self._find_or_compute(Fill(self._outages, key, policy, scope.stats), make, scope)
+
+    def _find_or_compute(self, fill: Fill, make: Callable[[], object], scope: Scope) -> Any:
         try:
-            if found := self._fill(fill.find()):
+            if found := self._fill(fill.find(), scope):
                 return found.result
             with Computation():  # Storing belongs to it, because a result may be a generator.
                 try:
                     result = make()
                 except Exception as error:
-                    if found := self._fill(fill.fall_back(error)):
+                    if found := self._fill(fill.fall_back(error), scope):
                         return found.result
                     raise
-                return self._fill(fill.store(result))
+                return self._fill(fill.store(result), scope)
         except BaseException:
-            self._fill(fill.release())
+            self._fill(fill.release(), scope)
             raise
 
-    def _fill(self, steps: FillSteps[Result]) -> Result:
+    def _fill(self, steps: FillSteps[Result], scope: Scope) -> Result:
         try:
             step = next(steps)
             while True:
                 try:
-                    outcome = self._perform(step) if isinstance(step, Pause) else self._run(step.steps)
+                    outcome = self._perform(step) if isinstance(step, Pause) else self._run(scope.carry(step.steps))
                 except ClientError as error:  # noqa: PERF203  # each step may fail
                     step = steps.throw(error)
                 else:

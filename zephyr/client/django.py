@@ -32,6 +32,7 @@ from zephyr.client._near.process import Computation
 from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
 from zephyr.client.errors import ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.locks import SLEEP_S, Lock
+from zephyr.client.messages import Stats
 from zephyr.client.operations import BATCH_OPERATIONS_MAX
 
 __all__ = ["ZephyrCache"]
@@ -87,6 +88,10 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
             return None
         seconds = float(timeout)
         return min(max(seconds, DURATION_MIN_S), DURATION_MAX_S) if seconds > 0 else 0
+
+    def stats(self) -> Stats:
+        """Return the counts of this process. Aliases that share a client share them too."""
+        return self._client.stats()
 
     # --- reading ------------------------------------------------------------------------------------
 
@@ -268,7 +273,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     async def aget_many(self, keys: Iterable[str], version: Any = None) -> dict[str, Any]:
         """See `get_many`."""
-        values = self._from_copies(keys, version) if type(keys) in COLLECTIONS else None
+        values = self._from_copies(keys, version, "get_many") if type(keys) in COLLECTIONS else None
         return await sync_to_async(self.get_many)(keys, version) if values is None else values
 
     async def ahas_key(self, key: str, version: Any = None) -> bool:
@@ -289,13 +294,13 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     aincr = _in_thread("incr")
     aincr_version = _in_thread("incr_version")
 
-    def _from_copies(self, keys: Iterable[str], version: Any) -> dict[str, Any] | None:
-        if (bodies := self._copies(keys, version)) is not None:
+    def _from_copies(self, keys: Iterable[str], version: Any, operation: str = "get") -> dict[str, Any] | None:
+        if (bodies := self._copies(keys, version, operation)) is not None:
             with contextlib.suppress(SynchronousOnlyOperation):  # Unpickling has queried the database.
                 return {key: _decoded(body) for key, body in bodies.items()}
         return None
 
-    def _copies(self, keys: Iterable[str], version: Any) -> dict[str, bytes] | None:
+    def _copies(self, keys: Iterable[str], version: Any, operation: str = "get") -> dict[str, bytes] | None:
         """Return the values that exist, if the near cache knows all keys. A thread would cost far more than such a hit.
 
         The application's own key function or subclass stays in the thread, where it may find its tenant, for example.
@@ -303,12 +308,14 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         near = self._client._operations.near  # noqa: SLF001
         if near is None or self.key_func is not default_key_func or type(self) is not ZephyrCache:
             return None
-        bodies = {}
+        bodies, names = {}, {}
         for key in keys:
-            if (copy := near.find_key(self._stored_key(key, version))) is None:
+            if (copy := near.find_key(name := self._stored_key(key, version))) is None:
                 return None
+            names[key] = name
             if copy.body is not None:
                 bodies[key] = copy.body
+        self._client._observer.report_copies(operation, names.values(), len(bodies))  # noqa: SLF001
         return bodies
 
     # --- keys ---------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from zephyr.client.errors import (
@@ -47,7 +47,7 @@ class Miss(NamedTuple):
 
 @dataclass
 class Stats:
-    """The counters of a cached function in this process."""
+    """The counters of a cached function or of a client, in this process. A client also counts each key it reads."""
 
     hits: int = 0
     """Calls that got a value at once, fresh or aged."""
@@ -59,6 +59,29 @@ class Stats:
     """Results that were not stored because the cache failed or refused them, or because JSON would change them."""
     near_hits: int = 0
     """Those of the hits that the near cache has served."""
+
+
+@dataclass(eq=False)
+class Call:
+    """One operation, as a client's hook sees it. The fields from `stats` on are set when it has ended."""
+
+    operation: str
+    """The name of the client's method, or `cached` for a call of a cached function."""
+    keys: tuple[str | bytes, ...] = field(repr=False)
+    """The keys or the prefix, as the caller gave them."""
+    database: int = 0
+    function: str = ""
+    """The name of the cached function."""
+    headers: dict[str, str] = field(default_factory=dict, repr=False)
+    """What the hook puts here before the operation begins is sent with each of its requests."""
+    stats: Stats = field(default_factory=Stats)
+    """The counts of this operation alone."""
+    server: tuple[str, int] | None = None
+    """The host and port in the URL of the last request. None if nothing was sent."""
+    status: int | None = None
+    """The HTTP status of the response to that request."""
+    error: BaseException | None = field(default=None, repr=False)
+    """What the operation raises, or the failure of the cache that has left a computed result uncached."""
 
 
 class KeyRead(NamedTuple):

@@ -22,7 +22,7 @@ from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, renewed, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError
 from zephyr.client.failover import Attempts, Steps
-from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, is_miss
+from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, Stats, is_miss
 from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
 from zephyr.system.clock import monotonic_s
 from zephyr.text.readers import unquoted
@@ -329,12 +329,20 @@ class Operations:
 
     def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> Steps[dict[AnyKey, bytes]]:
         """Return the values of those keys that exist."""
-        if self.near is None or r is not None:
-            return (yield from self._read_many(_several(keys), r))
-        copies = {key: self.near.find_key(key) for key in _several(keys)}
+        return self.get_and_count(Stats(), keys, r)
+
+    def get_and_count(self, stats: Stats, keys: Iterable[AnyKey], r: Quorum) -> Steps[dict[AnyKey, bytes]]:
+        """Like `get_many`. Each key counts once: as a hit, a near hit or a miss."""
+        near = self.near if r is None else None
+        copies = {key: near.find_key(key) if near else None for key in several(keys)}
         read = yield from self._read_many([key for key, copy in copies.items() if copy is None], r)
         values = ((key, read.get(key) if copy is None else copy.body) for key, copy in copies.items())
-        return {key: value for key, value in values if value is not None}
+        found = {key: value for key, value in values if value is not None} if near else read
+        hits, near_hits, misses = len(read), len(found) - len(read), len(copies) - len(found)
+        stats.hits += hits
+        stats.near_hits += near_hits
+        stats.misses += misses
+        return found
 
     def _read_many(self, keys: Iterable[AnyKey], r: Quorum) -> Steps[dict[AnyKey, bytes]]:
         values = {}
@@ -366,7 +374,7 @@ class Operations:
 
     def delete_many(self, keys: Iterable[Key], *, w: Quorum = None) -> Steps[None]:
         """Delete several keys. This is not atomic: after any error, some of them may be deleted."""
-        for batch in _batches((key, {"op": "delete"}) for key in _several(keys)):
+        for batch in _batches((key, {"op": "delete"}) for key in several(keys)):
             for key, row in (yield from self._batch(batch, is_write=True, w=w)):
                 if row["status"] >= 400:
                     yield from self.delete(key, w=w)
@@ -531,7 +539,8 @@ def _prefixes(near: Any) -> list[bytes]:
     return list(map(to_bytes, prefixes))
 
 
-def _several(keys: Iterable[AnyKey]) -> Iterable[AnyKey]:
+def several(keys: Iterable[AnyKey]) -> Iterable[AnyKey]:
+    """Return the argument of an operation on many keys. Raises TypeError."""
     if isinstance(keys, Key):  # Each of its characters would count as a key.
         raise TypeError("give a list of keys, not one key")
     return keys

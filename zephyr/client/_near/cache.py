@@ -137,9 +137,14 @@ class NearCache:
 
         The key must begin with `prefix`, which is that of a cached function, or else with one of the client's.
         """
-        if isinstance(key, str):
-            key = key.encode() if key.isascii() else key.encode(errors="surrogateescape")  # The first is quicker.
-        if type(key) is not bytes or not key.startswith(self._key_prefixes if prefix is None else prefix):
+        if type(key) is not bytes:
+            if not isinstance(key, str):
+                return None
+            try:
+                key = key.encode()  # This is quicker without an argument.
+            except UnicodeEncodeError:
+                key = str(key).encode(errors="surrogateescape")
+        if not key.startswith(self._key_prefixes if prefix is None else prefix):
             return None
         now_s = self._monotonic_s()
         if now_s >= self._drain_at_s or self._unix_s() >= self._drain_at_unix_s:
