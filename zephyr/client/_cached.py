@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import inspect
 import json
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from zephyr.client._argument_types import ArgumentTypes
 from zephyr.client._definitions import FirstArgument, signature_of
 from zephyr.client._hooks import Observer, with_near_hits
+from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._keys import call_key, function_name, shortened
 from zephyr.client._policy import Policy
 from zephyr.client._records import ATOMS
@@ -316,8 +316,11 @@ class _Keys:
                 if position < len(filled):
                     filled.insert(position, None)
             if len(filled) > len(args):
-                with contextlib.suppress(Exception):  # No call can have had these arguments.
-                    others.append(self.of_call(tuple(filled), keywords, warns=False))
+                key_of = functools.partial(self.of_call, tuple(filled), keywords, warns=False)
+                try:
+                    others.append(key_of())
+                except Exception as error:  # noqa: BLE001  # No call can have had these arguments.
+                    raise_unless_repeated(error, key_of)
         return list(dict.fromkeys([self.of_call(args, kwargs, warns=not others), *others]))
 
 

@@ -42,6 +42,7 @@ from collections.abc import Collection, Generator
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
+from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._outage import Outages, Requests
 from zephyr.client._policy import GRACE_S, Policy, UnstorableError
 from zephyr.client._write_watch import AbandonedWriteError
@@ -339,6 +340,7 @@ class Fill:
         try:
             return Found(self._policy.decode(entry.value, entry.content_type))
         except Exception as error:  # noqa: BLE001  # each serializer has its own
+            raise_unless_repeated(error, partial(self._policy.decode, entry.value, entry.content_type))
             log.warning("the value of %.200r is unreadable, and counts as a miss: %s", self._key, type(error).__name__)
             return None
 

@@ -23,6 +23,7 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
+from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._records import ATOMS, attribute_columns, attributes_of, given_fields, is_record, names_by_alias
 
 BULK_MIN = 8
@@ -62,7 +63,8 @@ def is_lossless(old: object, new: object) -> bool:
 def _compare(old: object, new: object, leeway: _Leeway) -> bool:
     try:
         return _Comparison().keeps(old, new, leeway)
-    except Exception:  # noqa: BLE001  # from the application's classes, or RecursionError
+    except Exception as error:  # noqa: BLE001  # from the application's classes, or RecursionError
+        raise_unless_repeated(error, lambda: _Comparison().keeps(old, new, leeway))
         return False
 
 

@@ -13,6 +13,8 @@ from enum import Enum
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
+from zephyr.client._interruptions import raise_unless_repeated
+
 CLASSES_MAX = 1024
 ATOMS = frozenset({type(None), bool, int, str, bytes})
 """Immutable types whose `==` overlooks nothing."""
@@ -160,7 +162,8 @@ class Original:
     def _copy_of(self, value: object) -> object:
         try:
             return _Copier(self._drawing).copy(value)
-        except Exception:  # noqa: BLE001  # from the application's classes
+        except Exception as error:  # noqa: BLE001  # from the application's classes
+            raise_unless_repeated(error, lambda: _Copier(self._drawing).copy(value))
             return value
 
     def _drawing(self, iterator: Iterator[object]) -> Iterator[object]:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Union, get_args, get_origin
 
 from zephyr.client import _binary_json
 from zephyr.client._definitions import evaluated, globals_of, locals_of, signature_of
+from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._keys import have_one_form
 from zephyr.client._policy import UnstorableError
 from zephyr.client._records import Original, holds_iterator, is_record
@@ -81,6 +82,7 @@ class TypedJson:
         except Exception as error:
             if original.has_used_iterator:  # It may have raised this, and the result lacks its remaining items.
                 raise
+            raise_unless_repeated(error, lambda: codec.convert(original.working_copy()))
             raise UnstorableError(original.restored(), f"a validator raised {type(error).__name__}") from error
         if holds_iterator(value):
             raise TypeError(f"{self._name} returned an iterator, which storing would use up: annotate it as a list")
@@ -121,14 +123,20 @@ def _exact_text(codec: _Codec, value: object, result: object) -> str:
     """Return the first form of a converted result that reads back the same. Raises UnstorableError."""
     from zephyr.client._lossless import is_same  # noqa: PLC0415
 
+    def exact_text(encode: Callable[[Any], bytes]) -> str | None:
+        text = encode(value).decode()
+        if is_same(value, codec.decode(text)):
+            return text
+        return None
+
     reasons = []
     for encode in filter(None, (codec.encode, codec.encode_binary)):
         try:
-            text = encode(value).decode()
-            if is_same(value, codec.decode(text)):
+            if (text := exact_text(encode)) is not None:
                 return text
             reasons.append("JSON would change it: annotate its exact types, and tag similar ones in a union")
         except Exception as error:  # noqa: BLE001, PERF203  # a validator may not expect the stored form
+            raise_unless_repeated(error, partial(exact_text, encode))
             reasons.append(f"it cannot be written as JSON and read: {type(error).__name__}")
     raise UnstorableError(result if is_same(result, value) else value, reasons[0])
 
@@ -142,12 +150,17 @@ def _is_collection(kind: Any) -> bool:
 
 def _reads_back_equal(codec: _Codec, value: object) -> bool:
     """Tell whether a value fits the schema. JSON may still lose what its `==` overlooks."""
+
+    def compare() -> bool:
+        read = codec.decode(codec.encode(value))
+        return read == value or have_one_form(read, value)
+
     if holds_iterator(value):
         return False
     try:
-        read = codec.decode(codec.encode(value))
-        return read == value or have_one_form(read, value)
-    except Exception:  # noqa: BLE001  # from the application's classes
+        return compare()
+    except Exception as error:  # noqa: BLE001  # from the application's classes
+        raise_unless_repeated(error, compare)
         return False
 
 

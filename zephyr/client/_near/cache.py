@@ -27,6 +27,7 @@ from math import inf
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from zephyr.client._http import Watch
+from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._near.copies import CLOCK_JUMP_S, Copies, Copy, Reading
 from zephyr.client._near.events import Event
 from zephyr.client._near.process import COMPUTATIONS, register
@@ -167,9 +168,11 @@ class NearCache:
             return make
         if copy.body is None:
             return None
+        prepare = partial(maker_of, copy.body, copy.content_type, decoder, is_shared=is_shared)
         try:
-            make, size_bytes = maker_of(copy.body, copy.content_type, decoder, is_shared=is_shared)
-        except Exception:  # noqa: BLE001  # each serializer has its own, and the fill reports it
+            make, size_bytes = prepare()
+        except Exception as error:  # noqa: BLE001  # each serializer has its own, and the fill reports it
+            raise_unless_repeated(error, prepare)
             return None
         with self._lock():
             if (followed := self._followed) is None:

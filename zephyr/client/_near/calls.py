@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._near.cache import NearCache
 from zephyr.client._near.results import Decoder
 from zephyr.client._near.stream import PREFIX_BYTES_MAX
@@ -33,9 +34,15 @@ class NearCalls:
 
     def find(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, Callable[[], Any] | None]:
         """Return a call's key, and what makes its result if a copy may be served. Raises TypeError or ValueError."""
+        remembered = self._remembered
         try:
-            key = b"" if self._remembered is None else self._remembered(*args, **kwargs)
-        except Exception:  # noqa: BLE001  # also from an argument's `__hash__`
+            key = b"" if remembered is None else remembered(*args, **kwargs)
+        except (LookupError, TypeError):  # The arguments are not plain, or have no hash.
+            key = b""
+        except Exception as error:  # noqa: BLE001  # from an argument's `__hash__`
+            if remembered is None:
+                raise
+            raise_unless_repeated(error, functools.partial(remembered, *args, **kwargs))
             key = b""
         if not key and not (key := self._key_of(args, kwargs)).startswith(self._prefix):
             raise ValueError(f"near is {self._prefix!r}, but the key function has returned a key without that prefix")
