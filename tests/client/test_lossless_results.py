@@ -420,6 +420,51 @@ def test_a_row_whose_names_do_not_contradict_its_order_is_stored_as_before(libra
     assert today(Place, rows_of("lat", "lon")[0]) == Outcome(Place(1.5, 2.5), "[1.5,2.5]")
 
 
+def is_converted(fields, columns):
+    annotation = NamedTuple("Result", [(field, int) for field in fields.split()])  # noqa: UP014
+    row = DriverRow(tuple(columns.split()), tuple(range(len(columns.split()))))
+    return today(annotation, row).stored is not None
+
+
+@pytest.mark.parametrize(
+    ("fields", "columns"),
+    [
+        ("min_price max_price", "price__min price__max"),
+        ("min_price max_price", "min(price) max(price)"),
+        ("min_price max_price", "minPrice maxPrice"),
+        ("min_price max_price", "PRICE_MIN PRICE_MAX"),
+        ("min_price max_price", "price price__max"),
+        ("pickup_lat pickup_lon", "pickup_latitude pickup_longitude"),
+        ("start_date end_date", "date_start date_end"),
+        ("pos_x pos_y pos_z", "x_pos y_pos z_pos"),
+        ("address_line1 address_line2", "address1 address2"),
+        ("id min_price avg_price max_price", "id price__min price__avg price__max"),
+        ("id parent_id", "category_id parent_category_id"),
+        ("name author_name", "book_name author__name"),
+        ("item_count item_country", "count_of_item country_of_item"),
+    ],
+)
+def test_of_columns_that_share_words_only_the_best_order_is_converted(fields, columns):
+    orders = [" ".join(order) for order in itertools.permutations(columns.split())]
+    assert [order for order in orders if is_converted(fields, order)] == [columns]
+
+
+@pytest.mark.parametrize(
+    ("fields", "columns"),
+    [
+        ("id owner_id", "blog_post_id user_id"),
+        ("total total_tax", "total_with_tax tax"),
+        ("user_name author", "login author_user_name"),
+        ("user_count user", "user_count count"),
+        ("address1 total", "street count_1"),
+        ("q2_total q1_total", "sum_1 sum_2"),
+        ("low_price high_price", "price__min price__max"),
+    ],
+)
+def test_columns_that_fit_no_better_in_another_order_are_converted(fields, columns):
+    assert is_converted(fields, columns)
+
+
 def test_a_name_that_looks_generated_counts_if_the_named_tuple_has_it():
     class Address(NamedTuple):
         line_1: str

@@ -15,14 +15,14 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from enum import Enum, auto
-from functools import lru_cache
-from itertools import chain, product, repeat
+from itertools import chain, repeat
 from numbers import Number
 from operator import is_
 from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
+from zephyr.client._column_order import is_out_of_order
 from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._records import ATOMS, attribute_columns, attributes_of, given_fields, is_record, names_by_alias
 
@@ -34,8 +34,6 @@ _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _BINARY = (bytes, bytearray, memoryview)
 _LOCKS = (type(threading.Lock()), type(threading.RLock()))
 _BELOW_MICROSECONDS = re.compile(r"[.,]\d{6}0*[1-9]")
-_STEM_LENGTH = 3
-"""A word of at least this length may abbreviate another, as `lat` does `latitude`."""
 _MISSING = object()
 
 
@@ -224,25 +222,7 @@ def _may_become(old: Any, container: Any) -> bool:
     fields = getattr(container, "_fields", ())
     if not fields or (names := _column_names(old)) == fields:
         return True
-    return not _is_out_of_order(names, fields)
-
-
-@lru_cache(maxsize=256)
-def _is_out_of_order(names: tuple[str, ...], fields: tuple[str, ...]) -> bool:
-    """Tell whether the name of a column belongs to another field. Names that belong to none are just other labels."""
-    if len({*map(str.lower, fields)}) == len(fields):  # Some databases spell all names in capitals.
-        names, fields = tuple(map(str.lower, names)), tuple(map(str.lower, fields))
-    pairs = [*zip(names, fields, strict=False)]
-    if any(name != field and name in fields for name, field in pairs):
-        return True
-    strays = [(name, field) for name, field in pairs if not _resembles(name, field)]
-    return any(_resembles(name, field) for name, _ in strays for _, field in strays)
-
-
-def _resembles(name: str, field: str) -> bool:
-    """Tell whether two names share a word, as `user_id` and `id` do, or the beginning of one."""
-    words = (sorted(pair, key=len) for pair in product(name.split("_"), field.split("_")))
-    return any(long.startswith(short) if len(short) >= _STEM_LENGTH else short == long != "" for short, long in words)
+    return not is_out_of_order(names, fields)
 
 
 def _column_names(row: Any) -> tuple[str, ...]:
