@@ -470,6 +470,49 @@ def test_copies_and_their_decoded_forms_take_no_more_than_near_bytes(node, resul
     assert sum(item.size for item in snapshot.statistics("filename")) < 96 << 10
 
 
+class Array:
+    """Like NumPy's, it shows neither `sys.getsizeof` nor the garbage collector what it holds."""
+
+    nbytes = property(lambda self: self.facts().get("nbytes", 8))
+    base = property(lambda self: self.facts().get("base"))
+    flat = property(lambda self: self.facts().get("flat"))
+    dtype = property(lambda self: Mock(kind="O" if self.flat else "f"))
+
+    def __init__(self, **facts):
+        HIDDEN[id(self)] = facts
+
+    def facts(self):
+        return HIDDEN[id(self)]
+
+
+HIDDEN = {}
+ARRAYS = {
+    "a buffer": lambda size: Array(nbytes=size),
+    "in a dict": lambda size: {"a": [Array(nbytes=size // 2), Array(nbytes=size // 2)]},
+    "a slice": lambda size: Array(base=bytes(size)),
+    "counted once": lambda size: Array(nbytes=size, base=Array(nbytes=size, base=bytes(size))),
+    "objects": lambda size: Array(flat=[bytes(size)]),
+}
+
+
+@pytest.mark.parametrize("kind", ARRAYS)
+@pytest.mark.parametrize(("size_bytes", "fits"), [(12 << 10, True), (17 << 10, False)])
+def test_the_memory_behind_a_shared_array_counts(node, kind, size_bytes, fits):
+    serializer = Mock(dumps=str, loads=lambda _: ARRAYS[kind](size_bytes))
+    cached = node.client(near_bytes=64 << 10).cached(key=lambda: "f", near="f", shared=True, serializer=serializer)
+    function = cached(lambda: 0)
+    function(), function()
+    assert (function() is function()) == fits
+    HIDDEN.clear()
+
+
+def test_a_result_whose_nbytes_raises_is_still_shared(node):
+    serializer = Mock(dumps=str, loads=lambda _: object.__new__(Array))
+    function = node.client().cached(key=lambda: "f", near="f", shared=True, serializer=serializer)(lambda: 0)
+    function(), function()
+    assert function() is function()
+
+
 def test_what_a_shared_result_only_refers_to_is_not_counted(node, monkeypatch):
     monkeypatch.setattr(logging.getLogger(), "ballast", bytes(1 << 20), raising=False)
     function = node.client().cached(key=lambda: "f", near="f", shared=True, serializer=pickle)(lambda: Row())  # noqa: PLW0108
@@ -518,6 +561,13 @@ def test_one_failure_after_a_stream_that_worked_is_no_reason_to_warn(node, cache
         cache.get("k")
     assert [stream.is_closed for stream in node.streams] == [True, False]
     assert warnings(caplog) == []
+
+
+def test_a_node_that_hangs_after_its_first_event_is_not_taken_for_a_proxy(node, cache, caplog):
+    node.wait(2.1)
+    cache.get("k")
+    assert "node hangs" in caplog.text
+    assert "proxy" not in caplog.text
 
 
 @pytest.mark.parametrize("trouble", ["refused", "lasting", "silent", "short"])

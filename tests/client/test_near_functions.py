@@ -6,11 +6,12 @@ import dataclasses
 import inspect
 import json
 import pickle
+import warnings
 
 import pytest
 
 from tests.support.clients.near_model import ModelNode
-from zephyr.client import AsyncClient, Stats
+from zephyr.client import AsyncClient, Client, Stats
 from zephyr.client._near.calls import _remembering
 
 
@@ -99,6 +100,19 @@ def test_a_function_and_the_clients_prefixes_do_not_opt_each_other_in(node, cach
     assert not node.is_local(exact)
     assert not node.is_local(cache.get, "shop:near")
     assert not node.is_local(cache.get_or_set, "shop:near", bytes)
+
+
+def test_a_function_without_near_keeps_no_copies(cache):
+    warmed(cache.cached(key=lambda: "flags:exact")(lambda: 1))
+    assert cache._operations.near.find_key("flags:exact") is None
+
+
+def test_a_star_in_a_prefix_is_warned_of_unless_it_is_in_bytes():
+    with pytest.warns(UserWarning, match="not a pattern") as caught:
+        Client("127.0.0.1:1", near=["shop:", "flags:*"])
+    assert [warning.filename for warning in caught] == [__file__]
+    with warnings.catch_warnings(action="error"):
+        Client("127.0.0.1:1", near=[b"flags:*"])
 
 
 def test_a_function_that_is_added_later_gets_a_stream_that_covers_it(node, cache):
@@ -239,6 +253,18 @@ def test_an_aged_value_is_refreshed_although_it_has_a_copy(node, cache, is_decor
     assert node.is_local(function)
     node.run(0.75)
     assert function() == 1
+
+
+@pytest.mark.parametrize("is_decorated", [False, True])
+def test_a_long_stale_does_not_shorten_the_life_of_a_copy(node, cache, is_decorated):
+    options = {"ttl": 10, "stale": "7d", "serializer": json}
+    decorated = cache.cached(key=lambda: "flags:a", near="flags:", **options)(lambda: 0)
+    function = decorated if is_decorated else lambda: cache.get_or_set("flags:a", int, **options)
+    warmed(function)
+    node.run(9.75)
+    assert node.is_local(function)
+    node.run(0.25)
+    assert not node.is_local(function)
 
 
 # --- keys ---------------------------------------------------------------------------------------------

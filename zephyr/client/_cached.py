@@ -159,7 +159,8 @@ class Decorator:
         self._check(function)
         name = getattr(function, "__qualname__", "the function") if options.key else self._name(function)
         keys, stats, policy = _Keys(function, name, options), Stats(), options.policy
-        policy = policy.for_function(name, TypedJson(function, name) if options.is_typed else policy.serializer)
+        serializer = TypedJson(function, name) if options.is_typed else policy.serializer
+        policy = policy.for_function(name, serializer, takes_copies=options.near is not False)
 
         def blocking(*args: Any, **kwargs: Any) -> Any:
             return get_or_set(keys.of_call(args, kwargs), lambda: function(*args, **kwargs), policy, stats)

@@ -331,7 +331,8 @@ class Fill:
     # --- reading ------------------------------------------------------------------------------------
 
     def _read(self, key: Key) -> FillSteps[Entry | Miss]:
-        entry: Entry | Miss = yield Operation(self._requests.read(key), is_write=False)
+        steps = self._requests.read(key, keeps_copy=self._policy.takes_copies)
+        entry: Entry | Miss = yield Operation(steps, is_write=False)
         return entry
 
     def _decoded(self, entry: Entry | Miss) -> Found | None:

@@ -140,9 +140,9 @@ class Requests:
         self._outages, self._opens_breakers = outages, opens_breakers
         self._lost_s = 0.0
 
-    def read(self, key: Key) -> Steps[Entry | Miss]:
+    def read(self, key: Key, *, keeps_copy: bool = False) -> Steps[Entry | Miss]:
         """Return what a key holds, even if that is a fill lease."""
-        return entry_of((yield from self._send("GET", key, {})))
+        return entry_of((yield from self._send("GET", key, {}, keeps_copy=keeps_copy)))
 
     def put(self, key: Key, body: bytes, content_type: str, ttl_s: float | None, etag: str | None) -> Steps[str]:
         """Replace one version, or without `etag` a missing key. Return the new ETag."""

@@ -57,16 +57,18 @@ class Policy:
         self.stale_if_error = stale_if_error
         self.serializer = serializer
         self.function_name = ""
+        self.takes_copies = True
+        """Whether its callers look in the near cache. If not, their reads must not fill it."""
         self.value_ttl_s = None if ttl_s is None else min(ttl_s + stale_s, DURATION_MAX_S)
         self.aged_below_s = int(stale_s)
         """Nodes report whole seconds. The fraction counts as fresh, so that no value outlives `ttl` and `stale`."""
         self.lease_s = _seconds("lease", lease, DURATION_MIN_S) or LEASE_S
         self.marker_ttl_s = min(self.lease_s + GRACE_S, DURATION_MAX_S)
 
-    def for_function(self, name: str, serializer: Serializer | None) -> Policy:
+    def for_function(self, name: str, serializer: Serializer | None, *, takes_copies: bool) -> Policy:
         """Return these options for one of the functions that a decorator may be applied to."""
         policy = copy.copy(self)
-        vars(policy).update(function_name=name, serializer=serializer)
+        vars(policy).update(function_name=name, serializer=serializer, takes_copies=takes_copies)
         return policy
 
     def encode(self, result: object) -> tuple[bytes, str]:

@@ -269,13 +269,15 @@ class Operations:
         body: bytes | None = None,
         ttl: Ttl = None,
         incr: int | None = None,
+        keeps_copy: bool = False,
     ) -> Steps[Response]:
         """Send a read or an update by a deadline. An attempt has half the timeout, so that two fit.
 
         An update does not wait for a silent node, but raises AbandonedWriteError.
         """
         if method == "GET" and not headers:
-            return self._read_and_keep(key, self.timeout_s / 2, give_up_at_s)
+            timing = self.timeout_s / 2, give_up_at_s
+            return self._read_and_keep(key, *timing) if keeps_copy else self._read(key, None, *timing)
         is_write, path = method not in ("GET", "HEAD"), key_path(key)
         target = self._target(path, ttl=_duration(ttl), incr=incr) if is_write else self._target(path)
         read = None if is_write else KeyRead(to_bytes(key), None)
@@ -536,6 +538,8 @@ def _prefixes(near: Any) -> list[bytes]:
     )
     if not all(isinstance(prefix, Key) for prefix in prefixes):
         raise TypeError('near is a list of the prefixes of keys, such as ["flags:"], or [""] for all keys')
+    for prefix in prefixes:
+        _warn_of_pattern(prefix)
     return list(map(to_bytes, prefixes))
 
 

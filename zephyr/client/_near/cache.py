@@ -28,7 +28,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from zephyr.client._http import Watch
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._near.copies import CLOCK_JUMP_S, Copies, Copy, Reading
+from zephyr.client._near.copies import CLOCK_JUMP_S, CLOCK_RATE, Copies, Copy, Reading
 from zephyr.client._near.events import Event
 from zephyr.client._near.process import COMPUTATIONS, register
 from zephyr.client._near.readings import of_batch, of_key
@@ -137,6 +137,7 @@ class NearCache:
         """Return a copy that may be served now, and has more than `stale_s` of its TTL left.
 
         The key must begin with `prefix`, which is that of a cached function, or else with one of the client's.
+        Like that TTL, `stale_s` must be scaled by `CLOCK_RATE`, or its margin would be taken from the fresh time.
         """
         if type(key) is not bytes:
             if not isinstance(key, str):
@@ -157,7 +158,7 @@ class NearCache:
 
     def find_result(self, key: object, decoder: Decoder) -> Callable[[], Any] | None:
         """Return what makes the result of `get_or_set`, if a copy may be served."""
-        copy = self.find_key(key, decoder.aged_below_s)
+        copy = self.find_key(key, decoder.aged_below_s * CLOCK_RATE)
         return None if copy is None else self.maker(copy, decoder, False)
 
     def maker(self, copy: Copy, decoder: Decoder, is_shared: bool) -> Callable[[], Any] | None:  # noqa: FBT001
@@ -280,7 +281,7 @@ class NearCache:
             return "the wall clock has jumped"
         if sent_s > now_s + CLOCK_JUMP_S and sent_s > self._monotonic_s() + CLOCK_JUMP_S:
             return "an event is dated in the future"
-        return "the stream is silent or late, as behind a proxy that buffers" if now_s > sent_s + SILENCE_S else ""
+        return "the stream is silent or late, as when its node hangs" if now_s > sent_s + SILENCE_S else ""
 
     def _open(self, attempt: Leash) -> None:
         gap_s = self._system.clock_gap_s()

@@ -9,6 +9,7 @@ from typing import Any
 
 from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._near.cache import NearCache
+from zephyr.client._near.copies import CLOCK_RATE
 from zephyr.client._near.results import Decoder
 from zephyr.client._near.stream import PREFIX_BYTES_MAX
 from zephyr.client._records import ATOMS
@@ -29,6 +30,7 @@ class NearCalls:
         """`remembers`: whether a call's key depends on nothing but its arguments."""
         self._near, self._key_of, self._decoder, self._is_shared = near, key_of, decoder, is_shared
         self._prefix = prefix[:PREFIX_BYTES_MAX]  # An overlong key keeps only its beginning.
+        self._stale_s = decoder.aged_below_s * CLOCK_RATE
         self._remembered = _remembering(key_of) if remembers else None
         near.follow(self._prefix)
 
@@ -46,7 +48,7 @@ class NearCalls:
             key = b""
         if not key and not (key := self._key_of(args, kwargs)).startswith(self._prefix):
             raise ValueError(f"near is {self._prefix!r}, but the key function has returned a key without that prefix")
-        copy = self._near.find_key(key, self._decoder.aged_below_s, self._prefix)
+        copy = self._near.find_key(key, self._stale_s, self._prefix)
         return key, None if copy is None else self._near.maker(copy, self._decoder, self._is_shared)
 
 
