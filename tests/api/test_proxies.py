@@ -175,3 +175,23 @@ async def test_a_change_passes_while_its_stream_is_open(program, tmp_path):
         tag = (await client.ask("PUT", "/kv/flags", b"on")).headers["etag"]
         await stream.reader.readuntil(b'"flags":' + tag.encode())
         assert not stream.reader.at_eof()
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("program", ["nginx", "haproxy"])
+async def test_the_streams_of_300_processes_leave_room_for_requests(program, tmp_path):
+    async with wire.serving() as served, contextlib.AsyncExitStack() as stack:
+        port = await stack.enter_async_context(behind(program, parse_address(served.http.bound_address)[1], tmp_path))
+        for _ in range(300):
+            stream = await stack.enter_async_context(connected(port))
+            stream.send(b"GET /changes?prefix=flags HTTP/1.1\r\nHost: h\r\n\r\n")
+            assert b" 200 " in await asyncio.wait_for(stream.reader.readline(), DEADLINE_S)
+        client = await stack.enter_async_context(connected(port))
+        assert (await client.ask("GET", "/kv/missing")).status == 404
+
+
+def test_streams_take_at_most_half_of_the_connections_of_nginx():
+    text = (EXAMPLES / "nginx.conf").read_text()
+    names = "limit_conn streams", "worker_connections", "worker_rlimit_nofile"
+    streams, connections, files = (int(re.search(rf"{name} (\d+);", text)[1]) for name in names)
+    assert 2 * streams <= connections / 2 < files / 2
