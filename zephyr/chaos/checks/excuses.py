@@ -52,7 +52,7 @@ RequestFact: TypeAlias = Literal[
 ]  # fmt: skip
 ClusterFact: TypeAlias = Literal[
     "split brain", "evicted", "ring changes", "fault", "downtime below the skew", "cut off beyond the grace",
-    "client's clocks stopped",
+    "client's clocks stopped", "URL leads to another cluster",
 ]  # fmt: skip
 Fact: TypeAlias = LossFact | CopyFact | ForgettingFact | RequestFact | ClusterFact
 
@@ -108,6 +108,7 @@ class Excuse(enum.Enum):
 
     LOCAL_COPY = Limit("11-fresh-near-caches", ("local copy",), BOTH)
     FROZEN_CLIENT = Limit("13-fresh-copies-in-python", ("client's clocks stopped",), BOTH)
+    MOVED_CLIENT = Limit("13-fresh-copies-in-python", ("URL leads to another cluster",), BOTH)
     UNKNOWN_WRITE = Limit("after-an-unknown-outcome", ("version without its value",), MISS)
     VANISHED_WRITE = Limit("after-an-unknown-outcome", ("unknown outcome",), STALE)
     ABANDONED_BULK_WORK = Limit("a-client-that-gives-up-during-bulk-work", ("client gave up",), BOTH)
