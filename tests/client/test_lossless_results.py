@@ -421,7 +421,7 @@ def test_a_row_whose_names_do_not_contradict_its_order_is_stored_as_before(libra
 
 
 def is_converted(fields, columns):
-    annotation = NamedTuple("Result", [(field, int) for field in fields.split()])  # noqa: UP014
+    annotation = NamedTuple("Result", [(field, int) for field in fields.split()])
     row = DriverRow(tuple(columns.split()), tuple(range(len(columns.split()))))
     return today(annotation, row).stored is not None
 

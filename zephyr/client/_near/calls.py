@@ -36,16 +36,14 @@ class NearCalls:
 
     def find(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, Callable[[], Any] | None]:
         """Return a call's key, and what makes its result if a copy may be served. Raises TypeError or ValueError."""
-        remembered = self._remembered
-        try:
-            key = b"" if remembered is None else remembered(*args, **kwargs)
-        except (LookupError, TypeError):  # The arguments are not plain, or have no hash.
-            key = b""
-        except Exception as error:  # noqa: BLE001  # from an argument's `__hash__`
-            if remembered is None:
-                raise
-            raise_unless_repeated(error, functools.partial(remembered, *args, **kwargs))
-            key = b""
+        key = b""
+        if (remembered := self._remembered) is not None:
+            try:
+                key = remembered(*args, **kwargs)
+            except (LookupError, TypeError):  # The arguments are not plain, or have no hash.
+                pass
+            except Exception as error:  # noqa: BLE001  # from an argument's `__hash__`
+                raise_unless_repeated(error, functools.partial(remembered, *args, **kwargs))
         if not key and not (key := self._key_of(args, kwargs)).startswith(self._prefix):
             raise ValueError(f"near is {self._prefix!r}, but the key function has returned a key without that prefix")
         copy = self._near.find_key(key, self._stale_s, self._prefix)

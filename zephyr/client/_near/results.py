@@ -50,7 +50,9 @@ def maker_of(body: bytes, content_type: str, decoder: Decoder, *, is_shared: boo
     if decoder.serializer is not json:
         return decode, MAKER_BYTES
     if len(body) <= SMALL_BYTES_MAX:
-        return _copier(result), MAKER_BYTES * (body.count(b"{") + body.count(b"[")) + _size_bytes(result, decode(), set())
+        return _copier(result), MAKER_BYTES * (body.count(b"{") + body.count(b"[")) + _size_bytes(
+            result, decode(), set()
+        )
     frozen = marshal.dumps(result)  # These bytes never leave the process.
     return partial(marshal.loads, frozen), MAKER_BYTES + len(frozen)
 
