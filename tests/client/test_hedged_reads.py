@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -16,7 +17,7 @@ from tests.support.cli.scripted_node import server_tls
 from tests.support.clients.both_clients import CLIENTS
 from tests.support.clients.hanging_node import PROGRAM, STAGES, HangingNode
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
-from zephyr.client import AsyncClient, Client, UnavailableError
+from zephyr.client import AsyncClient, Client, OutcomeUnknownError, UnavailableError, UnreachableError
 
 BOTH = pytest.mark.parametrize("kind", CLIENTS)
 
@@ -190,3 +191,45 @@ def test_threads_of_a_forked_process_leave_a_hung_node(stage, tmp_path):
     with HangingNode(b"hung", tls, stage) as hung, HangingNode(b"well", tls) as well:
         command = [sys.executable, "-Werror::ResourceWarning", "-c", PROGRAM, ca, hung.url, well.url]
         assert b"ResourceWarning" not in subprocess.run(command, check=True, capture_output=True).stderr
+
+
+@BOTH
+@pytest.mark.parametrize("stage", ["connect", "accept", "head"])
+@pytest.mark.nightly
+async def test_a_write_gives_up_its_further_attempts_if_all_nodes_hang(kind, stage, tmp_path, caplog):
+    tls, ca = server_tls(tmp_path)
+    caplog.set_level(logging.INFO)
+    with HangingNode(b"a", tls, stage) as hung:
+        async with connect(kind, *[hung] * 6, ca=ca, timeout=1) as cache:
+            with pytest.raises(OutcomeUnknownError if stage == "head" else UnreachableError, match=r"(?i)time"):
+                await cache.set("k", "v")
+    assert caplog.text.count("an attempt failed") < 6
+
+
+@pytest.mark.parametrize("kind", [*CLIENTS, "with a session"])
+@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.nightly
+async def test_a_roll_call_gets_past_the_pooled_connections_to_a_hung_backend(kind, has_tls, tmp_path):
+    tls, ca = server_tls(tmp_path) if has_tls else (None, None)
+    together, is_over, stuck = threading.Barrier(3), threading.Event(), set()
+
+    def before_response(target):
+        if target.startswith(b"/kv/first"):
+            stuck.add(threading.current_thread())
+            together.wait(WAIT_MAX_S)
+        elif threading.current_thread() in stuck:
+            asked.append(target[:5])
+            is_over.wait(WAIT_MAX_S)
+
+    asked, trust = [], ssl.create_default_context(cafile=ca)
+    connector = aiohttp.TCPConnector(ssl=trust, resolver=aiohttp.ThreadedResolver())
+    async with aiohttp.ClientSession(connector=connector) as session:
+        options = {"ca": ca} if kind in CLIENTS else {"session": session}
+        with HangingNode(b"well", tls) as proxy:
+            proxy.before_response = before_response
+            async with connect(kind if kind in CLIENTS else AsyncClient, proxy, timeout=1, **options) as cache:
+                await asyncio.gather(*(cache.get("first") for _ in range(3)))
+                try:
+                    assert (await cache.get("k"), asked) == (b"well", [b"/kv/k"] * 3)
+                finally:
+                    is_over.set()

@@ -88,11 +88,12 @@ def test_a_client_whose_writes_may_be_weak_stays_with_a_silent_node(model, weakn
     assert cluster.run(cluster.client.incr("n"), after(1, cluster.client.incr("n"))) == [0, 0]
 
 
-def test_a_client_with_one_address_checks_nothing(model):
-    cluster = model(3, "0.test")
+@pytest.mark.parametrize(("options", "roll_calls"), [({"retries": 3}, 0), ({}, 1)])
+def test_a_client_with_one_address_checks_nothing(model, options, roll_calls):
+    cluster = model(3, "0.test", **options)
     slow(cluster, 0, 3)
-    write(cluster, 1)
-    assert cluster.asked("/") == {0: 1}
+    write(cluster, 50)
+    assert cluster.asked("/") == {0: 50 + roll_calls}
 
 
 @pytest.mark.parametrize("history", ["one slow write", "all were slow", "another node has paused"])

@@ -11,7 +11,7 @@ import socket
 import threading
 from concurrent.futures import Future
 
-from zephyr.client.failover import Failed, Resolve
+from zephyr.client.failover import LOOKUP_TIMED_OUT, Failed, Resolve
 from zephyr.client.urls import Url
 from zephyr.system.clock import monotonic_s
 
@@ -48,4 +48,4 @@ class Lookups:
 
 def outcome_of(step: Resolve, lookup: Future[list[str] | Failed]) -> list[str] | Failed:
     """Return the result of a lookup for which the caller waits no longer."""
-    return lookup.result() if lookup.done() else Failed(step.url, socket.gaierror("the DNS lookup timed out"))
+    return lookup.result() if lookup.done() else Failed(step.url, socket.gaierror(LOOKUP_TIMED_OUT))

@@ -10,6 +10,7 @@ import io
 import json
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
 
 from zephyr.client._async_race import AsyncRace, AsyncRaces
@@ -19,6 +20,7 @@ from zephyr.client._hooks import Hook, Observer, Scope, keys_reader
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._loops import PerLoop
 from zephyr.client._near.process import Computation
+from zephyr.client._near.session import obstacle_of, tls_of
 from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
@@ -290,9 +292,9 @@ class AsyncClient:
 class _Connector(aiohttp.TCPConnector):
     """Limits the idle connections over all nodes, which aiohttp does not. Those in use follow `IN_FLIGHT_MAX`."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: SSLContext | None = None) -> None:
         # It gets only IP addresses. With aiodns, the default resolver would open files for each loop.
-        super().__init__(limit=0, resolver=aiohttp.ThreadedResolver())
+        super().__init__(limit=0, ssl=tls or True, resolver=aiohttp.ThreadedResolver())
         self._idle_transports: dict[asyncio.Transport, None] = {}
         """The oldest first."""
 
@@ -453,7 +455,7 @@ class _LoopDriver:
     async def _perform(self, step: Step) -> object:
         if isinstance(step, Send):
             if step.hedge is None:
-                return await self._send(step)
+                return await (self._send_apart(step) if step.needs_new_connection else self._send(step))
             if step.request.is_write and self._has_ample_connections:
                 return await self._send_write(step, step.hedge)
             with AsyncRace(self._races, step.hedge, self._begin_in_background) as race:
@@ -492,9 +494,18 @@ class _LoopDriver:
     def _begin_in_background(self, steps: Steps[None]) -> asyncio.Task[None]:
         return _begin(self._probe(steps), self._probes)
 
-    async def _send(self, step: Send) -> Response | Failed:
+    async def _send_apart(self, step: Send) -> Response | Failed | None:
+        """Use a session for this request alone, which neither has idle connections nor takes those of others."""
+        given = None if self._owns_session else self._session
+        if given is not None and obstacle_of(given, step.url, step.address):
+            return None
+        connector = _Connector(None if given is None else tls_of(given))
+        async with aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar()) as session:
+            return await self._send(step, session)
+
+    async def _send(self, step: Send, session: aiohttp.ClientSession | None = None) -> Response | Failed:
         try:
-            return await self._exchange(step)
+            return await self._exchange(step, session or self._shared_session())
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
             return Failed(step.url, error)
         except (aiohttp.ClientError, OSError, UnicodeError, asyncio.TimeoutError) as error:
@@ -507,12 +518,15 @@ class _LoopDriver:
             while self._session is None or not self._session.closed:
                 outcome = await self._perform(steps.send(outcome))
 
-    async def _exchange(self, send: Send) -> Response:
-        url, request, body = send.url, send.request, send.request.body
+    def _shared_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             self._outages.operations.nodes.note_cold_start()
             self._session = aiohttp.ClientSession(connector=_Connector(), cookie_jar=aiohttp.DummyCookieJar())
-        async with self._session.request(
+        return self._session
+
+    async def _exchange(self, send: Send, session: aiohttp.ClientSession) -> Response:
+        url, request, body = send.url, send.request, send.request.body
+        async with session.request(
             request.method,
             URL(_base(url, send.address) + request.target, encoded=True),
             data=io.BytesIO(body) if body and len(body) > WHOLE_BODY_BYTES_MAX else body,

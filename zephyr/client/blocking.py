@@ -294,7 +294,8 @@ class Client:
 
     def _send(self, send: Send, watch: Watch | None) -> Response | Failed:
         try:
-            connection = self._pool.take((send.url, send.address)) or self._connect(send, watch)
+            idle = None if send.needs_new_connection else self._pool.take((send.url, send.address))
+            connection = idle or self._connect(send, watch)
         except (OSError, UnicodeError) as error:
             return Failed(send.url, error)
         try:

@@ -10,7 +10,8 @@ then depends on what the failure proves:
     no response                     unknown     the next node, if the request is idempotent
     504, a proxy's 5xx              unknown     the same, within `retries`
 
-After the last node, the client pauses and starts over, within `retries` and `max_wait`.
+After the last node, the client pauses and starts over, within `retries` and `max_wait`. While no address
+answers at all, `zephyr.client._roll_call` ends the request sooner.
 
 A node that gave no response, or a 5xx, comes last until it has answered a probe. A node that is picked anew must answer
 one too, before the client moves to it. Probes run beside the requests, so no request waits for a node that they test.
@@ -52,6 +53,7 @@ JITTER = 0.25
 """Pauses are up to this share longer, so that refused clients do not return together."""
 CONNECT_SHARE = 0.4
 """Share of the timeout for connecting. A connection that times out proves that nothing was sent."""
+LOOKUP_TIMED_OUT = "the DNS lookup timed out"
 _RANDOM = random.SystemRandom()
 """This generator has no state, so forked workers pick different nodes."""
 
@@ -95,6 +97,8 @@ class Send(NamedTuple):
     address: str
     request: Request
     hedge: Hedge | None = None
+    needs_new_connection: bool = False
+    """If so, the result is None where the client cannot open a connection outside its pool."""
 
     @property
     def headers(self) -> dict[str, str]:
@@ -134,11 +138,20 @@ class Failed(NamedTuple):
     cause: Exception
     was_sent: bool = False
 
+    @property
+    def is_timeout(self) -> bool:
+        """Whether the client has given up waiting. In Python 3.10, asyncio has a TimeoutError of its own."""
+        kind = type(self.cause).__name__
+        return isinstance(self.cause, TimeoutError) or kind.endswith("TimeoutError") or self._is_lookup_timeout
+
+    @property
+    def _is_lookup_timeout(self) -> bool:
+        return self.cause.args == (LOOKUP_TIMED_OUT,)
+
     def __str__(self) -> str:
         """Name the node and the cause."""
-        kind = type(self.cause).__name__  # In Python 3.10, asyncio has a TimeoutError of its own.
-        is_timeout = isinstance(self.cause, TimeoutError) or kind.endswith("TimeoutError")
-        why = "timed out" if is_timeout else str(self.cause) or kind
+        is_plain = self.is_timeout and not self._is_lookup_timeout
+        why = "timed out" if is_plain else str(self.cause) or type(self.cause).__name__
         return f"{self.url}: {why}"
 
 
@@ -157,7 +170,10 @@ class Attempts:
         give_up_at_s: float = math.inf,
         *,
         may_abandon: bool = False,
+        ends_in_silence: bool = False,
     ) -> None:
+        self.ends_in_silence = ends_in_silence
+        """Whether the request gives up its further attempts while no address answers."""
         self.may_abandon = may_abandon
         """Whether this is a write whose sender prefers an unknown outcome to waiting for a silent node."""
         self._give_up_at_s = give_up_at_s
@@ -203,6 +219,11 @@ class Attempts:
         self._wait_left_s -= pause_s
         self._failures, self._refusal = [], None
         return Pause(pause_s)
+
+    def give_up(self, last: Failed) -> Response:
+        """Conclude before the budgets are spent. A new round may have begun since the last failure."""
+        self._failures = self._failures or [last]
+        return self.conclude()
 
     def conclude(self, response: Response | None = None) -> Response:
         """Return the final response. Raises ClientError without one, or if it hides that a write may be applied."""

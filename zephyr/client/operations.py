@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from zephyr.client._near.cache import NearCache
 
 TIMEOUT_S = 5.0
+RETRIES = 3
 DEADLINE_SHARE = 0.4
 """A client with a shorter timeout gives the node this share as its deadline. A paused node then rejects a write that
 the client has given up on, instead of applying it over later ones."""
@@ -98,7 +99,7 @@ class Operations:
         token: str | None = None,
         ca: Authorities | None = None,
         timeout: float = TIMEOUT_S,
-        retries: int = 3,
+        retries: int | None = None,
         max_wait: float = 5.0,
         shuffle: bool = True,
         database: int = 0,
@@ -109,6 +110,8 @@ class Operations:
         """Raises ValueError or TypeError for an unusable argument. `stream_session` is that of an `AsyncClient`."""
         self._is_redirectable = urls is None
         parsed = parse_urls((unquoted(os.environ.get("ZEPHYR_URL", "")) or DEFAULT_URL) if urls is None else urls)
+        self._has_default_retries = retries is None
+        retries = RETRIES if retries is None else retries
         if not (timeout and timeout > 0 and retries >= 0 and max_wait >= 0):
             raise ValueError("timeout must be above 0, and retries and max_wait at least 0")
         if type(database) is not int or not 0 <= database < DATABASES:
@@ -294,7 +297,7 @@ class Operations:
         path = key_path(encoded)
         target = self._target(path) if r is None else self._target(path, r=r)
         request = Request("GET", target, None, self._credentials, timeout_s, read=read)
-        return self.nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
+        return self.nodes.exchange(self._attempts(request, give_up_at_s))
 
     # --- fill leases: a key that is being filled counts as missing ----------------------------------
 
@@ -459,9 +462,16 @@ class Operations:
                 raise ValueError(f"{name} cannot contain a line break or NUL")
         if self._credentials:
             request = request._replace(headers={**self._credentials, **request.headers})
-        attempts = Attempts(request, self._retries, self._wait_max_s, give_up_at_s, may_abandon=may_abandon)
+        attempts = self._attempts(request, give_up_at_s, may_abandon=may_abandon)
         steps = self.nodes.exchange(attempts)
         return writing(steps, request.target, keys) if request.is_write else steps
+
+    def _attempts(self, request: Request, give_up_at_s: float, *, may_abandon: bool = False) -> Attempts:
+        """A flush and the requests of a fill have time limits of their own."""
+        ends = self._has_default_retries and request.timeout_s == self.timeout_s
+        return Attempts(
+            request, self._retries, self._wait_max_s, give_up_at_s, may_abandon=may_abandon, ends_in_silence=ends
+        )
 
     def _target(self, path: str, **parameters: object) -> str:
         parameters = self._parameters | _present(parameters) if parameters else self._parameters

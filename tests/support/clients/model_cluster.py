@@ -8,7 +8,7 @@ from functools import cache
 from math import inf
 
 from zephyr.client import ClientError, Response
-from zephyr.client.failover import Failed, Pause, Resolve, Send
+from zephyr.client.failover import LOOKUP_TIMED_OUT, Failed, Pause, Resolve, Send
 from zephyr.client.operations import Operations
 from zephyr.config import SLOTS
 from zephyr.ring.slots import key_slot
@@ -37,9 +37,10 @@ class ModelCluster:
         self.statuses, self.settings, self.bodies = {}, {}, {}
         """A node's status for keys, or None if it is down; the nodes' quorums; other bodies for the two documents."""
         self.is_dual_stack = False
+        self.lookup_s = 0
         self.requests = []
         self._events, self._order = [], itertools.count()
-        for module in ("failover", "_routing", "_write_watch", "_outage", "_fills"):
+        for module in ("failover", "_routing", "_roll_call", "_write_watch", "_outage", "_fills"):
             monkeypatch.setattr(f"zephyr.client.{module}.monotonic_s", lambda: self.now_s)
         monkeypatch.setattr("zephyr.client.failover._RANDOM.sample", lambda items, _: sorted(items, key=str))
         forms = {"addresses": "127.0.1.{}", "names": "{}.test"}
@@ -106,6 +107,11 @@ class ModelCluster:
             name = step.url.host.removesuffix(".test")
             result = [f"127.0.1.{node}" for node in (self.listed if name == "all" else [name])]
             result += [f"::ffff:{address}" for address in result if self.is_dual_stack]
+            delay_s = min(self.lookup_s, step.wait_s)
+            if self.lookup_s < HUNG:
+                self.later(self.lookup_s, lambda found=result: step.found(found))
+            if self.lookup_s > step.wait_s:
+                result = Failed(step.url, OSError(LOOKUP_TIMED_OUT))
         elif isinstance(step, Pause):
             delay_s = step.seconds
         else:
