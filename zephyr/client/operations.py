@@ -189,6 +189,18 @@ class Operations:
         found = entry_of((yield from self._read(key, r, self.timeout_s)))
         return Miss("filling") if isinstance(found, Entry) and found.content_type == MARKER_TYPE else found
 
+    def left_ms(self, key: Key) -> Steps[int | None]:
+        """Return how long a value lasts, None if it does not expire, or 0 if the key is missing."""
+        head = Request("HEAD", self._target(key_path(key)), None, {}, self.timeout_s, read=KeyRead(to_bytes(key), None))
+        response = yield from self._send(head)
+        headers = response.headers
+        if "x-zephyr-miss" in headers or checked(response).headers.get("content-type") == MARKER_TYPE:
+            return 0
+        if "x-zephyr-ttl" not in headers:
+            return None
+        # Older nodes give only whole seconds, so take the middle of that second.
+        return max(1, int(headers.get("x-zephyr-expires-in-ms") or int(headers["x-zephyr-ttl"]) * 1000 + 499))
+
     def set(
         self,
         key: Key,

@@ -251,7 +251,8 @@ _BYTES: Json = {}
 """The schema of any bytes is empty (OpenAPI 3.1, section 4.8.14.4)."""
 _ORIGIN = ("X-Zephyr-Coordinator", "X-Zephyr-Replicas")
 _CHANGED = ("ETag", *_ORIGIN, "X-Zephyr-Hinted")
-_VALIDATORS = ("ETag", "Last-Modified", "Cache-Control", *_ORIGIN, "X-Zephyr-Authority", "X-Zephyr-Ttl")
+_LIFETIME = ("X-Zephyr-Ttl", "X-Zephyr-Expires-In-Ms")
+_VALIDATORS = ("ETag", "Last-Modified", "Cache-Control", *_ORIGIN, "X-Zephyr-Authority", *_LIFETIME)
 
 
 # --- parameters and headers -----------------------------------------------------------------------------
@@ -349,6 +350,7 @@ def _headers() -> dict[str, Json]:
             cache_control.SERVED_PATTERN,
         ),
         "X-Zephyr-Ttl": header("Remaining ttl of the value, in whole seconds.", "^[0-9]+$"),
+        "X-Zephyr-Expires-In-Ms": header("The same in milliseconds, only in a response to HEAD.", "^[0-9]+$"),
         "X-Zephyr-Miss": header("Why a GET or HEAD has found no value.", f"^({'|'.join(CAUSES)})$"),
         "X-Zephyr-Miss-Unix-Ms": header("When that happened, unless the cause is `unknown`.", "^[0-9]+$"),
         "Content-Encoding": header("As the writer named it.", r"^[A-Za-z0-9_, \t-]+$"),
