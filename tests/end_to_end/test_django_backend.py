@@ -4,9 +4,13 @@ import asyncio
 import enum
 import os
 import pickle
+import random
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from functools import partial
+from hashlib import sha256
 from types import SimpleNamespace
 
 import pytest
@@ -17,14 +21,25 @@ from django.utils.asyncio import async_unsafe
 
 from tests.support.clients.lone_client import python_example, refusing_url, run
 from tests.support.waiting import WAIT_MAX_S, block_until
-from zephyr.client import Client, OutcomeUnknownError, RejectedError, UnavailableError, UnreachableError
+from zephyr.client import (
+    AccessDeniedError,
+    Client,
+    OutcomeUnknownError,
+    RejectedError,
+    UnavailableError,
+    UnreachableError,
+)
 from zephyr.client import _django_settings as django_settings
+from zephyr.client._django_keys import Pattern
 from zephyr.client.django import ZephyrCache
+from zephyr.client.operations import Operations
 from zephyr.client.testing import redirect
+from zephyr.redis.globs import Glob
 
 BACKEND = "zephyr.client.django.ZephyrCache"
 LARGEST, SMALLEST = (1 << 63) - 1, -(1 << 63)
-TOO_LARGE = bytes(1 << 20)
+TOO_LARGE = random.Random(1).randbytes(1 << 20)
+LARGE_PAGE = "<li>A product</li>" * 70_000
 YEAR_S = 365 * 86400
 
 
@@ -48,13 +63,9 @@ def backend(alias):
     return alias()
 
 
-def fail(monkeypatch, method, error, when=lambda **_: True):
-    real = getattr(Client, method)
-
-    def failing(*arguments, **options):
-        if when(**options):
-            raise error
-        return real(*arguments, **options)
+def fail(monkeypatch, method, error):
+    def failing(*_arguments, **_options):
+        raise error
 
     monkeypatch.setattr(Client, method, failing)
 
@@ -203,22 +214,130 @@ def test_clear_removes_all_versions_and_nothing_of_others(prefix, function, data
         assert (other.get("k"), client.get("plain")) == (1, b"1")
 
 
-def test_clear_spares_an_alias_whose_prefix_extends_its_own(alias, monkeypatch):
-    aliases = {prefix: {"KEY_PREFIX": prefix} for prefix in ("shop", "shop:sessions")}
+def test_clear_and_patterns_spare_an_alias_whose_prefix_extends_their_own(alias, monkeypatch):
+    aliases = {prefix: {"KEY_PREFIX": prefix} for prefix in ("shop", "shop:sessions", "shop:1:carts")}
     monkeypatch.setattr("zephyr.client.django.settings", SimpleNamespace(configured=True, CACHES=aliases))
-    shop, sessions = (alias(**params) for params in aliases.values())
+    shop, sessions, carts = (alias(**params) for params in aliases.values())
     shop.set("k", 1)
     sessions.set("k", 1)
+    carts.set("k", 1)
+    assert (shop.keys("*"), shop.delete_pattern("*")) == (["k"], 1)
+    shop.set("k", 1)
     shop.clear()
-    assert (shop.get("k"), sessions.get("k")) == (None, 1)
+    assert (shop.get("k"), sessions.get("k"), carts.get("k")) == (None, 1, 1)
 
 
-@pytest.mark.parametrize("status", [429, 503])
-def test_clear_deletes_key_by_key_if_the_cluster_refuses_to_flush(status, backend, monkeypatch):
-    fail(monkeypatch, "flush", UnavailableError("refused", status))
+@pytest.mark.parametrize(
+    "error",
+    [
+        *[UnavailableError("refused", status) for status in (429, 503)],
+        *[OutcomeUnknownError("unconfirmed", status) for status in (504, None)],
+        RejectedError("the upgrade is not finished", 400),
+    ],
+    ids=lambda error: str(error.status),
+)
+def test_clear_deletes_key_by_key_if_the_cluster_does_not_confirm_a_flush(error, backend, monkeypatch):
+    fail(monkeypatch, "flush", error)
     backend.set_many({"a": 1, "b": 2})
     backend.clear()
     assert backend.get_many("ab") == {}
+
+
+def test_clear_needs_no_scan_in_any_database(alias, monkeypatch):
+    backend = alias(database=3, KEY_PREFIX="shop")
+    fail(monkeypatch, "scan", AssertionError("a scan"))
+    backend.set("k", 1)
+    backend.clear()
+    assert backend.get("k") is None
+
+
+# --- the methods of django-redis ---
+
+
+def test_the_time_that_is_left_is_read_and_changed_as_with_django_redis(alias):
+    backend = alias(database=3)
+    backend.set("k", 1, None, version=2)
+    assert [backend.ttl("k", 2), backend.pttl("k", 2), backend.persist("k", 2)] == [None, None, False]
+    assert [backend.ttl("k"), backend.pttl("k"), backend.persist("k"), backend.expire("k", 5)] == [0, 0, False, False]
+    assert backend.expire("k", timedelta(seconds=1000), 2) is True
+    assert 1000 - WAIT_MAX_S < backend.ttl("k", 2) <= 1000
+    first_ms = backend.pttl("k", 2)
+    block_until(lambda: (first_ms - backend.pttl("k", 2)) % 1000 > 0)
+    assert [backend.persist("k", 2), backend.ttl("k", 2)] == [True, None]
+    assert [backend.expire("k", 0, 2), backend.has_key("k", 2)] == [True, False]
+
+
+KEY_FUNCTIONS = {
+    "default": None,
+    "suffix": lambda key, _prefix, version: f"{key}.{version}",
+    "tenant": lambda key, prefix, version: f"[a]*:{prefix}:{version}:{key}",
+    "marker": lambda key, prefix, version: f"{prefix}:~{version}{key}",
+}
+
+
+@pytest.mark.parametrize("function", KEY_FUNCTIONS.values(), ids=KEY_FUNCTIONS)
+@pytest.mark.parametrize("prefix", ["", "s*"])
+def test_a_pattern_keeps_to_its_alias_and_version(prefix, function, alias, monkeypatch):
+    fail(monkeypatch, "flush", AssertionError("a flush"))
+    backend, other = (alias(KEY_PREFIX=name, KEY_FUNCTION=function) for name in (prefix, "shop"))
+    data = dict.fromkeys(["a:1", "a:2", "a*", "~b", "é\ud83d"], 1)
+    for each, version in ((backend, 1), (backend, 2), (other, 1)):
+        each.set_many(data, version=version)
+    assert sorted(backend.keys("*")) == sorted(data)
+    assert [backend.keys(r"a\*"), list(backend.iter_keys("?:[^1]", 5)), backend.keys("a")] == [["a*"], ["a:2"], []]
+    assert [backend.delete_pattern("a:*"), backend.delete_pattern("a:*"), backend.delete_pattern("*")] == [2, 0, 3]
+    assert [backend.get_many(data), backend.get_many(data, 2), other.get_many(data)] == [{}, data, data]
+    assert backend.delete_pattern("~*", version=2, prefix=prefix) == 1
+    with pytest.raises(ValueError, match="use one whose KEY_PREFIX is 'shop'"):
+        backend.delete_pattern("*", prefix="shop")
+
+
+def test_a_pattern_matches_what_it_matches_on_the_redis_port():
+    rng = random.Random(1)
+    for _ in range(1500):
+        text = "".join(rng.choices("ab**?[]^-\\é", k=rng.randrange(8)))
+        ours, theirs = Pattern(text, "p:{}".format, b"p:"), Glob(text.encode())
+        for key in ("".join(rng.choices("aab]^-\\é\n", k=rng.randrange(5))).encode() for _ in range(10)):
+            name = b"p:" + key
+            assert (name.startswith(ours.start) and ours.selects(name)) == theirs.matches(key), (text, key)
+    assert not Pattern("*a" * 40 + "*b", "p:{}".format, b"p:").selects(b"p:" + b"a" * 900)
+
+
+@pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")
+def test_a_shortened_key_is_not_listed_but_is_deleted_if_it_may_match(backend):
+    keys = [start + "x" * 2000 + end for start in "ab" for end in "12"]
+    backend.set_many(dict.fromkeys(keys, 1))
+    assert [backend.keys("*"), backend.delete_pattern("a*2"), backend.delete_pattern(keys[2])] == [[], 2, 1]
+    assert list(backend.get_many(keys)) == keys[3:]
+
+
+def test_a_pattern_goes_through_the_key_function_and_its_keys_through_the_reverse(alias, caplog):
+    lower = alias(KEY_FUNCTION=lambda key, *_: key.lower(), REVERSE_KEY_FUNCTION="string.capwords")
+    hashing = alias(KEY_PREFIX="h", KEY_FUNCTION=lambda key, *_: sha256(key.encode()).hexdigest())
+    lower.set("Key", 1)
+    hashing.set("Key", 1)
+    assert [lower.keys("K*"), hashing.delete_pattern("K*"), hashing.delete_pattern("Key")] == [["Key"], 0, 1]
+    assert caplog.text.count("KEY_FUNCTION does not keep the text of keys") == 1
+
+
+def test_a_key_that_a_scan_repeats_counts_once(backend, monkeypatch):
+    monkeypatch.setattr(Client, "scan", lambda *_: iter([b":1:k", b":1:k"]))
+    assert (backend.keys("*"), backend.delete_pattern("*")) == (["k"], 1)
+
+
+# --- large values ---
+
+
+def test_a_large_page_is_compressed_into_a_pickle_that_any_backend_reads(backend, cache):
+    backend.set("set", LARGE_PAGE, 1000)
+    assert backend.set_many({"many": LARGE_PAGE, "fits": LARGE_PAGE[:1_000_000]}, 1000) == []
+    assert [backend.add("add", LARGE_PAGE, 1000), backend.add("add", LARGE_PAGE + "!")] == [True, False]
+    backend.get_or_set("computed", LARGE_PAGE, 1000)
+    for key in ("set", "many", "add", "computed"):
+        entry = cache.get_entry(f":1:{key}")
+        assert backend.get(key) == RedisSerializer().loads(entry.value) == LARGE_PAGE
+        assert (b"zephyr" in entry.value, entry.ttl) == (False, pytest.approx(1000, abs=WAIT_MAX_S))
+    assert cache.get(":1:fits") == RedisSerializer().dumps(LARGE_PAGE[:1_000_000])
 
 
 # --- failures ---
@@ -229,16 +348,30 @@ def test_delete_says_whether_there_was_a_value(backend):
     assert [backend.delete("k"), backend.delete("k")] == [True, False]
 
 
-def test_a_deletion_with_an_unknown_outcome_is_repeated(backend, monkeypatch):
-    fail(monkeypatch, "delete", OutcomeUnknownError("no response"), when=lambda if_match=None: if_match)
+@pytest.mark.parametrize("call", [("delete", "k"), ("touch", "k", 0)], ids=["delete", "touch"])
+def test_a_deletion_is_one_request_and_is_repeated_after_an_unknown_outcome(call, backend, monkeypatch):
+    real, methods, errors = Operations._send, [], []
+
+    def send(operations, request, *arguments, **options):
+        methods.append(request.method)
+        if errors:
+            raise errors.pop()
+        return real(operations, request, *arguments, **options)
+
+    monkeypatch.setattr(Operations, "_send", send)
+    delete = partial(getattr(backend, call[0]), *call[1:])
     backend.set("k", 1)
-    assert (backend.delete("k"), backend.get("k")) == (True, None)
+    assert ([delete(), delete()], methods) == ([True, False], ["PUT", "DELETE", "DELETE"])
+    backend.set("k", 1)
+    errors.append(OutcomeUnknownError("no response"))
+    assert (delete(), backend.get("k")) == (True, None)
 
 
 def test_a_value_that_is_too_large_does_not_leave_the_old_one(backend, caplog):
     backend.set_many(dict.fromkeys("abcd", "old"))
-    with pytest.raises(RejectedError):
+    with pytest.raises(RejectedError, match=r"--value-max.*ignore_exceptions") as refused:
         backend.set("a", TOO_LARGE)
+    assert refused.value.status == 413
     assert backend.set_many({"b": "new", "c": TOO_LARGE, "d": "new"}) == ["c"]
     assert backend.get_or_set("e", TOO_LARGE) == TOO_LARGE
     assert backend.get_many("abcde") == {"b": "new", "d": "new"}
@@ -251,6 +384,7 @@ def test_a_value_that_is_too_large_does_not_leave_the_old_one(backend, caplog):
         *[(name, "k") for name in ("get", "has_key", "touch", "delete", "incr", "incr_version")],
         *[(name, "k", 1) for name in ("set", "add", "get_or_set")],
         *[(name, {"k": 1}) for name in ("get_many", "set_many", "delete_many")],
+        *[(name, "k") for name in ("ttl", "pttl", "persist", "keys", "delete_pattern")],
         ("clear",),
     ],
     ids=lambda call: call[0],
@@ -258,6 +392,69 @@ def test_a_value_that_is_too_large_does_not_leave_the_old_one(backend, caplog):
 def test_an_outage_is_neither_a_miss_nor_a_success(call):
     with refusing_url() as url, pytest.raises(UnreachableError):
         getattr(ZephyrCache(url, {}), call[0])(*call[1:])
+
+
+IGNORED = [
+    ("get", ["k", "default"], "default"),
+    ("get_or_set", ["k", "computed"], "computed"),
+    ("get_many", [["k"]], {}),
+    ("set", ["k", 1], None),
+    ("set_many", [{"k": 1}], ["k"]),
+    ("delete_many", [["k"]], None),
+    ("expire", ["k", 5], False),
+    ("keys", ["*"], []),
+    ("clear", [], None),
+    *[(name, ["k"], False) for name in ("has_key", "touch", "delete", "persist")],
+    *[(name, ["k"], 0) for name in ("ttl", "pttl", "delete_pattern")],
+]
+
+
+def test_an_ignored_outage_is_misses_and_one_warning_but_add_and_incr_raise(caplog):
+    with refusing_url() as url:
+        for name, arguments, result in IGNORED:
+            backend = ZephyrCache(url, {"OPTIONS": {"ignore_exceptions": True}})
+            assert getattr(backend, name)(*arguments) == result, name
+        for call in (backend.add, backend.incr, backend.incr_version):
+            with pytest.raises(UnreachableError):
+                call("k", 1)
+        backend._client.close()
+    assert [record.getMessage()[:24] for record in caplog.records] == ["the cache is unavailable"]
+
+
+def test_an_ignored_value_that_is_too_large_is_a_miss_with_one_warning(alias, caplog):
+    backend = alias(ignore_exceptions=True)
+    backend.set("k", "old")
+    backend.set("k", TOO_LARGE)
+    assert [backend.get("k"), backend.get_or_set("k", TOO_LARGE) == TOO_LARGE] == [None, True]
+    with pytest.raises(RejectedError):
+        backend.add("k", TOO_LARGE)
+    assert [record.getMessage()[:20] for record in caplog.records] == ["a value is too large"]
+
+
+def test_a_wrong_token_is_not_ignored(alias, monkeypatch):
+    backend = alias(ignore_exceptions=True)
+    for method in ("get", "set"):
+        fail(monkeypatch, method, AccessDeniedError("refused", 401))
+        with pytest.raises(AccessDeniedError):
+            getattr(backend, method)("k", 1)
+
+
+def test_after_a_slow_failure_only_reads_bypass_the_cluster_until_it_answers(alias, backend, monkeypatch):
+    tolerant = alias(ignore_exceptions=True)
+    backend.set_many(dict.fromkeys("abcde", "old"))
+    with monkeypatch.context() as outage:
+        outage.setattr("zephyr.client._outage.SLOW_SHARE", 0)
+        outage.setattr("zephyr.client._outage.Outage._is_served", lambda *_: iter(()))
+        fail(outage, "get_many", UnavailableError("timed out"))
+        assert tolerant.get_many("a") == {}
+        assert [tolerant.get("b"), tolerant.ttl("b"), tolerant.get_or_set("f", "new")] == [None, 0, "new"]
+        tolerant.set("a", "new")
+        assert [tolerant.delete("b"), tolerant.delete_pattern("c*"), tolerant.delete_many("d")] == [True, 1, None]
+        assert [backend.get(key) for key in "abcdef"] == ["new", None, None, None, "old", None]
+        tolerant.clear()
+        assert backend.get("e") is None
+        backend.set("a", "later")
+    block_until(lambda: tolerant.get("a") == "later")
 
 
 # --- settings, and the shared client ---
@@ -272,6 +469,7 @@ def test_an_outage_is_neither_a_miss_nor_a_success(call):
         ("1", {"KEY_PREFIX": "p" * 512}, "KEY_PREFIX must be shorter"),
         ("1", {"OPTIONS": ["timeout"]}, "OPTIONS is a dict, not list"),
         ("1", {"OPTIONS": {"MAX_ENTRIES": 5}}, "unknown key 'MAX_ENTRIES'; known are token, "),
+        ("1", {"OPTIONS": {"IGNORE_EXCEPTIONS": True}}, "'IGNORE_EXCEPTIONS'; write 'ignore_exceptions'"),
         ("1", {"OPTIONS": {"timeout": "5"}}, "timeout is a number of seconds, not str"),
         ("1", {"OPTIONS": {"timeout": 0}}, "timeout must be above 0"),
         ("1", {"OPTIONS": {"database": True}}, "database is a whole number, not bool"),
@@ -379,6 +577,11 @@ def outdated(alias, cache, monkeypatch):
 def test_only_plain_reads_take_copies(name, arguments, result, form, outdated):
     found = getattr(outdated.backend, form + name)(*arguments)
     assert (asyncio.run(found) if form else found) == result
+
+
+def test_the_methods_of_django_redis_take_no_copies(outdated):
+    backend = outdated.backend
+    assert [backend.ttl("gone") > 0, backend.persist("gone"), backend.keys("g*")] == [True, True, ["gone"]]
 
 
 def test_the_function_of_get_or_set_takes_no_copies(outdated):

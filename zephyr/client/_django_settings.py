@@ -25,6 +25,7 @@ OPTIONS: dict[str, tuple[tuple[type, ...], str]] = {
     "near": ((bool,), "True or False, for all keys of the alias"),
     "near_bytes": _COUNT,
     "hook": ((str, cast("type", Callable), type(None)), "a hook, or the dotted path of one"),
+    "ignore_exceptions": ((bool,), "True or False"),
 }
 """The types of each option, and how an error describes them."""
 
@@ -38,6 +39,7 @@ def shared_client(location: object, options: object, prefix: bytes) -> Client:
     no connections, copies or knowledge of the nodes. No lock is taken, which a fork could inherit.
     """
     urls, arguments = _urls(location), _checked(options)
+    arguments.pop("ignore_exceptions", None)
     if arguments.pop("near", False):
         arguments["near"] = (prefix,)
     hook = arguments.pop("hook", None)
@@ -76,7 +78,9 @@ def _checked(options: object) -> dict[str, Any]:
         raise ValueError(f"OPTIONS is a dict, not {type(options).__name__}")  # noqa: TRY004  # like all bad settings
     for name, value in options.items():
         if name not in OPTIONS:
-            raise ValueError(f"OPTIONS has the unknown key {name!r}; known are {', '.join(OPTIONS)}")
+            meant = str(name).lower()
+            advice = f"write {meant!r}" if meant in OPTIONS else f"known are {', '.join(OPTIONS)}"
+            raise ValueError(f"OPTIONS has the unknown key {name!r}; {advice}")
         types, expected = OPTIONS[name]
         if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
             raise ValueError(f"the option {name} is {expected}, not {type(value).__name__}")

@@ -56,7 +56,11 @@ class Outage:
         if not self._is_logged and (is_slow or not isinstance(error, OutcomeUnknownError)):
             self._is_logged = True
             log.warning("the cache is unavailable, so functions run uncached: %r", str(error))
-        if is_slow:
+        yield from self.open_if_slow(key, took_s)
+
+    def open_if_slow(self, key: Key, took_s: float) -> Steps[None]:
+        """Like `failed`, for a caller that has its own warning."""
+        if took_s >= self._operations.timeout_s * SLOW_SHARE:
             self._until_s, now_s = self._deadline_s(), monotonic_s()
             probed = [other for other, until_s in self._probed_until_s.copy().items() if now_s < until_s]
             if key not in probed and len(probed) < PROBED_KEYS_MAX:

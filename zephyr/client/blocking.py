@@ -110,6 +110,9 @@ class Client:
     flush = _blocking(Operations.flush)
     request = _blocking(Operations.request)
     stream = _blocking(Operations.stream)
+    # Only the Django backend uses these.
+    _remove = _blocking(Operations.remove)
+    _left_ms = _blocking(Operations.left_ms)
 
     def get_or_set(
         self,

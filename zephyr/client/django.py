@@ -1,54 +1,54 @@
 """A cache backend for Django (docs/web-application.md#django). Nothing else in the client imports Django.
 
 Keys and values are stored as Django's own Redis backend stores them, so the two can share a cluster: an integer of
-64 bits as its digits, which a node can increment, and all else as a pickle.
+64 bits as its digits, which a node can increment, and all else as a pickle. A pickle that the cluster refuses as too
+large is compressed into another pickle, which unpacks itself, so that any backend still reads it.
 
 Every stored key begins with `KEY_PREFIX` and a colon, whatever the key function returns. That prefix is what `clear`
 removes, and what a near cache follows.
 
 Only `get`, `get_many`, `has_key` and the first read of `get_or_set` take near copies. A read that a write depends on
-goes through `get_entry`, which always asks the cluster.
+always asks the cluster.
 """
 
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import logging
 import operator
 import pickle
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+import zlib
+from collections.abc import Callable, Container, Coroutine, Iterable, Iterator, Mapping
+from datetime import timedelta
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, cast
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
+from django.utils.module_loading import import_string
 
+from zephyr.client._django_keys import PREFIX_BYTES_MAX, Pattern, is_shortened, prefix_of, stored_name, to_bytes
 from zephyr.client._django_settings import shared_client
+from zephyr.client._django_tolerance import TOO_LARGE, Tolerance
 from zephyr.client._near.process import Computation
 from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
 from zephyr.client.errors import ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
+from zephyr.client.failover import Result
 from zephyr.client.locks import SLEEP_S, Lock
 from zephyr.client.messages import Stats
 from zephyr.client.operations import BATCH_OPERATIONS_MAX
 
 __all__ = ["ZephyrCache"]
 
-KEY_BYTES_MAX = 1024
-"""Longer keys end in a digest. A node takes more, but proxies limit the length of a URL."""
-PREFIX_BYTES_MAX = 512
-FOREIGN = b"~"
-"""Follows the prefix if the key function has not put that in front. No two keys are then stored as one."""
 COUNTERS = range(-(1 << 63), 1 << 63)
-NOT_A_COUNTER, TOO_MANY_FLUSHES = 409, 429
-TOO_LARGE = (413, 507)
+NOT_A_COUNTER = 409
+OLDER_CLUSTER = 400
+"""How a cluster before 0.9 refuses to flush a prefix outside database 0."""
 COLLECTIONS: tuple[type, ...] = (list, tuple, set, frozenset, dict, type({}.keys()))
 """What can be read on the event loop, and twice, unlike a queryset or a generator."""
-_DIGEST_BYTES = 64
-assert PREFIX_BYTES_MAX + _DIGEST_BYTES < KEY_BYTES_MAX
 _MISSING = object()
 
 log = logging.getLogger(__package__)
@@ -72,14 +72,15 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         """Raises ImproperlyConfigured. Nothing is sent yet."""
         options = params.get("OPTIONS") or {}
         super().__init__({**params, "OPTIONS": {}})
-        self._prefix = _prefix_of(params)
+        self._prefix = prefix_of(params)
         try:
             if len(self._prefix) > PREFIX_BYTES_MAX:
                 raise ValueError(f"KEY_PREFIX must be shorter than {PREFIX_BYTES_MAX} bytes")  # noqa: TRY301
             self._client = shared_client(location, options, self._prefix)
         except ValueError as error:
             raise ImproperlyConfigured(f"A ZephyrCache in CACHES cannot be used: {error}") from None
-        self._can_flush = not options.get("database")
+        self._tolerance = Tolerance(self._client) if options.get("ignore_exceptions") else None
+        self._reverse_key = params.get("REVERSE_KEY_FUNCTION")
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """Return a TTL that a node accepts, None for no expiry, or 0 for a value that expires at once."""
@@ -97,18 +98,26 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def get(self, key: str, default: Any = None, version: Any = None) -> Any:
         """Return a value, or `default` if the key is missing."""
-        data = self._client.get(self._stored_key(key, version))
+        data = self._body(self._stored_key(key, version))
         return default if data is None else _decoded(data)
 
     def get_many(self, keys: Iterable[str], version: Any = None) -> dict[str, Any]:
         """Return the values of those keys that exist."""
         stored = {key: self._stored_key(key, version) for key in keys}
-        found = self._client.get_many(stored.values())
+        names = [name for name in stored.values() if not self._bypasses(name)]
+        if not names:
+            return {}
+        found: dict[bytes, bytes] = self._read(names[0], lambda: self._client.get_many(names), {})
         return {key: _decoded(found[name]) for key, name in stored.items() if name in found}
 
     def has_key(self, key: str, version: Any = None) -> bool:
         """Return whether a key exists."""
-        return self._client.get(self._stored_key(key, version)) is not None
+        return self._body(self._stored_key(key, version)) is not None
+
+    def _body(self, name: bytes) -> bytes | None:
+        if self._tolerance is None:  # A near hit is so quick that `_read` would show.
+            return self._client.get(name)
+        return self._tolerance.read(name, partial(self._client.get, name), None)
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> Any:
         """Return a value. On a miss, add `default` or what it returns. Of several callers, the first wins."""
@@ -119,13 +128,16 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
             return self._add_and_get(key, _computed(default), timeout, version)
 
     def _add_and_get(self, key: str, value: Any, timeout: Any, version: Any) -> Any:
+        """Within a `Computation`, `get` takes no copy. Adding may be skipped, since it replaces no old value."""
+        if self._bypasses(self._stored_key(key, version)):
+            return value
         try:
-            self.add(key, value, timeout=timeout, version=version)
+            self._attempt(partial(self.add, key, value, timeout=timeout, version=version), None)
         except RejectedError as error:
             if error.status not in TOO_LARGE:
                 raise
             log.warning("the result for %.200r is not cached: %r", key, str(error))
-        return self._get_exactly(key, value, version)
+        return self.get(key, value, version=version)
 
     def _get_exactly(self, key: str, default: Any, version: Any) -> Any:
         entry = self._client.get_entry(self._stored_key(key, version))
@@ -134,42 +146,52 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     # --- writing ------------------------------------------------------------------------------------
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> None:
-        """Store a value. If it is too large, delete the old one and raise RejectedError."""
-        self._put(self._stored_key(key, version), _encoded(value), self.get_backend_timeout(timeout))
+        """Store a value. If it is too large even when compressed, delete the old one and raise RejectedError."""
+        name, data, ttl = self._stored_key(key, version), _encoded(value), self.get_backend_timeout(timeout)
+        self._attempt(partial(self._put, name, data, ttl), None)
 
     def set_many(self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> list[str]:
         """Store several values. Return the keys of those that are too large, whose old values are deleted."""
         stored = {key: self._stored_key(key, version) for key in data}
         values = {stored[key]: _encoded(value) for key, value in data.items()}
-        if (ttl := self.get_backend_timeout(timeout)) == 0:
+        ttl = self.get_backend_timeout(timeout)
+        refused: Container[bytes] = self._attempt(lambda: self._put_many(values, ttl), values)
+        return [key for key, name in stored.items() if name in refused]
+
+    def _put_many(self, values: Mapping[bytes, bytes], ttl: float | None) -> Container[bytes]:
+        """Return the names of the values that are too large."""
+        if ttl == 0:
             self._client.delete_many(values)
-            return []
+            return ()
         if _fits(partial(self._client.set_many, values, ttl=ttl)):
-            return []
-        return [key for key, name in stored.items() if not _fits(partial(self._put, name, values[name], ttl))]
+            return ()
+        return {name for name, data in values.items() if not _fits(partial(self._put, name, data, ttl))}
 
     def _put(self, name: bytes, data: bytes, ttl: float | None) -> None:
         if ttl == 0:
             self._client.delete(name)
             return
         try:
-            self._client.set(name, data, ttl=ttl)
+            _compressing(partial(self._client.set, name, ttl=ttl), data)
         except RejectedError as error:
-            if error.status in TOO_LARGE:
-                self._client.delete(name)
-            raise
+            if error.status not in TOO_LARGE:
+                raise
+            self._client.delete(name)
+            advice = "; with the option ignore_exceptions, such a value is a miss" if self._tolerance is None else ""
+            raise RejectedError(f"{error}, even when compressed{advice}", error.status) from None
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> bool:
         """Store a value unless the key exists. Return whether it was stored. Only one of several callers can win."""
         name, data = self._stored_key(key, version), _encoded(value)
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return self._client.get_entry(name) is None
-        return self._client.add(name, data, ttl=ttl) is not None
+        return _compressing(partial(self._client.add, name, ttl=ttl), data) is not None
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> bool:
         """Give a value a new timeout. Return whether the key exists."""
         name, ttl = self._stored_key(key, version), self.get_backend_timeout(timeout)
-        return self._remove(name) if ttl == 0 else self._client.expire(name, ttl)
+        change = partial(self._remove, name) if ttl == 0 else partial(self._client.expire, name, ttl)
+        return self._attempt(change, substitute=False)
 
     def incr(self, key: str, delta: int = 1, version: Any = None) -> int:
         """Add to an integer atomically, and keep its timeout. Raises ValueError only if the key is missing."""
@@ -201,48 +223,121 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def delete(self, key: str, version: Any = None) -> bool:
         """Delete a key, and return whether it existed."""
-        return self._remove(self._stored_key(key, version))
+        return self._attempt(partial(self._remove, self._stored_key(key, version)), substitute=False)
 
     def _remove(self, name: bytes) -> bool:
-        """Only a conditional deletion tells whether there was a value. Unless it succeeds, a plain one follows.
-
-        That one is retried at other nodes, and also removes a value that only some replica still has.
-        """
-        try:
-            self._client.delete(name, if_match="*")
-        except (ConditionFailedError, OutcomeUnknownError) as error:
-            self._client.delete(name)
-            return isinstance(error, OutcomeUnknownError)
-        return True
+        return self._client._remove(name)  # noqa: SLF001
 
     def delete_many(self, keys: Iterable[str], version: Any = None) -> None:
         """Delete several keys."""
-        self._client.delete_many([self._stored_key(key, version) for key in keys])
+        self._attempt(partial(self._client.delete_many, [self._stored_key(key, version) for key in keys]), None)
 
     def clear(self) -> None:
         """Remove the keys under this `KEY_PREFIX`, in all versions, except for those of other aliases within it."""
-        spared = self._inner_prefixes()
-        if self._can_flush and not spared and self._try_flush():
-            return
-        names = (name for name in self._client.scan(self._prefix) if not name.startswith(spared))
-        while batch := list(islice(names, BATCH_OPERATIONS_MAX)):
-            self._client.delete_many(batch)
+        self._attempt(self._clear, None)
+
+    def _clear(self) -> None:
+        if self._inner_prefixes() or not self._try_flush():
+            self._delete_all(self._scan(self._prefix))
 
     def _try_flush(self) -> bool:
-        """A cluster refuses a flush while etcd is unavailable, and beyond its limit of prefixes."""
+        """Return whether the cluster has confirmed a flush. That needs etcd, and the number of prefixes is limited."""
         try:
             self._client.flush(self._prefix)
-        except (UnavailableError, RejectedError) as error:
-            if error.status not in (TOO_MANY_FLUSHES, 503):
+        except (UnavailableError, OutcomeUnknownError):
+            return False
+        except RejectedError as error:
+            if error.status != OLDER_CLUSTER:
                 raise
             return False
         return True
 
+    def _scan(self, start: bytes) -> Iterator[bytes]:
+        """Yield each name that begins with `start`, unless it belongs to another alias. A name may be repeated."""
+        spared = self._inner_prefixes()
+        return (name for name in self._client.scan(start) if not name.startswith(spared))
+
+    def _delete_all(self, names: Iterator[bytes]) -> int:
+        count = 0
+        while batch := list(islice(names, BATCH_OPERATIONS_MAX)):
+            self._client.delete_many(batch)
+            count += len(batch)
+        return count
+
     def _inner_prefixes(self) -> tuple[bytes, ...]:
         """Return the prefixes of other aliases that begin with this one's, as `shop:sessions:` does with `shop:`."""
-        prefixes = map(_prefix_of, settings.CACHES.values() if settings.configured else ())
-        own = b"%b%b:" % (self._prefix, _to_bytes(str(self.version)))
+        prefixes = map(prefix_of, settings.CACHES.values() if settings.configured else ())
+        own = b"%b%b:" % (self._prefix, to_bytes(str(self.version)))
         return tuple(other for other in prefixes if other.startswith(self._prefix) and not own.startswith(other))
+
+    # --- the methods of django-redis: `client` and `itersize` are accepted, and have no effect ------
+
+    def ttl(self, key: str, version: Any = None, client: object = None) -> int | None:
+        """Return the seconds that a value has left, None if it does not expire, or 0 if the key is missing."""
+        left_ms = self.pttl(key, version, client)
+        return None if left_ms is None else (left_ms + 500) // 1000
+
+    def pttl(self, key: str, version: Any = None, client: object = None) -> int | None:  # noqa: ARG002
+        """Like `ttl`, in milliseconds."""
+        name = self._stored_key(key, version)
+        return self._read(name, partial(self._left_ms, name), cast("int | None", 0))
+
+    def _left_ms(self, name: bytes) -> int | None:
+        return self._client._left_ms(name)  # noqa: SLF001
+
+    def expire(self, key: str, timeout: Any, version: Any = None, client: object = None) -> bool:  # noqa: ARG002
+        """Like `touch`, but `timeout` may be a timedelta."""
+        return self.touch(key, timeout.total_seconds() if isinstance(timeout, timedelta) else timeout, version)
+
+    def persist(self, key: str, version: Any = None, client: object = None) -> bool:  # noqa: ARG002
+        """Remove the timeout of a value. Return whether it had one."""
+        name = self._stored_key(key, version)
+        return self._attempt(lambda: bool(self._left_ms(name)) and self._client.expire(name, None), substitute=False)
+
+    def keys(self, search: str, version: Any = None, client: object = None) -> list[str]:
+        """Return the keys that match a glob pattern, except for those that were shortened."""
+        return list(self.iter_keys(search, None, client, version))
+
+    def iter_keys(
+        self,
+        search: str,
+        itersize: int | None = None,  # noqa: ARG002
+        client: object = None,  # noqa: ARG002
+        version: Any = None,
+    ) -> Iterator[str]:
+        """Like `keys`, but read the keys page by page."""
+        reverse = import_string(self._reverse_key) if isinstance(self._reverse_key, str) else self._reverse_key
+        pattern = self._pattern(search, version)
+        names = self._matching(pattern)
+        while name := self._attempt(partial(next, names, b""), b""):
+            if not is_shortened(name):
+                yield pattern.key_of(name, reverse)
+
+    def delete_pattern(
+        self,
+        pattern: str,
+        version: Any = None,
+        prefix: str | None = None,
+        client: object = None,  # noqa: ARG002
+        itersize: int | None = None,  # noqa: ARG002
+    ) -> int:
+        """Delete the keys that match a glob pattern, and return their number. Raises ValueError for another prefix."""
+        if prefix not in (None, self.key_prefix):
+            raise ValueError(f"this alias has the prefix {self.key_prefix!r}; use one whose KEY_PREFIX is {prefix!r}")
+        return self._attempt(partial(self._delete_all, self._matching(self._pattern(pattern, version))), 0)
+
+    def _pattern(self, text: str, version: Any) -> Pattern:
+        return Pattern(text, partial(self.make_key, version=version), self._prefix)
+
+    def _matching(self, pattern: Pattern) -> Iterator[bytes]:
+        if not pattern.is_usable:
+            log.warning("a pattern matches no key, because KEY_FUNCTION does not keep the text of keys")
+            return
+        seen = set()
+        for name in filter(pattern.selects, self._scan(pattern.start)):
+            if name not in seen:
+                seen.add(name)
+                yield name
 
     # --- locks --------------------------------------------------------------------------------------
 
@@ -318,24 +413,42 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         self._client._observer.report_copies(operation, names.values(), len(bodies))  # noqa: SLF001
         return bodies
 
-    # --- keys ---------------------------------------------------------------------------------------
+    # --- keys, and the option `ignore_exceptions` ---------------------------------------------------
 
     def _stored_key(self, key: str, version: Any) -> bytes:
-        name, prefix = _to_bytes(self.make_and_validate_key(key, version=version)), self._prefix
-        if not name.startswith(prefix) or name.startswith(FOREIGN, len(prefix)):
-            name = prefix + FOREIGN + name
-        if len(name) < KEY_BYTES_MAX:
-            return name
-        return name[: KEY_BYTES_MAX - _DIGEST_BYTES] + hashlib.sha256(name).hexdigest().encode()
+        return stored_name(to_bytes(self.make_and_validate_key(key, version=version)), self._prefix)
+
+    def _bypasses(self, name: bytes) -> bool:
+        return self._tolerance is not None and self._tolerance.bypasses(name)
+
+    def _read(self, name: bytes, call: Callable[[], Result], substitute: Result) -> Result:
+        return call() if self._tolerance is None else self._tolerance.read(name, call, substitute)
+
+    def _attempt(self, call: Callable[[], Result], substitute: Result) -> Result:
+        return call() if self._tolerance is None else self._tolerance.attempt(call, substitute)
 
 
-def _prefix_of(params: Mapping[str, Any]) -> bytes:
-    return _to_bytes(f"{params.get('KEY_PREFIX', '')}:")
+class _Call:
+    """Is unpickled as the result of a call. Unpickling needs only the function, and not this class."""
+
+    def __init__(self, function: Callable[[bytes], object], argument: object) -> None:
+        self._call = function, (argument,)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._call
 
 
-def _to_bytes(text: str) -> bytes:
-    """A key that comes from a request's JSON can hold half of a surrogate pair."""
-    return text.encode(errors="surrogatepass")
+def _compressing(write: Callable[[bytes], Result], data: bytes) -> Result:
+    """Write a value. If the cluster refuses it as too large, try once more with a compressed one."""
+    try:
+        return write(data)
+    except RejectedError as error:
+        if error.status not in TOO_LARGE:
+            raise
+        packed = _encoded(_Call(pickle.loads, _Call(zlib.decompress, zlib.compress(data))))
+        if len(packed) >= len(data):
+            raise
+    return write(packed)
 
 
 def _encoded(value: object) -> bytes:
