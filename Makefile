@@ -39,7 +39,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd dev demo test thorough tiers mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites django-suite monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
+.PHONY: always help wheel etcd dev demo test thorough tiers mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites django-suite django-redis-suite monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
 
 help:
 	@echo "make dev          run one node for development until Ctrl-C, with HTTP at 8080 and Redis at 6379; ARGS takes its flags"
@@ -58,6 +58,7 @@ help:
 	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Symfony, NestJS, Redisson and the manual's examples (also needs redis-server, Java 17, Maven, Ruby with redis-rb, and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py, django-redis and limits (needs redis-server, and root for a network namespace)"
 	@echo "make django-suite   run Django's own tests for cache backends on ours"
+	@echo "make django-redis-suite  run django-redis's tests of ttl, keys, locks and the like on our backend"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and the tables of commands and memory"
 	@echo "make names        add new public names to tests/compat/public_names.txt"
@@ -142,7 +143,7 @@ $(INSTALLED)-redis: tests/redis_clients/requirements.txt $(INSTALLED)
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough tiers browser redis-clients redis-failover redis-java-php redis-suites django-suite chaos etcd-faults convergence bench soak: etcd
+test thorough tiers browser redis-clients redis-failover redis-java-php redis-suites django-suite django-redis-suite chaos etcd-faults convergence bench soak: etcd
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
@@ -210,6 +211,9 @@ redis-suites: $(INSTALLED)-redis
 
 django-suite: $(INSTALLED)
 	$(RUN)/python -m tools.django_suite
+
+django-redis-suite: $(INSTALLED)-redis
+	$(RUN)/python -m tools.django_redis_suite
 
 fuzz: $(INSTALLED)-fuzz
 	$(BIN)/python -m tests.fuzz.run --seconds $(or $(SECONDS_EACH),60) $(ONLY)
