@@ -239,6 +239,7 @@ def test_all_databases_share_the_limit_of_prefixes_and_each_can_still_be_flushed
     record = ring(*IDS).upgrade("n1", 9).amend("n1", "", AdminCommands(flushes=tuple(sorted(marks))))
     full = decode_record(record.text).admin_commands
     assert sorted(full.flushes) == sorted(marks)
-    assert not any(pending.has_room_for(b"b", full, at(0), database) for database in (0, 1, 15))
+    only_prefixes = AdminCommands(flushes=tuple(marks[-FLUSHES_MAX:]))
+    assert not any(pending.has_room_for(b"b", only_prefixes, at(0), database) for database in (0, 1, 15))
     assert [pending.has_room_for(b"\x80", full, at(0), database) for database in (14, 15)] == [True, False]
     assert all(pending.has_room_for(b"", full, at(0), database) for database in (ALL_DATABASES, *range(DATABASES)))
