@@ -68,7 +68,7 @@ export const RUNBOOK = {
   "zephyrdatalost": [
     ["text", "More nodes failed together than the replicas could cover, and the cluster has healed without their data. The report counts *slots*, which are groups of keys. Keys in `lost` slots are gone. In `at-risk` slots, a few may be gone or have an older value. Read the report, or ask about a particular key:"],
     ["commands", "zephyr health --cluster\nzephyr explain user:42"],
-    ["text", "If slots are at risk, flush the prefixes in which an older value would do harm. That is rarely needed if the nodes came back with their data. A prefix covers only database 0; empty another Redis database with `FLUSHDB`."],
+    ["text", "If slots are at risk, flush the prefixes in which an older value would do harm. That is rarely needed if the nodes came back with their data. A flush covers one database, so repeat it with `--database` for each other one."],
     ["commands", "zephyr flush --prefix price:"],
     ["text", "Then silence the alert, which otherwise fires for 24 hours. To prevent a repeat, give nodes that can fail together the same `--zone`, or raise `--replicas`."],
   ],
