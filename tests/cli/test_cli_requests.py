@@ -111,6 +111,12 @@ def test_wrong_usage_is_one_line_and_exit_code_64(arguments, capfdbinary):
     assert refused(run(capfdbinary, *arguments), 64)
 
 
+@pytest.mark.parametrize("status", [400, 414, 431])
+def test_a_refusal_by_a_proxy_is_not_only_blamed_on_the_url(node, status, capfdbinary):
+    node.will_answer(status, b"<html>", is_node=False)
+    assert "a proxy may have refused this key" in refused(run(capfdbinary, "get", "page:/../../../x"), 1)
+
+
 def test_an_answer_from_another_server_is_an_error_in_one_line(node, capfdbinary):
     for command in (("get", "k"), ("put", "k", "v"), ("del", "k"), ("ttl", "k"), ("incr", "k"), ("members",)):
         for status in (200, 404):

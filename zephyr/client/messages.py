@@ -20,6 +20,8 @@ TEXT_TYPE = "text/plain; charset=utf-8"
 MARKER_TYPE = "application/vnd.zephyr.fill"
 """The content type of a fill lease, which a key holds while `get_or_set` computes its value."""
 _REJECTIONS = {401: AccessDeniedError, 403: AccessDeniedError, 412: ConditionFailedError}
+_TARGET_REFUSALS = (400, 414, 431)
+"""How proxies refuse a path that they dislike, or that is too long."""
 
 
 class Entry(NamedTuple):
@@ -156,6 +158,11 @@ class Response(NamedTuple):
         problem = self._problem()
         detail = problem.get("detail") or problem.get("title") or f"the response has status {self.status}"
         if kind is RejectedError and not self.is_from_node:
+            if self.status in _TARGET_REFUSALS:
+                return ClientError(
+                    f"{self.url} gave status {self.status}, but not as a ZephyrCache node: a proxy may have refused"
+                    " this key, for its length, a NUL or `..` between slashes; if all keys fail, check the URL"
+                )
             place = self.headers.get("location")
             why = f"it redirects to {place}" if place else f"its response has status {self.status}"
             return ClientError(f"{self.url} is not a ZephyrCache node: {why}; check the URL")
