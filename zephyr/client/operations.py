@@ -191,8 +191,7 @@ class Operations:
 
     def left_ms(self, key: Key) -> Steps[int | None]:
         """Return how long a value lasts, None if it does not expire, or 0 if the key is missing."""
-        head = Request("HEAD", self._target(key_path(key)), None, {}, self.timeout_s, read=KeyRead(to_bytes(key), None))
-        response = yield from self._send(head)
+        response = yield from self._head(key)
         headers = response.headers
         if "x-zephyr-miss" in headers or checked(response).headers.get("content-type") == MARKER_TYPE:
             return 0
@@ -299,6 +298,11 @@ class Operations:
         request = Request(method, target, body, headers, self.timeout_s / 2, is_write, not is_write, read=read)
         return self._send(request, give_up_at_s, may_abandon=is_write)
 
+    def _head(self, key: Key) -> Steps[Response]:
+        """Read the headers of a value. Unlike a `request`, this is hedged."""
+        target = self._target(key_path(key))
+        return self._send(Request("HEAD", target, None, {}, self.timeout_s, read=KeyRead(to_bytes(key), None)))
+
     def _read_and_keep(self, key: Key, timeout_s: float, give_up_at_s: float = math.inf) -> Steps[Response]:
         steps = self._read(key, None, timeout_s, give_up_at_s)
         return steps if self.near is None else self.near.reading(to_bytes(key), steps)
@@ -331,8 +335,7 @@ class Operations:
     def _remove_fill_lease(self, key: Key) -> Steps[bool | None]:
         """Invalidate a fill, as any write does. Return whether there was a lease, or None if the key is missing."""
         target = self._target(key_path(key))
-        head = Request("HEAD", target, None, {}, self.timeout_s, read=KeyRead(to_bytes(key), None))
-        response = yield from self._send(head)
+        response = yield from self._head(key)
         if response.is_transient:
             checked(response)
         if response.headers.get("content-type") != MARKER_TYPE:
