@@ -5,6 +5,9 @@ without the cluster. The client probes in the background, instead of letting tri
 closes the breaker. Only the key that failed remains bypassed until it is served too, because its owners may be the only
 nodes that are down.
 
+A prober ends with its event loop, and a fork inherits none. A call that finds the breaker open then starts another, and
+gives it a moment, because that call's own loop may close at once too.
+
 Reads and writes have separate breakers. While only writes fail, hits are still served. A write that was abandoned at
 one silent node opens neither, because another node has answered.
 """
@@ -13,6 +16,7 @@ from __future__ import annotations
 
 import logging
 import os
+import weakref
 from typing import Any
 
 from zephyr.client._hedging import LookBudget
@@ -29,6 +33,8 @@ PROBE_PAUSE_S = 0.5
 IDLE_MAX_S = 60.0
 """Probing ends after this time without a call."""
 PROBED_KEYS_MAX = 8
+REVIVAL_POLLS = 10
+"""A call looks so often whether a new prober has closed the breaker, within `SLOW_SHARE` of the timeout."""
 _NO_VERSION = conditions(f'"{"0" * 32}"')
 """A condition that never holds, so that a probe takes the write path but changes nothing."""
 
@@ -36,19 +42,34 @@ log = logging.getLogger(__package__)
 
 
 class Outage:
-    """The circuit breaker for reads or for writes. Each open state expires, because a fork inherits no prober."""
+    """The circuit breaker for reads or for writes. Each open state expires, unless a prober renews it."""
 
     def __init__(self, operations: Operations, *, of_writes: bool) -> None:
         self._operations = operations
         self._method, self._headers = ("DELETE", _NO_VERSION) if of_writes else ("HEAD", {})
         self._until_s = self._called_at_s = 0.0
         self._probed_until_s: dict[Key, float] = {}
+        self._probers: dict[Key, tuple[int, weakref.ref[Any]]] = {}
+        """The process and the steps of each key's prober. Whoever ran those steps closes or drops them."""
+        self._revive_at_s = 0.0
         self._is_logged = False
 
     def covers(self, key: Key) -> bool:
         """Return whether a call for this key should bypass the cluster."""
         self._called_at_s = now_s = monotonic_s()
         return now_s < self._until_s or now_s < self._probed_until_s.get(key, 0)
+
+    def still_covers(self, key: Key) -> Steps[bool]:
+        """Replace the probers that were lost, and then answer like `covers`."""
+        lost = [other for other in self._probed_keys() if not self._has_prober(other)]
+        if lost and (now_s := monotonic_s()) >= self._revive_at_s:
+            self._revive_at_s = now_s + PROBE_PAUSE_S
+            for other in lost:
+                yield self._new_prober(other)
+            for _ in range(REVIVAL_POLLS):
+                if self.covers(key):
+                    yield Pause(self._operations.timeout_s * SLOW_SHARE / REVIVAL_POLLS)
+        return self.covers(key)
 
     def failed(self, key: Key, error: ClientError, took_s: float) -> Steps[None]:
         """Note a request that got no usable response."""
@@ -61,11 +82,11 @@ class Outage:
     def open_if_slow(self, key: Key, took_s: float) -> Steps[None]:
         """Like `failed`, for a caller that has its own warning."""
         if took_s >= self._operations.timeout_s * SLOW_SHARE:
-            self._until_s, now_s = self._deadline_s(), monotonic_s()
-            probed = [other for other, until_s in self._probed_until_s.copy().items() if now_s < until_s]
+            self._until_s = self._deadline_s()
+            probed = self._probed_keys()
             if key not in probed and len(probed) < PROBED_KEYS_MAX:
                 self._probed_until_s[key] = self._until_s
-                yield Background(self._probe(key))
+                yield self._new_prober(key)
 
     def answered(self) -> None:
         """Note a response."""
@@ -78,16 +99,31 @@ class Outage:
         """End the outage and its probing."""
         self._until_s, self._probed_until_s = 0.0, {}
 
+    def _probed_keys(self) -> list[Key]:
+        now_s = monotonic_s()
+        return [key for key, until_s in self._probed_until_s.copy().items() if now_s < until_s]
+
+    def _has_prober(self, key: Key) -> bool:
+        process, reference = self._probers.get(key, (0, None))
+        return process == os.getpid() and reference is not None and getattr(reference(), "gi_frame", None) is not None
+
+    def _new_prober(self, key: Key) -> Background:
+        steps, probed = self._probe(key), self._probed_keys()
+        kept = {other: prober for other, prober in self._probers.items() if other in probed}
+        self._probers = {**kept, key: (os.getpid(), weakref.ref(steps))}
+        return Background(steps)
+
     def _probe(self, key: Key) -> Steps[None]:
+        """Only a round that has ended renews the outage, or probers that never get that far would keep it for ever."""
         probed_until_s = self._probed_until_s
         while probed_until_s is self._probed_until_s and monotonic_s() < self._called_at_s + IDLE_MAX_S:
+            if self._until_s and (yield from self._is_served(b"zephyr-probe:" + os.urandom(8).hex().encode())):
+                self.answered()
+            if not self._until_s and (yield from self._is_served(key)):
+                break
             probed_until_s[key] = self._deadline_s()
             if self._until_s:
                 self._until_s = self._deadline_s()
-                if (yield from self._is_served(b"zephyr-probe:" + os.urandom(8).hex().encode())):
-                    self.answered()
-            if not self._until_s and (yield from self._is_served(key)):
-                break
             yield Pause(PROBE_PAUSE_S)
         probed_until_s.pop(key, None)
         if not probed_until_s:  # No outage may be left without a prober.
@@ -164,7 +200,7 @@ class Requests:
     def _send(self, method: str, key: Key, headers: dict[str, str], **parts: Any) -> Steps[Response]:
         operations = self._outages.operations
         outage = self._outages.of_reads if method == "GET" else self._outages.of_writes
-        if outage.covers(key) or self._lost_s >= operations.timeout_s:
+        if (outage.covers(key) and (yield from outage.still_covers(key))) or self._lost_s >= operations.timeout_s:
             raise UnavailableError("the cache is unavailable")
         self._outages.looks.earn()
         since_s = monotonic_s()

@@ -514,7 +514,7 @@ class _LoopDriver:
     async def _probe(self, steps: Steps[None]) -> None:
         """Take steps until they end, or the application has closed its session."""
         outcome = None
-        with contextlib.suppress(StopIteration):
+        with contextlib.suppress(StopIteration), contextlib.closing(steps):
             while self._session is None or not self._session.closed:
                 outcome = await self._perform(steps.send(outcome))
 
