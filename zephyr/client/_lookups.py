@@ -11,6 +11,7 @@ import socket
 import threading
 from concurrent.futures import Future
 
+from zephyr.client._forks import copy_at_fork
 from zephyr.client.failover import LOOKUP_TIMED_OUT, Failed, Resolve
 from zephyr.client.urls import Url
 from zephyr.system.clock import monotonic_s
@@ -22,6 +23,7 @@ class Lookups:
     def __init__(self) -> None:
         self._running: dict[tuple[int, Url], tuple[Future[list[str] | Failed], float]] = {}
         """Each lookup and its start time, by process and URL, because a fork inherits no thread."""
+        copy_at_fork(self, "_running")
 
     def join(self, step: Resolve) -> tuple[Future[list[str] | Failed], float]:
         """Begin a lookup unless one runs. Return its future result, and the seconds that are left to wait for it."""

@@ -19,6 +19,7 @@ import os
 import weakref
 from typing import Any
 
+from zephyr.client._forks import copy_at_fork
 from zephyr.client._hedging import LookBudget
 from zephyr.client._write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
@@ -53,6 +54,7 @@ class Outage:
         """The process and the steps of each key's prober. Whoever ran those steps closes or drops them."""
         self._revive_at_s = 0.0
         self._is_logged = False
+        copy_at_fork(self, "_probed_until_s")
 
     def covers(self, key: Key) -> bool:
         """Return whether a call for this key should bypass the cluster."""

@@ -7,6 +7,7 @@ import socket
 import threading
 from typing import TypeAlias
 
+from zephyr.client._forks import copy_at_fork
 from zephyr.client._http import Connection
 from zephyr.client.failover import Node
 from zephyr.system.clock import monotonic_s
@@ -28,6 +29,7 @@ class Pool:
     def __init__(self) -> None:
         self._idle: dict[Connection, tuple[_Use, float]] = {}
         """Each has the `_use` that it is fit for, and the time at which it became idle."""
+        copy_at_fork(self, "_idle")
 
     def take(self, node: Node) -> Connection | None:
         """Remove the newest open connection to a node. Close those that are old or inherited."""

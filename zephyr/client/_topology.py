@@ -9,6 +9,7 @@ from itertools import repeat
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
+from zephyr.client._forks import copy_at_fork
 from zephyr.client.errors import ClientError
 from zephyr.client.messages import Response
 from zephyr.text.readers import parse_boolean
@@ -46,6 +47,7 @@ class Quorums:
         self._written: set[str] = set()
         """The quorums that this client's writes have named. A sloppy write counts as 0."""
         self._weakest: NodeFacts | None = None
+        copy_at_fork(self, "_written")
 
     def follow(self, nodes: Collection[NodeFacts]) -> None:
         """Assume the lowest default quorums of these nodes."""
