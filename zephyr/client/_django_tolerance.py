@@ -37,7 +37,8 @@ class Tolerance:
     def bypasses(self, name: bytes) -> bool:
         """Return whether the circuit breaker is open for a key."""
         self._outages.follow_redirect()
-        return self._outages.of_reads.covers(name)
+        outage = self._outages.of_reads
+        return outage.covers(name) and self._client._run(outage.still_covers(name))  # noqa: SLF001
 
     def read(self, name: bytes, call: Callable[[], Result], substitute: Result) -> Result:
         """Read, unless the breaker is open. Only its probes close it, since a hit may be only a near copy."""
