@@ -88,3 +88,8 @@ def test_another_bad_parameter_of_a_batch_is_an_error():
     refusal = Response(400, NODE, b'{"type": "urn:zephyr:problem:bad-parameter", "detail": "w: 9 is too high"}')
     with pytest.raises(RejectedError):
         play(client(database=1).delete_many(["a"], w=9), refusal)
+
+
+def test_a_batch_that_is_too_large_for_a_proxy_is_sent_key_by_key():
+    _, sent = play(client(database=1).set_many({"a": "1", "b": "2"}), Response(413, {}, b"<html>"), DONE, DONE)
+    assert sent == ["POST /batch?database=1", "PUT /kv/a?database=1", "PUT /kv/b?database=1"]

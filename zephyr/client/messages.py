@@ -158,6 +158,8 @@ class Response(NamedTuple):
         problem = self._problem()
         detail = problem.get("detail") or problem.get("title") or f"the response has status {self.status}"
         if kind is RejectedError and not self.is_from_node:
+            if self.status == 413:
+                return RejectedError(f"a proxy at {self.url} refuses a request of this size", self.status)
             if self.status in _TARGET_REFUSALS:
                 return ClientError(
                     f"{self.url} gave status {self.status}, but not as a ZephyrCache node: a proxy may have refused"

@@ -415,6 +415,8 @@ class Operations:
         try:
             return zip(batch, checked((yield from steps)).json(), strict=True)
         except ClientError as error:  # It is an unknown outcome if an older node has refused a second attempt.
+            if error.status == 413:  # A proxy may take each value, but not all at once.
+                return each_alone
             if not (self._database and error.status == 400 and "database" in str(error)):
                 raise
         self._batch_database.note_refusal()
