@@ -7,7 +7,7 @@ from zephyr.etcd.lease import confirmed_for_s
 from zephyr.membership.admin_commands import PendingAdminCommands
 from zephyr.membership.turns import RETRY_S
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
-from zephyr.protocol.limits import FLUSHES_MAX
+from zephyr.protocol.limits import FLUSHES_MAX, OTHER_FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Outcome
 from zephyr.ring.record import AdminCommands, RingRecord, decode_record
 
@@ -229,17 +229,20 @@ def test_a_prefix_of_another_database_stays_out_of_a_record_of_version_8():
     assert admin_commands.next_record(ring(*IDS).upgrade("n1", 9), at(1)).admin_commands.flushes[0].database == 3
 
 
-def test_all_databases_share_the_limit_of_prefixes_and_each_can_still_be_flushed_whole():
+def test_the_other_databases_take_no_prefixes_from_database_0_and_each_can_be_flushed_whole():
     pending, ends_ms = PendingAdminCommands(SETTINGS, None, Gossip(), Gossip().progress), at(100).unix_ms
     marks = [FlushMark(b"", b"0" * 16, ends_ms, ALL_DATABASES)]
-    marks += [FlushMark(b"", b"1" * 16, ends_ms, database) for database in range(DATABASES)]
+    marks += [FlushMark(b"", b"1" * 16, ends_ms, database) for database in range(1, DATABASES)]
+    databases = [0] * FLUSHES_MAX + [14, 15] * (OTHER_FLUSHES_MAX // 2)
     marks += [
-        FlushMark(bytes([128 + n]) * PREFIX_BYTES_MAX, b"2" * 16, ends_ms, 14 + n % 2) for n in range(FLUSHES_MAX)
+        FlushMark(bytes([128 + n]) * PREFIX_BYTES_MAX, b"2" * 16, ends_ms, database)
+        for n, database in enumerate(databases)
     ]
     record = ring(*IDS).upgrade("n1", 9).amend("n1", "", AdminCommands(flushes=tuple(sorted(marks))))
     full = decode_record(record.text).admin_commands
     assert sorted(full.flushes) == sorted(marks)
-    only_prefixes = AdminCommands(flushes=tuple(marks[-FLUSHES_MAX:]))
-    assert not any(pending.has_room_for(b"b", only_prefixes, at(0), database) for database in (0, 1, 15))
-    assert [pending.has_room_for(b"\x80", full, at(0), database) for database in (14, 15)] == [True, False]
+    of_others = AdminCommands(flushes=tuple(marks[-OTHER_FLUSHES_MAX:]))
+    assert [pending.has_room_for(b"b", of_others, at(0), database) for database in (0, 1, 15)] == [True, False, False]
+    assert not pending.has_room_for(b"b", full, at(0), 0)
+    assert [pending.has_room_for(b"\x90", full, at(0), database) for database in (14, 15)] == [True, False]
     assert all(pending.has_room_for(b"", full, at(0), database) for database in (ALL_DATABASES, *range(DATABASES)))

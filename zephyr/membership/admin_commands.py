@@ -25,7 +25,7 @@ from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.progress import RingProgress
 from zephyr.protocol.events import CompleteRequest, Effect
-from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
+from zephyr.protocol.limits import DRAINED_MAX, flushes_max
 from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome, RingVersion
 from zephyr.ring.record import AdminCommands, RingRecord
 
@@ -109,9 +109,10 @@ class PendingAdminCommands:
     def has_room_for(self, prefix: bytes, admin_commands: AdminCommands, now: Instant, database: int = 0) -> bool:
         """Return whether the record has room for one more flush mark. It always has for a whole database."""
         following = admin_commands.with_flush(FlushMark(prefix, b"\xff", 0, database), now.unix_ms)
-        return following.fits and (
-            not prefix or sum(bool(item.mark.prefix) for item in self._flushes.values()) < FLUSHES_MAX
-        )
+        pending = [
+            item for item in self._flushes.values() if item.mark.prefix and bool(item.mark.database) == bool(database)
+        ]
+        return following.fits and (not prefix or len(pending) < flushes_max(database))
 
     # --- the record -----------------------------------------------------------------------------------
 

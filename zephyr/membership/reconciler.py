@@ -38,7 +38,7 @@ from zephyr.membership.turns import ANSWER_S
 from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
 from zephyr.membership.wake import MissedWrites, WakeWait
 from zephyr.protocol.events import Effect, Note, Stop
-from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
+from zephyr.protocol.limits import DRAINED_MAX, flushes_max
 from zephyr.protocol.model import (
     NO_RING,
     Authority,
@@ -520,8 +520,8 @@ class Reconciler:
         if not self.proposer.admin_commands.has_room_for(prefix, self.record.admin_commands, now, database):
             first_end_ms = min((mark.ends_unix_ms for mark in self.record.admin_commands.flushes), default=now.unix_ms)
             detail = (
-                f"{FLUSHES_MAX} prefixes were flushed recently: flush a shorter one that covers some, delete the keys"
-                f" that /scan lists, or wait {max(1, (first_end_ms - now.unix_ms) // 1000)} s"
+                f"{flushes_max(database)} prefixes were flushed recently: flush a shorter one that covers some, delete"
+                f" the keys that /scan lists, or wait {max(1, (first_end_ms - now.unix_ms) // 1000)} s"
             )
             return Outcome(Failure.OVERLOADED, detail)
         return None

@@ -63,6 +63,7 @@ from zephyr.protocol.limits import (
     EMPTY_STARTS_MAX,
     FLUSH_MARKS_MAX,
     FLUSHES_MAX,
+    OTHER_FLUSHES_MAX,
     RING_RECORD_BYTES_MAX,
     RING_WHY_CHARACTERS_MAX,
 )
@@ -148,10 +149,10 @@ class AdminCommands(NamedTuple):
 
     @property
     def fits(self) -> bool:
-        """Whether a record has room for the flush marks. Older releases count the whole of database 0 as a prefix."""
-        with_prefix = sum(bool(mark.prefix) for mark in self.flushes)
+        """Whether a record has room for the flush marks. A flush of the whole of database 0 counts as a prefix."""
+        of_others = sum(bool(mark.database and mark.prefix) for mark in self.flushes)
         of_database_0 = sum(not mark.database for mark in self.flushes)
-        return max(with_prefix, of_database_0) <= FLUSHES_MAX and len(self.flushes) <= FLUSH_MARKS_MAX
+        return of_database_0 <= FLUSHES_MAX and of_others <= OTHER_FLUSHES_MAX and len(self.flushes) <= FLUSH_MARKS_MAX
 
     def has_flushed(self, mark: FlushMark) -> bool:
         """Return whether the existing marks remove everything that this one would."""
