@@ -13,7 +13,6 @@ always asks the cluster.
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import operator
 import pickle
@@ -391,8 +390,10 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def _from_copies(self, keys: Iterable[str], version: Any, operation: str = "get") -> dict[str, Any] | None:
         if (bodies := self._copies(keys, version, operation)) is not None:
-            with contextlib.suppress(SynchronousOnlyOperation):  # Unpickling has queried the database.
+            try:  # `suppress` would slow a near hit down.
                 return {key: _decoded(body) for key, body in bodies.items()}
+            except SynchronousOnlyOperation:  # Unpickling has queried the database.
+                return None
         return None
 
     def _copies(self, keys: Iterable[str], version: Any, operation: str = "get") -> dict[str, bytes] | None:

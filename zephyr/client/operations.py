@@ -355,7 +355,8 @@ class Operations:
         """Like `get_many`. Each key counts once: as a hit, a near hit or a miss."""
         near = self.near if r is None else None
         copies = {key: near.find_key(key) if near else None for key in several(keys)}
-        read = yield from self._read_many([key for key, copy in copies.items() if copy is None], r)
+        unknown = [key for key, copy in copies.items() if copy is None]
+        read = (yield from self._read_many(unknown, r)) if unknown else {}
         values = ((key, read.get(key) if copy is None else copy.body) for key, copy in copies.items())
         found = {key: value for key, value in values if value is not None} if near else read
         hits, near_hits, misses = len(read), len(found) - len(read), len(copies) - len(found)

@@ -52,6 +52,8 @@ OPEN_MAX_S = 60.0
 """An attempt to open a stream is given up after this time, because a DNS lookup has no timeout."""
 
 log = logging.getLogger(__name__.partition("._near")[0])
+_computations = COMPUTATIONS.get
+"""Bound once, because Python would bind the method of an imported object at each hit."""
 
 Step = TypeVar("Step")
 
@@ -148,10 +150,11 @@ class NearCache:
                 key = str(key).encode(errors="surrogateescape")
         if not key.startswith(self._key_prefixes if prefix is None else prefix):
             return None
-        now_s = self._monotonic_s()
-        if now_s >= self._drain_at_s or self._unix_s() >= self._drain_at_unix_s:
+        monotonic_s, unix_s = self._monotonic_s, self._unix_s  # Python is slow to call an attribute that is no method.
+        now_s = monotonic_s()
+        if now_s >= self._drain_at_s or unix_s() >= self._drain_at_unix_s:
             self._drain()
-        followed, computations = self._followed, COMPUTATIONS.get()
+        followed, computations = self._followed, _computations()
         if followed is None or (computations and any(item.is_running for item in computations)):
             return None
         return followed.copies.find(key, now_s, stale_s)
