@@ -378,10 +378,11 @@ async def test_djangos_async_methods_keep_their_parent_in_the_thread_and_on_the_
         await backend.aincr("a")
         await until_near(backend, lambda: backend.aget("a"))
         assert (await backend.aget_many(["a"]), await backend.ahas_key("a"), backend.get("a")) == ({"a": 2}, True, 2)
+        await backend.adelete("a")
     backend._client.close()
     *spans, _ = traces.take()
     assert {span.parent.span_id for span in spans} == {view.context.span_id}
-    assert [span.name for span in spans[:3]] == ["set", "incr", "get"]
+    assert [span.name for span in (*spans[:3], spans[-1])] == ["set", "incr", "get", "delete"]
     near = [span.name for span in spans if span.attributes.get("zephyr.near_hits")]
     assert (near, backend.stats().near_hits) == (["get", "get_many", "get", "get"], 4)
 

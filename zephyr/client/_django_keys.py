@@ -38,7 +38,7 @@ def prefix_of(params: Mapping[str, Any]) -> bytes:
 
 def to_bytes(text: str) -> bytes:
     """Encode a key. One that comes from a request's JSON can hold half of a surrogate pair."""
-    return text.encode(errors="surrogatepass")
+    return text.encode("utf-8", "surrogatepass")
 
 
 def stored_name(made: bytes, prefix: bytes) -> bytes:

@@ -38,7 +38,9 @@ Arguments = ParamSpec("Arguments")
 
 def _blocking(
     operation: Callable[Concatenate[Operations, Arguments], Steps[Result]],
+    name: str = "",
 ) -> Callable[Concatenate[Client, Arguments], Result]:
+    """Return the method for an operation. A hook sees it under `name`, or else under its own."""
     read_keys = keys_reader(operation)
 
     @functools.wraps(operation)
@@ -46,7 +48,7 @@ def _blocking(
         if self._observer.hook is None:
             return self._run(operation(self._operations, *args, **kwargs))
         keys, steps_of = read_keys(args, kwargs)
-        with self._observer.scope(operation.__name__, keys) as scope:
+        with self._observer.scope(name or operation.__name__, keys) as scope:
             return self._run(scope.carry(steps_of(self._operations)))
 
     return method
@@ -111,8 +113,8 @@ class Client:
     request = _blocking(Operations.request)
     stream = _blocking(Operations.stream)
     # Only the Django backend uses these.
-    _remove = _blocking(Operations.remove)
-    _left_ms = _blocking(Operations.left_ms)
+    _remove = _blocking(Operations.remove, "delete")
+    _left_ms = _blocking(Operations.left_ms, "ttl")
 
     def get_or_set(
         self,
