@@ -102,6 +102,13 @@ def test_after_a_false_alarm_an_outage_costs_one_timeout_more(model):
         assert (type(cluster.call("get")), cluster.took_s < limit_s) == (UnavailableError, True)
 
 
+def test_an_outage_that_begins_after_an_answered_probe_ends_the_call_too(model):
+    cluster = model(20)
+    only_the_last_works(cluster, 0.001)
+    cluster.later(TIMEOUT_S, cluster.hang)
+    assert (type(cluster.call("set")), cluster.took_s < LIMIT_S + 2 * TIMEOUT_S) == (OutcomeUnknownError, True)
+
+
 def test_callers_share_their_probes(model):
     cluster = model(3)
     cluster.hang()
@@ -228,3 +235,12 @@ def test_a_call_goes_on_while_some_node_answers(model, fault):
 def test_a_call_of_any_kind_goes_on_while_some_node_answers(model, fault):
     cases = itertools.product([1, 3, 12], URLS, CALLS, [0.001, 4.9], [0, 20])
     assert_nothing_is_lost(model, fault, list(cases))
+
+
+@pytest.mark.parametrize(("proxies", "backends"), [(1, 2), (1, 3), (2, 2), (2, 3), (3, 2)])
+def test_probes_do_not_take_each_good_turn_of_a_proxy_with_a_hung_backend(model, proxies, backends):
+    for call, timeout_s, latency_s in itertools.product(["get", "set"], [0.5, 1, 2, 3, 5], [0.001, 0.06, 0.2, 0.4]):
+        cluster = model(proxies, timeout=timeout_s)
+        turns = [itertools.cycle([HUNG] + [latency_s] * (backends - 1)) for _ in range(proxies)]
+        cluster.latency_s = lambda proxy, turns=turns: next(turns[proxy])
+        assert not isinstance(cluster.call(call), ClientError), (call, timeout_s, latency_s)

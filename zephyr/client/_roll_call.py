@@ -44,6 +44,9 @@ PROBES_PER_TIMEOUT = 8
 """The rate of probes, although each address gets one per timeout. A proxy may lead each to another node."""
 TRANSFER_TIMEOUTS = 1.5
 """An attempt that has lasted longer has moved data, so the request's silence begins anew."""
+REST_TIMEOUTS = 6
+"""A request sends no probes for so long, once an address that left it waiting has answered one. That may be a proxy
+with a hung node, and further probes could take each good turn of its round robin."""
 POLL_S = 0.05
 
 
@@ -51,10 +54,12 @@ class _Wait:
     """The state of one request."""
 
     is_watched = has_timed_out = is_over = False
+    rests_until_s = -math.inf
 
     def __init__(self, timeout_s: float, since_s: float) -> None:
         self.timeout_s = timeout_s
         self.since_s = since_s
+        self.sends: list[Send] = []
 
 
 class RollCall:
@@ -89,6 +94,7 @@ class RollCall:
             steps.close()
 
     def _watched(self, send: Send, wait: _Wait) -> Send:
+        wait.sends.append(send)
         after_s = wait.timeout_s * FIRST_WAVE_SHARE if send.hedge is None else send.hedge.after_s
         return Send(send.url, send.address, send.request, Hedge(after_s, partial(self._beside, send.hedge, wait)))
 
@@ -129,7 +135,8 @@ class RollCall:
             yield Pause(POLL_S)
 
     def _is_wave_due(self, wait: _Wait) -> bool:
-        now_s = monotonic_s()
+        if (now_s := monotonic_s()) < wait.rests_until_s:
+            return False
         if now_s < max(wait.since_s, self._heard_s()) + wait.timeout_s * FIRST_WAVE_SHARE or not self._may_call(wait):
             return False
         share = min(1, self._size() / PROBES_PER_TIMEOUT) if wait.has_timed_out else 1
@@ -140,27 +147,30 @@ class RollCall:
             self._began_s = monotonic_s()
         self._wave_s = monotonic_s()
         self._put_off_early_calls()
-        limit_s = SILENCE_TIMEOUTS * wait.timeout_s
         for host, addresses in self._table.view().order.items():
             for address in addresses:
-                yield self._probe(host, address.ip, limit_s)
+                yield self._probe(host, address.ip, wait)
             if not host.is_literal:  # The name may be new, or have moved.
-                yield Background(self._probe_new_addresses(host, addresses, limit_s))
+                yield Background(self._probe_new_addresses(host, addresses, wait))
 
     def _put_off_early_calls(self) -> None:
         self._requests_until_early = REQUESTS_PER_EARLY_PROBE * self._size()
 
-    def _probe_new_addresses(self, host: Host, known: tuple[Address, ...], limit_s: float) -> Steps[None]:
-        found = yield Resolve(host.url, limit_s, partial(self._table.learn, host))
+    def _probe_new_addresses(self, host: Host, known: tuple[Address, ...], wait: _Wait) -> Steps[None]:
+        found = yield Resolve(host.url, SILENCE_TIMEOUTS * wait.timeout_s, partial(self._table.learn, host))
         for ip in () if isinstance(found, Failed) else set(found) - {address.ip for address in known}:
-            yield self._probe(host, ip, limit_s)
+            yield self._probe(host, ip, wait)
 
-    def _probe(self, host: Host, ip: str, limit_s: float) -> Probe:
-        return Probe(Send(host.url, ip, PROBE._replace(timeout_s=limit_s), needs_new_connection=True), self._note)
+    def _probe(self, host: Host, ip: str, wait: _Wait) -> Probe:
+        request = PROBE._replace(timeout_s=SILENCE_TIMEOUTS * wait.timeout_s)
+        probe = Send(host.url, ip, request, needs_new_connection=True)
+        return Probe(probe, partial(self._note, probe, wait))
 
-    def _note(self, result: object) -> None:
+    def _note(self, probe: Send, wait: _Wait, result: object) -> None:
         if not isinstance(result, Failed):  # A probe that could not be sent proves no silence either.
             self._answered_s = monotonic_s()
+            if any((send.url, send.address) == (probe.url, probe.address) for send in wait.sends):
+                wait.rests_until_s = self._answered_s + REST_TIMEOUTS * wait.timeout_s
 
     # --- what is known ------------------------------------------------------------------------------
 
