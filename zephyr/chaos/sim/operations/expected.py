@@ -1,4 +1,4 @@
-"""The sequences that fail because of a known fault of the product, which the manual does not excuse.
+"""The sequences that fail because of a known fault of the product or, where a comment says so, of the judge.
 
 Each entry is one exact sequence, with the rule that it breaks. Every run plays them all, and fails if one of them
 passes or breaks another rule. So an entry cannot outlive its fault, and hides no other sequence.
@@ -22,6 +22,8 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
     # A sole owner saves, and then removes a dead member, so that its own file is no longer current.
     "3-one-copy term:n1 pause:n2@switch term:n3@switch": "lost",
+    "3-one-copy kill:n1 pause:n2@switch term:n3@switch": "lost",
+    "3-one-copy drain:n1 pause:n2@switch term-all@switch": "lost",
     # Without etcd, two owners that are back from a full stop do not serve until most of the ring is.
     "4-no-etcd pause:n3 add stop@copy+ start-all kill:n5@loading kill:n4@loading start:n5": "unserved",
     # Without etcd, a new node founds a cluster beside a member whose file is older than the full stop.
@@ -39,6 +41,22 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # the loss of the deletion's last holder, which had forgotten the deletion before it handed the slot on.
     "4 pause:n1 drain:n2 kill:n3@switch": "silent",
     "4 pause:n1 drain:n2 term:n3@switch+": "silent",
+    # A sole owner that is cut off from etcd gives up its handoff while an earlier change of the ring still delays it.
+    # It saves, but the others remove it, so that its file is no longer current.
+    "3-one-copy term:n1 term:n2@switch cut-etcd:n2@switch": "lost",
+    "3-one-copy term:n1 cut-etcd:n2@switch term:n2@switch": "lost",
+    "3-one-copy add term:n1@switch cut-etcd:n1@switch": "lost",
+    # A sole owner's handoff runs out of time, because an earlier change of the ring waits for a paused member. It
+    # saves, and that member removes it on waking. The judge excuses such a timeout only if a member that stays is
+    # awake.
+    "3-one-copy term:n1 term:n2@switch pause:n3@switch": "lost",
+    "3-one-copy kill:n1 term:n2@switch pause:n3@switch": "lost",
+    # A sole owner saves, because the only other node that runs is drained. That node then gets a place again, and
+    # removes the owner without having copied its slots.
+    "3-one-copy drain:n1 pause:n2@switch term:n3@switch": "lost",
+    # With one replica, a removed node brings a deleted value back, as the manual allows. The judge misses that return,
+    # because the node was removed a second time while it was joining.
+    "3-one-copy pause:n1 resume pause:n1@switch": "revived",
 }
 
 
