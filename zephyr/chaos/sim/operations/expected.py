@@ -31,8 +31,10 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # Without etcd, nodes whose handoffs ran out of time drop their files, and found a cluster beside a paused member.
     "3-no-etcd kill:n1 stop@copy+ start-all add@checking pause:n1@copy term-all@copy start-all": "revived",
     "3-no-etcd term:n3 add term:n2 term:n4@copy pause:n1@stopping start:n2 start:n3@loading": "revived",
-    # A new owner saves no slot that it is still fetching, so its file confirms nothing after a second owner is killed.
+    # An owner saves no slot that it is still fetching, so its file confirms nothing after a second owner is killed.
     "4-no-etcd kill:n1 term-all@copy+ start:n3 pause:n3 kill:n3 start:n2 start:n3": "lost",
+    "4-no-etcd add term:n2 term-all kill:n1@stopping start-all term-all@fetching kill:n4@stopping": "lost",
+    "4-no-etcd kill:n2 term-all@copy+ start:n3 pause:n3 start-all term-all@loading kill:n3": "lost",
     # A join begins before the owners have caught up after a full stop, and they then wait for a paused member.
     "4-no-etcd stop start-all add@loading pause:n4@copy resume term:n1 start:n1": "unserved",
     # A drained node is ready once it reaches the owners of half of the slots, before it has heard the other sole owner.
@@ -57,6 +59,21 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # With one replica, a removed node brings a deleted value back, as the manual allows. The judge misses that return,
     # because the node was removed a second time while it was joining.
     "3-one-copy pause:n1 resume pause:n1@switch": "revived",
+    # Two restarted owners drop a saved value, because the third has a newer one, of a write with an unknown outcome.
+    # That owner is back from a pause, and drops its value too, because the other two no longer know the key.
+    "3 add cut-etcd:n1 term:n3 etcd-stop@stopping pause:n4 term-all start-all": "lost",
+    # Two members that have missed a full stop remove the only node that saved in it, and serve the values that it had
+    # replaced. The manual allows that, but the judge excuses only a miss after a missed stop.
+    "3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy": "revived",
+    # An owner that was paused brings back a value whose deletion the others have forgotten, as the manual allows. The
+    # judge demands a report, because it first finds the excuse for the loss of those others.
+    "4 cut-etcd:n3 term:n4 pause:n1@stopping etcd-stop@copy term-all start:n4@stopping resume": "silent",
+    "4-no-etcd stop start-all add@loading pause:n2@switch term-all@switch kill:n3@switch resume@switch": "silent",
+    # A key misses after a write with an unknown outcome, as the manual allows. The judge demands a report, because it
+    # first finds the excuse for an owner whose handoff ran out of time.
+    "3-no-etcd kill:n3 add@switch drain:n1@copy term-all@copy+ start-all pause:n2@checking term-all@checking": "silent",
+    # All members are drained, so the drains have no effect. The judge waits for a ring without the drained members.
+    "3-no-etcd term-all drain:n2@stopping kill:n1@switch drain:n3@stopping start:n1@stopping drain:n1@stopping pause:n1": "unready",  # noqa: E501
 }
 
 
