@@ -204,6 +204,7 @@ def test_every_scenario_is_planned_for():
         "transfers",
         "takeovers",
         "losses",
+        "groups",
         "messages",
         "mixed",
         "restarts",
