@@ -92,7 +92,7 @@ def test_the_wheel_is_pure_has_no_dependency_and_shares_no_file_with_the_server(
     assert {name.partition("/")[0] for name in names} == {"zephyr_client", information}
     assert "zephyr_client/py.typed" in names
     assert [name for name in names if "copy" in name or "entry_points" in name] == []
-    assert metadata.get_all("Requires-Dist") == [
+    assert sorted(metadata.get_all("Requires-Dist")) == [
         'aiohttp>=3.12; extra == "aiohttp"',
         'msgspec>=0.19; extra == "msgspec"',
         'opentelemetry-api>=1.35; extra == "otel"',

@@ -46,7 +46,8 @@ def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
     assert one.get("n") == b"-3"
     zephyr("del", "-n", "1", "a%20b")
     assert zephyr("scan", "-n", "1") == "n\n"
-    assert "only database 0" in zephyr("flush", "-n", "1", "--prefix", "x", code=1)
+    one.set("a c", "one")
+    zephyr("flush", "-n", "1", "--prefix", "a")
     assert one.keys() == [b"n"]
     zephyr("flush", "-n", "1", "--prefix", "")
     assert (one.keys(), zero.keys(), zero.get("a b")) == ([], [b"a b"], b"zero")
