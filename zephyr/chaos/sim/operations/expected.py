@@ -13,6 +13,7 @@ from zephyr.chaos.sim.operations.steps import Sequence
 EXPECTED_FAILURES: Final[dict[str, str]] = {
     # A joining node takes the ring over during `copy`, and its audit misses the writes that only the others had.
     "3 kill:n2 kill:n1 start-all etcd-stop@copy kill:n2 pause:n3 etcd-start": "silent",
+    "3-no-etcd kill:n2 start:n2 term:n3@copy+ term:n1@copy+ stop start-all kill:n3@switch": "silent",
     # An owner that was killed saves before it has fetched its slots, and no audit misses the writes that it had.
     "4 stop start:n4 kill:n4 start-all term-all@fetching+ start-all term:n2@checking": "silent",
     "4-no-etcd stop add@stopping kill:n3@stopping start:n3@stopping start-all term:n4@copy term-all@copy+": "silent",
@@ -37,6 +38,7 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "4-no-etcd kill:n2 term-all@copy+ start:n3 pause:n3 start-all term-all@loading kill:n3": "lost",
     # A join begins before the owners have caught up after a full stop, and they then wait for a paused member.
     "4-no-etcd stop start-all add@loading pause:n4@copy resume term:n1 start:n1": "unserved",
+    "3 add pause:n1 stop resume start-all pause:n4@fetching kill:n1": "unserved",
     # A drained node is ready once it reaches the owners of half of the slots, before it has heard the other sole owner.
     "3-one-copy drain:n1 etcd-stop term:n2 term:n3 term:n1 start-all term:n2": "unserved",
     # A removed node brings a deleted value back, because no other owner has had the slot throughout. No audit reports
@@ -62,6 +64,7 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # Two restarted owners drop a saved value, because the third has a newer one, of a write with an unknown outcome.
     # That owner is back from a pause, and drops its value too, because the other two no longer know the key.
     "3 add cut-etcd:n1 term:n3 etcd-stop@stopping pause:n4 term-all start-all": "lost",
+    "4 etcd-stop kill:n2 start:n2 add@fetching term:n3 pause:n2 term-all": "lost",
     # Two members that have missed a full stop remove the only node that saved in it, and serve the values that it had
     # replaced. The manual allows that, but the judge excuses only a miss after a missed stop.
     "3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy": "revived",
@@ -70,10 +73,16 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "4 cut-etcd:n3 term:n4 pause:n1@stopping etcd-stop@copy term-all start:n4@stopping resume": "silent",
     "4-no-etcd stop start-all add@loading pause:n2@switch term-all@switch kill:n3@switch resume@switch": "silent",
     # A key misses after a write with an unknown outcome, as the manual allows. The judge demands a report, because it
-    # first finds the excuse for an owner whose handoff ran out of time.
+    # first finds the excuse for a lost owner.
     "3-no-etcd kill:n3 add@switch drain:n1@copy term-all@copy+ start-all pause:n2@checking term-all@checking": "silent",
+    "3-no-etcd pause:n1 resume kill:n2 stop start-all term-all@checking+ start-all": "silent",
     # All members are drained, so the drains have no effect. The judge waits for a ring without the drained members.
     "3-no-etcd term-all drain:n2@stopping kill:n1@switch drain:n3@stopping start:n1@stopping drain:n1@stopping pause:n1": "unready",  # noqa: E501
+    # A new owner has saved no slot that it was still fetching, so a second owner's file waits for the absent third.
+    "4 term:n3 drain:n3 add@copy term-all@copy+ start:n4 start-all stop@loading": "unserved",
+    # Without etcd, nodes that start empty found a cluster beside a paused member, and one with a file joins them. The
+    # old ring wins when that member wakes, so that their deletions are undone.
+    "3-no-etcd term:n2 kill:n3 pause:n1@switch start:n2 add@loading term-all@loading start-all": "revived",
 }
 
 
