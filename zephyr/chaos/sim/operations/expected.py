@@ -45,6 +45,7 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # the loss of the deletion's last holder, which had forgotten the deletion before it handed the slot on.
     "4 pause:n1 drain:n2 kill:n3@switch": "silent",
     "4 pause:n1 drain:n2 term:n3@switch+": "silent",
+    "3 cut-etcd:n1 pause:n2 etcd-start drain:n1@copy add kill:n3 etcd-stop@switch": "silent",
     # A sole owner that is cut off from etcd gives up its handoff while an earlier change of the ring still delays it.
     # It saves, but the others remove it, so that its file is no longer current.
     "3-one-copy term:n1 term:n2@switch cut-etcd:n2@switch": "lost",
@@ -83,6 +84,9 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # Without etcd, nodes that start empty found a cluster beside a paused member, and one with a file joins them. The
     # old ring wins when that member wakes, so that their deletions are undone.
     "3-no-etcd term:n2 kill:n3 pause:n1@switch start:n2 add@loading term-all@loading start-all": "revived",
+    # An owner drops a value that no second file confirms, and all stop again before any audit has judged its slot. The
+    # new files count as complete, so the loss is never reported.
+    "3-no-etcd stop add@stopping kill:n2@stopping term:n4 start-all term-all@copy+ start-all": "silent",
 }
 
 
