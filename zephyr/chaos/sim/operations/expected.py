@@ -36,9 +36,10 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "4-no-etcd kill:n1 term-all@copy+ start:n3 pause:n3 kill:n3 start:n2 start:n3": "lost",
     "4-no-etcd add term:n2 term-all kill:n1@stopping start-all term-all@fetching kill:n4@stopping": "lost",
     "4-no-etcd kill:n2 term-all@copy+ start:n3 pause:n3 start-all term-all@loading kill:n3": "lost",
-    # A join begins before the owners have caught up after a full stop, and they then wait for a paused member.
+    # A join or drain begins before the owners have caught up after a full stop, and they then wait for a paused member.
     "4-no-etcd stop start-all add@loading pause:n4@copy resume term:n1 start:n1": "unserved",
     "3 add pause:n1 stop resume start-all pause:n4@fetching kill:n1": "unserved",
+    "3 stop start:n1 start-all@loading pause:n3@checking drain:n3@checking stop start-all": "unserved",
     # A drained node is ready once it reaches the owners of half of the slots, before it has heard the other sole owner.
     "3-one-copy drain:n1 etcd-stop term:n2 term:n3 term:n1 start-all term:n2": "unserved",
     # A removed node brings a deleted value back, because no other owner has had the slot throughout. No audit reports
