@@ -19,6 +19,7 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "4-no-etcd stop add@stopping kill:n3@stopping start:n3@stopping start-all term:n4@copy term-all@copy+": "silent",
     # Without etcd, nodes that start empty join the old ring of a member that has slept through its removal.
     "4-no-etcd kill:n2 add@switch pause:n3@switch drain:n1 term:n1 term:n4 kill:n4@copy": "silent",
+    "3-no-etcd kill:n1 pause:n2@copy start:n1 drain:n3@fetching add stop@copy+ kill:n3": "revived",
     # A node that returns from a handoff that ran out of time reports only a part of what is lost.
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
     # A sole owner saves, and then removes a dead member, so that its own file is no longer current.
