@@ -57,6 +57,8 @@ def tell_of_keys(request: CheckKeys, store: Store, is_whole: Callable[[int], boo
         record, mark = store.current(slot, key, now_unix_ms)
         if (record[:VERSION_BYTES] if record else mark) >= version or (record and not record_is_tombstone(record)):
             statements.append(KNOWN)
+        elif not record and mark > store.flush_version(key):  # A later deletion would have replaced this older ghost.
+            statements.append(UNSURE)
         else:
             statements.append(ABSENT if is_whole(slot) else UNSURE)
     return Vouched(bytes(statements))

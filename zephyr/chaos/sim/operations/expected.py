@@ -64,10 +64,6 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # With one replica, a removed node brings a deleted value back, as the manual allows. The judge misses that return,
     # because the node was removed a second time while it was joining.
     "3-one-copy pause:n1 resume pause:n1@switch": "revived",
-    # Two restarted owners drop a saved value, because the third has a newer one, of a write with an unknown outcome.
-    # That owner is back from a pause, and drops its value too, because the other two no longer know the key.
-    "3 add cut-etcd:n1 term:n3 etcd-stop@stopping pause:n4 term-all start-all": "lost",
-    "4 etcd-stop kill:n2 start:n2 add@fetching term:n3 pause:n2 term-all": "lost",
     # Two members that have missed a full stop remove the only node that saved in it, and serve the values that it had
     # replaced. The manual allows that, but the judge excuses only a miss after a missed stop.
     "3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy": "revived",
