@@ -459,10 +459,12 @@ def test_copies_and_their_decoded_forms_take_no_more_than_near_bytes(node, resul
     for number in numbers:
         node.write(b"f%d" % number, body, content_type=content_type)
     node.requests = type("Nothing", (), {"append": bool})()
+    gc.collect()  # It empties CPython's free lists, whose objects would be reused without a trace.
     tracemalloc.start()
     try:
         for number in numbers:
             function(number), function(number)
+        gc.collect()  # Dead objects in those lists would count, and their number depends on earlier tests.
         snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(False, "*/tests/*")])
     finally:
         tracemalloc.stop()
