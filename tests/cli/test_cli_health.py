@@ -9,6 +9,7 @@ from tests.support.clients.client_secrets import ClientSecrets
 from tests.support.processes import lone_process
 from tests.support.waiting import block_until
 from zephyr.cli import main
+from zephyr.client import Client
 
 
 @pytest.fixture
@@ -52,6 +53,22 @@ def test_a_node_that_is_not_ready_is_exit_code_1_with_its_reason(node, first_pro
 def test_a_node_that_does_not_answer_is_exit_code_1(nobody, first_process, capfdbinary):
     first_process("/sbin/init")
     refused(run(capfdbinary, "health", "--http", nobody.removeprefix("http://")), 1)
+
+
+@pytest.mark.parametrize(("flags", "timeout_s"), [((), 2), (("--timeout", "45s"), 45)])
+@pytest.mark.parametrize("target", ["--url", "--http"])
+def test_each_request_gets_the_timeout(node, first_process, monkeypatch, *, target, flags, timeout_s):
+    timeouts, create = [], Client.__init__
+
+    def record(client, urls, **options):
+        timeouts.append(options["timeout"])
+        create(client, urls, **options)
+
+    monkeypatch.setattr(Client, "__init__", record)
+    node.will_answer(200)
+    node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}})
+    assert main(["health", "--ready", "--cluster", target, node.address, *flags]) == 0
+    assert set(timeouts) == {timeout_s}
 
 
 def test_the_health_of_the_cluster_is_exit_code_0_or_1(node, first_process, capfdbinary):

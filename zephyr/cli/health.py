@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from zephyr.cli.client import ask, credential_options, document_of
+from zephyr.cli.client import ask, credential_options, document_of, duration_s
 from zephyr.cli.dev import dev
 from zephyr.cli.findings import print_earlier_deaths, print_finding, warnings_of
 from zephyr.cli.lists import ListOption
@@ -42,9 +42,13 @@ _URL_HINT = '; this check ignores ZEPHYR_URL and asks the node on this machine, 
     "--url", "url", cls=ListOption, metavar="URL,...",
     help="Nodes to ask instead of the one on this machine. Default with --cluster: ZEPHYR_URL, if it is set.",
 )  # fmt: skip
+@click.option(
+    "--timeout", "timeout_s", default=f"{TIMEOUT_S:g}s", callback=duration_s, show_default=True, metavar="DURATION",
+    help="Timeout per node.",
+)  # fmt: skip
 @credential_options
 @click.argument("flags", nargs=-1, type=click.UNPROCESSED, metavar="[FLAG OF zephyr node]...")
-def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[str, ...]) -> None:
+def health(*, ready: bool, cluster: str | None, url: str | None, timeout_s: float, flags: tuple[str, ...]) -> None:
     """Ask the node on this machine, or the whole cluster, whether it is healthy. The exit code is 0 or 1.
 
     The command finds the node by the flags, ZEPHYR_ variables and --config of `zephyr node`. In a container whose first
@@ -55,12 +59,13 @@ def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[st
         url = unquoted(os.environ.get("ZEPHYR_URL", ""))
     named = () if cluster is None or is_whole else ("--cluster", cluster)
     nodes = urls_of(url) if url else settings_here([*flags, *named])
+    get = partial(ask_nodes, nodes, timeout_s=timeout_s)
     if ready or not is_whole:
-        response = ask_nodes(nodes, "/readyz" if ready else "/healthz")
+        response = get("/readyz" if ready else "/healthz")
         click.echo(response.body.decode(errors="replace").rstrip())
     if is_whole:
-        document = document_of(ask_nodes(nodes, "/cluster/health"), "healthy", "problems", "ring")
-        _print_cluster_health(_with_names(document, MemberNames(partial(ask_nodes, nodes))))
+        document = document_of(get("/cluster/health"), "healthy", "problems", "ring")
+        _print_cluster_health(_with_names(document, MemberNames(get)))
 
 
 def _with_names(health: dict[str, Any], names: MemberNames) -> dict[str, Any]:
@@ -100,12 +105,12 @@ def _copies(document: dict[str, Any]) -> str:
     return ", and all data is fully replicated"
 
 
-def ask_nodes(nodes: Sequence[str] | Settings, path: str) -> Response:
+def ask_nodes(nodes: Sequence[str] | Settings, path: str, timeout_s: float = TIMEOUT_S) -> Response:
     """Return the response from the first reachable URL, or the local node. Raises CliError with exit code 1."""
     try:
         if isinstance(nodes, Settings):
-            return ask_local_node(nodes, TIMEOUT_S, path)
-        return ask(nodes, TIMEOUT_S, "GET", path)
+            return ask_local_node(nodes, timeout_s, path)
+        return ask(nodes, timeout_s, "GET", path)
     except CliError as error:
         is_passed_over = isinstance(nodes, Settings) and os.environ.get("ZEPHYR_URL")
         hint = _URL_HINT if is_passed_over and error.exit_code == EXIT_UNREACHABLE else ""
