@@ -42,7 +42,8 @@ ENV PATH=/opt/zephyr/bin:$PATH \
     ZEPHYR_HOST=::
 EXPOSE 8080 7846 7946 7946/udp
 # Liveness: whether the event loop turns. A node that waits for etcd is not to be killed for it, so not /readyz.
-HEALTHCHECK --interval=10s --timeout=3s --start-period=15s --retries=3 \
+# Neither is one that is only slow, so it takes two minutes of failures.
+HEALTHCHECK --interval=10s --timeout=3s --start-period=15s --retries=12 \
     CMD ["/opt/zephyr/bin/zephyr-probe"]
 # The exec form: the node is process 1 and gets SIGTERM itself. Settings come from ZEPHYR_<FLAG>.
 ENTRYPOINT ["/opt/zephyr/bin/zephyr"]

@@ -68,7 +68,7 @@ services:
       test: ["CMD-SHELL", "exec $$(command -v zephyr-probe || echo zephyr health) --ready"]
       interval: 5s
       timeout: 3s
-      retries: 3
+      retries: 24  # Two minutes. On a busy machine, ready nodes miss checks while others start, and `up` would fail.
       start_period: 10m  # A new node may copy data for long. The period ends with its first success.
     read_only: true
     tmpfs: [/tmp]

@@ -80,16 +80,25 @@ spec:
             - {name: ZEPHYR_JOIN, value: "dns:zephyr-nodes:7946"}
             - {name: ZEPHYR_DRAIN_TIMEOUT, value: 55s}
             - {name: ZEPHYR_LOG_FORMAT, value: json}
-          # Kubernetes restarts a node whose event loop has stopped. A node that waits for etcd is alive.
+          # A node has five minutes to open its port.
+          startupProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 150
+          # Kubernetes restarts a node whose event loop has stopped for two minutes. The others avoid it long before
+          # that, and it may only be slow. A node that waits for etcd is alive.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
-            timeoutSeconds: 3
+            timeoutSeconds: 5
+            failureThreshold: 12
           # A node that is not ready gets no requests. An update waits until the new node holds its data.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
-            timeoutSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 3
           resources:
             # --memory follows from the limit: three quarters of what exceeds 100 MiB.
             requests: {cpu: 250m, memory: 512Mi}

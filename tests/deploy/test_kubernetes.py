@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -70,3 +71,14 @@ def test_the_nodes_find_each_other_by_a_headless_service_that_lists_all_of_them(
 def test_the_probes_ask_for_liveness_and_for_readiness():
     assert NODE["livenessProbe"]["httpGet"]["path"] == "/healthz"
     assert NODE["readinessProbe"]["httpGet"]["path"] == "/readyz"
+    assert NODE["startupProbe"]["httpGet"]["path"] == "/healthz"
+
+
+def test_no_deployment_gives_up_on_a_slow_node_within_a_minute():
+    deploy = Path(__file__).parents[2] / "deploy"
+    for probe in (NODE["startupProbe"], NODE["livenessProbe"]):
+        assert (probe.get("failureThreshold", 3) - 1) * probe["periodSeconds"] >= 60
+    compose = yaml.safe_load((deploy / "docker-compose.yml").read_text())["services"]["node"]["healthcheck"]
+    image = dict(re.findall(r"--(interval|retries)=(\w+)", (deploy / "Dockerfile").read_text()))
+    for check in (compose, image):
+        assert (int(check["retries"]) - 1) * parse_duration_s(check["interval"]) >= 60
