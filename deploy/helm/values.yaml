@@ -6,6 +6,7 @@ replicaCount: 3
 image:
   repository: zephyrcache
   tag: ""  # Default: the chart's appVersion.
+  digest: ""  # sha256:..., which replaces the tag. A newer chart then still runs this image.
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -28,6 +29,20 @@ persistence:
 resources:
   requests: {cpu: 250m, memory: 512Mi}
   limits: {memory: 512Mi}
+
+# The timings of the nodes' probes. Each also takes initialDelaySeconds, and readiness takes successThreshold.
+# A node has five minutes to open its port.
+startupProbe: {periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 150}
+# A silent node is restarted after two minutes. The others avoid it long before that, and it may only be slow.
+livenessProbe: {periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 12}
+# The Service sends no new connections to a node that fails this one.
+readinessProbe: {periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 3}
+
+# The Service for clients.
+service:
+  type: ClusterIP  # Or NodePort or LoadBalancer, which need TLS.
+  allowPlaintext: false  # Accepts those types without TLS.
+  annotations: {}
 
 # What a key's replicas are spread over: zone (Kubernetes 1.35 or later), machine or none.
 # The name of a zone or machine may have at most 64 characters.
@@ -69,6 +84,8 @@ etcd:
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 512Mi}
+  readinessProbe: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 3}
+  podAnnotations: {}  # A new installation also has cluster-autoscaler.kubernetes.io/safe-to-evict: "true".
 
 networkPolicy:
   enabled: true
@@ -89,8 +106,23 @@ monitoring:
   interval: 15s
   tlsConfig: {}  # Replaces the default, which expects the service's name in the certificate.
 
+# These apply to the nodes only.
 podAnnotations: {}
-# These apply to the chart's etcd too.
+topologySpreadConstraints: []  # Default: over zones if possible. One without a labelSelector counts the nodes.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# These apply to the chart's etcd too, so a change replaces its pod, and to the pod of `helm test`.
+commonLabels: {}  # For all objects and pods, except the volume claims.
+podLabels: {}
+priorityClassName: ""
+serviceAccount:
+  create: false
+  name: ""  # Default: the StatefulSet's name with `create`, or else the namespace's default account.
+  annotations: {}
+# Only nodeAffinity reaches the other pods. Unless you set podAntiAffinity, the nodes prefer different machines.
+affinity: {}
 nodeSelector: {}
 tolerations: []
 podSecurityContext:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-import base64
+import contextlib
 import json
 import re
 import shutil
 import ssl
+import sys
 from pathlib import Path
 
 import pytest
 import redis
 import yaml
 
+from tests.support.cli.scripted_node import StandIn
+from tests.support.deploy.chart import environment_of, mount, notes, pod_of, render, secret
 from tests.support.deploy.local_deployment import DEPLOY, CommandFailedError, Processes, handshake, run
 from tests.support.waiting import block_until
 from zephyr.config import parse_setting
@@ -20,37 +23,32 @@ from zephyr.config import parse_setting
 pytestmark = pytest.mark.kubernetes
 
 
-def render(values="", release="zephyr", namespace="shop", chart=DEPLOY / "helm"):
-    """Return the objects by `Kind/name`."""
-    text = run("helm", "template", release, chart, "--namespace", namespace, "--values", "-", stdin=values)
-    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text) if item}
+def run_helm_test(objects, root, port):
+    """Run the command of the test's pod with only its own secrets, against a port of this machine."""
+    pod = objects["Pod/zephyr-test"]
+    mount(objects, pod, root)
+    _python, *arguments, folder = pod_of(pod)["containers"][0]["command"]
+    url = environment_of(pod)["ZEPHYR_URL"].replace("zephyr.shop.svc:8080", f"127.0.0.1:{port}")
+    return run(sys.executable, *arguments, root / folder[1:], ZEPHYR_URL=url)
 
 
-def pod_of(workload):
-    return workload["spec"]["template"]["spec"]
-
-
-def environment_of(workload):
-    return {item["name"]: item.get("value") or item["valueFrom"] for item in pod_of(workload)["containers"][0]["env"]}
-
-
-def secret(objects, name, key):
-    return base64.b64decode(objects[f"Secret/{name}"]["data"][key]).decode()
-
-
-def mount(objects, workload, root):
-    """Write the secrets of a pod below `root`, as a kubelet would."""
-    pod = pod_of(workload)
-    paths = {item["name"]: root / item["mountPath"][1:] for item in pod["containers"][0]["volumeMounts"]}
-    for volume in pod["volumes"]:
-        directory = paths[volume["name"]]
-        directory.mkdir(parents=True)
-        if name := volume.get("secret", {}).get("secretName"):
-            for key in objects[f"Secret/{name}"]["data"]:
-                (directory / key).write_text(secret(objects, name, key))
-        for source in volume.get("projected", {}).get("sources", ()):
-            for item in source["secret"]["items"]:
-                (directory / item["path"]).write_text(secret(objects, source["secret"]["name"], item["key"]))
+@pytest.mark.parametrize(
+    ("roles", "answers", "complaint"),
+    [
+        ("{}", [(200, b""), (200, b"another")], "did not return the value"),
+        ("{}", [(403, {"detail": "not for you"})], "not for you"),
+        ("{admin: null, app: read}", [], "no token has the role write"),
+    ],
+)
+def test_helm_test_fails_unless_its_value_comes_back(tmp_path, roles, answers, complaint):
+    objects = render(f"{{tls: {{enabled: false}}, tokens: {{roles: {roles}}}}}")
+    with contextlib.closing(StandIn()) as node:
+        for status, body in answers:
+            node.will_answer(status, body, ETag='"1"')
+        with pytest.raises(CommandFailedError, match=complaint):
+            run_helm_test(objects, tmp_path, node.server.server_port)
+    for *_, headers in node.requests:
+        assert headers["Authorization"] == f"Bearer {secret(objects, 'zephyr-tokens', 'app')}"
 
 
 def test_the_rendered_pods_form_a_locked_cluster_one_after_the_other(tmp_path):
@@ -77,6 +75,7 @@ def test_the_rendered_pods_form_a_locked_cluster_one_after_the_other(tmp_path):
             processes.start_node(name, ["node"], {key: local(value) for key, value in environment.items()})
             processes.wait_ready(name, ca)
         processes.assert_locked("zephyr-0", "zephyr-2", ca, secret(objects, "zephyr-tokens", "app"))
+        assert "wrote, read and deleted" in run_helm_test(objects, tmp_path / "test", ports["zephyr-1", "http"])
         login = {"ssl": True, "ssl_ca_certs": str(ca), "password": secret(objects, "zephyr-tokens", "app")}
         with redis.Redis("127.0.0.1", ports["zephyr-1", "sentinel"], **login) as sentinel:
             block_until(lambda: [*sentinel.sentinel_masters()] == ["a", "b"])
@@ -126,6 +125,7 @@ def test_with_four_existing_secrets_each_rendering_is_the_same():
 
 def test_what_is_turned_off_leaves_no_trace():
     objects = render("{tls: {enabled: false}, redis: {enabled: false}, etcd: {endpoints: 'e1:2379'}}")
+    del pod_of(objects["Pod/zephyr-test"])["containers"][0]["command"]  # The same program serves both.
     text = json.dumps([item for item in objects.values() if item["kind"] != "Secret"])
     assert not re.findall(r"(?i)tls|https|redis|6379|\.crt", text)
 
@@ -148,9 +148,7 @@ def test_persistence_gives_each_node_a_volume_for_its_state_folder():
 )  # fmt: skip
 def test_a_volume_below_the_memory_limit_gets_a_warning(size, limit, is_small):
     values = f"persistence: {{enabled: true, size: '{size}'}}\nresources:\n  limits:\n    memory: {limit}"
-    text = run("helm", "install", "zephyr", DEPLOY / "helm", "--dry-run=client", "--values", "-", stdin=values)
-    manifest, _, notes = text.partition("\nNOTES:")
-    assert [f"WARNING: persistence.size ({size})" in part for part in (manifest, notes)] == [is_small] * 2
+    assert [f"WARNING: persistence.size ({size})" in part for part in notes(values)] == [is_small] * 2
 
 
 def test_settings_reach_the_node_however_yaml_reads_them():
@@ -176,6 +174,18 @@ def test_settings_reach_the_node_however_yaml_reads_them():
         ("etcd: {caSecret: ca}", "etcd.endpoints"),
         ("etcd: {existingSecret: e, endpoints: 'e1:2379'}", "for the chart's own etcd"),
         ("{monitoring: {enabled: true}, tokens: {roles: {prometheus: null}}}", "needs the token"),
+        ("{service: {type: LoadBalancer}, tls: {enabled: false}}", "service.allowPlaintext"),
+        ("{service: {type: NodePort}, tls: {enabled: false}}", "service.allowPlaintext"),
+        ("service: {type: ExternalName}", "LoadBalancer"),
+        ("podLabels: {app.kubernetes.io/component: cache}", "podLabels: the chart selects"),
+        ("commonLabels: {app.kubernetes.io/name: shop}", "commonLabels: the chart selects"),
+        ("image: {digest: abc}", "sha256"),
+        ("livenessProbe: {periodSeconds: 0}", "minimum"),
+        ("livenessProbe: {period: 5}", "'period' not allowed"),
+        ("extraEnv: [{name: ZEPHYR_TOKENS, value: /other}]", "ZEPHYR_TOKENS follows from"),
+        ("extraEnv: [{name: ZEPHYR_HTTP, value: '80'}]", "ZEPHYR_HTTP follows from"),
+        ("extraVolumes: [{name: state, emptyDir: {}}]", "reserved"),
+        ("serviceAccount: {annotations: {a: b}}", "need serviceAccount.create"),
     ],
 )
 def test_mistaken_values_are_refused(values, complaint):

@@ -10,6 +10,7 @@ import shlex
 import pytest
 import yaml
 
+from tests.support.deploy.chart import PLATFORM
 from tests.support.deploy.control_plane import ControlPlane, Namespace
 from tests.support.deploy.local_deployment import DEPLOY, CommandFailedError
 from tests.support.waiting import block_until
@@ -152,34 +153,161 @@ def test_tokens_are_added_and_revoked_without_a_restart(plane):
 def charts(tmp_path_factory):
     """Return the folders of the released charts, by release."""
     found = {}
-    for name, version in (("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.5.0", 5)):
+    for name, version in (("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.5.0", 5), ("0.8.0", 8)):
         folder, commit = tmp_path_factory.mktemp("chart"), releases.BY_CLUSTER_VERSION[version]
         releases.unpack(commit, folder, "deploy")
         found[name] = folder / "deploy/helm"
     return found
 
 
-def specs_of(namespace):
-    kinds = "statefulsets,deployments,services,networkpolicies,poddisruptionbudgets"
-    items = json.loads(namespace.run("kubectl", "get", kinds, "--output=json"))["items"]
-    return {f"{item['kind']}/{item['metadata']['name']}": item["spec"] for item in items}
+def objects_of(namespace):
+    """Return the labels, annotations and spec of each object, by `Kind/name`."""
+    kinds = "statefulsets,deployments,services,networkpolicies,poddisruptionbudgets,serviceaccounts"
+    return {
+        f"{item['kind']}/{item['metadata']['name']}": {
+            "spec": item.get("spec"),
+            **{part: item["metadata"].get(part) for part in ("labels", "annotations")},
+        }
+        for item in json.loads(namespace.run("kubectl", "get", kinds, "--output=json"))["items"]
+    }
+
+
+def etcd_annotations(namespace):
+    return namespace.get("deployments/zephyr-etcd")["spec"]["template"]["metadata"].get("annotations")
+
+
+CHOSEN = "--set=persistence.enabled=true,redis.sentinel=true,podAnnotations.team=shop,nodeSelector.pool=cache"
 
 
 @pytest.mark.parametrize(
-    ("installation", "upgrade"),
-    [("", ""), ("--set=persistence.enabled=true,redis.sentinel=true --server-side=false", "--reuse-values")],
-    ids=["defaults", "applied-as-by-helm-3"],
+    ("release", "installation", "upgrade"),
+    [
+        ("0.4.0", "", ""),
+        ("0.4.0", f"{CHOSEN} --server-side=false", "--reuse-values"),
+        ("0.8.0", "", ""),
+        ("0.8.0", CHOSEN, CHOSEN),
+        ("0.8.0", CHOSEN, "--reuse-values"),
+        ("0.8.0", f"{CHOSEN} --server-side=false", "--reuse-values"),  # As Helm 3 applies it.
+    ],
 )
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
-def test_an_upgrade_from_a_recent_release_changes_only_the_image(plane, charts, release, installation, upgrade):
+def test_an_upgrade_changes_only_the_image_and_the_probes_and_leaves_etcd(
+    plane, charts, release, installation, upgrade
+):
     namespace = Namespace(plane)
     namespace.run("helm", "install", "zephyr", charts[release], *installation.split())
-    specs, secrets = specs_of(namespace), secrets_of(namespace)
-    [container] = specs["StatefulSet/zephyr"]["template"]["spec"]["containers"]
+    namespace.start_pods()
+    objects, secrets, pods = objects_of(namespace), secrets_of(namespace), namespace.pods()
+    [container] = objects["StatefulSet/zephyr"]["spec"]["template"]["spec"]["containers"]
     assert container["image"] == f"zephyrcache:{release}"
     container["image"] = f"zephyrcache:{__version__}"
+    defaults = yaml.safe_load((DEPLOY / "helm/values.yaml").read_text())
+    for probe, path in (("startupProbe", "/healthz"), ("livenessProbe", "/healthz"), ("readinessProbe", "/readyz")):
+        request = {"path": path, "port": "http", "scheme": "HTTPS"}
+        container[probe] = {"httpGet": request, "successThreshold": 1, **defaults[probe]}
+    etcd = namespace.pods("zephyr-etcd-")
+
     namespace.run(*HELM, *upgrade.split())
-    assert (specs_of(namespace), secrets_of(namespace)) == (specs, secrets)
+    assert (objects_of(namespace), secrets_of(namespace)) == (objects, secrets)
+    assert_replaced_one_by_one(namespace, pods)
+    namespace.run(*HELM, *upgrade.split())
+    assert (objects_of(namespace), namespace.pods("zephyr-etcd-")) == (objects, etcd)
+
+
+def test_a_new_etcd_is_safe_to_evict_and_an_older_one_once_it_is_told(plane, charts):
+    safe, [values] = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}, examples("Draining a machine")
+    new, old = Namespace(plane), Namespace(plane)
+    for _ in ("install", "upgrade"):
+        new.run(*HELM)
+        assert etcd_annotations(new) == safe
+    old.run("helm", "install", "zephyr", charts["0.8.0"])
+    old.run(*HELM, "--values=-", stdin=values)
+    assert etcd_annotations(old) == safe
+
+
+def naming(kinds):
+    return "--set=" + ",".join(f"{kind}.existingSecret=zephyr-{kind}" for kind in kinds.split())
+
+
+@pytest.mark.parametrize(
+    ("release", "installation", "upgrade"),
+    [
+        (None, "", naming("keyring tokens tls etcd")),
+        ("0.2.0", "", naming("keyring tokens tls etcd")),
+        ("0.8.0", "", naming("keyring tokens tls etcd")),
+        ("0.8.0", "--server-side=false", f"--reuse-values {naming('tokens')}"),
+        # The old pods mount the generated secrets until they are replaced.
+        ("0.8.0", "", "--set=tokens.existingSecret=other,tls.enabled=false,etcd.endpoints=other:2379"),
+    ],
+)
+def test_no_upgrade_deletes_or_changes_a_secret_that_it_stops_generating(plane, charts, release, installation, upgrade):
+    namespace = Namespace(plane)
+    namespace.run("helm", "install", "zephyr", charts.get(release, DEPLOY / "helm"), *installation.split())
+    for edit in ("before the upgrade", "after it", "and again"):
+        namespace.request("PATCH", "secrets/zephyr-tokens", {"stringData": {"tokens": edit}}).raise_for_status()
+        secrets = secrets_of(namespace)
+        namespace.run(*HELM, *upgrade.split())
+        assert secrets_of(namespace) == secrets
+    namespace.run("helm", "rollback", "zephyr")
+    assert secrets_of(namespace) == secrets
+    namespace.run("helm", "uninstall", "zephyr")
+    assert secrets_of(namespace) == secrets
+
+
+@pytest.mark.parametrize("installation", ["", "--server-side=false"])
+@pytest.mark.parametrize("release", [None, "0.8.0"])
+def test_the_tokens_survive_going_back_and_forth_between_named_and_generated(plane, charts, release, installation):
+    namespace = Namespace(plane)
+    namespace.run("helm", "install", "zephyr", charts.get(release, DEPLOY / "helm"), *installation.split())
+    secrets = secrets_of(namespace)
+    named, generated, back = (*HELM, naming("tokens")), (*HELM, "--reset-values"), ("helm", "rollback", "zephyr")
+    for step in (named, back, back, named, (*back, "1"), named, generated, back):
+        namespace.run(*step)
+        assert secrets_of(namespace) == secrets, step
+
+
+def test_the_chart_does_not_take_over_a_secret_of_the_user_that_has_its_name(plane):
+    namespace = Namespace(plane)
+    namespace.run("kubectl", "create", "secret", "generic", "zephyr-tokens", "--from-literal=tokens=mine")
+    mine = namespace.get("secrets/zephyr-tokens")
+    for _ in ("install", "upgrade"):
+        namespace.run(*HELM, naming("tokens"))
+    assert namespace.get("secrets/zephyr-tokens") == mine
+
+
+def test_a_new_installation_finds_what_the_last_one_left_until_that_is_deleted_as_documented(plane):
+    namespace, [removal] = Namespace(plane), examples("Uninstalling")
+    namespace.run(*HELM, "--set=persistence.enabled=true,replicaCount=1")
+    secrets = secrets_of(namespace)
+    claim = block_until(lambda: namespace.get("persistentvolumeclaims")["items"], "the volume is claimed")
+    namespace.run("helm", "uninstall", "zephyr")
+    namespace.run(*HELM, "--set=persistence.enabled=true,replicaCount=1")
+    assert (secrets_of(namespace), namespace.get("persistentvolumeclaims")["items"]) == (secrets, claim)
+    namespace.run("helm", "uninstall", "zephyr")
+    namespace.run(*shlex.split(removal), "--wait=false")  # No controller here releases a claim.
+    assert not namespace.get("secrets")["items"]
+    assert "deletionTimestamp" in namespace.get("persistentvolumeclaims/state-zephyr-0")["metadata"]
+
+
+@pytest.mark.parametrize("upgrade", ["--reuse-values", "--reset-then-reuse-values"])
+def test_a_running_release_takes_all_values_of_a_platform(plane, charts, upgrade):
+    namespace = Namespace(plane)
+    namespace.run("kubectl", "create", "priorityclass", namespace.name)
+    namespace.run("helm", "install", "zephyr", charts["0.8.0"], "--set=persistence.enabled=true")
+    namespace.start_pods()
+    namespace.run(*HELM, upgrade, "--values=-", f"--set=priorityClassName={namespace.name}", stdin=PLATFORM)
+    settle(namespace, 3)
+    labelled = "pods?labelSelector=team=shop,cost-center=1234"
+    block_until(lambda: len(namespace.get(labelled)["items"]) == 4, "the nodes and etcd are admitted again")
+    assert not namespace.get("persistentvolumeclaims?labelSelector=team")["items"]
+    hooks = namespace.run("helm", "get", "hooks", "zephyr")
+    assert "pod/zephyr-test created" in namespace.run("kubectl", "create", "--filename=-", stdin=hooks)
+    namespace.run(*HELM, "--reset-values", "--set=persistence.enabled=true")
+    assert namespace.get("services/zephyr")["spec"]["type"] == "ClusterIP"
+
+
+def test_the_notes_warn_of_a_zone_that_this_kubernetes_cannot_supply(plane):
+    is_too_old = int(plane.request("GET", "version").json()["minor"]) < 35
+    assert ("WARNING: failureDomain" in Namespace(plane).run(*HELM, "--set=failureDomain=zone")) == is_too_old
 
 
 @pytest.fixture
@@ -225,6 +353,7 @@ def test_helm_upgrades_0_4_and_scales_it_down_and_up_as_documented(four_pods, va
     four_pods.run(*HELM, "--values", values_file)
     settle(four_pods, 4)
     staying = {ordinal: four_pods.pods()[ordinal] for ordinal in "012"}
+    assert re.findall(r"port-forward pod/zephyr-(\d)", examples("Connecting")[0])[0] in staying
     for example, count in ((down, 3), (up, 5)):
         follow(four_pods, example)
         settle(four_pods, count)
@@ -232,6 +361,18 @@ def test_helm_upgrades_0_4_and_scales_it_down_and_up_as_documented(four_pods, va
     for example, count in ((stop, 0), (start, 4)):
         follow(four_pods, example)
         settle(four_pods, count)
+
+
+def test_etcd_is_held_back_as_documented_until_the_nodes_are_updated(four_pods, values_file):
+    [steps] = examples("Changes that replace etcd")
+    pause, upgrade, *rest = steps.splitlines()
+    etcd = block_until(lambda: four_pods.pods("zephyr-etcd-"), "etcd's pod is admitted")
+    values_file.write_text("{replicaCount: 4, persistence: {enabled: true}, podLabels: {team: shop}}")
+    follow(four_pods, f"{pause}\n{upgrade}")
+    settle(four_pods, 4)
+    assert four_pods.pods("zephyr-etcd-") == etcd
+    follow(four_pods, "\n".join(rest))
+    block_until(lambda: four_pods.pods("zephyr-etcd-") not in ({}, etcd), "etcd is replaced")
 
 
 def test_helm_takes_the_number_of_pods_back_from_kubectl_scale(four_pods, values_file):
@@ -258,7 +399,7 @@ def test_a_sync_as_by_argo_cd_keeps_the_documented_secrets_and_leaves_no_differe
     assert not namespace.get("secrets?labelSelector=app.kubernetes.io/instance")["items"], "Argo CD could prune these"
 
     values_file.write_text(values_file.read_text() + values)
-    template = ("helm", "template", "zephyr", DEPLOY / "helm", "--values", values_file)
+    template = ("helm", "template", "zephyr", DEPLOY / "helm", "--skip-tests", "--values", values_file)
     manifest = namespace.run(*template)
     namespace.run("kubectl", "apply", "--server-side", "--filename=-", stdin=manifest)
     assert (secrets_of(namespace), namespace.run(*template)) == (secrets, manifest)

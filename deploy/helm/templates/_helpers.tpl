@@ -24,18 +24,49 @@
 {{ (get (first .).Values (last .)).existingSecret | default (printf "%s-%s" (include "zephyr.name" (first .)) (last .)) }}
 {{- end -}}
 
-{{/* Takes (list $ COMPONENT). There is no version among the labels, or each upgrade would restart etcd. */}}
-{{- define "zephyr.labels" -}}
+{{/* Takes (list $ COMPONENT). Selectors cannot change, so they have no version, and none of the user's labels. */}}
+{{- define "zephyr.selector" -}}
 app.kubernetes.io/name: {{ (first .).Chart.Name }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end -}}
 
-{{/* Takes (list $ SUFFIX COMPONENT). */}}
+{{/* Takes a list of maps, of which later ones win. Gives one map of texts, as labels and annotations must be. */}}
+{{- define "zephyr.texts" -}}
+{{- $texts := dict -}}
+{{- range . -}}
+  {{- range $key, $value := . -}}
+    {{- if not (kindIs "invalid" $value) -}}
+      {{- $_ := set $texts $key (include "zephyr.text" $value) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{ if $texts }}{{ toYaml $texts }}{{ end }}
+{{- end -}}
+
+{{/* Takes (list $ COMPONENT LABELS...). There is no version among the labels, or each upgrade would restart etcd. */}}
+{{- define "zephyr.labels" -}}
+{{- $selector := include "zephyr.selector" (slice . 0 2) | fromYaml -}}
+{{- range $key, $_ := $selector -}}
+  {{- range $value := list "commonLabels" "podLabels" -}}
+    {{- if hasKey (get (first $).Values $value | default dict) $key -}}
+      {{- fail (printf "%s: the chart selects its pods by %s, so you cannot set that label" $value $key) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{ include "zephyr.texts" (concat (list (first .).Values.commonLabels) (rest (rest .)) (list $selector)) }}
+{{- end -}}
+
+{{/* Takes (list $ SUFFIX COMPONENT LABELS...). */}}
 {{- define "zephyr.metadata" -}}
 name: {{ include "zephyr.name" (first .) }}{{ index . 1 }}
 namespace: {{ (first .).Release.Namespace | quote }}
-labels: {{- include "zephyr.labels" (list (first .) (last .)) | nindent 2 }}
+labels: {{- include "zephyr.labels" (prepend (slice . 2) (first .)) | nindent 2 }}
+{{- end -}}
+
+{{/* The type of the clients' Service if it reaches beyond the cluster, or else nothing. */}}
+{{- define "zephyr.outerType" -}}
+{{ with (.Values.service).type }}{{ if ne . "ClusterIP" }}{{ . }}{{ end }}{{ end }}
 {{- end -}}
 
 {{/* A value as a node reads it. toString would write a million as 1e+06. */}}
@@ -49,31 +80,4 @@ labels: {{- include "zephyr.labels" (list (first .) (last .)) | nindent 2 }}
 {{- $number := regexFind "^[0-9.]+([eE][+]?[0-9]+)?" $text -}}
 {{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
 {{ mulf (float64 $number) (get $units (trimPrefix $number $text) | default 0) | int64 }}
-{{- end -}}
-
-{{- define "zephyr.volumeWarning" -}}
-{{- $size := (.Values.persistence).size | default "1Gi" -}}
-{{- $limit := ((.Values.resources).limits).memory | default "0" -}}
-{{- $bytes := include "zephyr.bytes" $size | int64 -}}
-{{- if and (.Values.persistence).enabled $bytes (lt $bytes (include "zephyr.bytes" $limit | int64)) -}}
-persistence.size ({{ $size }}) is below the memory limit ({{ include "zephyr.text" $limit }}), so a full node may be unable to save its data. An upgrade cannot change the size.
-{{- end -}}
-{{- end -}}
-
-{{- define "zephyr.pod" -}}
-automountServiceAccountToken: false
-# Variables such as ZEPHYR_PORT would look like settings.
-enableServiceLinks: false
-securityContext: {{ toJson .Values.podSecurityContext }}
-{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
-{{- if $value }}
-{{ $key }}: {{ toJson $value }}
-{{- end }}
-{{- end }}
-{{- end -}}
-
-{{- define "zephyr.containerSecurity" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities: {drop: [ALL]}
 {{- end -}}

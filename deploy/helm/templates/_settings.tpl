@@ -51,9 +51,10 @@ etcd-password: {secretKeyRef: {name: {{ quote . }}, key: password}}
 
 {{- define "zephyr.environment" -}}
 {{- $settings := include "zephyr.settings" . | fromYaml -}}
+{{- $reserved := list "id" "http" "peer" "gossip" "redis" "redis-cluster-port" "redis-standalone" "redis-sentinel-port" "redis-sentinel-names" "processes" "state-dir" -}}
 {{- range $key, $value := .Values.settings -}}
   {{- $setting := kebabcase $key -}}
-  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "redis-cluster-port" "redis-standalone" "redis-sentinel-port" "redis-sentinel-names" "processes" "state-dir")) -}}
+  {{- if or (hasKey $settings $setting) (has $setting $reserved) -}}
     {{- fail (printf "settings.%s: the chart decides this setting; see its values.yaml" $key) -}}
   {{- else if not (kindIs "invalid" $value) -}}
     {{- $_ := set $settings $setting $value -}}
@@ -65,6 +66,18 @@ etcd-password: {secretKeyRef: {name: {{ quote . }}, key: password}}
   valueFrom: {{ toJson $value }}
   {{- else }}
   value: {{ include "zephyr.text" $value | quote }}
+  {{- end }}
+{{- end }}
+{{- range .Values.extraEnv }}
+  {{- $setting := trimPrefix "ZEPHYR_" .name | replace "_" "-" | lower }}
+  {{- if and (hasPrefix "ZEPHYR_" .name) (or (hasKey $settings $setting) (has $setting (append $reserved "redis-cluster"))) }}
+    {{- fail (printf "extraEnv: %s follows from `settings` and the chart's other values; see its values.yaml" .name) }}
+  {{- end }}
+- name: {{ quote .name }}
+  {{- if .valueFrom }}
+  valueFrom: {{ toJson .valueFrom }}
+  {{- else if not (kindIs "invalid" .value) }}
+  value: {{ include "zephyr.text" .value | quote }}
   {{- end }}
 {{- end }}
 {{- end -}}

@@ -6,12 +6,20 @@
 {{- fail "etcd: its secrets are for an existing etcd; set etcd.endpoints too" }}
 {{- end }}
 {{- $name := print (include "zephyr.name" .) "-etcd" }}
-{{- $labels := include "zephyr.labels" (list . "etcd") }}
+{{- $selector := include "zephyr.selector" (list . "etcd") }}
+{{- /* Adding this annotation to an installed etcd would replace it while the nodes roll, which need it to record their stops. */}}
+{{- $safeToEvict := "cluster-autoscaler.kubernetes.io/safe-to-evict" }}
+{{- $evictable := dict $safeToEvict "true" }}
+{{- with lookup "apps/v1" "Deployment" .Release.Namespace $name }}
+{{- if not (hasKey (dig "spec" "template" "metadata" "annotations" dict .) $safeToEvict) }}
+{{- $evictable = dict }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata: {{- include "zephyr.metadata" (list . "-etcd" "etcd") | nindent 2 }}
 spec:
-  selector: {{- $labels | nindent 4 }}
+  selector: {{- $selector | nindent 4 }}
   ports:
     - {name: client, port: 2379}
 ---
@@ -22,12 +30,16 @@ spec:
   replicas: 1
   strategy: {type: Recreate}
   selector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
+      labels: {{- include "zephyr.labels" (list . "etcd" .Values.podLabels) | nindent 8 }}
+      {{- with include "zephyr.texts" (list $evictable .Values.etcd.podAnnotations) }}
+      annotations: {{- . | nindent 8 }}
+      {{- end }}
     spec:
       {{- include "zephyr.pod" . | nindent 6 }}
+      {{- include "zephyr.nodeAffinity" . | nindent 6 }}
       containers:
         - name: etcd
           image: {{ quote .Values.etcd.image }}
@@ -48,8 +60,7 @@ spec:
             - {name: health, containerPort: 2381}
           readinessProbe:
             httpGet: {path: /health, port: health}
-            periodSeconds: 2
-            timeoutSeconds: 2
+            {{- include "zephyr.timings" (list .Values.etcd.readinessProbe 2 2 3) | nindent 12 }}
           resources: {{- toYaml .Values.etcd.resources | nindent 12 }}
           securityContext: {{- include "zephyr.containerSecurity" . | nindent 12 }}
           volumeMounts:

@@ -2,13 +2,13 @@
 {{- if not (or .Values.tokens.existingSecret .Values.tokens.roles.prometheus) }}
 {{- fail "monitoring.enabled: it needs the token tokens.roles.prometheus" }}
 {{- end }}
-{{- $metadata := merge (include "zephyr.metadata" (list . "" "monitoring") | fromYaml) (pick .Values.monitoring "labels") }}
+{{- $metadata := include "zephyr.metadata" (list . "" "monitoring" .Values.monitoring.labels) }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata: {{- toYaml $metadata | nindent 2 }}
+metadata: {{- $metadata | nindent 2 }}
 spec:
   selector:
-    matchLabels: {{- include "zephyr.labels" (list . "discovery") | nindent 6 }}
+    matchLabels: {{- include "zephyr.selector" (list . "discovery") | nindent 6 }}
   endpoints:
     - port: http
       interval: {{ .Values.monitoring.interval }}
@@ -32,7 +32,7 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata: {{- toYaml $metadata | nindent 2 }}
+metadata: {{- $metadata | nindent 2 }}
 spec: {{- .Files.Get "files/rules.yml" | required "monitoring.rules: this copy of the chart lacks files/rules.yml" | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboards }}
@@ -43,9 +43,7 @@ spec: {{- .Files.Get "files/rules.yml" | required "monitoring.rules: this copy o
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  {{- include "zephyr.metadata" (list . "-dashboards" "monitoring") | nindent 2 }}
-    grafana_dashboard: "1"
+metadata: {{- include "zephyr.metadata" (list . "-dashboards" "monitoring" (dict "grafana_dashboard" "1")) | nindent 2 }}
 data:
   {{- range $path, $_ := $boards }}
   zephyr-{{ base $path }}: {{ $.Files.Get $path | toJson }}

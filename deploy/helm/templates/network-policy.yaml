@@ -1,5 +1,5 @@
 {{- if .Values.networkPolicy.enabled }}
-{{- $nodes := include "zephyr.labels" (list . "node") }}
+{{- $nodes := include "zephyr.selector" (list . "node") }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {{- include "zephyr.metadata" (list . "" "node") | nindent 2 }}
@@ -32,7 +32,7 @@ kind: NetworkPolicy
 metadata: {{- include "zephyr.metadata" (list . "-etcd" "etcd") | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{- include "zephyr.labels" (list . "etcd") | nindent 6 }}
+    matchLabels: {{- include "zephyr.selector" (list . "etcd") | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - from:

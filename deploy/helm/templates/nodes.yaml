@@ -1,5 +1,5 @@
 {{- $name := include "zephyr.name" . }}
-{{- $labels := include "zephyr.labels" (list . "node") }}
+{{- $selector := include "zephyr.selector" (list . "node") }}
 {{- $scheme := .Values.tls.enabled | ternary "HTTPS" "HTTP" }}
 {{- $ownEtcd := empty .Values.etcd.endpoints | ternary (include "zephyr.secret" (list . "etcd")) "" }}
 {{- $cluster := include "zephyr.cluster" . }}
@@ -19,34 +19,20 @@ spec:
   # With Parallel, an update would replace a ready pod while others are unready.
   podManagementPolicy: OrderedReady
   selector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
+      labels: {{- include "zephyr.labels" (list . "node" .Values.podLabels) | nindent 8 }}
+      {{- with include "zephyr.texts" (list .Values.podAnnotations) }}
+      annotations: {{- . | nindent 8 }}
       {{- end }}
     spec:
       {{- include "zephyr.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 5 }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{- $labels | nindent 20 }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- $labels | nindent 14 }}
+      {{- include "zephyr.placement" . | nindent 6 }}
       containers:
         - name: node
-          image: "{{ .Values.image.repository }}:{{ include "zephyr.text" (.Values.image.tag | default .Chart.AppVersion) }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "zephyr.image" . | nindent 10 }}
           ports:
             - {name: http, containerPort: 8080}
             {{- range (include "zephyr.redisPorts" . | fromYaml).ports }}
@@ -55,16 +41,19 @@ spec:
             - {name: peer, containerPort: 7846}
             - {name: gossip-udp, containerPort: 7946, protocol: UDP}
             - {name: gossip-tcp, containerPort: 7946, protocol: TCP}
+          {{- with include "zephyr.zoneWarning" . }}
+          # WARNING: {{ . }}
+          {{- end }}
           env: {{- include "zephyr.environment" . | trim | nindent 12 }}
+          startupProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            {{- include "zephyr.timings" (list .Values.startupProbe 2 5 150) | nindent 12 }}
           livenessProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
-            initialDelaySeconds: 30
-            periodSeconds: 10
-            timeoutSeconds: 3
+            {{- include "zephyr.timings" (list .Values.livenessProbe 10 5 12) | nindent 12 }}
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 2
-            timeoutSeconds: 2
+            {{- include "zephyr.timings" (list .Values.readinessProbe 2 5 3) | nindent 12 }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext: {{- include "zephyr.containerSecurity" . | nindent 12 }}
           volumeMounts:
@@ -72,6 +61,9 @@ spec:
             - {name: secrets, mountPath: /etc/zephyr, readOnly: true}
             {{- if (.Values.persistence).enabled }}
             - {name: state, mountPath: /var/lib/zephyr}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
             {{- end }}
       volumes:
         - name: secrets
@@ -98,6 +90,12 @@ spec:
                   name: {{ quote . }}
                   items: [{key: tls.crt, path: etcd.crt}, {key: tls.key, path: etcd.key}]
               {{- end }}
+        {{- range .Values.extraVolumes }}
+        {{- if has .name (list "secrets" "state") }}
+        {{- fail (printf "extraVolumes: the name `%s` is reserved" .name) }}
+        {{- end }}
+        - {{ toJson . }}
+        {{- end }}
   {{- if (.Values.persistence).enabled }}
   {{- with include "zephyr.volumeWarning" . }}
   # WARNING: {{ . }}
@@ -122,4 +120,4 @@ metadata: {{- include "zephyr.metadata" (list . "" "node") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}

@@ -1,10 +1,22 @@
 {{- $protocol := .Values.tls.enabled | ternary "https" "http" }}
+{{- $service := .Values.service | default dict }}
+{{- $outerType := include "zephyr.outerType" . }}
+{{- if and $outerType (not .Values.tls.enabled) (not $service.allowPlaintext) }}
+{{- fail (printf "service.type: without TLS, a %s sends tokens and data beyond the cluster in the clear; set tls.enabled, or accept that with service.allowPlaintext" $outerType) }}
+{{- end }}
 # Leads clients to the nodes that are ready.
 apiVersion: v1
 kind: Service
-metadata: {{- include "zephyr.metadata" (list . "" "node") | nindent 2 }}
+metadata:
+  {{- include "zephyr.metadata" (list . "" "node") | nindent 2 }}
+  {{- with include "zephyr.texts" (list $service.annotations) }}
+  annotations: {{- . | nindent 4 }}
+  {{- end }}
 spec:
-  selector: {{- include "zephyr.labels" (list . "node") | nindent 4 }}
+  {{- with $outerType }}
+  type: {{ . }}
+  {{- end }}
+  selector: {{- include "zephyr.selector" (list . "node") | nindent 4 }}
   ports:
     - {name: http, port: 8080, targetPort: http, appProtocol: {{ $protocol }}}
     {{- range (include "zephyr.redisPorts" . | fromYaml).ports }}
@@ -18,7 +30,7 @@ metadata: {{- include "zephyr.metadata" (list . "-nodes" "discovery") | nindent 
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "zephyr.labels" (list . "node") | nindent 4 }}
+  selector: {{- include "zephyr.selector" (list . "node") | nindent 4 }}
   ports:
     - {name: http, port: 8080, appProtocol: {{ $protocol }}}
     - {name: peer, port: 7846}

@@ -16,6 +16,7 @@ from tests.support.waiting import WAIT_MAX_S, block_until
 CONTROLLERS = "statefulset,deployment,replicaset,serviceaccount,disruption,garbagecollector"
 GROUPS = {
     "statefulsets": "apis/apps/v1",
+    "deployments": "apis/apps/v1",
     "poddisruptionbudgets": "apis/policy/v1",
     "networkpolicies": "apis/networking.k8s.io/v1",
 }
@@ -100,7 +101,7 @@ class Namespace:
         return {
             pod["name"].removeprefix(prefix): pod["uid"]
             for pod in found
-            if pod["generateName"].startswith(prefix) and "deletionTimestamp" not in pod
+            if pod.get("generateName", "").startswith(prefix) and "deletionTimestamp" not in pod
         }
 
     def report_ready(self, ordinal, *, ready=True):
