@@ -11,6 +11,7 @@ from zephyr.api.admin.history import RECENT_STEPS, STEP_S, STEPS_MAX, LoadHistor
 from zephyr.documents.info import NodeHistory
 from zephyr.documents.peers import passed_on
 from zephyr.protocol.model import Instant
+from zephyr.telemetry.error_stats import ROWS_MAX, Sender
 from zephyr.telemetry.request_counts import GET, PAGE, RequestCounts
 
 
@@ -29,8 +30,21 @@ def test_a_step_has_the_growth_of_the_counters_without_admin_requests():
     history.sample(store, at(13))
     assert history.recent() == [
         {"until_unix_ms": 13_000, "seconds": 3, "requests": 3, "hits": 2, "misses": 1, "evictions": 4, "bytes": 100,
-         "durations": {"0.001": 3}}
+         "failures": 0, "refusals": 0, "durations": {"0.001": 3}}
     ]  # fmt: skip
+
+
+def test_a_step_tells_failures_from_refusals_also_when_their_rows_are_evicted():
+    counts, store = RequestCounts(), SimpleNamespace(evictions=0, bytes_used=0)
+    history, sender = LoadHistory(counts), Sender("redis", "10.0.0.7:5")
+    counts.error_stats.count(sender, "GET", "unavailable", "", 9.0, count=100)
+    history.sample(store, at(10))
+    for number in range(2 * ROWS_MAX):
+        counts.error_stats.count(sender, f"C{number}", "unavailable", "", 11.0, count=2)
+        counts.error_stats.count(sender, f"C{number}", "unauthorized", "", 11.0)
+    history.sample(store, at(12))
+    history.sample(store, at(14))
+    assert [(step["failures"], step["refusals"]) for step in history.steps] == [(4 * ROWS_MAX, 2 * ROWS_MAX), (0, 0)]
 
 
 def test_the_history_is_bounded_and_a_peer_passes_all_of_it_on():

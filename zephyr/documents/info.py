@@ -22,6 +22,10 @@ class LoadStep(LoadCounts):
 
     until_unix_ms: Reported[int]
     requests: Reported[int]
+    failures: Reported[int]
+    """Valid requests that were not served."""
+    refusals: Reported[int]
+    """Errors that are the client's own, such as a wrong token or an unknown command."""
     bytes: Reported[int]
     durations: dict[str, int]
 

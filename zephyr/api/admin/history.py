@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+from zephyr.diagnosis.requests import FAILURES
 from zephyr.documents.info import LoadCounts, LoadStep
 from zephyr.node.view import NodeView, StoreUsage
 from zephyr.protocol.model import Instant
@@ -34,7 +35,9 @@ class _CounterReading(NamedTuple):
     hits: int
     misses: int
     evictions: int
-    durations: Counter[str]
+    failures: int
+    refusals: int
+    durations: dict[str, int]
 
 
 class LoadHistory:
@@ -86,24 +89,35 @@ class LoadHistory:
     def sample(self, store: StoreUsage, now: Instant) -> None:
         """End a sample, and begin the next. A sample covers more than `STEP_S` if the event loop was blocked."""
         counts, last = self._counts, self._last
+        failures = refusals = 0
+        for row in counts.error_stats.rows():
+            if row.reason in FAILURES:
+                failures += row.count
+            else:
+                refusals += row.count
         reading = _CounterReading(
-            now.monotonic_s, counts.hits, counts.misses, store.evictions, Counter(counts.by_duration())
+            now.monotonic_s, counts.hits, counts.misses, store.evictions, failures, refusals, counts.by_duration()
         )
         self._last = reading
         self._causes.append(counts.by_cause())
         if last is None:
             return
-        durations = reading.durations - last.durations  # Empty buckets drop out.
+        before = last.durations
+        durations = {
+            bound: count - before[bound] for bound, count in reading.durations.items() if count > before[bound]
+        }
         self.steps.append(
             {
                 "until_unix_ms": now.unix_ms,
                 "seconds": round(reading.monotonic_s - last.monotonic_s, 3),
-                "requests": durations.total(),
+                "requests": sum(durations.values()),
+                "failures": reading.failures - last.failures,
+                "refusals": reading.refusals - last.refusals,
                 "hits": reading.hits - last.hits,
                 "misses": reading.misses - last.misses,
                 "evictions": reading.evictions - last.evictions,
                 "bytes": store.bytes_used,
-                "durations": dict(durations),
+                "durations": durations,
             }
         )
 
