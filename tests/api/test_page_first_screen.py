@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import colorsys
 import re
 import time
 from typing import Any
@@ -54,6 +55,11 @@ def composed(
     )
 
 
+async def hue_of(element: Any) -> float:
+    colour = await element.evaluate("(it) => getComputedStyle(it).color")
+    return colorsys.rgb_to_hsv(*map(int, re.findall(r"\d+", colour)))[0]
+
+
 @pytest.mark.parametrize("count", [10, 64])
 async def test_a_laptop_shows_the_fault_an_earlier_loss_and_ten_nodes_with_disagreements_first(new_page, count):
     backend = Backend(composed(count, report(LOST_UNIX_MS), apart=2))
@@ -85,7 +91,7 @@ async def test_each_row_has_its_load_and_a_slow_or_busy_node_is_marked(new_page)
     page, seen = await open_page(new_page, backend, LAPTOP[0], height=LAPTOP[1])
     await take_pictures(page, "uneven")
     rows = page.locator(".nodes tbody tr")
-    await expect(rows.first.locator(".load")).to_have_text(["123 MiB of 256 MiB", "100/s", "1 ms"])
+    await expect(rows.first.locator(".load")).to_have_text(["48 % of 256 MiB", "100/s", "1 ms"])
     await expect(page.locator(".nodes .outlier")).to_have_text(["250 ms", "12\u202f345/s"])
     await expect(rows.locator(".note")).to_contain_text(["(this node)", "slow", "busy"])
     await expect(rows.nth(9)).to_be_in_viewport(ratio=0.99)
@@ -100,19 +106,31 @@ async def test_each_row_has_its_load_and_a_slow_or_busy_node_is_marked(new_page)
     assert seen.complaints == []
 
 
+async def test_a_memory_bar_shows_the_share_of_the_nodes_own_limit(new_page):
+    gathered = composed(3, bytes=64 << 20)
+    gathered["nodes"][2]["info"] |= {"bytes": 2 << 20, "bytes_max": 2 << 20}
+    page, _ = await open_page(new_page, Backend(gathered))
+    await expect(page.locator(".nodes .used")).to_have_count(3)
+    cells = await page.locator(".nodes td.memory").evaluate_all(
+        "all => all.map((it) => [it.querySelector('.used').innerText, it.querySelector('rect').width.baseVal.value])"
+    )
+    assert sorted(cells) == [["100 %", 1], ["25 %", 0.25], ["25 %", 0.25]]
+
+
 @pytest.mark.parametrize(
     ("values", "text"),
     [({}, "Data was lost"), ({"lost_share": 0}, "Data may have been lost"), ({"started_empty": True}, "Started empty")],
 )
-async def test_a_past_loss_is_a_dated_line_without_a_colour(new_page, values, text):
+async def test_a_past_loss_is_a_dated_line_that_stands_out_and_leaves_the_headline_green(new_page, values, text):
     backend = Backend(composed(3, report(LOST_UNIX_MS, **values)))
     page, _ = await open_page(new_page, backend, timezone_id="UTC")
     await expect(page.locator(".banner.calm .past")).to_contain_text(f"Jan 15, 08:00 UTC {text}")
     await expect(page.locator(":is(.banner, .finding):is(.alarm, .watch)")).to_have_count(0)
+    await expect(page.locator(".banner .loss")).to_have_count(int("lost" in text))
     assert ("<i>slots</i> are gone" in await page.locator("#health").inner_text()) == ("lost" in text)
 
 
-async def test_nodes_that_are_down_are_blue_and_no_fault_is_behind_a_link(new_page):
+async def test_nodes_that_are_down_are_not_the_colour_of_links_and_no_fault_is_behind_a_link(new_page):
     simulated = start_cluster(5, kind=MachineSimulation)
     for node in ("n4", "n5"):
         simulated.crash(node)
@@ -121,6 +139,8 @@ async def test_nodes_that_are_down_are_blue_and_no_fault_is_behind_a_link(new_pa
     page, seen = await open_page(new_page, backend)
     await expect(page.locator(".banner.down h2")).to_have_text("Healed, but 2 of 5 nodes are down")
     await expect(page.locator(".nodes tr.down .name")).to_have_text(["n4", "n5"])
+    status, link = [await hue_of(page.locator(part)) for part in (".status", ".banner .runbook summary")]
+    assert abs(status - link) > 1 / 8
     await page.locator(".banner .runbook summary").click()
     await expect(page.locator(".banner .runbook p").last).to_be_visible()
     await expect(page.locator(".banner .runbook p").last).to_contain_text("If you want the smaller cluster")

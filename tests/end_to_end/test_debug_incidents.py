@@ -40,7 +40,7 @@ async def test_one_kill_is_never_red_and_is_told_to_those_who_come_later(start_c
     harmless = "No slot lost its data, and the other nodes refused no request. Healed in #."
 
     async def kill() -> None:
-        await expect(page.locator(".cards b").first).to_have_text(re.compile("^[1-9]"))
+        await expect(page.locator(".traffic .requests b")).to_have_text(re.compile("^[1-9]"))
         await expect(page.locator(".story")).to_have_count(0)
         n5.kill()
         await tells(page, f"n5 died # ago. {noticed} {harmless}")

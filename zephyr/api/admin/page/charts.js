@@ -28,7 +28,7 @@ export function chart(values, { top, label, kind, marks = [] }) {
 }
 
 /** The stretches without a gap. */
-function runs(values) {
+export function runs(values) {
   const found = [];
   values.forEach((value, index) => {
     if (value === null) return;

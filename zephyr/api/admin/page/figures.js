@@ -5,7 +5,7 @@ import { chart } from "./charts.js";
 import { LATENCY_S_MAX, STEP_S, hitRatio, numberAt, p99S, present, total } from "./history.js";
 import { nameOf } from "./names.js";
 import { head, keyName, named, quiet } from "./parts.js";
-import { count, duration, latency, observers, perSecond, share, size } from "./words.js";
+import { clock, count, duration, latency, observers, perSecond, share, size } from "./words.js";
 
 const HOT_KEYS_MAX = 5;
 
@@ -21,6 +21,8 @@ const MEASURES = [
   { name: "memory", of: (point) => point.bytes, text: size, top: (limitBytes) => limitBytes },
   { name: "evictions", of: (point) => point.evictions, text: perSecond },
 ];
+/** The first screen has the chart of the cluster's requests. */
+const CARDS = MEASURES.slice(1);
 
 export function figures(known) {
   const { link } = known;
@@ -45,7 +47,7 @@ export function figures(known) {
   return html`<div class="beside-title">
       ${quiet(`the last ${shown}${marks.length ? "; a vertical line is a death" : ""}`)}
     </div>
-    <dl class="cards">${MEASURES.map((measure) => card(measure, cluster, marks))}</dl>
+    <dl class="cards">${CARDS.map((measure) => card(measure, cluster, marks, stretch))}</dl>
     <div class="scroll" tabindex="0" role="group" aria-labelledby="load-title">
       <table>
         <thead>
@@ -87,7 +89,7 @@ function valueNow(measure, { info, now }) {
   return value === null || value === undefined ? "–" : measure.text(value);
 }
 
-function card(measure, cluster, marks) {
+function card(measure, cluster, marks, { first, last }) {
   const highest = peak(measure, cluster);
   const top = measure.top?.(cluster.info.bytes_max) ?? highest;
   const scale = measure.name === "memory" ? `of ${size(top)}` : measure.top || !top ? "" : `peak ${measure.text(top)}`;
@@ -97,6 +99,7 @@ function card(measure, cluster, marks) {
     <dd>
       <p><b>${valueNow(measure, cluster)}</b> ${quiet(scale)}</p>
       ${chart(values(measure, cluster), { top: Math.max(top, highest), label, kind: "of-all", marks })}
+      <p class="times" aria-hidden="true">${[first, last].map((number) => html`<span>${clock(1000 * STEP_S * number).slice(0, 8)}</span>`)}</p>
     </dd>
   </div>`;
 }

@@ -14,18 +14,26 @@ const LOOKS = {
   healthy: { level: "calm", word: "Healthy" },
 };
 const PAST = { level: "past", word: "Earlier" };
+const LOSS = { level: "past loss", word: "Earlier loss", sign: SIGNS.watch };
 
 /** A severity of a later release needs a look. */
 export function lookOf(severity) {
   return LOOKS[severity] ?? LOOKS.warning;
 }
 
-/** Colours describe the present, so a past finding has its date instead, unless its nodes are still down. */
+/** Colours describe the present. A past finding keeps one only if its nodes are still down, or data may still be missing. */
+function lookOfFinding({ past, present, code, severity, nodes, returned }) {
+  if (!past) return lookOf(severity);
+  const isAllBack = severity !== "critical" && returned?.length > 0 && returned.length === nodes.length;
+  if (code === "data-loss" && !isAllBack) return LOSS;
+  return present ? LOOKS.degraded : PAST;
+}
+
 export function findingLine(finding, more = nothing) {
-  const { level, word } = finding.past ? (finding.present ? LOOKS.degraded : PAST) : lookOf(finding.severity);
+  const { level, word, sign = SIGNS[level] } = lookOfFinding(finding);
   const date = finding.past && finding.since_unix_ms ? html`<time>${dated(finding.since_unix_ms)}</time> ` : nothing;
   return html`<li class="finding ${level}" data-code=${finding.code}>
-    <span class="sign" title=${word}><span aria-hidden="true">${SIGNS[level]}</span>${spoken(word)}</span>
+    <span class="sign" title=${word}><span aria-hidden="true">${sign}</span>${spoken(word)}</span>
     <div>${date}<span class="summary">${prose(finding.summary)}</span> ${more}</div>
   </li>`;
 }

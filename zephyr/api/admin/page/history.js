@@ -15,7 +15,7 @@ const RECENT_STEPS = 3;
 const STRETCHES_S = [60, 120, STEP_S * STEPS_MAX];
 /** Between two requests for the whole history. */
 const ASK_PAUSE_MS = 10000;
-const RATES = ["requests", "hits", "misses", "evictions"];
+const RATES = ["requests", "failures", "refusals", "hits", "misses", "evictions"];
 
 export class History {
   /** Node -> number of a step -> point. A node that has died keeps its points, and so the cluster keeps its past. */

@@ -25,6 +25,7 @@ import { slowest, troubles } from "./requests.js";
 import { ring } from "./ring.js";
 import { revealSection, section, sectionLink } from "./sections.js";
 import { Timeline } from "./timeline.js";
+import { Traffic } from "./traffic.js";
 import { isDown, isRestarting, visible } from "./words.js";
 
 /** Ages and the timeline move although nothing happens. */
@@ -39,6 +40,7 @@ root.replaceChildren();
 const spoken = document.getElementById("spoken");
 const link = new Link(draw);
 const timeline = new Timeline(draw);
+const traffic = new Traffic(draw);
 const keyBox = new KeyBox(link, draw);
 const askKey = (encoded, database) => keyBox.choose(encoded, String(database));
 const keyBrowser = new KeyBrowser(link, draw, askKey);
@@ -94,7 +96,8 @@ function drawCluster() {
   known = { link, colourOf, chosen, draw, openCertificate, askKey, keyCounts: keyCounts(link), membership };
   const top = headline(link);
   render(page(top, link.gathered?.overview), root);
-  timeline.observe(root.querySelector(".timeline-picture"));
+  timeline.frame.observe(root.querySelector(".timeline-picture"));
+  traffic.fit(root.querySelector(".traffic-picture"));
   document.title = `${TITLE_SIGNS[top.level]}${link.views.cluster} · ${nameOf(link.observer)} · ZephyrCache`;
   if (spokenTopic !== top.topic) spoken.textContent = `${top.word}: ${visible(top.text)}`;
   spokenTopic = top.topic;
@@ -105,7 +108,7 @@ function page(top, overview) {
     <main id="main" class=${link.outdatedS === null ? "" : "outdated"}>
       ${banner(top, known)} ${keyFigures(overview)}
       <div class="first-columns">
-        ${nodeTable(overview, known)}
+        ${nodeTable(overview, known)} ${traffic.show(known)}
         <div class="side">
           ${lastIncident(overview?.story, known)} ${causes(known)}
           <section class="panel key"></section>
@@ -162,6 +165,7 @@ function togglePause() {
 
 document.addEventListener("visibilitychange", () => (document.hidden ? link.stop() : link.start()));
 addEventListener("hashchange", revealSection);
+addEventListener("resize", draw);
 setInterval(draw, TICK_MS);
 if (!document.hidden) link.start();
 draw();

@@ -29,8 +29,7 @@ export function keyFigures(overview) {
 
 export function nodeTable(overview, { link }) {
   if (!overview) return nothing;
-  const peak = (name) => Math.max(0, ...overview.members.map(({ load }) => load?.[name] ?? 0));
-  const peaks = { bytes: peak("bytes_max"), requests: peak("requests_per_s") };
+  const peakRate = Math.max(0, ...overview.members.map(({ load }) => load?.requests_per_s ?? 0));
   return html`<section class="panel nodes">
     <div class="panel-head">
       <h2 id="nodes-title">Nodes, as ${nameOf(link.observer)} sees them</h2>
@@ -45,14 +44,14 @@ export function nodeTable(overview, { link }) {
           </tr>
         </thead>
         <tbody>
-          ${overview.members.map((row) => nodeRow(row, peaks, link.observer))}
+          ${overview.members.map((row) => nodeRow(row, peakRate, link.observer))}
         </tbody>
       </table>
     </div>
   </section>`;
 }
 
-function nodeRow(row, peaks, observer) {
+function nodeRow(row, peakRate, observer) {
   const level = row.severity || row.still_down ? lookOf(row.severity ?? "degraded").level : "";
   const name = nameOf(row.id);
   const age = row.gossip === "alive" || row.gossip_since_s === null ? "" : duration(row.gossip_since_s);
@@ -63,7 +62,7 @@ function nodeRow(row, peaks, observer) {
     <td><span class="pill gossip-${row.gossip}">${GOSSIP[row.gossip]?.word ?? row.gossip}</span> <small class="wide">${age}</small></td>
     <td>${differs}<span class="pill etcd-${row.etcd}">${ETCD_WORDS[row.etcd] ?? row.etcd}</span></td>
     <td class=${row.ring === "owner" ? "" : "no-owner"}>${row.ring}</td>
-    ${loadCells(row.load, peaks)}
+    ${loadCells(row.load, peakRate)}
     <td class="note">
       ${level ? html`<b aria-hidden="true">${SIGNS[level]}</b>` : nothing} ${row.note || outliers.join(", ")}
       ${row.id === observer ? quiet("(this node)") : nothing}
@@ -71,27 +70,29 @@ function nodeRow(row, peaks, observer) {
   </tr>`;
 }
 
-/** The bars of a column share one scale, so that the nodes can be compared. A node of 0.7.0 sends no figures. */
-function loadCells(load, peaks) {
+/** Memory is a share of the node's own limit, and requests are one of the busiest node's. A node of 0.7.0 sends neither. */
+function loadCells(load, peakRate) {
   const { bytes = null, bytes_max: limit = null, requests_per_s: rate = null, p99_s: p99S = null, outliers = [] } = load ?? {};
   const cell = (name, value, content, kind = "") =>
     html`<td class="load ${name} ${kind} ${outliers.includes(name) ? "outlier" : ""} ${value === null ? "unknown" : ""}">
       ${value === null ? NO_VALUE : content()}
     </td>`;
-  const memory = () => html`${bar(bytes, limit, peaks.bytes)}${size(bytes)} ${limit ? quiet(`of ${size(limit)}`) : nothing}`;
+  const memory = () =>
+    limit
+      ? html`<span title="${size(bytes)} in use">${bar(bytes, limit)}<span class="used">${share(Math.min(1, bytes / limit))}</span> ${quiet(`of ${size(limit)}`)}</span>`
+      : size(bytes);
   return [
     cell("memory", bytes, memory),
-    cell("requests", rate, () => html`${bar(rate, 0, peaks.requests)}${perSecond(rate)}`),
+    cell("requests", rate, () => html`${bar(rate, peakRate)}${perSecond(rate)}`),
     cell("latency", p99S, () => html`${p99S >= LATENCY_S_MAX ? "≥ " : ""}${latency(p99S)}`, "number"),
   ];
 }
 
-/** A value within its limit, if it has one. Even the least of either stays visible. */
-function bar(value, limit, peak) {
-  const width = (part) => (part > 0 ? Math.max(0.04, part / Math.max(peak, part)) : 0);
+/** A part of a whole. Even the least part stays visible. */
+function bar(part, whole) {
+  const width = part > 0 ? Math.max(0.03, part / Math.max(whole, part)) : 0;
   return html`<svg class="bar" viewBox="0 0 1 1" preserveAspectRatio="none" aria-hidden="true">
-    <rect class="limit" width=${width(limit)} height="1"></rect>
-    <rect width=${width(value)} height="1"></rect>
+    <rect width=${width} height="1"></rect>
   </svg>`;
 }
 

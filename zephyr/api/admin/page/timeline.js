@@ -6,6 +6,7 @@
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
+import { Frame, LETTER_PX, timeAxis } from "./axes.js";
 import { nameOf, shortNameOf, withNames } from "./names.js";
 import { head, why } from "./parts.js";
 import { clock, duration, eventWords, ringChange, sourcesText, withRingChanges } from "./words.js";
@@ -19,17 +20,16 @@ const LISTED_MAX = 200;
 const ROWS = 4;
 const ROW_PX = 21;
 const MARK_PX = 17;
-const LETTER_PX = 7.2;
 const NAME_GAP_PX = 8;
 const LANE_NAME_PX = 56;
 const EDGE_PX = 12;
 const MEMBER_CHARACTERS_MAX = 12;
 const HEAD_PX = 24;
 const AXIS_PX = 22;
-const LANE_PX = ROWS * ROW_PX + 8;
+/** Below its rows, a lane has a line for its name, so that no mark covers that. */
+const LANE_PX = ROWS * ROW_PX + 22;
 const MIDDLE_PX = HEAD_PX + LANE_PX;
 const HEIGHT_PX = MIDDLE_PX + LANE_PX + AXIS_PX;
-const NARROW_PX = 520;
 /** A span that is narrower has no room for its name. */
 const SPAN_NAMED_PX_MIN = 90;
 /** Marks of one kind that begin so close to each other are one. */
@@ -38,30 +38,15 @@ const JOINED_PX_MAX = 26;
 const BACKGROUND = new Set(["node", "repair"]);
 
 export class Timeline {
+  frame;
   #changed;
   /** The stretch up to now that the reader has chosen; null for the last incident. */
   #stretchS = null;
   #isAllListed = false;
-  #widthPx = 0;
-  #observed = null;
-  #observer = new ResizeObserver(([entry]) => {
-    const widthPx = Math.round(entry.contentRect.width);
-    if (widthPx !== this.#widthPx) {
-      this.#widthPx = widthPx;
-      this.#changed();
-    }
-  });
 
   constructor(changed) {
     this.#changed = changed;
-  }
-
-  /** Draw as wide as this element is. */
-  observe(element) {
-    if (element === this.#observed || element === null) return;
-    this.#observer.disconnect();
-    this.#observer.observe(element);
-    this.#observed = element;
+    this.frame = new Frame(changed);
   }
 
   show(known) {
@@ -75,7 +60,7 @@ export class Timeline {
     const endMs = Math.min(range.endMs, known.link.nowUnixMs);
     const beginMs = endMs - range.stretchS * 1000;
     const within = entries.filter((entry) => entry.at_unix_ms >= beginMs && entry.at_unix_ms <= range.endMs);
-    const period = { beginMs, endMs, endsNow: endMs < range.endMs };
+    const period = { beginMs, endMs };
     const choose = (seconds) => () => {
       this.#stretchS = seconds;
       this.#changed();
@@ -94,7 +79,7 @@ export class Timeline {
           ${incident ? choice(null) : nothing}${STRETCHES_S.map(choice)}
         </div>
       </div>
-      <div class="timeline-picture">${this.#widthPx > 0 ? this.#picture(entries, within, period, known) : nothing}</div>
+      <div class="timeline-picture">${this.frame.widthPx > 0 ? this.#picture(entries, within, period, known) : nothing}</div>
       ${legend(within)}
       <div class="scroll events" tabindex="0" role="group" aria-label="Events, the newest first">
         <table>
@@ -119,7 +104,7 @@ export class Timeline {
 
   #picture(entries, within, period, known) {
     const { beginMs, endMs } = period;
-    const widthPx = this.#widthPx;
+    const { widthPx } = this.frame;
     const x = (atMs) => EDGE_PX + ((atMs - beginMs) / (endMs - beginMs)) * (widthPx - 2 * EDGE_PX);
     const of = (source) => within.filter((entry) => entry.source === source);
     const isLedByGossipAlone = known.link.views.etcd.state === "off";
@@ -128,10 +113,11 @@ export class Timeline {
       <rect class="lane" x="0" y=${HEAD_PX} width=${widthPx} height=${LANE_PX - 1} rx="4"></rect>
       <rect class="lane" x="0" y=${MIDDLE_PX + 1} width=${widthPx} height=${LANE_PX - 1} rx="4"></rect>
       ${isLedByGossipAlone ? nothing : spans(entries, beginMs, endMs).map((span) => shaded(span, x))}
-      ${axis(period, x, widthPx)}
+      ${timeAxis(period, x, { widthPx, topPx: HEAD_PX, bottomPx: HEIGHT_PX - AXIS_PX })}
+      ${ringChanges(within, x, widthPx)}
       <text class="lane-name" x="6" y=${MIDDLE_PX - 7}>gossip</text>
       <text class="lane-name" x="6" y=${MIDDLE_PX + LANE_PX - 6}>etcd</text>
-      ${ringChanges(within, x, widthPx)} ${marks(of("gossip"), x, HEAD_PX + 4, widthPx, known)}
+      ${marks(of("gossip"), x, HEAD_PX + 4, widthPx, known)}
       ${marks(of("etcd"), x, MIDDLE_PX + 5, widthPx, known)}
     </svg>`;
   }
@@ -195,7 +181,7 @@ function marks(entries, x, topPx, widthPx, known) {
     const { letter, words, level } = eventWords(entry.kind);
     const whose = group.length > 1 ? `×${group.length}` : shortNameOf(entry.member).slice(0, MEMBER_CHARACTERS_MAX);
     const label = `${letter} ${whose}`.trim();
-    const lengthPx = Math.round(label.length * LETTER_PX) + 10;
+    const lengthPx = Math.round(label.length * LETTER_PX) + 12;
     const leftPx = Math.min(x(entry.at_unix_ms), widthPx - lengthPx - 2);
     const row = ends.findIndex((endPx) => endPx + 3 <= leftPx);
     if (row < 0) {
@@ -208,7 +194,7 @@ function marks(entries, x, topPx, widthPx, known) {
   }
   if (crowded) {
     const text = `+${crowded} more in the list`;
-    drawn.push(["more", svg`<text class="crowded" x=${widthPx - 6} y=${topPx + LANE_PX - 12}>${text}</text>`]);
+    drawn.push(["more", svg`<text class="crowded" x=${widthPx - 6} y=${topPx + LANE_PX - 11}>${text}</text>`]);
   }
   // A mark keeps its element, and so the focus, when older ones leave the lane.
   return repeat(drawn, ([key]) => key, ([, shape]) => shape);
@@ -321,18 +307,4 @@ function shaded({ from, to, authority }, x) {
       <title>${name}</title>
     </rect>
     <text class="span-name" x=${namePx} y=${MIDDLE_PX - 7}>${x(to) - namePx >= SPAN_NAMED_PX_MIN ? name : ""}</text>`;
-}
-
-function axis({ beginMs, endMs, endsNow }, x, widthPx) {
-  const count = widthPx < NARROW_PX ? 3 : 6;
-  return Array.from({ length: count + 1 }, (_, number) => {
-    const agoS = (number * (endMs - beginMs)) / 1000 / count;
-    const atPx = x(endMs - agoS * 1000);
-    const [anchor, shiftPx] = number === 0 ? ["end", EDGE_PX] : number === count ? ["start", -EDGE_PX] : ["middle", 0];
-    const ago = number === 0 ? "now" : `−${duration(agoS)}`;
-    const name = endsNow ? ago : clock(endMs - agoS * 1000).slice(0, 8);
-    return svg`
-      <line class="tick" x1=${atPx} x2=${atPx} y1=${HEAD_PX} y2=${HEIGHT_PX - AXIS_PX + 4}></line>
-      <text class="tick-name" text-anchor=${anchor} x=${atPx + shiftPx} y=${HEIGHT_PX - 5}>${name}</text>`;
-  });
 }
