@@ -114,14 +114,14 @@ def test_too_few_owners_are_not_called_fully_replicated(node, capfdbinary, field
     assert result == (0, f"note: few\nhealthy: ring 7 has 2 owners{end}\n".encode(), "")
 
 
-def test_a_finding_is_printed_as_text_and_leaves_the_format_of_stdout_and_the_exit_code_alone(node, capfdbinary):
+def test_a_finding_is_printed_as_text_and_leaves_the_exit_code_alone_but_is_not_called_healthy(node, capfdbinary):
     found = {"code": "partition", "severity": "warning", "summary": "n\x1b5", "evidence": ["Seen."], "past": False}
     found |= {"impact": "Felt.", "next_step": "Repair.", "runbook": "findings"}
     well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "replicas": 3}
     node.will_answer(200, {**well, "findings": [found, {**found, "past": True}], "notices": [found["summary"]]})
     assert run(capfdbinary, "health", "--cluster", "--url", node.url) == (
         0,
-        b"note: n\\x1b5\nhealthy: ring 7 has 3 owners, and all data is fully replicated\n",
+        b"note: n\\x1b5\nin sync: ring 7 has 3 owners, and all data is fully replicated\n",
         "warning: n\\x1b5 [partition]\n  Seen.\n  Felt.\n  Next: Repair.\n  See docs/runbook.md#findings\n",
     )
 
@@ -146,7 +146,7 @@ def test_nodes_that_are_down_lead_as_on_the_page_and_leave_the_exit_code_alone(n
     well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 1}}
     node.will_answer(200, {**well, "findings": [found], "lead": lead})
     code, out, err = run(capfdbinary, "health", "--cluster", "--url", node.url)
-    assert (code, out) == (0, b"healthy: ring 7 has 1 owner, and all data is fully replicated\n")
+    assert (code, out) == (0, b"in sync: ring 7 has 1 owner, and all data is fully replicated\n")
     assert err.startswith("degraded: Healed, but [nodes-down]\n  Felt.\n  Next: Start it.\n")
     assert "\ndown: n5 died [node-exited]" in err
 

@@ -30,7 +30,7 @@ def test_a_release_that_reserves_no_room_needs_no_force(node, capfdbinary):
 
 
 def test_a_node_without_the_route_is_named_as_an_old_release(node, capfdbinary):
-    node.will_answer(404, {"title": "No such page", "detail": "there is no endpoint at this path"})
+    node.will_answer(404, {"type": "urn:zephyr:problem:unknown-page", "detail": "there is no endpoint at this path"})
     code, _, err = run(capfdbinary, "stop")
     assert code == 1
     assert "upgrade it" in err

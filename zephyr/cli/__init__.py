@@ -9,7 +9,7 @@ one line on stderr. The end of this file registers the commands. Most modules ar
     settings, settings_file, environment        the sources of a node's settings
     service_links                               variables of Kubernetes and Docker that only look like settings
     setting_warnings, redis_config_hints        advice on likely mistakes in settings
-    client, local_node, urls                    requests to nodes
+    client, local_node, local_access, urls      requests to nodes
     group, setting_groups                       the layout of `--help`
     names                                       the display names of members
     options, lists, output                      option types, tables and exit codes
@@ -36,7 +36,7 @@ from zephyr.cli.demo import demo
 from zephyr.cli.dev import dev
 from zephyr.cli.doctor import doctor
 from zephyr.cli.environment import unknown_variable_warnings
-from zephyr.cli.group import RootCommand
+from zephyr.cli.group import OPTIONS_ELSEWHERE, RootCommand
 from zephyr.cli.lists import DEFERRED_WARNINGS
 from zephyr.cli.obsolete import release
 from zephyr.cli.output import (
@@ -92,19 +92,18 @@ def _usage_problem(error: click.UsageError) -> str:
     if isinstance(error, click.NoSuchOption):
         if error.option_name[1:2].isdecimal():
             text += f" Put -- before {error.option_name}."
-        elif advice := _port_advice(error):
+        elif advice := _option_advice(error):
             text = f"No such option: {error.option_name}. {advice}"
     return f"{text} See {where} --help."
 
 
-def _port_advice(error: click.NoSuchOption) -> str:
-    """Return what replaces the --port of other tools. click would suggest options that only look like it."""
-    if error.option_name not in ("--port", "-p") or error.ctx is None:
-        return ""
-    flags = {flag for parameter in error.ctx.command.params for flag in parameter.opts}
-    if flags >= {"--http", "--redis"}:
-        return "Use --http PORT for HTTP, or --redis PORT for Redis clients."
-    return "Use --url PORT, with the node's HTTP port." if "--url" in flags else ""
+def _option_advice(error: click.NoSuchOption) -> str:
+    """Return what replaces an option of other tools. click would suggest options that only look like it."""
+    flags = {flag for parameter in error.ctx.command.params for flag in parameter.opts} if error.ctx else set()
+    for typed, ours, advice in OPTIONS_ELSEWHERE:
+        if error.option_name in typed and flags.issuperset(ours):
+            return advice
+    return ""
 
 
 def _replace_closed_streams() -> None:

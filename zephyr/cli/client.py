@@ -7,12 +7,14 @@ import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
 import click
+from click.core import ParameterSource
 
 from zephyr.cli.environment import VariableOption
 from zephyr.cli.lists import ListOption
+from zephyr.cli.local_access import local_trust, local_url, weakest_secret
 from zephyr.cli.options import seconds
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -23,11 +25,15 @@ from zephyr.cli.output import (
     CliError,
     output_option,
 )
+from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
 from zephyr.client import ClientError, OutcomeUnknownError, Response, UnavailableError, UnreachableError
+from zephyr.client.messages import is_miss
 from zephyr.client.urls import DEFAULT_URL
 
 if TYPE_CHECKING:
+    import ssl
+
     from zephyr.client import Client
 
 EXIT_OF_STATUS = {404: EXIT_NOT_FOUND, 503: EXIT_TIME_OUT, 504: EXIT_TIME_OUT}
@@ -45,12 +51,33 @@ SILENCE_MAX_S = 45.0
 """Silence after which a followed node counts as gone. A node sends a heartbeat every 15 s."""
 NOT_A_NODE = "the response does not come from a ZephyrCache node; check --url"
 
+_LOCAL = "zephyr.local_settings"
+"""Key in `Context.meta` of the settings that `--config` names."""
+_OF_KEYS = "/kv/"
+_MISSING_KEY = b'"urn:zephyr:problem:not-found"'
+_MISSING_PAGE = b'"urn:zephyr:problem:unknown-page"'
+_PROBLEM = b'"urn:zephyr:problem:'
+
 Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+class NoEndpointError(CliError):
+    """The node runs a release that lacks the endpoint."""
 
 
 def parse_urls(context: click.Context, parameter: click.Parameter, text: str) -> list[str]:
     """Parse an option that lists nodes."""
+    if context.get_parameter_source("urls") is ParameterSource.COMMANDLINE and _LOCAL in context.meta:
+        raise click.UsageError("Give either --url or --config.")
+    if _LOCAL in context.meta:
+        return [local_url(context.meta[_LOCAL])]
     return urls_of(text, parameter.opts[0], context.params.get("database"))
+
+
+def _keep_local_settings(context: click.Context, _parameter: click.Parameter, path: str | None) -> None:
+    if path is not None:
+        node = setting_options(click.Command("node", params=[]))
+        context.meta[_LOCAL] = settings_from(node.make_context("zephyr node", ["--config", path]))
 
 
 def duration_s(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
@@ -87,8 +114,12 @@ def credentials() -> tuple[str, str]:
 
 
 def client_options(command: Command) -> Command:
-    """Add the options of every client command: --url, --timeout, --token, --ca and --output."""
+    """Add the options of every client command: --url, --config, --timeout, --token, --ca and --output."""
     command = credential_options(command)
+    command = click.option(
+        "--config", callback=_keep_local_settings, is_eager=True, expose_value=False, metavar="FILE",
+        help="Settings of the node on this machine, to contact it with its own certificate and its weakest token.",
+    )(command)  # fmt: skip
     command = click.option(
         "--url", "urls", envvar="ZEPHYR_URL", default=DEFAULT_URL, callback=parse_urls, show_default=True,
         cls=ListOption, metavar="URL,...", help="Nodes to contact, in failover order.",
@@ -130,11 +161,20 @@ def connect(urls: Sequence[str], timeout_s: float) -> Client:
     context, name = click.get_current_context(), (timeout_s, *urls)
     clients: dict[object, Client] = context.meta.setdefault("zephyr.clients", {})
     if name not in clients:
-        token, ca = credentials()
         with exit_codes():
+            token, ca = _access_to(urls)
             client = Client(urls, token=token, ca=ca, timeout=timeout_s, retries=0, max_wait=timeout_s, shuffle=False)
         clients[name] = context.with_resource(client)
     return clients[name]
+
+
+def _access_to(urls: Sequence[str]) -> tuple[str, str | ssl.SSLContext]:
+    """Return the token and what to trust. What `--config` supplies is for its own node only. Raises ValueError."""
+    token, ca = credentials()
+    local = click.get_current_context().meta.get(_LOCAL)
+    if local is None or [*urls] != [local_url(local)]:
+        return token, ca
+    return token or weakest_secret(local.tokens), local_trust(local, ca)
 
 
 def ask(
@@ -153,11 +193,40 @@ def ask(
         response = client.request(method, path, body, headers)
         if accepts(response):
             return response
-        if method == "HEAD" and response.status in REFUSALS_WITH_REASONS:
+        if method == "HEAD" and (response.status in REFUSALS_WITH_REASONS or _may_be_misrouted(response)):
             response = client.request("GET", path, body, headers)
-        if error := response.error():
-            raise error
+        raise_if_refused(response, path)
         return response
+
+
+def raise_if_refused(response: Response, path: str) -> None:
+    """Raise the ClientError of a response. Raises CliError for a 404 that is not about what `path` names.
+
+    Exit code 3 tells a script that a key or a member does not exist, which a wrong URL must never make it believe.
+    """
+    if response.status == 404 and _is_of_another_route(response, path):
+        route = _OF_KEYS if path.startswith(_OF_KEYS) else path.partition("?")[0]
+        if prefix := _path_of_url(response):
+            advice = f"--url takes the node's address, without {prefix}"
+            raise CliError(f"the node has no endpoint {prefix}{route}: {advice}", EXIT_ERROR)
+        raise NoEndpointError(f"{response.url} has no endpoint {route}; it may run an older release", EXIT_ERROR)
+    if error := response.error():
+        raise error
+
+
+def _may_be_misrouted(head: Response) -> bool:
+    """Return whether only the body could tell a missing key from a wrong path in the URL."""
+    return head.status == 404 and head.is_from_node and not is_miss(head) and bool(_path_of_url(head))
+
+
+def _path_of_url(response: Response) -> str:
+    return urlsplit(response.url).path.rstrip("/")
+
+
+def _is_of_another_route(response: Response, path: str) -> bool:
+    if _MISSING_PAGE in response.body:
+        return True
+    return _PROBLEM in response.body and (_MISSING_KEY in response.body) != path.startswith(_OF_KEYS)
 
 
 def member_urls(address: str, named_in: Response) -> list[str]:
@@ -182,7 +251,8 @@ def follow(urls: Sequence[str], timeout_s: float, path: str, last_id: int) -> It
         response = connect(urls, timeout_s).stream(path, headers, SILENCE_MAX_S)
         if response.lines is None:
             with exit_codes():
-                raise response.error() or CliError(NOT_A_NODE, EXIT_ERROR)
+                raise_if_refused(response, path)
+            raise CliError(NOT_A_NODE, EXIT_ERROR)
         for line in response.lines:
             name, _, value = line.decode(errors="replace").rstrip("\n").partition(": ")
             if name == "event":

@@ -1,4 +1,4 @@
-"""The root command: how its help lists the commands, and what it suggests for another tool's command name."""
+"""The root command: how its help lists the commands, and what it suggests for another tool's commands and options."""
 
 from __future__ import annotations
 
@@ -10,6 +10,16 @@ NAMES_ELSEWHERE = {
     "nodes": "members", "start": "node", "serve": "node", "server": "node",
 }  # fmt: skip
 """Maps the command names of redis-cli and other tools to ours."""
+FORMAT_OPTIONS = ("--json", "--format", "--table", "--yaml", "--csv")
+OPTIONS_ELSEWHERE = (
+    (("--port", "-p"), ("--http", "--redis"), "Use --http PORT for HTTP, or --redis PORT for Redis clients."),
+    (("--port", "-p"), ("--url",), "Use --url PORT, with the node's HTTP port."),
+    (("--host", "--server", "--endpoint", "--endpoints", "--address"), ("--url",), "Use --url HOST:PORT."),
+    (("--password", "--pass", "--auth", "-a"), ("--token",), "Use --token SECRET, or set ZEPHYR_TOKEN."),
+    (FORMAT_OPTIONS, ("-o",), "Use -o json for JSON, or -o table."),
+    (FORMAT_OPTIONS, (), "This command has only one format of output."),
+)
+"""Options of other tools, the options that a command must have, and the advice. The first row that matches counts."""
 _GROUPS = {
     "Everyday commands": ("dev", "demo", "node", "get", "put", "del", "health", "top"),
     "Work with keys": ("incr", "ttl", "scan", "explain", "flush", "copy"),

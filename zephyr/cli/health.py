@@ -13,6 +13,7 @@ import click
 from zephyr.cli.client import ask, credential_options, document_of, duration_s
 from zephyr.cli.dev import dev
 from zephyr.cli.findings import print_earlier_deaths, print_finding, warnings_of
+from zephyr.cli.group import FORMAT_OPTIONS
 from zephyr.cli.lists import ListOption
 from zephyr.cli.local_node import ask_local_node
 from zephyr.cli.names import MemberNames
@@ -89,7 +90,13 @@ def _print_cluster_health(document: dict[str, Any]) -> None:
     ring = document["ring"]
     owners = "1 owner" if ring["owners"] == 1 else f"{ring['owners']} owners"
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
-    click.echo(f"healthy: ring {ring['epoch']} has {owners}{_copies(document)}{drained}")
+    verdict = "in sync" if _has_fault(document) else "healthy"
+    click.echo(f"{verdict}: ring {ring['epoch']} has {owners}{_copies(document)}{drained}")
+
+
+def _has_fault(document: dict[str, Any]) -> bool:
+    """Return whether something is left to repair. The field `healthy` does not rule that out."""
+    return bool(warnings_of(document)) or any(found.get("present") for found in document.get("findings", ()))
 
 
 def _copies(document: dict[str, Any]) -> str:
@@ -124,7 +131,12 @@ def settings_here(flags: Sequence[str]) -> Settings:
     """
     name, *first_flags = _command_of_first_process() or ["node"]
     command = dev if name == "dev" else setting_options(click.Command("node", params=[]))
-    return settings_from(command.make_context(f"zephyr {name}", [*first_flags, *flags]))
+    try:
+        return settings_from(command.make_context(f"zephyr {name}", [*first_flags, *flags]))
+    except click.NoSuchOption as error:
+        if error.option_name in FORMAT_OPTIONS:  # It was not meant for the node.
+            error.ctx = click.get_current_context()
+        raise
 
 
 def _command_of_first_process() -> list[str]:

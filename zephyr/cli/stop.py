@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from zephyr.cli.client import ask, client_options, document_of
+from zephyr.cli.client import NoEndpointError, ask, client_options, document_of
 from zephyr.cli.names import MemberNames
-from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, printable
+from zephyr.cli.output import EXIT_ERROR, CliError, print_json, printable
 from zephyr.client import Response
 
 
@@ -38,6 +38,6 @@ def _request_stop(urls: list[str], timeout_s: float, parameters: list[str]) -> R
     except CliError as error:
         if "force=true" in parameters and "'force' is no parameter" in str(error):  # 0.3.0, which reserves no space.
             return _request_stop(urls, timeout_s, parameters[:-1])
-        if error.exit_code != EXIT_NOT_FOUND:
+        if not isinstance(error, NoEndpointError):
             raise
         raise CliError("this node runs a release that cannot save its data: upgrade it", EXIT_ERROR) from None

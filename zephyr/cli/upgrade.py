@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from typing import Any
 
 import click
 
-from zephyr.cli.client import ask, client_options, document_of
+from zephyr.cli.client import NoEndpointError, ask, client_options, document_of
 from zephyr.cli.names import MemberNames
-from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CliError, print_json, printable
+from zephyr.cli.output import EXIT_ERROR, CliError, print_json, printable
 from zephyr.system.clock import monotonic_s
 
 FINISH_WAIT_S = 15.0
@@ -17,7 +18,7 @@ FINISH_WAIT_S = 15.0
 POLL_S = 0.1
 
 
-@click.group()
+@click.group(no_args_is_help=False)
 def upgrade() -> None:
     """Follow and finish a rolling upgrade."""
 
@@ -60,9 +61,6 @@ def finish(urls: list[str], timeout_s: float, output: str) -> None:
 def _request(urls: list[str], timeout_s: float, method: str) -> dict[str, Any]:
     """Ask the first node that has the route. Nodes of release 0.1 do not."""
     for first in range(len(urls)):
-        try:
+        with contextlib.suppress(NoEndpointError):
             return document_of(ask(urls[first:], timeout_s, method, "/cluster/upgrade"), "state", "summary", "members")
-        except CliError as error:
-            if error.exit_code != EXIT_NOT_FOUND:
-                raise
     raise CliError("this node runs a release without cluster versions: upgrade it, or ask another", EXIT_ERROR)

@@ -231,9 +231,16 @@ def delete(
             (print_json if len(texts) == 1 else print_json_line)({"key": quoted(key), "result": "deleted"})
 
 
+def _step(text: str) -> int:
+    """Read the STEP of `incr`. An unknown option arrives here too."""
+    if re.match("--[a-z]", text):
+        raise click.NoSuchOption(text.partition("=")[0], ctx=click.get_current_context())
+    return whole_number(text)
+
+
 @click.command("incr", context_settings={"ignore_unknown_options": True})  # Otherwise -5 would be an option.
 @key_argument(creates=True)
-@click.argument("step", default="1", type=whole_number)  # A misspelt option arrives here too, and is refused.
+@click.argument("step", default="1", type=_step)
 @click.option("--ttl", metavar="DURATION", help="Time to live of a new value. An existing value keeps its own.")
 @_write_options
 @client_options
