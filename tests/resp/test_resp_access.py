@@ -58,9 +58,10 @@ async def test_a_login_ends_with_reset_or_with_its_token(locked):
     hello, *replies = await redis(["HELLO", 3, "AUTH", "any", secret], ["SET", "a", bytes(1 << 20)], "RESET", "GET a")
     assert (hello[b"proto"], replies) == (3, ["+OK", "+RESET", "-NOAUTH Authentication required."])
     await redis(["AUTH", secret], "MULTI", "DEL a")
+    redis.send("EXEC", "GET a", "INFO")
     locked.api.commands.access.load(LINES[:-1])
-    assert all("NOAUTH" in reply for reply in await redis("EXEC", "GET a", "INFO"))
-    assert await redis(["AUTH", LINES[1].secret], "EXISTS a") == ["+OK", 1]
+    assert all("NOAUTH" in reply for reply in await redis.read(3))
+    assert await (await locked.connect())(["AUTH", LINES[1].secret], "EXISTS a") == ["+OK", 1]
 
 
 async def test_a_stranger_gets_no_memory(locked):

@@ -92,6 +92,10 @@ class AccessControl:
             raise self.refusal("wrong-token", address, errors.UNAUTHORIZED, "the token is wrong or revoked")
         return token
 
+    def is_revoked(self, token: Token) -> bool:
+        """Return whether a token was valid once. It stays revoked, even if its secret is loaded again."""
+        return not token.role and token is not self.anonymous
+
     def require(self, caller: TokenHolder, role: Role) -> None:
         """Raise `RefusedError` unless the caller has at least this role now."""
         token = caller.token

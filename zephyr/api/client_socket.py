@@ -90,6 +90,8 @@ class ClientLimits:
     """The shortest such silence. The commands of one web request follow each other sooner."""
     last_names_s: float = 2.0
     """Time for a tracking client to read its final invalidations, before the node closes its connection."""
+    revoked_s: float = 2.0
+    """Time for which a Redis client may go on sending after its token was revoked, and still gets replies."""
     last_read_s: float = 0.5
     """Time that a client gets to read its last response before the process exits, which resets the connection."""
     close_s: float = 2.0

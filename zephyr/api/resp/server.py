@@ -47,6 +47,9 @@ class RedisApi(RedisServerState):
         end_revoked(self)
         for session in [*self.sessions.values()]:
             subscriptions.end_if_promoted(session)
+        for connection in self.listener.open:
+            if isinstance(connection, RedisConnection) and self.commands.access.is_revoked(connection.caller.token):
+                connection.dismiss()
 
     async def bind(self, shared: Address = "") -> None:
         """Listen at the node's own ports, and at an address that several processes share. Raises ConfigError."""
