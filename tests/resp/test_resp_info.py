@@ -90,3 +90,14 @@ async def test_command_filters_its_list_and_finds_no_keys_in_a_script_that_lacks
     assert {b"get", b"set"} & {*await redis("COMMAND LIST FILTERBY ACLCAT read")} == {b"get"}
     assert await redis("COMMAND LIST FILTERBY MODULE json", "COMMAND LIST FILTERBY x y") == [[], "-ERR syntax error"]
     assert await redis("COMMAND GETKEYS EVAL x 2 a", "COMMAND GETKEYS EVAL x 1 a b") == [[], [b"a"]]
+
+
+async def test_the_memory_of_the_machine_is_there_for_the_stock_alerts(redis):
+    assert int((await fields(redis))["total_system_memory"]) == os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+@pytest.mark.parametrize("command", ["SAVE", "BGSAVE", "BGSAVE SCHEDULE", "LASTSAVE"])
+async def test_a_backup_job_is_told_what_makes_a_backup(redis, command):
+    reply = await redis(command)
+    assert "zephyr copy" in reply
+    assert "--state-dir" not in reply

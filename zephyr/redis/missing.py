@@ -91,7 +91,9 @@ _BY_REASON: Final = {
     "has no RDB files; zephyr copy moves keys between clusters, and to or from Redis": (
         "sync replconf migrate restore-asking backup"
     ),
-    "saves only when it stops; see --state-dir": "save bgsave bgrewriteaof lastsave",
+    "makes no snapshots; for a backup, copy the keys to a Redis or another cluster with zephyr copy": (
+        "save bgsave bgrewriteaof lastsave"
+    ),
     "stops a node on SIGTERM, and a whole cluster with zephyr stop": "shutdown",
     "takes its settings from flags, variables or a file when a node starts; see zephyr node --help": (
         "config|set config|rewrite"

@@ -32,10 +32,10 @@ def default_memory_bytes(root: Path = Path("/"), nodes: int = 1) -> int:
 
     Several `nodes` share what one would take.
     """
-    machine_bytes = _machine_bytes()
+    total_bytes = machine_bytes()
     limit_bytes = container_limit_bytes(root)
-    if limit_bytes is None or limit_bytes >= machine_bytes:
-        memory_bytes = machine_bytes * MACHINE_SHARE
+    if limit_bytes is None or limit_bytes >= total_bytes:
+        memory_bytes = total_bytes * MACHINE_SHARE
     else:
         memory_bytes = (limit_bytes - nodes * PROCESS_BYTES) * CONTAINER_SHARE
     return max(int(memory_bytes / nodes) >> 20 << 20, MEMORY_BYTES_MIN)
@@ -43,10 +43,11 @@ def default_memory_bytes(root: Path = Path("/"), nodes: int = 1) -> int:
 
 def process_limit_bytes(root: Path = Path("/")) -> int:
     """Return the memory at which the system kills or throttles this process: the container's or the machine's limit."""
-    return min(container_limit_bytes(root) or _machine_bytes(), _machine_bytes())
+    return min(container_limit_bytes(root) or machine_bytes(), machine_bytes())
 
 
-def _machine_bytes() -> int:
+def machine_bytes() -> int:
+    """Return the physical memory of the machine."""
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 

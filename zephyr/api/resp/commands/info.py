@@ -20,6 +20,7 @@ from zephyr.protocol.pubsub import CHANNEL, PATTERN
 from zephyr.redis.arguments import glob
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.store import VALUE_SHARE_MAX
+from zephyr.system.cgroup import machine_bytes
 from zephyr.system.heap import resident_bytes
 
 REDIS_VERSION: Final = "7.0.15"
@@ -127,6 +128,7 @@ def _memory(session: RedisSession, store: StoreStatus) -> Fields:
         **_size("used_memory", used_bytes),
         **_size("used_memory_rss", rss_bytes),
         **_size("used_memory_peak", samples.peak_bytes),
+        **_size("total_system_memory", machine_bytes()),
         "number_of_cached_scripts": session.api.scripts.count(),
         **_size("maxmemory", session.commands.settings.memory),
         "maxmemory_policy": EVICTION_POLICY,
