@@ -16,7 +16,9 @@ pytestmark = [pytest.mark.nightly, pytest.mark.skipif(not shutil.which("openssl"
 PAGE, TRIAL = "docs/security.md", "Trying three secured nodes on one machine"
 LATER_SECTIONS = ("Tokens", "Rotating a token", "Audit log", "TLS for clients")
 PORT = r"\b(?:808[0-2]|7[89]4[6-8]|6379|638[01])\b"
-VARYING = (r"ring \d+", r"\d{4}-\S+Z", r"client=\S+")
+VARYING = (r"ring \d+", r"\d{4}-\S+Z", r"client=\S+", r"\d+ (?:s|min)\b", r"127\.0\.0\.1:\d+")
+FRAME = r"[\u2500-\u257f]"
+"""A table has no frame in a pipe."""
 NOTE = r"(?m)^note: .*\n"
 """What `zephyr health` adds on a busy machine."""
 
@@ -44,7 +46,7 @@ class Reader:
         def is_shown():
             printed, code = typed([*self.exports, command])[-1]
             try:
-                assert_shown(shown, re.sub(NOTE, "", printed), VARYING)
+                assert_shown(re.sub(FRAME, "", shown), re.sub(NOTE, "", printed), VARYING)
             except AssertionError as difference:
                 print(difference)  # noqa: T201  # shown when the test fails
                 return False

@@ -14,7 +14,7 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2s
 from math import inf
 from typing import Final, Protocol
@@ -36,6 +36,15 @@ _audit_log = structlog.wrap_logger(None, wrapper_class=structlog.make_filtering_
 """The audit log ignores `--log-level`."""
 
 
+class TokenUse:
+    """When a client last held a token, and who it was."""
+
+    def __init__(self, at_s: float, protocol: str, address: str) -> None:
+        self.at_s = at_s
+        self.protocol = protocol
+        self.address = address
+
+
 @dataclass(slots=True, eq=False)
 class Token:
     """A client's identity. It does not hold the secret."""
@@ -43,6 +52,18 @@ class Token:
     name: str
     role: Role
     """`Role.NONE` once the token is revoked."""
+    line: int = 0
+    """Its place in the file."""
+    fingerprint: str = field(default="", repr=False)
+    """The same at all nodes that have this secret. Never show it to a client, who could test guesses against it."""
+    loaded_s: float = 0.0
+    last_use: TokenUse | None = None
+    """The last connection that has let go of it (`zephyr.api.admin.token_use`)."""
+
+    def note_released(self, protocol: str, address: str) -> None:
+        """Note that a connection ends, or goes on with another token."""
+        if self.fingerprint:
+            self.last_use = TokenUse(monotonic_s(), protocol, address)
 
 
 class TokenHolder(Protocol):
@@ -72,11 +93,15 @@ class AccessControl:
         earlier, self._tokens = self._tokens, {}
         for line in lines:
             digest = self._digest(line.secret.encode())
-            token = self._tokens[digest] = earlier.pop(digest, Token(line.name, line.role))
-            token.name, token.role = line.name, line.role
+            token = self._tokens[digest] = earlier.pop(digest, _new_token(line))
+            token.name, token.role, token.line = line.name, line.role, line.number
         for token in earlier.values():
             token.role = Role.NONE
         self.on_loaded()
+
+    def tokens(self) -> list[Token]:
+        """Return the valid tokens."""
+        return [*self._tokens.values()]
 
     def _digest(self, secret: bytes) -> bytes:
         """Only keyed hashes are compared, so the time of a lookup says nothing about any secret."""
@@ -116,6 +141,11 @@ class AccessControl:
             self._logged_s = now_s
             log.warning("access-denied", client=address, detail=detail, total=self.denied.total())
         return RefusedError(problem, detail)
+
+
+def _new_token(line: TokenLine) -> Token:
+    fingerprint = blake2s(line.secret.encode(), digest_size=8, person=b"zephyr").hexdigest()
+    return Token(line.name, line.role, fingerprint=fingerprint, loaded_s=monotonic_s())
 
 
 def audit(caller: TokenHolder, command: str, **fields: object) -> None:

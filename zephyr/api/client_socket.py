@@ -251,6 +251,10 @@ class ClientSocket:
 
     # --- what a subclass provides -------------------------------------------------------------------
 
+    def protocol_name(self) -> str:
+        """Return the protocol as statistics name it."""
+        raise NotImplementedError
+
     def data_received(self, data: bytes, read_bytes: int = 0) -> None:
         """Parse data, and start the requests in it. `read_bytes` is the size of the socket's read."""
         raise NotImplementedError
@@ -566,6 +570,7 @@ class ClientSocket:
             self.run_unread(remains, error)
             return
         self.step, self.error = "end", error
+        self.caller.token.note_released(self.protocol_name(), self.caller.address)
         self.all.forget(self)
         if self._timer is not None:
             self._timer.cancel()

@@ -61,7 +61,7 @@ class HttpApi:
         self.pages = AdminEndpoints(
             settings, backend=backend, served_node=self.commands.served_node, host=host, disk=disk,
             answers=self._router.responses, now=now, metrics=metrics, limits=self._limits, access=self.commands.access,
-            slow_log=self.commands.slow_log,
+            slow_log=self.commands.slow_log, clients=lambda: [*self.listener.open, *self.listener.closing],
         )  # fmt: skip
 
     async def bind(self, shared: Address = "") -> None:

@@ -50,6 +50,8 @@ class TokenLine:
     name: str
     role: Role
     secret: str = field(repr=False)
+    number: int = field(default=0, compare=False)
+    """The number of the line."""
 
 
 def parse_role(text: str) -> Role:
@@ -72,23 +74,23 @@ def parse_tokens(content: bytes) -> list[TokenLine]:
         raise ConfigError(str(error)) from None
     if not text.strip():
         raise ConfigError("it is empty; add a line with `zephyr token new`")
-    found: dict[str, tuple[int, TokenLine]] = {}
+    found: dict[str, TokenLine] = {}
     for number, line in enumerate(text.split("\n"), start=1):
         try:
-            token = _parse_line(line)
+            token = _parse_line(line, number)
         except ValueError as error:
             raise ConfigError(f"line {number}: {error}") from None
         if token is None:
             continue
-        first_number, first = found.setdefault(token.secret, (number, token))
+        first = found.setdefault(token.secret, token)
         if first != token:
-            raise ConfigError(f"line {number}: the secret is the same as on line {first_number}")
+            raise ConfigError(f"line {number}: the secret is the same as on line {first.number}")
         if len(found) > TOKENS_MAX:
             raise ConfigError(f"line {number}: more than {TOKENS_MAX} tokens")
-    return [token for _, token in found.values()]
+    return [*found.values()]
 
 
-def _parse_line(line: str) -> TokenLine | None:
+def _parse_line(line: str, number: int) -> TokenLine | None:
     line = _COMMENT.sub("", line)
     if re.match(r"\s*+[^\s,;]*+\s*+[,;]", line):  # A row of a spreadsheet. Otherwise a secret may contain both.
         line = line.replace(",", " ").replace(";", " ")
@@ -105,4 +107,4 @@ def _parse_line(line: str) -> TokenLine | None:
             f"a secret has {SECRET_CHARACTERS_MIN} to {SECRET_CHARACTERS_MAX} visible ASCII characters; "
             "`zephyr token new` makes one"
         )
-    return TokenLine(name, role, secret)
+    return TokenLine(name, role, secret, number)

@@ -26,10 +26,12 @@ from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
+import msgspec
+
 from zephyr.api.admin.copies import LACKING_PATH, ReplicaCounter
 from zephyr.api.admin.misses import misses_summary
 from zephyr.api.admin.names import DisplayNames
-from zephyr.api.admin.peer_pages import PeerPages
+from zephyr.api.admin.peer_pages import NO_SUCH_PAGE, PeerPages
 from zephyr.compat.http_pages import HttpPages
 from zephyr.diagnosis.findings import diagnose
 from zephyr.diagnosis.overview import overview
@@ -42,6 +44,7 @@ from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.merges import merged_errors, merged_slow
 from zephyr.documents.peers import TEXT_CHARACTERS_MAX, passed_on
 from zephyr.documents.redaction import for_monitor
+from zephyr.documents.tokens import NodeTokens
 from zephyr.documents.views import Views
 from zephyr.errors import NoAnswerError
 from zephyr.protocol.model import VERDICT_AGREED, VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
@@ -61,6 +64,7 @@ Each collection costs every member some work.
 """
 _GONE = {"dead": "gossip has declared it dead", "left": "it has left the cluster"}
 """Why a member in these states does not answer. The error of its connection is only a consequence."""
+_TOO_OLD = "its release does not record the use of tokens"
 
 Document: TypeAlias = dict[str, Any]
 """A response that has not been filtered yet."""
@@ -128,6 +132,7 @@ class StatusCollector:
         self._states = _SingleFlight[ClusterSnapshot]()
         self._disagreements = _SingleFlight[list[NodeEntry]]()
         self._histories = _SingleFlight[bytes]()
+        self._asking_for_tokens = asyncio.Lock()
 
     async def cluster(
         self, view: ClusterView, own: Callable[[], OwnDocuments], copies: ReplicaCounter
@@ -162,6 +167,29 @@ class StatusCollector:
             return f'{{"nodes": [{", ".join(filter(None, texts))}]}}\n'.encode()
 
         return await self._histories.answer(ask_all, len(asked))
+
+    async def tokens(self, view: ClusterView) -> dict[NodeId, NodeTokens | str]:
+        """Return each other member's tokens, or the reason why they are missing.
+
+        Anything that is left out could make a token look unused. So this asks all members, shares no earlier result,
+        and takes a response whole or not at all.
+        """
+        rows = [row for row in view.members if row.member.id != self._node_id and not _is_gone(row)]
+        answers: list[NodeTokens | str] = []
+        async with self._asking_for_tokens:
+            for start in range(0, len(rows), PEERS_MAX):
+                answers += await asyncio.gather(*map(self._ask_tokens, rows[start : start + PEERS_MAX]))
+        return {row.member.id: answer for row, answer in zip(rows, answers, strict=True)}
+
+    async def _ask_tokens(self, row: MemberView) -> NodeTokens | str:
+        if not self.links.reaches(row.member):
+            return _GONE.get(row.gossip, _TOO_OLD)
+        try:
+            return msgspec.convert(await self._read(_QueriedMember(row.member), "/tokens"), NodeTokens)
+        except msgspec.ValidationError:
+            return "its response cannot be parsed"
+        except (NoAnswerError, TimeoutError) as error:
+            return _TOO_OLD if str(error) == NO_SUCH_PAGE else _reason(row, error)
 
     async def certificate(self, view: ClusterView, accuser: NodeId, node_id: NodeId) -> Certificate | None:
         """Return the accuser's death certificate for a member, or None if it is not available now."""
@@ -275,8 +303,7 @@ class StatusCollector:
                 entry["lacking"] = await self._get(asked, LACKING_PATH, Lacking)
         except (TimeoutError, NoAnswerError) as error:
             if not entry["answered"]:
-                failure = str(error) or f"no response within {ANSWER_MAX_S:g} s"
-                entry["reason"] = _GONE.get(row.gossip, failure)
+                entry["reason"] = _reason(row, error)
         return entry | {"took_ms": _ms_since(began_s)}
 
     async def _get(self, asked: _QueriedMember, path: str, document: type[_Answer]) -> _Answer:
@@ -300,6 +327,11 @@ class StatusCollector:
         if not isinstance(document, dict):
             raise NoAnswerError("its response cannot be parsed")
         return document
+
+
+def _reason(row: MemberView, error: Exception) -> str:
+    """Return why a member has not answered."""
+    return _GONE.get(row.gossip, str(error) or f"no response within {ANSWER_MAX_S:g} s")
 
 
 def _without_agreed(views: Document) -> Document:
@@ -329,6 +361,11 @@ def _chosen(view: ClusterView, node_id: NodeId) -> tuple[list[MemberView], list[
     rows = [row for row in view.members if row.member.id != node_id and not _is_gone(row)]
     rows.sort(key=lambda row: (not row.in_ring, row.gossip != "alive", row.member.id))
     return rows[:PEERS_MAX], sorted(row.member.id for row in rows[PEERS_MAX:])
+
+
+def former_members(view: ClusterView) -> list[MemberView]:
+    """Return the members that have left or died, and that are no longer asked."""
+    return [row for row in view.members if _is_gone(row)]
 
 
 def _is_gone(row: MemberView) -> bool:

@@ -25,16 +25,18 @@ from zephyr.api.admin.browser import KeyBrowser
 from zephyr.api.admin.client_stats import client_stats_fields
 from zephyr.api.admin.copies import ReplicaCounter, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, EventStreamCursor
-from zephyr.api.admin.gather import ClusterSnapshot, StatusCollector
+from zephyr.api.admin.gather import ClusterSnapshot, StatusCollector, former_members
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import LoadHistory
 from zephyr.api.admin.incident import latest_incident
 from zephyr.api.admin.peer_pages import OwnPage, PeerPages
 from zephyr.api.admin.reservations import Disk, DiskReservations
 from zephyr.api.admin.routing import SlotMapCache, routing_page
+from zephyr.api.admin.token_use import own_tokens, token_list
 from zephyr.api.admin.trends import of_events, of_load
 from zephyr.api.admission.controller import Caller
 from zephyr.api.backend import Backend, ask
+from zephyr.api.client_socket import ClientSocket
 from zephyr.api.errors import RefusedError
 from zephyr.api.host import ApiHost
 from zephyr.api.http import openapi
@@ -61,6 +63,7 @@ from zephyr.documents.cluster import Health, OwnDocuments
 from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.notices import notice_codes
 from zephyr.documents.redaction import without_key_names
+from zephyr.documents.tokens import NodeTokens
 from zephyr.documents.views import Views
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node.shutdown import ORDER_KEPT_S
@@ -104,6 +107,8 @@ class AdminEndpoints:
     limits: HttpLimits
     access: AccessControl
     slow_log: SlowLog
+    clients: Callable[[], list[ClientSocket]] = list
+    """Returns the connections of all protocols."""
     is_draining: bool = False
     streams: dict[AdminTransport, asyncio.Event] = field(default_factory=dict)
     """The open event streams, each with the event that wakes it."""
@@ -261,6 +266,16 @@ class AdminEndpoints:
         document = await self.collector.history(self.served_node().view, self._own_history)
         return self._page(document, b"application/json")
 
+    async def _tokens(self, _request: web.Request) -> web.Response:
+        view = self.served_node().view
+        answers = await self.collector.tokens(view) | {self.settings.id: self._own_tokens()}
+        exited = [signs["id"] for signs in self._own_views()["observations"]["peers"] if signs["exited"]]
+        now_s = self.now().monotonic_s
+        return self._json(token_list(answers, former_members(view), exited, now_s, self.settings.dead_memory))
+
+    def _own_tokens(self) -> NodeTokens:
+        return own_tokens(self.settings.id, self.access, self.clients(), monotonic_s())
+
     async def _cluster_certificate(self, request: web.Request) -> web.Response:
         """Serve the accuser's own death certificate if it is available, and otherwise fall back on `_certificate`."""
         node, node_id = self.served_node(), self._member(request.match_info["id"])
@@ -281,6 +296,8 @@ class AdminEndpoints:
                 return self._own_views()
             case ["", "debug", "history"]:
                 return self._own_history()
+            case ["", "tokens"]:
+                return self._own_tokens()
             case ["", "debug", "lacking"]:
                 return lacking_page(self.served_node())
             case ["", "debug", "certificate", node_id] if held := self.served_node().death_certificate(node_id):

@@ -40,6 +40,7 @@ class RequestGuard:
         header = headers.get("Authorization", "")
         if caller.token.role and header.isascii() and compare_digest(caller.authorization, header):
             return  # It saves the hash, which costs as much as all other checks together.
+        caller.token.note_released("http", caller.address)
         caller.token, caller.authorization = access.anonymous, ""
         if path not in PROBE_PATHS:
             if header and header.isascii():

@@ -27,6 +27,7 @@ from zephyr.documents.fields import Id, Share
 from zephyr.documents.info import Info, NodeHistory
 from zephyr.documents.routing import Routing, SlotMap
 from zephyr.documents.schema import schema_of
+from zephyr.documents.tokens import TokenList
 from zephyr.documents.views import DataLoss, Loss, MemberVersions, UpgradeSummary, Views
 from zephyr.protocol.keys import DATABASES, ORDINARY_DATABASES
 from zephyr.protocol.limits import INSPECTED_KEYS_MAX
@@ -484,6 +485,7 @@ def _schemas() -> dict[str, Json]:
         "Health": _schema(Health),
         "Routing": _schema(Routing),
         "SlotMap": _schema(SlotMap),
+        "TokenList": _schema(TokenList),
         "Upgrade": _object(
             UpgradeSummary, obstacles=list[str], members=[_object(MemberVersions, id=Id, gossip=GossipMemberState)]
         ),

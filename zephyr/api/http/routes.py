@@ -144,6 +144,8 @@ ROUTES_BY_TAG: Final[dict[str, list[Route]]] = {
               "The state of a key at each node", "Explanation",
               (NOT_READY, errors.BAD_KEY, errors.UNKNOWN_PAGE, errors.BAD_PARAMETER, FAILURES[Failure.OVERLOADED],
                FAILURES[Failure.UNAVAILABLE]), ("key", "anyDatabase")),
+        Route("GET", "/cluster/tokens", Role.MONITOR, "_tokens", "tokens",
+              "When and from where each token was last used", "TokenList"),
         Route("GET", "/cluster/upgrade", Role.MONITOR, "_upgrade", "upgrade",
               "The versions of the cluster and its members", "upgrade state"),
     ],

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from zephyr.api.access import Token
 from zephyr.api.admission.controller import Caller
 from zephyr.api.admission.queues import RequestStage
 from zephyr.api.errors import RefusedError
@@ -150,11 +151,15 @@ class RedisSession:
         self.multi.discard()
         self.stop_listening()
         self.info.set_label("name", "")
-        self.caller.token = self.commands.access.anonymous
+        self._hold(self.commands.access.anonymous)
 
     def log_in(self, secret: bytes) -> None:
         """Give the client the role of a token. Raises `RefusedError`."""
-        self.caller.token = self.commands.access.find(secret, self.caller.address)
+        self._hold(self.commands.access.find(secret, self.caller.address))
+
+    def _hold(self, token: Token) -> None:
+        self.caller.token.note_released("redis", self.caller.address)
+        self.caller.token = token
 
     def use_protocol(self, version: int) -> None:
         """Reply in RESP2 or RESP3 from now on."""
