@@ -5,6 +5,8 @@
 
 A step of a handshake costs as much as dozens of requests, so handshakes pass a gate of their own.
 A connection counts towards `--connections-max` from its first moment.
+
+A handshake that has begun and fails is counted among the errors. A TCP probe sends nothing, and so begins none.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from zephyr.errors import ConfigError
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pem import as_path, check_key, parse_certificates
 from zephyr.system.tls import HANDSHAKE_RECORD, TlsEngine
+from zephyr.telemetry.error_stats import CONNECTION, Sender
 from zephyr.text.readers import decode_text
 
 HANDSHAKES_MAX: Final = 1024
@@ -34,6 +37,18 @@ HANDSHAKE_TURN: Final = TurnBudget(slice_s=0.005, new_max=64)
 PIECE_BYTES: Final = 4 << 10
 """Bytes that pass a memory buffer at a time. Such a buffer never shrinks, and each of thousands of connections has
 two."""
+HANDSHAKE_FAILED: Final = "tls-handshake"
+"""The reason in the error statistics."""
+_ABANDONED: Final = "the client closed the connection during the TLS handshake; it may not trust the certificate"
+_ADVICE: Final = {
+    "UNKNOWN_CA": "the client does not trust the CA of --tls-cert",
+    "BAD_CERTIFICATE": "the client refuses --tls-cert; check its host names, and the client's CA",
+    "CERTIFICATE_UNKNOWN": "the client refuses --tls-cert; check its host names, and the client's CA",
+    "DECRYPT_ERROR": "the client may trust another CA of the same name",
+    "CERTIFICATE_EXPIRED": "--tls-cert has expired, or the client's clock is wrong",
+    "UNSUPPORTED_PROTOCOL": "the client needs TLS 1.2 or 1.3",
+}
+"""By the end of OpenSSL's name for an error."""
 _SOCKET_METHODS: Final = frozenset((
     "abort", "get_extra_info", "get_write_buffer_size", "is_reading", "pause_reading", "resume_reading",
     "set_write_buffer_limits",
@@ -71,6 +86,13 @@ def _tidy(pem: bytes) -> bytes:
     """Undo what editors and YAML do to a PEM file."""
     text = decode_text(pem, errors="replace").encode("ascii", "ignore").replace(b"-" * 10, b"-----\n-----")
     return b"".join(line.strip() + b"\n" for line in text.splitlines() if line.strip())
+
+
+def _explained(error: ssl.SSLError) -> str:
+    """Return OpenSSL's name for an error, which holds nothing that the client has sent, and what it means."""
+    name = str(getattr(error, "reason", None) or "UNKNOWN")
+    advice = [text for ending, text in _ADVICE.items() if name.endswith(ending)]
+    return "; ".join([f"the TLS handshake failed: {name.lower().replace('_', ' ')}", *advice])
 
 
 class ServerTls:
@@ -169,9 +191,9 @@ class TlsLayer:
         connection, engine = self._connection, self._engine
         try:
             plaintext = engine.decrypt(data)
-        except ssl.SSLError:
+        except ssl.SSLError as error:
             self._send_pending()  # The alert tells the client why.
-            self._fail("tls-error")
+            self._fail("tls-error", _explained(error))
             return
         self._send_pending()
         if self._state == "handshake" and engine.is_established:
@@ -194,7 +216,15 @@ class TlsLayer:
         self._timer.cancel()
         self._server.handshakes.pop(self, None)
 
-    def _fail(self, cause: str) -> None:
+    def _count_failed_handshake(self, detail: str) -> None:
+        connection = self._connection
+        if self._state == "handshake" and not self._engine.is_established and connection.step != "end":
+            sender = Sender(connection.protocol_name(), connection.caller.address)
+            error_stats = connection.all.commands.counts.error_stats
+            error_stats.count(sender, CONNECTION, HANDSHAKE_FAILED, detail, monotonic_s())
+
+    def _fail(self, cause: str, detail: str = "the TLS handshake took too long") -> None:
+        self._count_failed_handshake(detail)
         self._leave_handshake("ended")
         if self._connection.step != "end":
             self._connection.end(cause)
@@ -202,6 +232,9 @@ class TlsLayer:
 
     def eof_received(self) -> bool:
         """Report the client's half-close once, whether TLS or TCP announces it."""
+        if self._state == "handshake":
+            self._count_failed_handshake(_ABANDONED)
+            self._leave_handshake("ended")
         if not self._connection.is_half_closed and not self._connection.eof_received():
             self.close()
         return True
@@ -220,6 +253,7 @@ class TlsLayer:
             self._socket = draining = DrainingTransport(self._socket, self, self._connection.caller.guard)
             self._connection.run_unread(draining, error)
             return
+        self._count_failed_handshake(_ABANDONED)
         self._leave_handshake("ended")
         self._server.plaintext.discard(self)
         self._connection.transport = self._socket

@@ -58,7 +58,7 @@ export const RUNBOOK = {
   "zephyrrequestsrefused": [
     ["text", "An application keeps getting the same error. You may not have noticed, because many cache libraries treat an error as a miss. This lists the command, the client's address and the message:"],
     ["commands", "zephyr top --show errors"],
-    ["text", "For 401, 403, `NOAUTH` or `NOPERM`, give the application a token with the right role. For `CROSSSLOT` or an unknown command, change it to use supported commands. For `overloaded`, add nodes."],
+    ["text", "For 401, 403, `NOAUTH` or `NOPERM`, give the application a token with the right role. For `tls-handshake`, let it trust the certificate's CA. For `CROSSSLOT` or an unknown command, change it to use supported commands. For `overloaded`, add nodes."],
   ],
   "value-too-large": [
     ["text", "A refused write leaves the key's old value in place. Many libraries hide the error, so your application may go on reading stale data. Find the client, and delete the keys that it could not overwrite:"],
