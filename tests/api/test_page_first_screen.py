@@ -108,13 +108,14 @@ async def test_each_row_has_its_load_and_a_slow_or_busy_node_is_marked(new_page)
 
 async def test_a_memory_bar_shows_the_share_of_the_nodes_own_limit(new_page):
     gathered = composed(3, bytes=64 << 20)
+    gathered["nodes"][1]["info"] |= {"bytes": 1000}
     gathered["nodes"][2]["info"] |= {"bytes": 2 << 20, "bytes_max": 2 << 20}
     page, _ = await open_page(new_page, Backend(gathered))
     await expect(page.locator(".nodes .used")).to_have_count(3)
     cells = await page.locator(".nodes td.memory").evaluate_all(
         "all => all.map((it) => [it.querySelector('.used').innerText, it.querySelector('rect').width.baseVal.value])"
     )
-    assert sorted(cells) == [["100 %", 1], ["25 %", 0.25], ["25 %", 0.25]]
+    assert sorted(cells) == [["100 %", 1], ["25 %", 0.25], ["<1 %", pytest.approx(0.03)]]
 
 
 @pytest.mark.parametrize(

@@ -156,7 +156,7 @@ async def walk(page: Any) -> None:
         "button  2 min", "g D n4: declared dead", "div Events", "input prefix", "a  views", "a  metrics",
     )  # fmt: skip
     found = [next((index for index, stop in enumerate(stops) if stop.startswith(item)), -1) for item in wanted]
-    assert -1 not in found, stops
+    assert -1 not in found, f"{wanted[found.index(-1)]!r} is not among {stops}"
     assert found == sorted(found), stops
 
     await page.get_by_role("button", name=re.compile("^D n4: declared dead")).focus()

@@ -79,13 +79,18 @@ function loadCells(load, peakRate) {
     </td>`;
   const memory = () =>
     limit
-      ? html`<span title="${size(bytes)} in use">${bar(bytes, limit)}<span class="used">${share(Math.min(1, bytes / limit))}</span> ${quiet(`of ${size(limit)}`)}</span>`
+      ? html`<span title="${size(bytes)} in use">${bar(bytes, limit)}<span class="used">${usedShare(bytes / limit)}</span> ${quiet(`of ${size(limit)}`)}</span>`
       : size(bytes);
   return [
     cell("memory", bytes, memory),
     cell("requests", rate, () => html`${bar(rate, peakRate)}${perSecond(rate)}`),
     cell("latency", p99S, () => html`${p99S >= LATENCY_S_MAX ? "≥ " : ""}${latency(p99S)}`, "number"),
   ];
+}
+
+/** `share` would call a few kilobytes 1 % of several gigabytes. */
+function usedShare(part) {
+  return part > 0 && part < 0.005 ? "<1 %" : share(Math.min(1, part));
 }
 
 /** A part of a whole. Even the least part stays visible. */
