@@ -48,7 +48,7 @@ ENDPOINTS = (
 )  # fmt: skip
 COMMANDS = ("put c 1", "get c", "incr c", "ttl c 1h", "ttl c", "del c", "members", "chaos list")
 """Commands whose JSON is not just a node's response."""
-OPAQUE_FIELDS = ("views", "info", "durations", "hot_keys", "keys", "items_by_database")
+OPAQUE_FIELDS = ("views", "info", "durations", "hot_keys", "keys", "items_by_database", "setup")
 """Their content repeats another endpoint, or depends on chance."""
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from zephyr.documents.info import SecurityInfo
+from zephyr.documents.setup import SetupState
 
 
 class ApiHost(Protocol):
@@ -20,6 +21,10 @@ class ApiHost(Protocol):
 
     def security_status(self) -> SecurityInfo:
         """Return the fields `keyring` and `security` of `/info`."""
+        ...
+
+    def setup_status(self) -> SetupState:
+        """Return the field `setup` of `/info`."""
         ...
 
     def notices(self) -> list[str]:

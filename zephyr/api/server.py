@@ -56,6 +56,7 @@ class HttpApi:
         )  # fmt: skip
         self.listener = Listener(self.commands, self._limits)
         self._router = Router(self.commands)
+        self.tracer = self._router.tracer
         self.bound_address: Address = settings.http
         """The address for clients. After `bind`, it contains the actual port if the setting has port 0."""
         self.pages = AdminEndpoints(
@@ -107,5 +108,5 @@ class HttpApi:
         self.stop_accepting()
         await self.listener.close()
         await self.pages.close()
-        if self._router.tracer is not None:
-            await asyncio.to_thread(self._router.tracer.close)
+        if self.tracer is not None:
+            await asyncio.to_thread(self.tracer.close)

@@ -2,6 +2,10 @@
 
     survey      the documents, indexed for the rules
     symptoms    each thing that is wrong, in one sentence: the `problems` and `notices` of health
+    refusals    peers that answer and refuse, and announced addresses that lead elsewhere
+    seeds       nodes that have not found their cluster
+    differences settings that should be equal on all nodes
+    advice      the settings behind findings that are common on a first start
     absences    members that are out of reach: exits, crash loops, silence and partitions
     vacancies   dead members that are still down after healing, and those that were replaced
     network     members that are reached badly: blocked ports, broken links, lost packets and stalls

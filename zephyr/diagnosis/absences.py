@@ -33,9 +33,9 @@ STILL_HEARD_S = 10.0
 _DEATHS = {"node-exited": "{nodes} crashed or [was/were] killed", "node-silent": "{nodes} stopped responding"}
 
 
-def of_absences(survey: Survey) -> Iterator[Cause]:
+def of_absences(survey: Survey, explained: set[NodeId]) -> Iterator[Cause]:
     """Yield the causes for all members that are out of reach, and for those that keep crashing."""
-    lost = _lost(survey)
+    lost = _lost(survey) - explained
     running = {member for member in lost if _is_running(survey, member)}
     exited = {member for member in lost - running if _exit_observers(survey, member)}
     looping = {member for member in survey.rows if len(_exit_ages_s(survey, member)) >= LOOP_EXITS} - running

@@ -30,6 +30,18 @@ class Kind(NamedTuple):
 
 # Among findings of one severity, this is the order: causes come before consequences.
 KINDS = {
+    "peer-refuses": Kind(
+        "warning", "{nodes} [is/are] refused by the other nodes",
+        "Requests through {nodes} fail, or use data that the other nodes never see. The network is not at fault.",
+        "Give {nodes} the same settings as the other nodes."),
+    "wrong-address": Kind(
+        "warning", "The other nodes do not find {nodes} at the address of [its/their] --advertise",
+        "Requests through {nodes} may fail, and [its/their] copies may miss writes.",
+        "Correct the --advertise of {nodes}, or open and forward that port."),
+    "seeds-unanswered": Kind(
+        "warning", "{nodes} is alone: no seed in --join has ever answered",
+        "If its cluster is running, this node serves other data, and clients must not use it.",
+        "Check that --join names the gossip port (by default 7946) of a running node, and not its HTTP or peer port."),
     "cut-off": Kind(
         "critical", "Network partition: {nodes} [is/are] cut off from the other nodes",
         "Requests through {nodes} fail. Send clients to the other nodes.",
@@ -173,9 +185,19 @@ KINDS = {
     "member-flapped": Kind(
         "info", "{nodes} [was/were] often suspected or restarted",
         "Some requests may have been slow.", "Run `zephyr events --since 1h`.", "ZephyrMemberFlaps"),
+    "settings-differ": Kind(
+        "info", "The nodes have different settings", "What a client gets may depend on the node that it asks.",
+        "During a rolling change, go on with it. Otherwise give all nodes the same value."),
+    "setting-unusable": Kind(
+        "info", "An address in a setting of {nodes} leads to the wrong place",
+        "The node serves without that address for now.", "Correct the address, or start what should listen there."),
+    "stranger-refused": Kind(
+        "info", "Packets from outside the cluster are refused", "This cluster is not affected.",
+        "If the sender is meant to join, give it the settings of the other nodes."),
     "security-unfinished": Kind(
         "info", "A change of keys, tokens or certificates is unfinished",
-        "Requests work, but the protection is not yet as intended.", "Give all nodes the same valid files."),
+        "Requests work, but the protection is not yet as intended.",
+        "Finish the change, so that all nodes have the same valid --gossip-keyring and --tokens."),
     "upgrade-unfinished": Kind(
         "info", "An upgrade is unfinished", "The features of the new release are not available yet.",
         "Once all nodes run the new release, run `zephyr upgrade finish`."),

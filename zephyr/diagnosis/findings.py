@@ -7,18 +7,23 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from zephyr.diagnosis.absences import of_absences, of_startup_waits
+from zephyr.diagnosis.advice import with_settings_named
 from zephyr.diagnosis.catalogue import Cause, finding
+from zephyr.diagnosis.differences import of_differences
 from zephyr.diagnosis.losses import of_losses
 from zephyr.diagnosis.memory import of_small_nodes, of_thrashing
 from zephyr.diagnosis.network import of_network
 from zephyr.diagnosis.ranking import rank, ranked
+from zephyr.diagnosis.refusals import of_refusals
 from zephyr.diagnosis.requests import of_requests
+from zephyr.diagnosis.seeds import of_seeds, of_unusable_settings
 from zephyr.diagnosis.services import of_clocks, of_etcd
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.symptoms import Symptom, Symptoms
 from zephyr.documents.cluster import Finding
 
-_ABSENCES = {"cut-off", "partition", "crash-loop", "node-exited", "node-silent", "members-awaited"}
+_SETUP = {"peer-refuses", "wrong-address"}
+_ABSENCES = _SETUP | {"cut-off", "partition", "crash-loop", "node-exited", "node-silent", "members-awaited"}
 _NETWORK = {"tcp-blocked", "broken-link", "udp-blocked", "unreliable-node"}
 _OF_A_MEMBER = {"views-disagree", "no-status", "rings-differ", "not-ready", "rebalancing", "member-flapped"}
 """The symptoms that any fault of their member explains."""
@@ -38,6 +43,7 @@ _BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy", "etcd-a
 """The symptoms that healthy members show too, when the fault is elsewhere."""
 _OF_MEMORY = {"thrashing", "node-too-small"}
 _NOTICED = (_ABSENCES | _NETWORK | _OF_MEMORY | {"wrong-clock", "value-too-large"}) - {"node-exited", "members-awaited"}
+_NOTICED |= {"seeds-unanswered", "settings-differ", "setting-unusable"}
 """The faults that may show no symptom, and so get a notice of their own."""
 
 
@@ -57,21 +63,24 @@ def diagnose(survey: Survey) -> Diagnosis:
     faults = _with_failures_explained(sorted((cause.finding for cause in causes), key=rank))
     noticed = [found["summary"] for found in faults if found["code"] in _NOTICED and not found["past"]]
     symptoms = Symptoms(survey, name=str)
+    findings = [with_settings_named(survey, found) for found in (*faults, *_of_unexplained(survey, causes))]
     return Diagnosis(
-        findings=ranked(survey, [*faults, *_of_unexplained(survey, causes)]),
+        findings=ranked(survey, findings),
         problems=[symptom.text for symptom in symptoms.problems()],
         notices=[*(symptom.text for symptom in symptoms.notices()), *noticed],
     )
 
 
 def _causes(survey: Survey) -> list[Cause]:
-    causes = [*of_absences(survey), *of_startup_waits(survey)]
+    causes = [*of_refusals(survey), *of_seeds(survey)]
+    refusing = {member for cause in causes for member in cause.affected}
+    causes += (*of_absences(survey, refusing), *of_startup_waits(survey))
     current = [cause.finding for cause in causes if not cause.finding["past"]]
     absent = {member for found in current for member in (found["sides"][1] if found["sides"] else found["nodes"])}
-    causes += of_network(survey, absent)
+    causes += of_network(survey, absent | (refusing - survey.views.keys()))
     is_cut_off = any(found["code"] == "cut-off" for found in current)
     causes += (cause for cause in of_etcd(survey) if cause.finding["nodes"] or not is_cut_off)
-    causes += (*of_small_nodes(survey), *of_thrashing(survey))
+    causes += (*of_small_nodes(survey), *of_thrashing(survey), *of_differences(survey), *of_unusable_settings(survey))
     return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
 
 

@@ -3,6 +3,7 @@
 from typing import NotRequired, TypedDict
 
 from zephyr.documents.fields import Id, Reported
+from zephyr.documents.setup import SetupState
 
 ABOVE_VALUE_MAX = "value above --value-max"
 """A `summary` of errors on which the diagnosis relies, also in the documents of older releases."""
@@ -216,6 +217,7 @@ class Info(CoreInfo, ClientStats, SecurityInfo):
     problems: list[str]
     notices: list[str]
     notice_codes: list[NoticeCode]
+    setup: SetupState
     incident: Incident
     redis_port: NotRequired[int | None]
     recent: list[LoadStep]

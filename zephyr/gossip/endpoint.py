@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from zephyr.documents.setup import ContactCause
 from zephyr.errors import WireError
 from zephyr.gossip.codec import MESSAGE_NAMES, message_name
 from zephyr.gossip.envelope import Envelope
@@ -17,12 +18,18 @@ from zephyr.protocol.events import (
     DatagramReceived,
     Event,
     ForeignRefused,
+    SeedsResolved,
 )
 from zephyr.protocol.gossip import Packet
 from zephyr.protocol.identity import ForeignClusterError
 from zephyr.protocol.model import Address
+from zephyr.system.clock import monotonic_s
+from zephyr.system.contacts import FailedContacts
 from zephyr.system.dns import Resolver
 from zephyr.system.tasks import Tasks, spawn
+
+_MISMATCHES: tuple[ContactCause, ...] = ("encrypted", "plaintext", "authentication", "foreign-cluster", "foreign-id")
+"""The causes of dropped packets that a node with other settings sends. The rest is noise."""
 
 
 class GossipHost(Struct, frozen=True):
@@ -65,6 +72,17 @@ class GossipCounters(Struct):
         }
 
 
+class GossipContacts(Struct):
+    """What the transport has learned about addresses, for the diagnosis."""
+
+    dialled: FailedContacts = field(default_factory=FailedContacts)
+    """The streams that this node has opened."""
+    refused: FailedContacts = field(default_factory=FailedContacts)
+    """The packets that it has refused. They have a table of their own, because anyone can fill it."""
+    seeds: SeedsResolved = SeedsResolved((), ())
+    """The latest lookup of `--join`."""
+
+
 class Endpoint:
     """Opens and counts the packets of one node, and owns the tasks that carry them."""
 
@@ -75,10 +93,13 @@ class Endpoint:
         self.host = host
         self.resolver = resolver
         self.counters = GossipCounters()
+        self.contacts = GossipContacts()
         self.families: set[socket.AddressFamily] = set()
         """Address families that this node can send datagrams to."""
         self.tasks: Tasks = set()
         self.stopping = False
+        self.requests: dict[bytes, bool] = {}
+        """The packet of each open stream of this node, and whether it has arrived at this node's own port."""
 
     def attach(self, loop: asyncio.AbstractEventLoop, families: set[socket.AddressFamily]) -> None:
         """Take the event loop and the address families of the sockets, once they are bound."""
@@ -99,7 +120,10 @@ class Endpoint:
             content = self.opened(packet, transport)
         except WireError as error:
             self.drop(error, source)
+            self.note_refusal(error, source)
         else:
+            self.contacts.dialled.forget(source)
+            self.contacts.refused.forget(source)
             self.host.dispatch(DatagramReceived(source, content))
 
     def opened(self, packet: bytes, transport: str, *, is_stream: bool = False) -> Packet:
@@ -117,6 +141,12 @@ class Endpoint:
         self.counters.drops[error.cause] += 1
         if isinstance(error, ForeignClusterError):
             self.host.dispatch(ForeignRefused(error.sender, source, error.cluster_id))
+
+    def note_refusal(self, error: WireError, sender: Address) -> None:
+        """Remember the sender of a refused packet, if it seems to be a node with other settings."""
+        for cause in _MISMATCHES:
+            if sender and cause == error.cause:
+                self.contacts.refused.add(sender, cause, monotonic_s())
 
     def count_sent(self, transport: str, messages: Sequence[bytes], packet: bytes) -> None:
         """Count a packet that the network has accepted."""

@@ -9,14 +9,16 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import cast
 
 from zephyr.config import parse_address
+from zephyr.documents.setup import ContactCause
 from zephyr.errors import WireError
 from zephyr.gossip.endpoint import Endpoint
 from zephyr.gossip.envelope import STREAM_BYTES_MAX
 from zephyr.gossip.names import Target, socket_target
+from zephyr.gossip.udp import IPV4_MAPPED
 from zephyr.protocol.events import (
     OpenStream,
     ReplyStream,
@@ -26,6 +28,7 @@ from zephyr.protocol.events import (
 )
 from zephyr.protocol.model import Address
 from zephyr.system.accept import Acceptor
+from zephyr.system.clock import monotonic_s
 from zephyr.system.errors import error_name
 
 STREAMS_OPEN_MAX = 64
@@ -41,6 +44,12 @@ REPLY_TIMEOUT_S = 5.0
 READ_BYTES_MAX = 64 << 10
 """Limit of one read from a stream."""
 LENGTH_BYTES = 4
+_NOT_GOSSIP = ("oversized", "truncated", "malformed")
+"""The causes of a refused reply that no gossip port sends."""
+
+
+class _OwnAddressError(ConnectionResetError):
+    """A stream has led back to this node, by whatever name, proxy or translation of addresses."""
 
 
 class StreamClient:
@@ -75,22 +84,39 @@ class StreamClient:
             packet = self._endpoint.opened(answer, "tcp", is_stream=True)
         except TimeoutError:
             self._endpoint.counters.streams["late"] += 1
-            return StreamFailed(effect.stream_id, f"{address} is silent: no answer within {effect.timeout_s:g} s")
+            return self._failed(effect, "silent", f"{address} is silent: no answer within {effect.timeout_s:g} s")
         except WireError as error:
             self._endpoint.drop(error, address)
-            return StreamFailed(effect.stream_id, f"the reply of {address} is not authentic: {error}")
+            cause: ContactCause = "other-program" if error.cause in _NOT_GOSSIP else "hung-up"
+            return self._failed(effect, cause, f"the reply of {address} is not authentic: {error}")
         except OSError as error:
-            return StreamFailed(effect.stream_id, _describe_failure(error, address))
+            return self._failed(effect, *_describe_failure(error, address))
+        self._endpoint.contacts.dialled.forget(address)
         self._endpoint.counters.streams["answered"] += 1
         return StreamReplied(effect.stream_id, packet)
+
+    def _failed(self, effect: OpenStream, cause: ContactCause, reason: str) -> StreamFailed:
+        self._endpoint.contacts.dialled.add(effect.address, cause, monotonic_s())
+        return StreamFailed(effect.stream_id, reason)
 
     async def _ask(self, address: Address, messages: Sequence[bytes]) -> bytes:
         """Return the sealed reply. Raises OSError, or WireError for an invalid frame."""
         with await self._connect(address) as sock:
             self._endpoint.counters.streams["opened"] += 1
-            if not await _write_frame(self._endpoint, sock, messages):
+            packet = _sealed(self._endpoint, messages)
+            if not packet:
                 raise OSError(None, "the messages are longer than a stream may carry")
-            return await _read_frame(self._endpoint, sock)
+            requests = self._endpoint.requests
+            requests[packet] = False
+            try:
+                await _write_frame(self._endpoint, sock, messages, packet)
+                return await _read_frame(self._endpoint, sock)
+            except ConnectionResetError:
+                if requests[packet]:
+                    raise _OwnAddressError from None
+                raise
+            finally:
+                del requests[packet]
 
     async def _connect(self, address: Address) -> socket.socket:
         """Connect to the first address of a host that accepts. Addresses of this node's own families come first."""
@@ -186,16 +212,22 @@ class StreamServer:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 request = await _read_frame(self._endpoint, served.sock)
+            if request in self._endpoint.requests:
+                self._endpoint.requests[request] = True
             packet = self._endpoint.opened(request, "tcp", is_stream=True)
             served.is_authentic = True
             counters.streams["served"] += 1
             self._endpoint.host.dispatch(StreamReceived(stream_id, packet))
             async with asyncio.timeout(REPLY_TIMEOUT_S):
-                await _write_frame(self._endpoint, served.sock, await served.reply)
+                messages = await served.reply
+                if reply := _sealed(self._endpoint, messages):
+                    await _write_frame(self._endpoint, served.sock, messages, reply)
         except TimeoutError:
             counters.streams["late"] += 1
         except WireError as error:
             self._endpoint.drop(error, "")
+            with suppress(OSError):  # The other side may be gone.
+                self._endpoint.note_refusal(error, served.sock.getpeername()[0].removeprefix(IPV4_MAPPED))
         except OSError:  # The other side has closed the connection.
             pass
 
@@ -230,24 +262,28 @@ async def _read_frame(endpoint: Endpoint, sock: socket.socket) -> bytes:
     return bytes(received[LENGTH_BYTES:])
 
 
-async def _write_frame(endpoint: Endpoint, sock: socket.socket, messages: Sequence[bytes]) -> bool:
-    """Seal and write a frame. Return false, and write nothing, when the messages do not fit."""
+def _sealed(endpoint: Endpoint, messages: Sequence[bytes]) -> bytes:
+    """Return the stream packet of these messages. Empty when they do not fit."""
     try:
         packet = endpoint.envelope.seal_stream(messages, endpoint.host.epoch())
     except WireError as error:
         endpoint.counters.send_errors[error.cause] += 1
-        return False
+        return b""
     if len(packet) > STREAM_BYTES_MAX:
         endpoint.counters.send_errors["oversized"] += 1
-        return False
+        return b""
+    return packet
+
+
+async def _write_frame(endpoint: Endpoint, sock: socket.socket, messages: Sequence[bytes], packet: bytes) -> None:
     await endpoint.loop.sock_sendall(sock, len(packet).to_bytes(LENGTH_BYTES, "big") + packet)
     endpoint.count_sent("tcp", messages, packet)
-    return True
 
 
-def _describe_failure(error: OSError, address: Address) -> str:
+def _describe_failure(error: OSError, address: Address) -> tuple[ContactCause, str]:
     if isinstance(error, ConnectionRefusedError):
-        return f"{address} refused the connection"
+        return "closed", f"{address} refused the connection"
     if isinstance(error, ConnectionResetError | BrokenPipeError):
-        return f"{address} closed the connection without a reply"
-    return f"{address} cannot be reached: {error_name(error)}"
+        cause: ContactCause = "own" if isinstance(error, _OwnAddressError) else "hung-up"
+        return cause, f"{address} closed the connection without a reply"
+    return "silent", f"{address} cannot be reached: {error_name(error)}"

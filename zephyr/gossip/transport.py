@@ -57,6 +57,7 @@ class GossipTransport:
         self._settings = settings
         self._endpoint = Endpoint(envelope, host, resolver or Resolver())
         self.counters = self._endpoint.counters
+        self.contacts = self._endpoint.contacts
         self._datagrams: Datagrams | None = None
         self._server: StreamServer | None = None
         self._execute: dict[type, Callable[[Any], None]] = {
@@ -137,7 +138,7 @@ class GossipTransport:
         self._endpoint.spawn(self._resolve_seeds(effect.seeds))
 
     async def _resolve_seeds(self, seeds: Sequence[str]) -> None:
-        resolved = await resolve_seeds(seeds, self._endpoint.resolver)
+        resolved = self.contacts.seeds = await resolve_seeds(seeds, self._endpoint.resolver)
         if not self._endpoint.stopping:
             self._endpoint.host.dispatch(resolved)
 

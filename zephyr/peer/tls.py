@@ -13,6 +13,7 @@ from typing import Final
 
 from zephyr.errors import WireError
 from zephyr.peer.credentials import Credentials
+from zephyr.peer.refusals import LACKS_KEY, LACKS_TLS
 from zephyr.protocol import features
 from zephyr.protocol.keyring import PLAINTEXT, Keyring
 from zephyr.protocol.model import Member
@@ -21,10 +22,7 @@ from zephyr.system.tls import RECORD_BYTES_MAX, RECORD_HEADER_BYTES, TlsEngine
 FINGERPRINT_CHARACTERS: Final = 8
 PIECE_BYTES: Final = 1 << 16
 
-_EXPLANATIONS: Final = {
-    "CERTIFICATE_VERIFY_FAILED": "the other node lacks the first key of this node's keyring, or has another --cluster",
-    "WRONG_VERSION_NUMBER": "the other node does not speak TLS; it needs --gossip-keyring",
-}
+_EXPLANATIONS: Final = {"CERTIFICATE_VERIFY_FAILED": LACKS_KEY, "WRONG_VERSION_NUMBER": LACKS_TLS}
 
 
 class PeerKeys:

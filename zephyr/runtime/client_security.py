@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import time
 from typing import Any
 
@@ -75,6 +76,11 @@ class ClientSecurity:
             "exposures": exposures(self._settings, peer_plaintext),
             "notices": notices,
         }
+
+    def tokens_checksum(self) -> str:
+        """Return 16 bits that show whether two nodes have the same tokens. They are too few to identify a secret."""
+        lines = sorted(f"{line.name} {line.role} {line.secret}" for line in self._tokens.value) if self._tokens else []
+        return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:4]
 
     def metrics(self) -> dict[str, Any]:
         """Return the values by metric."""

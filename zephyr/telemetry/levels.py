@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from zephyr.etcd.mirror import LEASE_ENDED
+from zephyr.peer.refusals import refusal_cause
 from zephyr.protocol.model import ClusterView, TimelineEntry
 
 _FAILURES = frozenset(
@@ -20,4 +21,6 @@ def is_warning(entry: TimelineEntry, view: ClusterView) -> bool:
         return not any(
             row.member.id == entry.member and (row.is_restarting or row.gossip == "left") for row in view.members
         )
+    if entry.kind == "peer-disconnected":
+        return refusal_cause(entry.detail) in ("encrypted", "plaintext", "authentication", "foreign-cluster", "version")
     return entry.kind in _FAILURES

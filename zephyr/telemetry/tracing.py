@@ -37,7 +37,7 @@ class Tracer:
             from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415
             from opentelemetry.sdk.resources import OTELResourceDetector, Resource  # noqa: PLC0415
             from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415
-            from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
+            from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExportResult  # noqa: PLC0415
             from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased  # noqa: PLC0415
             from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator  # noqa: PLC0415
         except ImportError:
@@ -49,6 +49,19 @@ class Tracer:
         self._api: Any = trace
         self._provider = TracerProvider(ParentBased(ALWAYS_OFF), resource, shutdown_on_exit=False)
         exporter = OTLPSpanExporter(_traces_url(settings.otlp_endpoint), timeout=EXPORT_TIMEOUT_S)
+        self.has_failed = False
+        """Whether the latest batch of spans was lost."""
+        send = exporter.export
+
+        def send_and_note(spans: Any) -> SpanExportResult:
+            result = SpanExportResult.FAILURE
+            try:
+                result = send(spans)
+            finally:
+                self.has_failed = result is not SpanExportResult.SUCCESS
+            return result
+
+        exporter.export = send_and_note  # type: ignore[method-assign]  # the SDK has no hook for the result
         self._provider.add_span_processor(BatchSpanProcessor(exporter))
         self._tracer = self._provider.get_tracer("zephyrcache")
         self._context_of = TraceContextTextMapPropagator().extract

@@ -26,6 +26,7 @@ from zephyr.api.client_socket import Step
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
 from zephyr.documents.info import SecurityInfo
+from zephyr.documents.setup import SetupState, no_setup
 from zephyr.node import Node
 from zephyr.node.view import NodeView
 from zephyr.protocol.events import CompleteQuery, CompleteRequest, Event, Started, TimerFired
@@ -174,6 +175,9 @@ class QuietHost:
             "keyring": {"fingerprints": [], "plaintext": "", "problem": ""},
             "security": {"tokens": None, "tls": "off", "certificate_serial": None, "exposures": [], "notices": []},
         }
+
+    def setup_status(self) -> SetupState:
+        return no_setup()
 
     def notices(self) -> list[str]:
         return []

@@ -322,6 +322,7 @@ class AdminEndpoints:
             "problems": self.host.problems(),
             "notices": notices,
             "notice_codes": notice_codes([*notices, *of_disk]),
+            "setup": self.host.setup_status(),
             "incident": latest_incident(events),
             **client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s()),
             "redis_port": self.host.redis_port(),

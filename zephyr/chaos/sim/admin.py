@@ -21,6 +21,7 @@ from zephyr.api.http.responses import ResponseBuilder
 from zephyr.chaos.sim.machines import MachineSimulation, retransmission_s
 from zephyr.chaos.sim.network import Name
 from zephyr.documents.info import SecurityInfo
+from zephyr.documents.setup import SetupState, no_setup
 from zephyr.errors import NoAnswerError
 from zephyr.node.view import NodeView
 from zephyr.protocol.calls import Later
@@ -140,6 +141,9 @@ class _Adapters:
             "keyring": {"fingerprints": [], "plaintext": "", "problem": ""},
             "security": {"tokens": None, "tls": "off", "certificate_serial": None, "exposures": [], "notices": []},
         }
+
+    def setup_status(self) -> SetupState:
+        return no_setup()
 
     def notices(self) -> list[str]:
         return self._metrics.notices()

@@ -173,6 +173,34 @@ export const RUNBOOK = {
     ["commands", "openssl x509 -enddate -noout -in /etc/zephyr/tls.crt"],
     ["text", "Replace the file with a renewed one. The node reloads it without a restart."],
   ],
+  "peer-refuses": [
+    ["text", "The network works, but the two sides have different keys or belong to different clusters. Compare the settings on a machine of each side, and correct the one that the finding names:"],
+    ["commands", "zephyr config show --config /etc/zephyr/zephyr.toml"],
+    ["text", "A corrected keyring takes effect without a restart. If you were rotating a key, go back to the last step that all nodes had completed. If n5 is not running at all, a node of another cluster has taken its address."],
+  ],
+  "stranger-refused": [
+    ["text", "The cluster is not affected. If a sender is a new node of yours, give it the `--gossip-keyring` and `--cluster` of the others. Otherwise, another cluster probably still has one of your addresses in its `--join`."],
+  ],
+  "seeds-unanswered": [
+    ["text", "That is normal for the first node of a cluster, until the second one starts. Otherwise n5 has founded a cluster of its own, so keep clients away from it. The finding says what became of each seed. A seed needs the gossip port of a running node, by default 7946, and not its HTTP or peer port. A seed that accepts the connection and closes it usually has another `--gossip-keyring` or `--cluster`."],
+  ],
+  "wrong-address": [
+    ["text", "The node runs, but at one of the addresses that it announces, nothing listens or something else answers. The finding names that address. Correct `--advertise` and restart the node, or forward that port to it."],
+  ],
+  "settings-differ": [
+    ["text", "The finding shows which node has which value, and what follows from that. It is normal while you change a setting or rotate a token. Otherwise, give all nodes the same value. Nodes before release 0.9 are left out of the comparison."],
+    ["text", "No node can detect the following mistakes, so check them yourself:"],
+    ["item", "Without `--join`, a node with another `--cluster` or `--etcd` looks like the first node of a new cluster. It only says that it has fewer nodes than `--replicas`."],
+    ["item", "Once a node has found its cluster, a wrong seed at which nothing listens looks like a stopped node."],
+    ["item", "A wrong HTTP or Redis address in `--advertise` is dialled only by clients, which may be on another network."],
+    ["item", "Only the clients know whether they trust the authority of a `--tls-cert`, and which host names it needs."],
+    ["item", "A wrong `--state-dir` that is writable looks like the empty folder of a new node."],
+    ["item", "A wrong `--zone` looks intended, because no node knows which machines fail together."],
+    ["item", "A value that is wrong on all nodes alike makes no difference between them."],
+  ],
+  "setting-unusable": [
+    ["text", "The node serves without that address. A seed in `--join` that is not a gossip port matters once the node has to start while etcd is down. With an `--otlp-endpoint` that takes no spans, your traces are lost. Correct the address, and restart the node."],
+  ],
   "upgrade-unfinished": [
     ["text", "Requests work, but some features of the new release are still off. Once every node runs it, and you are sure that you will not roll back, finish the upgrade:"],
     ["commands", "zephyr upgrade status\nzephyr upgrade finish"],
