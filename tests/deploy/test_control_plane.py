@@ -278,7 +278,8 @@ def test_a_new_installation_finds_what_the_last_one_left_until_that_is_deleted_a
     namespace, [removal] = Namespace(plane), examples("Uninstalling")
     namespace.run(*HELM, "--set=persistence.enabled=true,replicaCount=1")
     secrets = secrets_of(namespace)
-    claim = block_until(lambda: namespace.get("persistentvolumeclaims")["items"], "the volume is claimed")
+    block_until(lambda: namespace.get("persistentvolumeclaims")["items"], "the volume is claimed")
+    claim = namespace.get("persistentvolumeclaims")["items"]
     namespace.run("helm", "uninstall", "zephyr")
     namespace.run(*HELM, "--set=persistence.enabled=true,replicaCount=1")
     assert (secrets_of(namespace), namespace.get("persistentvolumeclaims")["items"]) == (secrets, claim)
@@ -366,7 +367,8 @@ def test_helm_upgrades_0_4_and_scales_it_down_and_up_as_documented(four_pods, va
 def test_etcd_is_held_back_as_documented_until_the_nodes_are_updated(four_pods, values_file):
     [steps] = examples("Changes that replace etcd")
     pause, upgrade, *rest = steps.splitlines()
-    etcd = block_until(lambda: four_pods.pods("zephyr-etcd-"), "etcd's pod is admitted")
+    block_until(lambda: four_pods.pods("zephyr-etcd-"), "etcd's pod is admitted")
+    etcd = four_pods.pods("zephyr-etcd-")
     values_file.write_text("{replicaCount: 4, persistence: {enabled: true}, podLabels: {team: shop}}")
     follow(four_pods, f"{pause}\n{upgrade}")
     settle(four_pods, 4)
