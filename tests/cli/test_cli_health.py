@@ -151,16 +151,6 @@ def test_nodes_that_are_down_lead_as_on_the_page_and_leave_the_exit_code_alone(n
     assert "\ndown: n5 died [node-exited]" in err
 
 
-@pytest.mark.parametrize("severity", ["warning", "critical"])
-def test_a_healthy_verdict_says_that_it_does_not_cover_a_critical_finding(node, capfdbinary, severity):
-    found = {"code": "requests-failing", "severity": severity, "summary": "Requests fail", "past": False}
-    found |= {"evidence": [], "impact": "Felt.", "next_step": "Look.", "runbook": "errors"}
-    node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "findings": [found]})
-    code, out, err = run(capfdbinary, "health", "--cluster", "--url", node.url)
-    assert (code, out) == (0, b"healthy: ring 7 has 3 owners, and all data is fully replicated\n")
-    assert err.endswith("still needs your attention\n") == (severity == "critical")
-
-
 @pytest.mark.parametrize("has_url", [False, True])
 def test_an_error_says_when_the_variable_was_ignored(nobody, first_process, capfdbinary, monkeypatch, has_url):
     monkeypatch.setenv("ZEPHYR_URL", nobody)

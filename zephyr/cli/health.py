@@ -29,7 +29,6 @@ TIMEOUT_S = 2.0
 FIRST_PROCESS = Path("/proc/1/cmdline")
 _WHOLE = "*"
 """Value of `--cluster` without a name. No cluster can have this name."""
-_STILL_CRITICAL = 'note: "healthy" covers only members and copies, so what is critical above still needs your attention'
 _URL_HINT = '; this check ignores ZEPHYR_URL and asks the node on this machine, unless you add --url "$ZEPHYR_URL"'
 
 
@@ -88,8 +87,6 @@ def _print_cluster_health(document: dict[str, Any]) -> None:
         click.echo(f"note: {printable(notice)}")
     if not document["healthy"]:
         raise CliError("the cluster is not healthy", EXIT_ERROR)
-    if any(found["severity"] == "critical" for found in warnings):
-        click.echo(_STILL_CRITICAL, err=True)
     ring = document["ring"]
     owners = "1 owner" if ring["owners"] == 1 else f"{ring['owners']} owners"
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
