@@ -10,6 +10,7 @@ from tests.support.mistakes import CLUSTERS, MISTAKES, OWN
 from zephyr.config import FILE_SETTINGS, SPECS, Settings, flag, parse_setting
 from zephyr.diagnosis.differences import SHARED, shared_values
 from zephyr.diagnosis.refusals import LASTING_S
+from zephyr.diagnosis.vacancies import PRESENT_S
 from zephyr.documents.setup import ContactCause
 
 REFUSALS = ("encrypted", "plaintext", "authentication", "foreign-cluster", "foreign-id", "version")
@@ -91,6 +92,14 @@ def test_refused_packets_alone_leave_a_healthy_cluster_well(cause, member, is_se
         fail(documents, node, cause, member, port="gossip", is_incoming=True, is_seed=is_seed)
     findings, problems, notices = documents.diagnosis()
     assert ([found for found in findings if found["present"]], problems, notices) == ([], [], [])
+
+
+@pytest.mark.parametrize(("age_s", "is_present"), [(60, True), (2 * PRESENT_S, False)])
+def test_packets_from_the_address_of_a_member_that_is_long_gone_are_a_strangers(age_s, is_present):
+    documents = Documents().lose("n5", exited=True).remove("n5", has_lease=False)
+    documents.views["n1"]["observations"]["turnover"] = [{"id": "n5", "is_death": True, "age_s": age_s}]
+    fail(documents, "n1", "plaintext", "n5", port="gossip", is_incoming=True)
+    assert ("peer-refuses n5" in documents.found()) == is_present
 
 
 def test_a_seed_that_hangs_up_and_sends_refused_packets_is_a_fault():

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from zephyr.diagnosis.catalogue import KINDS, Cause, finding
 from zephyr.diagnosis.survey import Survey, is_member, listed
-from zephyr.diagnosis.vacancies import vacancies
+from zephyr.diagnosis.vacancies import PRESENT_S, vacancies
 from zephyr.documents.setup import FailedContact
 from zephyr.protocol.model import NodeId
 
@@ -98,12 +98,13 @@ def _since_s(contact: FailedContact) -> float:
 
 
 def _by_members(survey: Survey, observer: NodeId, lasting: list[FailedContact]) -> Iterator[_Refusal]:
+    vacant = vacancies(survey).open if lasting else {}
     for contact in lasting:
         member = contact["member"]
         if member is None or member not in survey.rows or contact["cause"] not in _REFUSALS:
             continue
         row = survey.rows[member]
-        is_missed = is_member(row) or member in vacancies(survey).open
+        is_missed = is_member(row) or vacant.get(member, PRESENT_S) < PRESENT_S
         is_proof = row["gossip"]["state"] != "alive" if contact["is_incoming"] else contact["port"] == "peer"
         is_void = _is_misdirected(survey, observer, contact) or _has_exited_since(survey, observer, contact)
         if is_missed and is_proof and not is_void:

@@ -22,7 +22,8 @@ CONTACTS_MAX = 64
 """Limit of reported contacts of each kind. Those with members and seeds come first."""
 SEEDS_FIRST_WARNING_S = 10.0
 """Nodes that start together have this long to meet without a warning in the log."""
-SEEDS_WARNING_PERIOD_S = 60.0
+SEEDS_WARNING_PAUSE_MAX_S = 60.0
+"""The pauses double up to this, so a seed that takes long to time out is still logged soon."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -59,7 +60,7 @@ class SetupFacts:
         pause_s = SEEDS_FIRST_WARNING_S
         while self._settings.join and not self._has_met_member:
             await asyncio.sleep(pause_s)
-            pause_s = SEEDS_WARNING_PERIOD_S
+            pause_s = min(2 * pause_s, SEEDS_WARNING_PAUSE_MAX_S)
             if seeds := self._unanswered_seeds():
                 detail = f"this node knows no other member, and no seed has ever answered. {SEED_ADVICE}"
                 log.warning("seeds-unanswered", seeds="; ".join(seeds), detail=detail)
