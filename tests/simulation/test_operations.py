@@ -15,9 +15,6 @@ from zephyr.config import Settings
 from zephyr.protocol.events import StateSpent
 from zephyr.replication.repair import restore, restore_evidence
 
-# The search copies its process, in which the workers of pytest have a thread.
-pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-
 
 def played(text):
     sequence = parse_sequence(text)

@@ -14,18 +14,16 @@ every sequence.
 from __future__ import annotations
 
 import functools
-import gc
-import os
-import pickle
 import random
 import traceback
 from collections import Counter
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator
 from fractions import Fraction
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from zephyr.chaos.checks.excuses import Excuse
+from zephyr.chaos.sim.forks import in_copy
 from zephyr.chaos.sim.operations.keys import ROUNDS_MAX, ViolationError
 from zephyr.chaos.sim.operations.play import Play, RefusedError
 from zephyr.chaos.sim.operations.steps import CLUSTERS, PHASES, SETTLED, STOPPING, Cluster, Sequence, Step
@@ -35,8 +33,6 @@ MOMENTS: Final = tuple(moment for moment in (SETTLED, *PHASES) if moment != STOP
 """The moments of the search. Samples also act while nodes stop."""
 MIDDLE_SHARE: Final = 0.35
 """Chance that a sampled sequence acts in a phase that it sees."""
-
-_T = TypeVar("_T")
 
 
 class Part(NamedTuple):
@@ -116,7 +112,7 @@ def _attempt(play: Play, work: Callable[[], None]) -> Result:
 def play_one(sequence: Sequence) -> Result:
     """Play a whole sequence."""
     play = _started(sequence.cluster)
-    return _in_copy(lambda: judge(play, lambda: play.play(sequence.steps)))
+    return in_copy(lambda: judge(play, lambda: play.play(sequence.steps)))
 
 
 def play_sample(seed: int, steps: int) -> Result:
@@ -131,7 +127,7 @@ def play_sample(seed: int, steps: int) -> Result:
             action = rng.choice(sorted({step.action for step in choices}))
             play.act(rng.choice([step for step in choices if step.action == action]))
 
-    return _in_copy(lambda: judge(play, act))
+    return in_copy(lambda: judge(play, act))
 
 
 def play_branch(branch: Branch, share: Part) -> list[tuple[Result, Part]]:
@@ -149,12 +145,12 @@ def play_branch(branch: Branch, share: Part) -> list[tuple[Result, Part]]:
         steps = play.choices()
         parts = [branch.part.piece(number, len(steps)) for number in range(len(steps))]
         return [
-            (_in_copy(functools.partial(judge, play, functools.partial(play.act, step))), part)
+            (in_copy(functools.partial(judge, play, functools.partial(play.act, step))), part)
             for step, part in zip(steps, parts, strict=True)
             if part.overlaps(share)
         ]
 
-    return _in_copy(play_each)
+    return in_copy(play_each)
 
 
 class Search:
@@ -208,24 +204,3 @@ def _started(cluster: Cluster) -> Play:
     for ring in play.world.rings:
         ring.fill()
     return play
-
-
-def _in_copy(work: Callable[[], _T]) -> _T:
-    """Do some work in a copy of this process, and return its result."""
-    reading, writing = os.pipe()
-    if (child := os.fork()) == 0:
-        try:
-            gc.disable()  # A collection would touch, and so copy, every page.
-            with os.fdopen(writing, "wb") as pipe:
-                pickle.dump(work(), pipe)
-        except Exception:  # noqa: BLE001 - the parent fails for lack of a result
-            traceback.print_exc()
-        finally:
-            os._exit(0)
-    os.close(writing)
-    try:
-        with os.fdopen(reading, "rb") as pipe:
-            result: _T = pickle.load(pipe)  # noqa: S301 - from its own copy
-    finally:
-        os.waitpid(child, 0)
-    return result
