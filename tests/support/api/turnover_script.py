@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from tests.support.api.page_documents import answer, cluster, diagnosed, info, member, views
+from tests.support.api.surveys import NOW_MS
 from tests.support.simulation.cluster import node_ids
 from zephyr.node.turnover import Turnover
 from zephyr.protocol.model import Member
@@ -87,7 +88,7 @@ class Script:
             if row["gossip"]["state"] == "alive":
                 node = row["id"]
                 seen = self.witnesses[node].changes(self.now_s) if node in self.witnesses else []
-                said = views(node, *filter(rows_of, rows), observations={"turnover": seen})
+                said = views(node, *filter(rows_of, rows), observations={"turnover": seen}, now_unix_ms=NOW_MS)
                 entries.append(answer(said, info(node, uptime_s=self.now_s - self.started_s[node])))
         return diagnosed(cluster(*entries))
 
