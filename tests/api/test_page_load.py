@@ -247,16 +247,13 @@ async def test_one_slow_request_is_listed_and_changes_no_colour(new_page):
     await expect(page.locator(".status b")).to_have_text("Healthy")
 
 
-@pytest.mark.parametrize(
-    ("others", "word"),
-    [((), "Healthy"), ((dead("n2", in_ring=False, verdict="agree", etcd={"state": "absent"}),), "Warning")],
-)
-async def test_a_ring_with_too_few_owners_is_unhealthy_if_a_member_has_died(new_page, others, word):
+@pytest.mark.parametrize("others", [(), (dead("n2", in_ring=False, verdict="agree", etcd={"state": "absent"}),)])
+async def test_a_ring_with_too_few_owners_is_a_warning(new_page, others):
     members = member("n1"), *others
     few = {"notices": ["too few"], "notice_codes": [{"code": "too-few-nodes", "text": "too few"}]}
     backend = Backend(with_infos(few, members=members, slots_by_copies=[0, 16384, 0, 0]))
     page, _ = await open_page(new_page, backend)
-    await expect(page.locator(".status b")).to_have_text(word)
+    await expect(page.locator(".status b")).to_have_text("Warning")
 
 
 async def test_the_first_notice_of_health_leads_to_all(new_page):

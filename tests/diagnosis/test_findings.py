@@ -176,9 +176,9 @@ def test_failing_requests_and_healing_belong_to_the_fault_that_causes_them():
 
 @pytest.mark.parametrize(
     ("dead_s", "code", "severity"),
-    [(None, "too-few-nodes", "info"), (60, "node-silent", "warning"), (7200, "too-few-nodes", "warning")],
+    [(None, "too-few-nodes", "warning"), (60, "node-silent", "warning"), (7200, "too-few-nodes", "warning")],
 )
-def test_too_few_nodes_are_a_warning_only_after_a_death(dead_s, code, severity):
+def test_too_few_nodes_are_a_warning_unless_a_recent_death_explains_them(dead_s, code, severity):
     documents = Documents(3).lose("n3").remove("n3", has_lease=False)
     documents.rows["n3"]["gossip"] = {"state": "dead" if dead_s else "left", "since_s": dead_s}
     notices = list(causes({"zephyr_ring_members": 2, "zephyr_ring_replicas": 3}, 0))

@@ -7,9 +7,11 @@ import shutil
 import subprocess
 
 import pytest
+import yaml
 
 from tools.monitoring.__main__ import ROOT
 from tools.reference.runbook_entries import entries
+from zephyr.chaos.sim.paging import EXEMPT_RULES, PAGING_RULES
 
 FOLDER = ROOT / "deploy/monitoring"
 RULES = (FOLDER / "rules.yml").read_text()
@@ -31,6 +33,15 @@ def test_an_alert_leads_to_its_section_of_the_runbook(alert):
 @pytest.mark.parametrize("alert", ALERTS)
 def test_an_alert_has_a_series_that_fires_it(alert):
     assert f'alertname="{alert}"' in (FOLDER / "rules.test.yml").read_text()
+
+
+def test_each_rule_that_pages_is_a_condition_under_which_the_debug_page_must_not_be_green():
+    rules = [rule for group in yaml.safe_load(RULES)["groups"] for rule in group["rules"]]
+    paging = {rule["alert"]: rule["expr"] for rule in rules if rule.get("labels", {}).get("severity") == "page"}
+    assert EXEMPT_RULES.keys() <= paging.keys()
+    assert {alert: " ".join(text.split()) for alert, text in paging.items() if alert not in EXEMPT_RULES} == {
+        alert: rule.expression for alert, rule in PAGING_RULES.items()
+    }
 
 
 @pytest.mark.parametrize("command", [("check", "rules", "rules.yml"), ("test", "rules", "rules.test.yml")])

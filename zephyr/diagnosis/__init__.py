@@ -7,10 +7,12 @@
     differences settings that should be equal on all nodes
     advice      the settings behind findings that are common on a first start
     absences    members that are out of reach: exits, crash loops, silence and partitions
-    vacancies   dead members that are still down after healing, and those that were replaced
+    vacancies   members that are still down after healing, and those that were replaced
+    split_brain silent members that may still be taking writes
     network     members that are reached badly: blocked ports, broken links, lost packets and stalls
     services    etcd and the clocks
     requests    requests that fail or are refused
+    outage      whether requests fail, which finding is the cause, and what the others may then say
     load        the requests of the last seconds, in total and at each node
     memory      a cache that thrashes, and nodes that are too small
     losses      the reports of lost data

@@ -8,16 +8,18 @@
     none of these                                  node-silent             node-silent, without blame
 
 A small side that has also lost etcd is called cut off. A death becomes a past finding once the cluster has healed,
-and then says whether its member is still down (`zephyr.diagnosis.vacancies`).
+and then says whether its member is still down (`zephyr.diagnosis.vacancies`). So does the stop of a member that is
+expected back. Silent members may also be the other side of a split brain (`zephyr.diagnosis.split_brain`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from zephyr.diagnosis.catalogue import Cause, finding
-from zephyr.diagnosis.survey import Survey
-from zephyr.diagnosis.vacancies import PRESENT_S, vacancies
+from zephyr.diagnosis.split_brain import rivals, warn
+from zephyr.diagnosis.survey import APART_MAX_S, Survey
+from zephyr.diagnosis.vacancies import HEALED, PRESENT_S, vacancies
 from zephyr.documents.cluster import Finding
 from zephyr.documents.views import MemberRow
 from zephyr.protocol.model import NodeId
@@ -42,12 +44,26 @@ def of_absences(survey: Survey, explained: set[NodeId]) -> Iterator[Cause]:
     yield from _of_crash_loops(survey, looping, lost)
     yield from _of_deaths(survey, "node-exited", exited - looping, lost)
     silent = lost - exited - looping
+    writing = rivals(survey, silent)
+    for cause in _of_silence(survey, silent, running, lost, writing):
+        found = cause.finding
+        absent = found["sides"][1] if found["sides"] else found["nodes"]
+        if not found["past"] and not writing.isdisjoint(absent):
+            warn(survey, found, [member for member in absent if member in writing or member not in lost])
+        yield cause
+    yield from _of_old_vacancies(survey)
+    yield from _of_stops(survey)
+
+
+def _of_silence(
+    survey: Survey, silent: set[NodeId], running: set[NodeId], lost: set[NodeId], writing: set[NodeId]
+) -> Iterator[Cause]:
     may_run = {member for member in silent if _may_run(survey.rows[member])}
     if may_run and (split := _of_split(survey, may_run, running, gone=lost - may_run)):
         yield split
-        silent -= may_run
-    yield from _of_deaths(survey, "node-silent", {item for item in silent if _is_dead(survey.rows[item])}, lost)
-    yield from _of_old_vacancies(survey)
+        silent = silent - may_run
+    dead = {member for member in silent if _is_dead(survey.rows[member])}
+    yield from _of_deaths(survey, "node-silent", dead, lost, writing)
 
 
 def of_startup_waits(survey: Survey) -> Iterator[Cause]:
@@ -104,7 +120,8 @@ def _lost(survey: Survey) -> set[NodeId]:
     reached = _reached_by_peers(survey)
     dead, unheard = set(), set()
     for member, row in survey.rows.items():
-        if member in survey.views or member in survey.restarting or row["gossip"]["state"] == "left":
+        is_stopped = member in survey.restarting or member in survey.stops or row["gossip"]["state"] == "left"
+        if member in survey.views or is_stopped:
             continue
         signs = survey.signs[member].get(survey.node_id)
         down_s = None if signs is None else signs["disconnected_s"]
@@ -217,15 +234,17 @@ def _of_crash_loops(survey: Survey, looping: set[NodeId], lost: set[NodeId]) -> 
         yield Cause(_with_quorum(survey, found, lost), members) if members is current else _past(found)
 
 
-def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) -> Iterator[Cause]:
+def _of_deaths(
+    survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId], writing: Collection[NodeId] = ()
+) -> Iterator[Cause]:
     current = {member for member in dead if _is_listed(survey.rows[member]) or _is_healing(survey, member)}
     is_short = len(survey.own["ring"]["owners"]) < survey.replicas
     impact = "The other nodes keep working, but each key lacks a copy until another node joins." if is_short else ""
     if not any(survey.rows[member]["in_ring"] or _is_healing(survey, member) for member in dead):
         impact = "The other nodes have taken over [its/their] keys."
-    if code == "node-silent" and survey.own["etcd"]["state"] == "off":
-        current = set(dead)
-        impact = "This side keeps working. Without etcd, so does a side that is only cut off, and their data diverges."
+    if not dead.isdisjoint(writing):
+        current |= dead.intersection(writing)
+        impact = "This side keeps working."
     if current:
         evidence = _death_evidence(survey, current)
         found = finding(survey, code, current, evidence, age_s=_age_s(survey, current), impact=impact)
@@ -235,7 +254,7 @@ def _of_deaths(survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId]) 
 
 def _of_old_vacancies(survey: Survey) -> Iterator[Cause]:
     """Yield the members that are still down, although their deaths are too old to be told otherwise."""
-    rows = (survey.rows[member] for member in vacancies(survey).open)
+    rows = (survey.rows[member] for member in vacancies(survey).open if member not in survey.stops)
     old = {row["id"] for row in rows if not _is_listed(row) and (row["gossip"]["since_s"] or 0) >= TOLD_S}
     exited = {member for member in old if _exit_observers(survey, member)}
     yield from _of_healed_deaths(survey, "node-exited", exited)
@@ -264,6 +283,31 @@ def _of_healed_deaths(survey: Survey, code: str, dead: set[NodeId]) -> Iterator[
         yield _past(finding(survey, code, others, _death_evidence(survey, others), age_s=_age_s(survey, others)))
 
 
+def _of_stops(survey: Survey) -> Iterator[Cause]:
+    """Yield the members that are expected back, or that could not give up their places, and are not restarting."""
+    ages_s = {
+        member: age_s
+        for member, row in survey.rows.items()
+        if row["in_ring"] and row["gossip"]["state"] == "left" and row["etcd"]["state"] != "registered"
+        if member not in survey.restarting and (age_s := row["gossip"]["since_s"] or 0) >= APART_MAX_S
+    }
+    ages_s |= {member: age_s for member, age_s in vacancies(survey).open.items() if member in survey.stops}
+    if not ages_s:
+        return
+    evidence = [f"{survey.names(ages_s)} stopped without handing data off, and no new node has joined instead"]
+    found = finding(survey, "node-stopped", ages_s, evidence, age_s=max(ages_s.values()))
+    ring = survey.own["ring"]
+    if (
+        len(ring["owners"]) < survey.replicas
+        or ring["step"] != "settled"
+        or not ages_s.keys().isdisjoint(ring["owners"])
+    ):
+        yield Cause(found, ages_s.keys())
+    else:
+        found["still_down"] = found["present"] = True
+        yield _past(found)
+
+
 def _is_healing(survey: Survey, member: NodeId) -> bool:
     """Return whether the change of the ring that removed a member is under way, or has left too few owners."""
     if len(survey.own["ring"]["owners"]) < survey.replicas:
@@ -286,7 +330,7 @@ def _death_evidence(survey: Survey, dead: set[NodeId]) -> Iterator[str]:
 def _past(found: Finding) -> Cause:
     found["past"] = True
     found["severity"] = "info"
-    found["impact"] = "The running nodes serve all requests."
+    found["impact"] = HEALED
     return Cause(found)
 
 

@@ -69,6 +69,10 @@ KINDS = {
         "warning", "{nodes} stopped responding: dead, paused or unreachable",
         "The other nodes keep working, but some keys have fewer copies until the cluster has healed.",
         "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them]."),
+    "node-stopped": Kind(
+        "warning", "{nodes} [was/were] stopped, and [has/have] not come back",
+        "The other nodes keep working, but some keys have fewer copies.",
+        "Start {nodes} again. If a node is gone for good, add another, or run `zephyr evict {id}`."),
     "nodes-down": Kind(
         "info", "Healed, but {nodes} [is/are] down",
         "The running nodes have taken over, and serve all requests. The cache has less memory and CPU than before.",
@@ -113,6 +117,14 @@ KINDS = {
         "warning", "The [clock/clocks] of {nodes} [is/are] wrong",
         "Writes through a node fail while its clock is over 250 ms off.",
         "Repair the time service of {nodes}.", "ZephyrClockSkew"),
+    "node-restarting": Kind(
+        "warning", "{nodes} [is/are] restarting",
+        "Requests work as long as a majority of each key's replicas is running.",
+        "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
+    "no-status": Kind(
+        "warning", "{nodes} did not report in time",
+        "If a node is overloaded or failing, some requests are slow.",
+        "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags"),
     "requests-failing": Kind(
         "critical", "Valid requests are failing",
         "Applications get errors.", "Run `zephyr top --show errors`.", "ZephyrErrors"),
@@ -125,17 +137,13 @@ KINDS = {
         "Applications get errors, which their libraries may hide.",
         "Run `zephyr top --show errors`.", "ZephyrRequestsRefused"),
     "too-few-nodes": Kind(
-        "info", "The cluster has fewer nodes than --replicas",
+        "warning", "The cluster has fewer nodes than --replicas",
         "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes"),
     "views-disagree": Kind(
         "warning", "The cluster does not agree on the state of {nodes}",
         "Some requests may be slow.",
         "Wait half a minute: this is normal while nodes join or leave. Then run `zephyr views`.",
         "ZephyrViewsDisagree"),
-    "no-status": Kind(
-        "warning", "{nodes} did not report in time",
-        "If a node is overloaded or failing, some requests are slow.",
-        "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags"),
     "rings-differ": Kind(
         "warning", "The nodes use different rings",
         "Requests through a node with an older ring may be slow.",
@@ -147,10 +155,6 @@ KINDS = {
         "warning", "{nodes} [is/are] still copying data",
         "Requests work, but some keys may have fewer copies.",
         "Wait before you stop another node.", "ZephyrCopiesMissing"),
-    "node-restarting": Kind(
-        "warning", "{nodes} [is/are] restarting",
-        "Requests work as long as a majority of each key's replicas is running.",
-        "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
     "cannot-save": Kind(
         "warning", "The state [folder/folders] of {nodes} cannot store [its/their] data",
         "Requests work. Stopping one node is safe, since it hands its data off. Stopping all nodes may lose keys.",
@@ -258,4 +262,5 @@ def finding(
         "still_down": False,
         "blocks_healing": False,
         "returned": [],
+        "may_take_writes": [],
     }

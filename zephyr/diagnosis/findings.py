@@ -13,6 +13,7 @@ from zephyr.diagnosis.differences import of_differences
 from zephyr.diagnosis.losses import of_losses
 from zephyr.diagnosis.memory import of_small_nodes, of_thrashing
 from zephyr.diagnosis.network import of_network
+from zephyr.diagnosis.outage import with_outage
 from zephyr.diagnosis.ranking import rank, ranked
 from zephyr.diagnosis.refusals import of_refusals
 from zephyr.diagnosis.requests import of_requests
@@ -24,16 +25,16 @@ from zephyr.documents.cluster import Finding
 
 _SETUP = {"peer-refuses", "wrong-address"}
 _ABSENCES = _SETUP | {"cut-off", "partition", "crash-loop", "node-exited", "node-silent", "members-awaited"}
+_STOPS = {"node-restarting", "node-stopped"}
 _NETWORK = {"tcp-blocked", "broken-link", "udp-blocked", "unreliable-node"}
 _OF_A_MEMBER = {"views-disagree", "no-status", "rings-differ", "not-ready", "rebalancing", "member-flapped"}
 """The symptoms that any fault of their member explains."""
 _EXPLAINED_BY = {
-    "rebalancing": _ABSENCES,
-    "rings-differ": _ABSENCES,
-    "not-ready": _ABSENCES,
-    "too-few-nodes": _ABSENCES,
+    "rebalancing": _ABSENCES | _STOPS,
+    "rings-differ": _ABSENCES | _STOPS,
+    "not-ready": _ABSENCES | _STOPS,
+    "too-few-nodes": _ABSENCES | {"node-stopped"},
     "busy": _ABSENCES | _NETWORK | {"busy"},
-    "requests-failing": (_ABSENCES | _NETWORK | {"wrong-clock"}) - {"udp-blocked"},
     "etcd-address-silent": {"etcd-unavailable", "node-without-etcd", "cut-off"},
     "wrong-clock": {"wrong-clock"},
     "copies-left-out": {"node-too-small"},
@@ -60,12 +61,13 @@ class Diagnosis(NamedTuple):
 def diagnose(survey: Survey) -> Diagnosis:
     """Return all that is wrong with the cluster, as far as one node can tell."""
     causes = _causes(survey)
-    faults = _with_failures_explained(sorted((cause.finding for cause in causes), key=rank))
+    faults = sorted((cause.finding for cause in causes), key=rank)
     noticed = [found["summary"] for found in faults if found["code"] in _NOTICED and not found["past"]]
     symptoms = Symptoms(survey, name=str)
     findings = [with_settings_named(survey, found) for found in (*faults, *_of_unexplained(survey, causes))]
+    findings, failures = with_outage(survey, findings)
     return Diagnosis(
-        findings=ranked(survey, findings),
+        findings=ranked(survey, findings, failures),
         problems=[symptom.text for symptom in symptoms.problems()],
         notices=[*(symptom.text for symptom in symptoms.notices()), *noticed],
     )
@@ -84,22 +86,10 @@ def _causes(survey: Survey) -> list[Cause]:
     return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
 
 
-def _with_failures_explained(faults: list[Finding]) -> list[Finding]:
-    """Add the failing requests to the worst fault that can cause them, which makes it critical."""
-    failing = next((found for found in faults if found["code"] == "requests-failing"), None)
-    for found in faults:
-        if failing is not None and found["code"] in _EXPLAINED_BY["requests-failing"] and not found["past"]:
-            if found["severity"] != "critical":
-                found["severity"] = "critical"
-                found["impact"] = f"Some requests are failing. {found['impact']}"
-            found["evidence"].append(failing["evidence"][0])
-            return [other for other in faults if other is not failing]
-    return faults
-
-
 def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding]:
     """Yield one finding for each kind of symptom that no cause explains."""
     codes = {cause.finding["code"] for cause in causes if not cause.finding["past"]}
+    codes |= {"node-restarting"} if survey.restarting else set()  # It is made from a symptom below.
     affected = {member for cause in causes for member in cause.affected}
     symptoms = Symptoms(survey, survey.name)
     problems = list(symptoms.problems())
@@ -108,11 +98,10 @@ def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding
         is_of_a_fault = symptom.code in _OF_A_MEMBER and affected.issuperset(symptom.nodes)
         if symptom.code and not is_of_a_fault and codes.isdisjoint(_EXPLAINED_BY.get(symptom.code, ())):
             by_code[symptom.code].append(symptom)
-    has_deaths = any(row["gossip"]["state"] == "dead" for row in survey.rows.values())
     for code, alike in by_code.items():
         evidence = (each.evidence or each.text for each in alike)
         found = finding(survey, code, {item for each in alike for item in each.nodes}, evidence)
-        if alike[0] in problems or (code == "too-few-nodes" and has_deaths):  # A small cluster may be intended.
+        if alike[0] in problems:
             found["severity"] = "warning"
         if code == "state-file":  # Its symptoms have little in common, and each names its reason.
             more = f", and {len(alike) - 1} more like it" if len(alike) > 1 else ""

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import get_args
 
 from zephyr.diagnosis.catalogue import KINDS
+from zephyr.diagnosis.split_brain import WARNING as SPLIT_BRAIN
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.vacancies import nodes_down
 from zephyr.documents.cluster import Finding, Severity
@@ -27,8 +28,11 @@ def rank(found: Finding) -> tuple[bool, bool, bool, int, bool, int]:
     return found["past"], not found["present"], is_history, _mildness(found), not found["blocks_healing"], order
 
 
-def ranked(survey: Survey, findings: Iterable[Finding]) -> list[Finding]:
-    """Mark the present faults and those that block healing, and return all findings in their order."""
+def ranked(survey: Survey, findings: Iterable[Finding], failures: str = "") -> list[Finding]:
+    """Mark the present faults and those that block healing, and return all findings in their order.
+
+    `failures` is the sentence on requests that fail or may fail, if there are any.
+    """
     findings = list(findings)
     faults = [found for found in findings if not found["past"] and found["severity"] != "info"]
     for found in faults:
@@ -38,8 +42,11 @@ def ranked(survey: Survey, findings: Iterable[Finding]) -> list[Finding]:
         worst = min(faults, key=_mildness)
         for found in faults:
             if _can_block(survey, found):
-                _mark_as_blocking(found, worst, waiting)
-    return sorted(findings, key=rank)
+                _mark_as_blocking(found, worst, waiting, failures)
+    findings.sort(key=rank)
+    if any(found["may_take_writes"] for found in faults):
+        findings[0]["impact"] += f" {SPLIT_BRAIN}"
+    return findings
 
 
 def lead(survey: Survey, findings: Sequence[Finding]) -> Finding | None:
@@ -69,9 +76,11 @@ def _can_block(survey: Survey, found: Finding) -> bool:
     return bool(KINDS[found["code"]].blocked)
 
 
-def _mark_as_blocking(found: Finding, worst: Finding, waiting: Iterable[Finding]) -> None:
+def _mark_as_blocking(found: Finding, worst: Finding, waiting: Iterable[Finding], failures: str) -> None:
     is_failing = worst["severity"] == "critical"
-    felt = "Some requests are failing." if is_failing else "Requests work, but some keys have fewer copies."
+    felt = failures or (
+        "Some requests are failing." if is_failing else "Requests work, but some keys have fewer copies."
+    )
     found["blocks_healing"] = True
     found["severity"] = worst["severity"]
     found["summary"] = f"Cannot heal: {found['summary']}"

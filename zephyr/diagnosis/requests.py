@@ -40,6 +40,12 @@ def _is_failing(row: MergedError) -> bool:
     return row["reason"] in FAILURES and row["age_s"] < FAILING_S
 
 
+def failing_reasons(survey: Survey) -> dict[str, float]:
+    """Return the reasons for which valid requests fail now, each with the age of its latest failure."""
+    latest_last = sorted(filter(_is_failing, survey.errors), key=lambda row: -row["age_s"])
+    return {row["reason"]: row["age_s"] for row in latest_last}
+
+
 def of_requests(survey: Survey) -> Iterator[Cause]:
     """Yield the valid requests that fail now, and the values that were too large."""
     for code, counts in (("requests-failing", _is_failing), ("value-too-large", _is_too_large)):

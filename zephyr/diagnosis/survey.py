@@ -48,11 +48,14 @@ class Survey:
         self.infos = {node["id"]: info for node in nodes if (info := node["info"])}
         self.own = self.views[node_id]
         self.rows = {row["id"]: row for row in self.own["members"]}
-        """This node's rows, and one for each dead member that only other nodes remember."""
+        """This node's rows, and one for each absent member that only other nodes remember."""
         self.deaths: dict[NodeId, float] = {}
         """The owners that some node misses, each with the age of the last packet that any of those has had."""
         self._recall_deaths()
         self.restarting = [member for member, row in self.rows.items() if row["verdict"] == VERDICT_RESTARTING]
+        self.stops: dict[NodeId, float] = {}
+        """The members that are expected back although the ring does not wait for them, with the ages of their stops."""
+        self._recall_stops()
         self.replicas = (self.infos[node_id]["replicas"] if node_id in self.infos else None) or 1
         self.signs: defaultdict[NodeId, dict[NodeId, PeerSigns]] = defaultdict(dict)
         """Member -> observer -> what it has seen of that member."""
@@ -76,11 +79,27 @@ class Survey:
                 if change["is_death"] and (age_s := change["age_s"]) is not None:
                     self.deaths[change["id"]] = min(age_s, self.deaths.get(change["id"], inf))
                     names[change["id"]] = change["name"]
-        etcd = "absent" if self.own["etcd"]["state"] == "connected" else self.own["etcd"]["state"]
         for member in sorted(self.deaths.keys() - self.rows.keys()):
-            gossip = {"state": "dead", "since_s": self.deaths[member]}
-            row = {"id": member, "name": names[member], "gossip": gossip, "etcd": {"state": etcd}}
-            self.rows[member] = passed_on(row, MemberRow)
+            self._add_row(member, names[member], "dead", self.deaths[member])
+
+    def _recall_stops(self) -> None:
+        """Date each stop by its earliest witness. Only the node that got an eviction knows of it."""
+        seen = [stop for views in self.views.values() for stop in views["observations"]["stops"]]
+        over = {stop["id"] for stop in seen if stop["is_expected"] is False}
+        for stop in sorted(seen, key=lambda item: (item["age_s"] or 0, item["id"])):
+            member, age_s = stop["id"], stop["age_s"] or 0
+            if member in over or member in self.views or member in self.restarting:
+                continue
+            if member not in self.rows:
+                self._add_row(member, stop["name"], "left", age_s)
+            row = self.rows[member]
+            if row["gossip"]["state"] not in ("alive", "suspect") and row["etcd"]["state"] != "registered":
+                self.stops[member] = age_s
+
+    def _add_row(self, member: NodeId, name: str | None, gossip: str, since_s: float) -> None:
+        etcd = "absent" if self.own["etcd"]["state"] == "connected" else self.own["etcd"]["state"]
+        row = {"id": member, "name": name, "gossip": {"state": gossip, "since_s": since_s}, "etcd": {"state": etcd}}
+        self.rows[member] = passed_on(row, MemberRow)
 
     def returns(self, member: NodeId) -> list[Return]:
         """Return what the nodes have seen of a member's returns from the dead."""

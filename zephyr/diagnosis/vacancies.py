@@ -4,6 +4,8 @@ The nodes remember deaths and arrivals (`zephyr.node.turnover`). A death is a va
 a node that started later takes its place. Each such node fills one vacancy: that of its own name, or else the latest.
 What becomes of that node later is a matter of its own. Evicting a dead member fills nothing.
 
+A member that has saved its state and lost its place leaves a vacancy too, for as long as it is expected back.
+
 One witness is enough, so a node that has restarted gives the same answer as the others. A witness that was paused or
 cut off has missed packets, and has seen arrivals late. So the latest packet dates a death, and the earliest sight an
 arrival.
@@ -22,10 +24,12 @@ from zephyr.protocol.model import NodeId
 PRESENT_S = 3600.0
 """How long a vacancy is a present fault. After that, the smaller cluster is taken to be intended."""
 NODES_DOWN = "nodes-down"
+HEALED = "The running nodes serve all requests."
+"""The impact of a past absence, unless requests fail."""
 
 
 class Vacancies(NamedTuple):
-    """The owners that have died, and are not back."""
+    """The owners that have died or saved their state, and are not back."""
 
     open: dict[NodeId, float]
     """Those that are not replaced, each with the age of its death."""
@@ -40,6 +44,7 @@ def vacancies(survey: Survey) -> Vacancies:
         for member, age_s in survey.deaths.items()
         if survey.rows[member]["gossip"]["state"] == "dead" and member not in survey.views and member not in drained
     }
+    deaths |= {member: age_s for member, age_s in survey.stops.items() if member not in drained}
     filled: set[NodeId] = set()
     for newcomer, arrived_s in sorted(_arrivals(survey).items(), key=lambda item: (-item[1], item[0])):
         earlier = [item for item, age_s in deaths.items() if age_s > arrived_s and item not in (*filled, newcomer)]
@@ -67,9 +72,12 @@ def nodes_down(survey: Survey, deaths: Sequence[Finding]) -> Finding:
     """Sum up the findings on the vacancies of a healed cluster."""
     down = {member for found in deaths for member in found["nodes"]}
     total = len(down) + sum(map(is_member, survey.rows.values()))
-    evidence = f"{survey.names(down)} did not leave gracefully, and no new node has joined instead"
+    dead = down - survey.stops.keys()
+    evidence = [f"{survey.names(dead)} did not leave gracefully, and no new node has joined instead"] if dead else []
+    evidence += (text for death in deaths if death["code"] == "node-stopped" for text in death["evidence"])
     summary = f"Healed, but {len(down)} of {total} nodes [is/are] down"
-    found = finding(survey, NODES_DOWN, down, [evidence], summary=summary)
+    found = finding(survey, NODES_DOWN, down, evidence, summary=summary)
+    found["impact"] = found["impact"] if deaths[0]["impact"] == HEALED else deaths[0]["impact"]
     found["next_step"] = " ".join(death["next_step"] for death in deaths)
     found["since_unix_ms"] = min(filter(None, (death["since_unix_ms"] for death in deaths)), default=None)
     found["present"] = found["still_down"] = True

@@ -69,6 +69,8 @@ class Finding(TypedDict):
     """The cluster must heal, and cannot until this is repaired."""
     returned: list[Id]
     """Of a loss: those of its members that have come back with their data."""
+    may_take_writes: list[Id]
+    """The absent members that may be the other side of a split brain."""
 
 
 class Misses(TypedDict):

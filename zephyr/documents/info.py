@@ -180,6 +180,8 @@ class CoreInfo(TypedDict):
     zone: Reported[str]
     weight: Reported[float]
     replicas: Reported[int]
+    copies_needed: Reported[int]
+    """How many of a key's owners must answer reads and writes with the default quorums, and updates."""
     ready: Reported[bool]
     items: Reported[int]
     items_by_database: dict[str, int]

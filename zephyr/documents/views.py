@@ -83,6 +83,8 @@ class RingSummary(TypedDict):
     by: Reported[str]
     why: Reported[str]
     drained: list[Id]
+    former: list[Id]
+    """While the ring changes, the previous owners that requests still depend on."""
 
 
 class UpgradeSummary(TypedDict):
@@ -152,6 +154,16 @@ class Change(TypedDict):
     """That of the dead member's last packet, or of the new one's first appearance."""
 
 
+class Stop(TypedDict):
+    """A member that has stopped with its state, and is not back."""
+
+    id: Id
+    name: Reported[str]
+    age_s: Reported[float]
+    is_expected: Reported[bool]
+    """False if an operator has evicted it through this node, or its file has become too old to load."""
+
+
 class Return(TypedDict):
     """A member that gossip had declared dead, and that is back."""
 
@@ -170,7 +182,8 @@ class Observations(TypedDict):
     probes: list[Probe]
     """Those of the last minute."""
     turnover: list[Change]
-    """The oldest first, from the first death on."""
+    """The oldest first, from the first death or stop on."""
+    stops: list[Stop]
     returns: list[Return]
 
 
@@ -182,6 +195,8 @@ class Views(TypedDict):
     now_unix_ms: Reported[int]
     authority: Reported[Authority]
     authority_since_s: Reported[float]
+    unconfirmed_s: Reported[float]
+    """For how long it could not act as an owner, because it is none, or nothing confirms its ring."""
     etcd: OwnEtcd
     gossip: OwnGossip
     ring: RingSummary

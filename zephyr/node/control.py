@@ -20,6 +20,7 @@ from zephyr.membership.trust import ClusterTrust
 from zephyr.membership.turns import ASK_AGAIN_S
 from zephyr.membership.warm_restart import WarmRestart
 from zephyr.node.links import Links
+from zephyr.node.saved_members import SavedMembers
 from zephyr.node.turnover import Turnover
 from zephyr.protocol.events import (
     DrainRequested,
@@ -95,6 +96,7 @@ class ControlPlane:
         self.ownership = OwnershipLease(settings, self.etcd, self.swim, self.reconciler.progress, now)
         self.links = Links(settings.id)
         self.turnover = Turnover(self.swim, self.etcd)
+        self.stops = SavedMembers(settings.tombstone_grace)
         self.warm_restart = WarmRestart(settings)
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
@@ -214,7 +216,8 @@ class ControlPlane:
             self.reconciler.startup.expect_others(event.departure.saved_unix_ms)
         return []
 
-    def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:
+    def _on_eviction_requested(self, event: EvictionRequested, now: Instant) -> list[Effect]:
+        self.stops.give_up(event.node_id, now.monotonic_s)
         if not self.reconciler.eviction_objection(event.node_id):
             self.reconciler.request_removal(event.node_id)
         return []
@@ -283,6 +286,7 @@ class ControlPlane:
         is_asking = self.exchange.is_asking or self.trust.awaits_stranger(now)
         view, proposed, notes = self.reconciler.reconcile(self.links.connected, now, is_asking=is_asking)
         self.turnover.follow(view, now.monotonic_s)
+        self.stops.follow(view, now.monotonic_s)
         pause_s = VIEW_PAUSE_PER_MEMBER_S * len(view.members) * self.swim.slowness
         self._paused_until_s = now.monotonic_s + min(pause_s, VIEW_PAUSE_MAX_S)
         effects += notes

@@ -102,8 +102,8 @@ class Turnover:
             history.verdicts_s = (*history.verdicts_s, history.dead_s)[-VERDICTS_MAX:]
             history.dead_s = inf
 
-    def changes(self, now_s: float) -> list[Change]:
-        """Return the members that are missed, and those that have arrived since the first of them died."""
+    def changes(self, now_s: float, stopped_s: float = inf) -> list[Change]:
+        """Return the members that are missed, and those that have arrived since the first death, or since a stop."""
         events: list[tuple[float, NodeId, bool]] = []
         for node_id, history in self._histories.items():
             status = self._swim.status(node_id)
@@ -114,7 +114,7 @@ class Turnover:
         events.sort()
         changes: list[Change] = []
         for at_s, member, is_death in events[-CHANGES_MAX:]:
-            if is_death or changes:
+            if is_death or changes or at_s > stopped_s:
                 changes.append({"id": member, "name": member, "is_death": is_death, "age_s": round(now_s - at_s, 3)})
         return changes
 

@@ -30,6 +30,13 @@ def lacking_page(node: NodeView) -> Lacking:
     return {"slots": slots.to_bytes(SLOTS // 8).hex(" ", PART_SLOTS // 8).split()}
 
 
+def copies_needed(node: NodeView) -> int:
+    """Return how many live copies a slot needs for reads and writes with the default quorums, and for updates."""
+    settings = node.settings
+    owners = min(settings.replicas, len(node.view.owners))
+    return max(settings.quorum(item, owners) for item in (settings.read_quorum, settings.write_quorum, "quorum"))
+
+
 def _as_bits(slots: Iterable[int]) -> int:
     digits = bytearray(b"0" * SLOTS)
     for slot in slots:
@@ -45,11 +52,8 @@ class ReplicaCounter:
         self._owned: dict[AnyRing, dict[NodeId, int]] = {}
 
     def needed(self) -> int:
-        """Return how many live copies a slot needs for reads and writes with the default quorums, and for updates."""
-        node = self._node()
-        settings = node.settings
-        owners = min(settings.replicas, len(node.view.owners))
-        return max(settings.quorum(item, owners) for item in (settings.read_quorum, settings.write_quorum, "quorum"))
+        """Return `copies_needed` of the node."""
+        return copies_needed(self._node())
 
     async def count(self, nodes: Sequence[NodeEntry]) -> list[int]:
         """Return the number of slots with no live copy, with one, and so on up to the replication factor.

@@ -16,6 +16,7 @@ from urllib.parse import quote
 import msgspec
 
 from zephyr import __version__
+from zephyr.api.admin.copies import copies_needed
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
 from zephyr.documents.certificate import CertificateStub
@@ -59,6 +60,7 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
         "zone": node.settings.zone,
         "weight": node.settings.weight,
         "replicas": node.settings.replicas,
+        "copies_needed": copies_needed(node),
         "ready": status.is_ready,
         "items": store.items,
         "items_by_database": {str(database): count for database, (count, _) in store.items_by_database.items()},
@@ -131,6 +133,7 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
         "now_unix_ms": now.unix_ms,
         "authority": view.authority,
         "authority_since_s": _age_s(view.authority_since_s, started, now),
+        "unconfirmed_s": round(node.unconfirmed_s(now), 3),
         "etcd": {
             "state": etcd.state,
             "revision": revision,
@@ -190,6 +193,7 @@ def _versions(member: Member) -> MemberVersions:
 
 def _ring(node: NodeView) -> RingSummary:
     view, record = node.view, node.record
+    former = None if record is None or record.step == "settled" else record.former
     return {
         "epoch": str(view.number),
         "digest": _digest(view),
@@ -198,6 +202,7 @@ def _ring(node: NodeView) -> RingSummary:
         "by": record.by if record is not None else "",
         "why": record.why if record is not None else "",
         "drained": list(record.admin_commands.drained) if record is not None else [],
+        "former": [place.id for place in former.places if place.id not in former.lost] if former else [],
     }
 
 

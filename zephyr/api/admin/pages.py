@@ -252,14 +252,15 @@ class AdminEndpoints:
 
     async def cluster_snapshot(self) -> ClusterSnapshot:
         """Collect the status of all members, for `/debug/cluster`."""
-        return await self.collector.cluster(self.served_node().view, self._own_entry, self._copies)
+        return await self.collector.cluster(self.served_node().view, self.own_entry, self._copies)
 
     async def cluster_health(self, *, sees_keys: bool) -> Health:
         """Return the document of `/cluster/health`."""
-        nodes, not_asked = await self.collector.doubts(self.served_node().view, self._own_entry)
+        nodes, not_asked = await self.collector.doubts(self.served_node().view, self.own_entry)
         return health_page(self.settings.id, nodes, not_asked, sees_keys=sees_keys)
 
-    def _own_entry(self) -> OwnDocuments:
+    def own_entry(self) -> OwnDocuments:
+        """Return this node's own part of both documents."""
         return {"views": self._own_views(), "info": self._own_info()}
 
     async def _history(self, _request: web.Request) -> web.Response:
@@ -343,6 +344,8 @@ class AdminEndpoints:
             row["name"] = names[row["id"]]
         for change in views["observations"]["turnover"]:
             change["name"] = names.get(change["id"], change["id"])
+        for stop in views["observations"]["stops"]:
+            stop["name"] = names.get(stop["id"], stop["id"])
         return views
 
     async def _info(self, request: web.Request) -> web.Response:

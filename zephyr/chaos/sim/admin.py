@@ -18,8 +18,10 @@ from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.backend import Backend
 from zephyr.api.http.limits import HttpLimits
 from zephyr.api.http.responses import ResponseBuilder
-from zephyr.chaos.sim.machines import MachineSimulation, retransmission_s
+from zephyr.chaos.sim.machines import retransmission_s
 from zephyr.chaos.sim.network import Name
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.documents.cluster import NodeEntry
 from zephyr.documents.info import SecurityInfo
 from zephyr.documents.setup import SetupState, no_setup
 from zephyr.errors import NoAnswerError
@@ -31,28 +33,41 @@ from zephyr.telemetry.metrics import Metrics
 from zephyr.telemetry.slow_log import SlowLog
 
 
-def cluster_health(simulation: MachineSimulation, host: Name) -> Any:
+def cluster_health(simulation: Simulation, host: Name) -> Any:
     """Return `/cluster/health` of a running node, as decoded JSON."""
     return asyncio.run(read_cluster_health(simulation, host))
 
 
-async def read_cluster_health(simulation: MachineSimulation, host: Name) -> Any:
+async def read_cluster_health(simulation: Simulation, host: Name) -> Any:
     """Like `cluster_health`, inside an event loop."""
     return json.loads(json.dumps(await _asking(simulation, host).cluster_health(sees_keys=True)))
 
 
-def debug_cluster(simulation: MachineSimulation, host: Name) -> Any:
+def debug_cluster(simulation: Simulation, host: Name) -> Any:
     """Return `/debug/cluster` of a running node, as decoded JSON."""
     return json.loads(asyncio.run(_asking(simulation, host).cluster_snapshot()).document)
 
 
-def _asking(simulation: MachineSimulation, host: Name) -> AdminEndpoints:
+def collected(simulation: Simulation, host: Name) -> list[NodeEntry]:
+    """Return the documents on which a running node bases its diagnosis. They count as taking no time."""
+    endpoints = _asking(simulation, host)
+    entries, _ = asyncio.run(endpoints.collector.doubts(endpoints.served_node().view, endpoints.own_entry))
+    return [entry | {"took_ms": 0.0} for entry in entries]
+
+
+def scrape(simulation: Simulation, host: Name) -> dict[str, float]:
+    """Return those metrics of a running node that have no labels. It has none of a process."""
+    samples = (sample for metric in _endpoints(simulation, host).metrics.collect() for sample in metric.samples)
+    return {sample.name: sample.value for sample in samples if not sample.labels}
+
+
+def _asking(simulation: Simulation, host: Name) -> AdminEndpoints:
     endpoints = _endpoints(simulation, host)
     endpoints.collector = StatusCollector(endpoints.settings.id, _SimulatedPeerPages(simulation, host))
     return endpoints
 
 
-def _endpoints(simulation: MachineSimulation, host: Name) -> AdminEndpoints:
+def _endpoints(simulation: Simulation, host: Name) -> AdminEndpoints:
     simulated = simulation.nodes[host]
     settings, view = simulated.node.settings, NodeView(simulated.node)
     metrics = Metrics(lambda: simulation.instant(host), simulated.node.ledger)
@@ -78,7 +93,7 @@ def _endpoints(simulation: MachineSimulation, host: Name) -> AdminEndpoints:
 class _SimulatedPeerPages(PeerPages):
     """Reads the documents of those peers that would answer in time, by the routes of `zephyr.peer.tcp`."""
 
-    def __init__(self, simulation: MachineSimulation, host: Name) -> None:
+    def __init__(self, simulation: Simulation, host: Name) -> None:
         self._simulation = simulation
         self._host = host
         self._rng = random.Random(f"{simulation.seed}/{host}/{simulation.now_s}")
@@ -118,6 +133,8 @@ class _SimulatedPeerPages(PeerPages):
         simulation = self._simulation
         target = simulation.nodes.get(receiver)
         if target is None or target.stopped or not simulation.is_open(sender, receiver):
+            raise TimeoutError
+        if sender in simulation.tcp_stalled or receiver in simulation.tcp_stalled:
             raise TimeoutError
         loss = simulation.loss_between(sender, receiver)
         late_s = sum(retransmission_s(lambda: self._rng.random() < loss) for _way in ("request", "reply"))

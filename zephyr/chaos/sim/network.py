@@ -171,6 +171,10 @@ class Network(Scheduler):
         """Return whether packets can pass in both directions between two hosts, except for random loss."""
         return (one, other) not in self.cuts and (other, one) not in self.cuts
 
+    def loss_between(self, _one: Name, _other: Name, /) -> float:
+        """Return the share of packets that the two hosts' own faults lose."""
+        return 0.0
+
     def _happens(self, share: float) -> bool:
         return share > 0 and self.rng.random() < share
 

@@ -10,7 +10,12 @@ export const RUNBOOK = {
     ["text", "Requests that are sent to this node hang, while the other nodes keep working and heal without it. To them, a dead machine looks the same as a paused or a disconnected one, so ask the node directly:"],
     ["commands", "zephyr health --url URL_OF_N5"],
     ["text", "If it answers, repair the network between it and the others. If not, resume the machine or replace it."],
-    ["text", "With `--etcd none`, a partition looks like this too, and the warning stays for an hour."],
+    ["text", "If the finding says \"Possible split brain\", the silent nodes may be serving clients of their own. Send all clients to one side until you have repaired the network. That warning stays for up to an hour."],
+  ],
+  "node-stopped": [
+    ["text", "The node saved its data, but the others no longer wait for it, because `--restart-grace` has ended or another node failed meanwhile. Or it stopped while etcd was down. Start it again. If it is gone for good, add another node, or tell the cluster not to expect it:"],
+    ["commands", "zephyr evict n5"],
+    ["text", "Otherwise the finding ends when the node's file is too old to load, which by default is after an hour."],
   ],
   "nodes-down": [
     ["text", "The running nodes answer all requests, but the cache has less memory than before. A client that knows only a dead node's address still fails. Find out why each node exited or stopped responding. Then start it again, or start a new node under any id, and check that it has joined:"],

@@ -1,0 +1,146 @@
+"""What the findings may say while requests fail, and while an alert pages."""
+
+from itertools import product
+
+import pytest
+
+from tests.support.api.surveys import NOW_MS, Documents
+from zephyr.chaos.sim.page_judge import ASSURANCE
+from zephyr.chaos.sim.paging import PAGING_RULES, paging
+from zephyr.diagnosis.catalogue import KINDS, finding
+from zephyr.diagnosis.outage import with_outage
+from zephyr.diagnosis.ranking import lead
+from zephyr.documents.notices import notice_codes
+from zephyr.telemetry.causes import causes
+
+FAILED = [{"command": "GET", "reason": "unavailable", "recent": 1, "age_s": 1.0}]
+
+
+def stop(documents, *members):
+    for member in members:
+        del documents.views[member], documents.infos[member]
+        documents.rows[member].update(gossip={"state": "left"}, routable=False, verdict="restarting")
+    return documents
+
+
+def hang(documents, member):
+    del documents.views[member], documents.infos[member]
+    documents.rows[member].update(gossip={"state": "suspect"}, verdict="gossip-first")
+    return documents
+
+
+STATES = {
+    "fine": lambda _documents, _member: None,
+    "stopped": stop,
+    "dead": Documents.lose,
+    "hung": hang,
+    "catching up": lambda documents, member: documents.infos[member].update(slots_pending=9),
+    "unconfirmed": lambda documents, member: documents.views[member].update(unconfirmed_s=5),
+}
+
+
+def lead_of(documents):
+    return lead(documents.survey(), documents.diagnosis().findings)
+
+
+def test_a_finding_says_that_requests_work_exactly_if_two_of_three_owners_are_fine():
+    for states in product(STATES, repeat=2):
+        documents = Documents(3)
+        for member, state in zip(("n2", "n3"), states, strict=True):
+            STATES[state](documents, member)
+        survey = documents.survey()
+        [found], _ = with_outage(survey, [finding(survey, "cannot-save", ["n1"], [])])
+        assert bool(ASSURANCE.search(found["impact"])) == ("fine" in states), states
+
+
+def test_no_kind_of_finding_says_that_requests_work_while_they_fail():
+    survey = stop(Documents(3), "n2", "n3").survey()
+    for code in KINDS:
+        [found], _ = with_outage(survey, [finding(survey, code, ["n2"], [])])
+        assert not ASSURANCE.search(found["impact"]), code
+
+
+@pytest.mark.parametrize(
+    ("size", "stopped", "summary"),
+    [
+        (3, "n3", "n3 is restarting"),
+        (3, "n2 n3", "Requests fail until n2 or n3 is started"),
+        (5, "n4 n5", "Requests for some keys fail until n4 or n5 is started"),
+        (5, "n2 n3 n4 n5", "Requests fail until more of n2, n3, n4 and n5 are started"),
+    ],
+)
+def test_the_lead_names_the_stopped_nodes_that_requests_need(size, stopped, summary):
+    documents = stop(Documents(size), *stopped.split())
+    documents.infos["n1"].update(slots_pending=9, state_file={"waiting_values": 3, "waiting_for": stopped.split()})
+    [found] = documents.diagnosis().findings
+    assert (found["summary"], found["severity"] == "critical") == (summary, summary.startswith("Requests"))
+
+
+def test_the_nodes_of_one_zone_hold_one_copy():
+    survey = stop(Documents(4), "n3", "n4").survey()
+    for zones, fails in (("abcc", False), ("aabc", True)):
+        for row, zone in zip(survey.rows.values(), zones, strict=True):
+            row["zone"] = zone
+        assert bool(with_outage(survey, [])[1]) == fails
+
+
+def test_a_cluster_whose_writes_need_all_owners_fails_without_one():
+    documents = stop(Documents(3), "n3")
+    documents.infos["n1"]["copies_needed"] = 3
+    assert lead_of(documents)["summary"] == "Requests fail until n3 is started"
+
+
+@pytest.mark.parametrize(("fault", "code"), [(hang, "no-status"), (stop, "node-restarting")])
+def test_an_owner_that_does_not_answer_leads_before_the_requests_that_fail(fault, code):
+    documents = fault(Documents(), "n5")
+    documents.infos["n1"]["troubles"] = FAILED
+    assert "requests-failing" not in documents.found()
+    assert (lead_of(documents)["code"], lead_of(documents)["severity"]) == (code, "critical")
+
+
+def test_an_owner_that_left_while_etcd_is_down_is_named():
+    documents = stop(Documents(), "n5")
+    documents.rows["n5"].update(gossip={"state": "left", "since_s": 9}, etcd={"state": "unreachable"}, verdict="left")
+    assert documents.found() == ["node-stopped n5"]
+
+
+@pytest.mark.parametrize(("healed_s", "code"), [(19, "nodes-down"), (5, "requests-failing")])
+def test_a_death_explains_the_failures_from_before_the_cluster_had_healed(healed_s, code):
+    documents = Documents().lose("n5", exited=True).remove("n5", has_lease=False)
+    documents.views["n1"]["observations"]["turnover"] = [{"id": "n5", "is_death": True, "age_s": 20}]
+    incident = {"members": ["n5"], "began_unix_ms": NOW_MS - 20_000, "healed_s": healed_s}
+    documents.infos["n1"].update(troubles=FAILED, incident=incident)
+    assert lead_of(documents)["code"] == code
+    assert not ASSURANCE.search(lead_of(documents)["impact"])
+
+
+QUIET = {
+    "zephyr_repair_pending_slots": 0, "zephyr_ring_members": 3, "zephyr_ring_replicas": 3, "zephyr_ring_number": 7,
+    "zephyr_ring_absent_members": 0, "zephyr_partitioned_members": 0, "process_resident_memory_bytes": 10,
+    "zephyr_memory_limit_bytes": 100, "process_open_fds": 10, "process_max_fds": 100,
+}  # fmt: skip
+PAGING = {
+    "ZephyrCopiesMissing": ({"zephyr_repair_pending_slots": 9}, lambda it: it.infos["n2"].update(slots_pending=9)),
+    "ZephyrTooFewNodes": ({"zephyr_ring_replicas": 4}, None),
+    "ZephyrMemberAway": ({"zephyr_ring_absent_members": 1}, lambda it: stop(it, "n3")),
+    "ZephyrPartition": (
+        {"zephyr_partitioned_members": 1},
+        lambda it: it.lose("n3", outlived_verdict=True).remove("n3", has_lease=True),
+    ),
+    "ZephyrRingsDiffer": ({"zephyr_ring_number": 6}, lambda it: it.views["n2"].update(ring={**it.ring, "epoch": "6"})),
+    "ZephyrMemoryLimitNear": ({"process_resident_memory_bytes": 96}, None),
+    "ZephyrDescriptorsNear": ({"process_open_fds": 91}, None),
+}
+"""Alert -> the metrics of n2, and what else the documents then show."""
+
+
+@pytest.mark.parametrize("alert", PAGING_RULES)
+def test_the_condition_of_an_alert_that_pages_is_a_fault(alert):
+    documents, (changed, change) = Documents(3), PAGING[alert]
+    assert (paging([QUIET, QUIET]), lead_of(documents)) == ([], None)
+    notices = list(causes(QUIET | changed, 0))
+    documents.infos["n2"].update(notices=notices, notice_codes=notice_codes(notices))
+    if change:
+        change(documents)
+    assert paging([QUIET, QUIET | changed]) == [alert]
+    assert lead_of(documents) is not None
