@@ -14,9 +14,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [simulations, seeds, explore, operate, operate-samples, chaos, containers, kubernetes, memory, soak, fuzz, bench,
-              redis-failover, redis-suites, django-suite, newest, mutations, installation, browser, clients, monitoring]
-    runs-on: ubuntu-24.04
+        job: [simulations, seeds, explore, operate, operate-samples, chaos, containers, kubernetes, kind, memory, soak, fuzz,
+              bench, redis-failover, redis-suites, django-suite, newest, mutations, installation, browser, clients, monitoring]
+    runs-on: ubuntu-24.04  # It comes with kind, kubectl and Helm.
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5

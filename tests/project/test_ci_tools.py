@@ -85,6 +85,7 @@ def assert_cannot_run(done: subprocess.CompletedProcess[str], why: str) -> None:
         ("browser", {"chromium": FAILS}, "the installed Chromium does not run"),
         ("clients", {"curl": ANSWERS}, "apt-get could not install nginx-light haproxy"),
         ("containers", {"docker": FAILS}, "dockerd does not start on this machine"),
+        ("kind", {}, "kind, kubectl or Helm is missing"),
         ("kubernetes", {"micromamba": FAILS}, "micromamba could not install Helm and Kubernetes"),
         ("monitoring", {"promtool": ANSWERS}, "apt-get could not install prometheus"),
         ("workflows", {}, "actionlint is missing, and micromamba did not install it"),

@@ -18,7 +18,7 @@ from typing import NoReturn
 
 import pytest
 
-TOOL_MARKERS = {"browser", "clients", "containers", "kubernetes", "networks", "prometheus"}
+TOOL_MARKERS = {"browser", "clients", "containers", "kubelet", "kubernetes", "networks", "prometheus"}
 SKIP_LIST = os.environ.pop("CI_SKIP_LIST", None)
 """Child processes do not inherit it: what a test's own pytest or script skips is no gap in the run."""
 

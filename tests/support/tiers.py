@@ -38,7 +38,7 @@ from tests.support.costs import CostMeter, function_of, functions_in
 from zephyr.installation import IS_COMPILED
 
 TIERS = ("quick", "ci", "nightly")
-TOOLS = ("containers", "browser", "clients", "kubernetes", "prometheus", "networks")
+TOOLS = ("containers", "browser", "clients", "kubernetes", "kubelet", "prometheus", "networks")
 """The markers of the tests that need outside tools. A test with several belongs to the first."""
 BUILDS = ("source", "wheel")
 ON_WHEEL = ("end_to_end", "fuzz", "redis_clients")
