@@ -112,7 +112,7 @@ function legend(figure, steps, incident) {
       <span class="swatch" aria-hidden="true"></span><b>${figure(name)}</b> ${word}
     </li>`;
   const all = { name: "requests", word: "requests", meaning: "Requests of clients, at the nodes that report them" };
-  const shade = html`<li class="shade none wide"><span class="swatch" aria-hidden="true"></span>incident</li>`;
+  const shade = html`<li class="shade wide"><span class="swatch" aria-hidden="true"></span>incident</li>`;
   return html`<ul id="traffic-legend" class="legend">${[all, ...ERRORS].map(item)}${incident ? shade : nothing}</ul>`;
 }
 
