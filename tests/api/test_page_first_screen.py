@@ -154,6 +154,16 @@ async def test_nodes_that_are_down_are_not_the_colour_of_links_and_no_fault_is_b
     assert seen.complaints == []
 
 
+async def test_a_phone_shows_the_evidence_of_a_finding_that_blames_no_node(new_page):
+    backend = Backend(composed(3, apart=1))
+    page, _ = await open_page(new_page, backend, 390)
+    evidence = page.locator(".banner .evidence li").first
+    await expect(evidence).to_be_attached()
+    await expect(evidence).to_be_hidden()
+    backend.pages["/debug/cluster"]["findings"][0]["nodes"] = []
+    await expect(evidence).to_be_visible()
+
+
 async def test_a_name_stays_text(new_page):
     page, seen = await open_page(new_page, Backend(composed(3, apart=1, name="<img src=x>" * 5)), 390)
     for part in ("header", ".banner", ".nodes", ".matrix", ".shares"):

@@ -44,7 +44,7 @@ export function headline(link) {
 
 export function banner({ level, word, text, finding, hint }, { link }) {
   const since = finding?.since_unix_ms ? quiet(`since ${dated(finding.since_unix_ms)}`) : nothing;
-  return html`<section class="banner ${level}" aria-label="Status" data-code=${finding?.code ?? nothing}>
+  return html`<section class="banner ${level}" aria-label="Status" data-code=${finding?.code ?? nothing} ?data-blames=${finding?.nodes.length > 0}>
     <div class="headline">
       <p class="status"><span aria-hidden="true">${SIGNS[level]}</span> <b>${word}</b></p>
       <h2>${prose(text)}</h2>
