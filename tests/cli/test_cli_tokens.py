@@ -59,7 +59,7 @@ def test_the_nodes_are_named_where_their_files_differ(node, capfdbinary, lines, 
 
 
 def test_a_node_without_the_route_is_named_as_an_old_release(node, capfdbinary):
-    node.will_answer(404, {"title": "No such page", "detail": "there is no page at this path"})
+    node.will_answer(404, {"type": "urn:zephyr:problem:unknown-page", "detail": "there is no page at this path"})
     code, out, err = run(capfdbinary, "token", "list")
     assert (code, out) == (1, b"")
     assert f"the node at {node.url} runs a release" in err

@@ -8,7 +8,7 @@ from typing import cast
 
 import click
 
-from zephyr.cli.client import ask, client_options, document_of
+from zephyr.cli.client import NoEndpointError, ask, client_options, document_of
 from zephyr.cli.names import MemberNames
 from zephyr.cli.output import EXIT_ERROR, EXIT_UNHEALTHY, CliError, print_json, print_message, print_table
 from zephyr.documents.tokens import TokenList, TokenRow
@@ -70,10 +70,11 @@ def list_(urls: list[str], timeout_s: float, output: str) -> int:
 
     The exit code is 5 if a node's clients are not known, because a token may then only look unused.
     """
-    response = ask(urls, timeout_s, "GET", "/cluster/tokens", accepts=lambda refusal: refusal.status == 404)
-    if response.status == 404:
+    try:
+        response = ask(urls, timeout_s, "GET", "/cluster/tokens")
+    except NoEndpointError:
         detail = "runs a release that does not record the use of tokens: upgrade it, or ask another with --url"
-        raise CliError(f"the node at {response.url} {detail}", EXIT_ERROR)
+        raise CliError(f"this node {detail}", EXIT_ERROR) from None
     document = cast("TokenList", document_of(response, *TokenList.__annotations__))
     names = MemberNames.at(urls, timeout_s)
     if output == "json":
