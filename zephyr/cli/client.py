@@ -64,6 +64,11 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 class NoEndpointError(CliError):
     """The node runs a release that lacks the endpoint."""
 
+    def __init__(self, url: str, route: str) -> None:
+        """`url` is that of the node that has responded."""
+        super().__init__(f"{url} has no endpoint {route}; it may run an older release", EXIT_ERROR)
+        self.url = url
+
 
 def parse_urls(context: click.Context, parameter: click.Parameter, text: str) -> list[str]:
     """Parse an option that lists nodes."""
@@ -209,7 +214,7 @@ def raise_if_refused(response: Response, path: str) -> None:
         if prefix := _path_of_url(response):
             advice = f"--url takes the node's address, without {prefix}"
             raise CliError(f"the node has no endpoint {prefix}{route}: {advice}", EXIT_ERROR)
-        raise NoEndpointError(f"{response.url} has no endpoint {route}; it may run an older release", EXIT_ERROR)
+        raise NoEndpointError(response.url, route)
     if error := response.error():
         raise error
 

@@ -72,9 +72,9 @@ def list_(urls: list[str], timeout_s: float, output: str) -> int:
     """
     try:
         response = ask(urls, timeout_s, "GET", "/cluster/tokens")
-    except NoEndpointError:
+    except NoEndpointError as error:
         detail = "runs a release that does not record the use of tokens: upgrade it, or ask another with --url"
-        raise CliError(f"this node {detail}", EXIT_ERROR) from None
+        raise CliError(f"the node at {error.url} {detail}", EXIT_ERROR) from None
     document = cast("TokenList", document_of(response, *TokenList.__annotations__))
     names = MemberNames.at(urls, timeout_s)
     if output == "json":
