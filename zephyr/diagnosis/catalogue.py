@@ -136,6 +136,9 @@ KINDS = {
         "warning", "Many requests were refused or failed in the last minute",
         "Applications get errors, which their libraries may hide.",
         "Run `zephyr top --show errors`.", "ZephyrRequestsRefused"),
+    "settings-differ": Kind(
+        "info", "The nodes have different settings", "What a client gets may depend on the node that it asks.",
+        "During a rolling change, go on with it. Otherwise give all nodes the same value."),
     "too-few-nodes": Kind(
         "warning", "The cluster has fewer nodes than --replicas",
         "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes"),
@@ -189,9 +192,6 @@ KINDS = {
     "member-flapped": Kind(
         "info", "{nodes} [was/were] often suspected or restarted",
         "Some requests may have been slow.", "Run `zephyr events --since 1h`.", "ZephyrMemberFlaps"),
-    "settings-differ": Kind(
-        "info", "The nodes have different settings", "What a client gets may depend on the node that it asks.",
-        "During a rolling change, go on with it. Otherwise give all nodes the same value."),
     "setting-unusable": Kind(
         "info", "An address in a setting of {nodes} leads to the wrong place",
         "The node serves without that address for now.", "Correct the address, or start what should listen there."),
