@@ -121,10 +121,6 @@ KINDS = {
         "warning", "{nodes} [is/are] restarting",
         "Requests work as long as a majority of each key's replicas is running.",
         "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
-    "no-status": Kind(
-        "warning", "{nodes} did not report in time",
-        "If a node is overloaded or failing, some requests are slow.",
-        "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags"),
     "requests-failing": Kind(
         "critical", "Valid requests are failing",
         "Applications get errors.", "Run `zephyr top --show errors`.", "ZephyrErrors"),
@@ -147,6 +143,10 @@ KINDS = {
         "Some requests may be slow.",
         "Wait half a minute: this is normal while nodes join or leave. Then run `zephyr views`.",
         "ZephyrViewsDisagree"),
+    "no-status": Kind(
+        "warning", "{nodes} did not report in time",
+        "If a node is overloaded or failing, some requests are slow.",
+        "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags"),
     "rings-differ": Kind(
         "warning", "The nodes use different rings",
         "Requests through a node with an older ring may be slow.",
