@@ -76,6 +76,12 @@ def test_the_lead_names_the_stopped_nodes_that_requests_need(size, stopped, summ
     assert (found["summary"], found["severity"] == "critical") == (summary, summary.startswith("Requests"))
 
 
+def test_values_that_wait_for_an_owner_that_is_just_back_do_not_blame_the_disk():
+    documents = Documents(3)
+    documents.infos["n1"].update(state_file={"waiting_values": 3, "waiting_for": ["n2"]})
+    assert [found["code"] for found in documents.diagnosis().findings] == ["rebalancing"]
+
+
 def test_the_nodes_of_one_zone_hold_one_copy():
     survey = stop(Documents(4), "n3", "n4").survey()
     for zones, fails in (("abcc", False), ("aabc", True)):

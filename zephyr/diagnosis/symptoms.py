@@ -67,8 +67,7 @@ class Symptoms:
             yield from (self._about("state-file", node_id, f": {problem}") for problem in file["problems"])
             if count := file["waiting_values"]:
                 absent = self._all(file["waiting_for"]) or "other owners"
-                code = "" if set(survey.restarting).intersection(file["waiting_for"]) else "state-file"
-                yield self._about(code, node_id, f" cannot serve {count} saved values without {absent}")
+                yield self._about("rebalancing", node_id, f" cannot serve {count} saved values without {absent}")
 
     def notices(self) -> Iterator[Symptom]:
         """Yield what an operator should know, although it does not make the cluster unhealthy."""

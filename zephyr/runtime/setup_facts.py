@@ -90,7 +90,7 @@ class SetupFacts:
 
     def _unanswered_seeds(self) -> list[str]:
         self._has_met_member |= any(row.member.id != self._settings.id for row in self._node.view.members)
-        if self._has_met_member:
+        if self._has_met_member or self._node.has_saved_full_stop:  # That file names the members, and all have stopped.
             return []
         seeds, failures = self._gossip.seeds, self._gossip.dialled.recent(monotonic_s())
         causes = {address: failures[address].cause for address in seeds.addresses if address in failures}
