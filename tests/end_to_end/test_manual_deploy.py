@@ -69,4 +69,5 @@ def test_the_trial_prints_what_the_page_shows(tmp_path, monkeypatch):
             processes.start(name, [sys.executable, "-m", "zephyr", *shlex.split(arguments)])
         for session in (*sessions, *(block for title in LATER_SECTIONS for block in blocks(PAGE, title, "console"))):
             reader.follow(session)
+        reader.follow("$ zephyr health --cluster\nhealthy: ring 1 has 3 owners, and all data is fully replicated\n")
         assert [process.poll() for process in processes.running.values()] == [None] * 3

@@ -201,7 +201,8 @@ KINDS = {
     "security-unfinished": Kind(
         "info", "A change of keys, tokens or certificates is unfinished",
         "Requests work, but the protection is not yet as intended.",
-        "Finish the change, so that all nodes have the same valid --gossip-keyring and --tokens."),
+        "Give all nodes the same valid --gossip-keyring and --tokens, then take the next step of the change. "
+        "`zephyr health --cluster` says what is left."),
     "upgrade-unfinished": Kind(
         "info", "An upgrade is unfinished", "The features of the new release are not available yet.",
         "Once all nodes run the new release, run `zephyr upgrade finish`."),

@@ -211,7 +211,7 @@ export const RUNBOOK = {
     ["commands", "zephyr upgrade status\nzephyr upgrade finish"],
   ],
   "security-unfinished": [
-    ["text", "Requests work, but the cluster is not yet protected as you intend. For example, one node may have another keyring, or require no token. `zephyr health --cluster` names the nodes that differ. Give them the same valid keyring, tokens and certificates as the others."],
+    ["text", "Requests work, but the cluster is not yet protected as you intend. For example, one node may have another keyring, or still accept plaintext. `zephyr health --cluster` says what is left. While you are securing a cluster or rotating a key, go on with its steps. Otherwise give the nodes that it names the same valid keyring, tokens and certificates as the others."],
   ],
   "zone-too-small": [
     ["text", "Each key's replicas are spread across zones, so the nodes of a small zone hold more keys than the others, and evict earlier. Add nodes to that zone until the zones have equal weight, or give its nodes more `--memory`."],
