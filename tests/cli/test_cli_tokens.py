@@ -24,14 +24,14 @@ def listed(node, capture, document):
 @pytest.mark.parametrize(
     ("document", "when"),
     [
-        (page(0, connections=2), "now"),
+        (page(0, connections=2), "now (2 connections)"),
         (page(119.9), "119 s ago"),
         (page(179), "2 min ago"),
         (page(), "not in the last 2 h"),
         (page(300_000), "3 d ago, or later"),
         (page(unknown=SILENT), "unknown"),
         (page(179, unknown=SILENT), "2 min ago, or later"),
-        (page(0, unknown=SILENT, connections=1), "now"),
+        (page(0, unknown=SILENT, connections=1), "now (1 connection)"),
     ],
 )
 def test_a_token_looks_unused_only_for_the_time_that_all_nodes_vouch_for(node, capfdbinary, document, when):

@@ -17,7 +17,7 @@ from zephyr.protocol.tokens import NAME_PATTERN, NAME_RULE, parse_role, parse_to
 from zephyr.text.readers import FILE_BYTES_MAX
 from zephyr.text.redact import TOKEN_BYTES, TOKEN_PREFIX
 
-_COLUMNS = ("name", "role", "line", "last used", "connections", "client", "protocol", "node")
+_COLUMNS = ("name", "role", "line", "last used", "client", "protocol", "node")
 _UNITS_S = {"d": 86400, "h": 3600, "min": 60}
 
 
@@ -92,7 +92,7 @@ def _cells(row: TokenRow, document: TokenList, names: MemberNames) -> list[objec
     use = row["last_use"]
     place = [use["client"], use["protocol"], names.of(use["node"])] if use else ["", "", ""]
     when = _when(row, is_complete=not document["unknown"])
-    return [row["name"], row["role"], _lines(row, document, names), when, row["connections"], *place]
+    return [row["name"], row["role"], _lines(row, document, names), when, *place]
 
 
 def _lines(row: TokenRow, document: TokenList, names: MemberNames) -> str:
@@ -108,8 +108,8 @@ def _lines(row: TokenRow, document: TokenList, names: MemberNames) -> str:
 def _when(row: TokenRow, *, is_complete: bool) -> str:
     """Say when a token was last used, and claim no more than the nodes know."""
     use = row["last_use"]
-    if row["connections"]:
-        return "now"
+    if count := row["connections"]:
+        return f"now ({count} {'connection' if count == 1 else 'connections'})"
     if use is None:
         return f"not in the last {_duration(row['known_s'])}" if is_complete else "unknown"
     is_certain = is_complete and use["age_s"] <= row["known_s"]
