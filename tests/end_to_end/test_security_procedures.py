@@ -26,6 +26,8 @@ ADMIN = f"operator admin {SECRETS['admin']}"
 OLD_SECRET, NEW_SECRET = "the-old-secret-of-shop", "the-new-secret-of-shop"
 OLD_LINE, NEW_LINE = f"shop write {OLD_SECRET}", f"shop write {NEW_SECRET}"
 UNFINISHED = "security-unfinished"
+OF_CHANGES = {UNFINISHED, "settings-differ"}
+"""True while the nodes differ, and only notices."""
 OF_LOAD = {"busy", "no-status"}
 """A busy machine makes these true at any time."""
 OF_RESTARTS = {"node-restarting", "rebalancing", "views-disagree", "rings-differ", "not-ready", "too-few-nodes"}
@@ -58,7 +60,8 @@ class Operator:
         findings = [item for item in (await self.cluster.json(node, "/debug/cluster"))["findings"] if not item["past"]]
         for item in findings:
             assert item["code"] != UNFINISHED or "next step" in item["next_step"], "the files may all be the same"
-            if item["code"] not in {UNFINISHED, *OF_LOAD, *true, *self._true}:
+            is_notice = item["code"] in OF_CHANGES and item["severity"] == "info"
+            if not is_notice and item["code"] not in {*OF_LOAD, *true, *self._true}:
                 self.false_advice.setdefault((step, item["code"]), item)
         return {item["code"] for item in findings} - OF_LOAD
 
