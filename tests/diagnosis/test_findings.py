@@ -167,6 +167,22 @@ def test_errors_are_named_without_the_text_of_clients(error, found):
     assert "secret" in json.dumps(documents.diagnosis(sees_keys=True))
 
 
+@pytest.mark.parametrize(
+    ("reason", "count", "step"),
+    [
+        ("wrong-token", 51, "Give them a secret from the --tokens"),
+        ("unauthorized", 51, "Give them a secret from the --tokens"),
+        ("tls-handshake", 51, "Let them trust the CA of --tls-cert"),
+        ("wrong-token", 50, "Run `zephyr top --show errors`"),
+    ],
+)
+def test_the_step_names_the_setting_for_which_most_requests_are_refused(reason, count, step):
+    documents = Documents()
+    documents.infos["n2"]["troubles"] = [{"reason": reason, "recent": count}, {"reason": "wrong-type", "recent": 50}]
+    [found] = documents.diagnosis().findings
+    assert (found["code"], found["next_step"][: len(step)]) == ("requests-refused", step)
+
+
 def test_failing_requests_and_healing_belong_to_the_fault_that_causes_them():
     documents = Documents().lose("n5", exited=True)
     documents.infos["n2"].update(troubles=[{"reason": "unavailable", "recent": 1}], slots_pending=9)

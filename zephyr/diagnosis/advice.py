@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from zephyr.diagnosis.requests import is_mistake, recent_errors
 from zephyr.diagnosis.survey import Survey
 from zephyr.documents.cluster import Finding
 
@@ -12,6 +13,17 @@ _ETCD_REFUSALS = {
 }
 """By a fragment of a node's reason, the step for an etcd that answers and refuses."""
 _ETCD_SILENCES = ("connection refused", "timed out")
+_OF_CLIENTS = {
+    ("unauthorized", "wrong-token"): (
+        "Clients are refused for a wrong, revoked or missing token",
+        "Give them a secret from the --tokens of the nodes. If you have revoked theirs too early, put its line back.",
+    ),
+    ("tls-handshake",): (
+        "Clients fail in the TLS handshake",
+        "Let them trust the CA of --tls-cert, and connect to a name that the certificate has.",
+    ),
+}
+"""By the reasons of most refused requests, the summary and the step."""
 
 
 def with_settings_named(survey: Survey, found: Finding) -> Finding:
@@ -21,7 +33,17 @@ def with_settings_named(survey: Survey, found: Finding) -> Finding:
         found["next_step"] += f" If other nodes are running, compare this one's --etcd and {setting} with theirs."
     elif found["code"] in ("etcd-unavailable", "node-without-etcd"):
         _name_etcd_settings(survey, found)
+    elif found["code"] == "requests-refused":
+        _name_client_settings(survey, found)
     return found
+
+
+def _name_client_settings(survey: Survey, found: Finding) -> None:
+    mistakes = recent_errors(survey, is_mistake).total()
+    for reasons, (summary, step) in _OF_CLIENTS.items():
+        if 2 * sum(row["recent"] for row in survey.errors if row["reason"] in reasons) > mistakes:
+            found["summary"] = summary
+            found["next_step"] = f"{step} `zephyr top --show errors` has their addresses."
 
 
 def _name_etcd_settings(survey: Survey, found: Finding) -> None:
