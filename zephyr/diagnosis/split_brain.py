@@ -12,13 +12,16 @@ A member has not fallen silent if its process was seen to exit, or if it had ann
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from math import inf
 
 from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.vacancies import arrivals
 from zephyr.documents.cluster import Finding
 from zephyr.protocol.model import NodeId
 
 TOGETHER_S = 60.0
-"""Members whose last packets are so close may have been cut off together. An earlier death has shrunk the ring."""
+"""Members whose last packets are so close may have been cut off together. An earlier death has shrunk the ring,
+and a member that has arrived after it was not cut off with it."""
 WARNING = "The absent nodes may still be taking writes that this side does not see."
 
 
@@ -41,8 +44,13 @@ def rivals(survey: Survey, silent: Collection[NodeId]) -> set[NodeId]:
         if member in silent or (member not in survey.views and row["gossip"]["state"] in ("alive", "suspect"))
     }
     found: set[NodeId] = set()
+    arrived_s = arrivals(survey) if len(unlisted) > len(here) else {}
     for first_s in unlisted.values():
-        together = {member for member, age_s in unlisted.items() if 0 <= first_s - age_s <= TOGETHER_S}
+        together = {
+            member
+            for member, age_s in unlisted.items()
+            if 0 <= first_s - age_s <= TOGETHER_S and arrived_s.get(member, inf) >= first_s
+        }
         later = [member for member, age_s in unlisted.items() if first_s - age_s > TOGETHER_S]
         if len(together) > len(here) + len(later):
             found |= together

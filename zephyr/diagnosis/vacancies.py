@@ -46,7 +46,7 @@ def vacancies(survey: Survey) -> Vacancies:
     }
     deaths |= {member: age_s for member, age_s in survey.stops.items() if member not in drained}
     filled: set[NodeId] = set()
-    for newcomer, arrived_s in sorted(_arrivals(survey).items(), key=lambda item: (-item[1], item[0])):
+    for newcomer, arrived_s in sorted(arrivals(survey).items(), key=lambda item: (-item[1], item[0])):
         earlier = [item for item, age_s in deaths.items() if age_s > arrived_s and item not in (*filled, newcomer)]
         namesakes = [item for item in earlier if survey.name(item) == f"{survey.name(newcomer)} ({item})"]
         if earlier:
@@ -54,7 +54,7 @@ def vacancies(survey: Survey) -> Vacancies:
     return Vacancies({member: age_s for member, age_s in deaths.items() if member not in filled}, filled)
 
 
-def _arrivals(survey: Survey) -> dict[NodeId, float]:
+def arrivals(survey: Survey) -> dict[NodeId, float]:
     """Return the age of each arrival. A peer's ages are from up to `took_ms` after the survey began."""
     ages_s: dict[NodeId, float] = {}
     for observer, views in survey.views.items():
