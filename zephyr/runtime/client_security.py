@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
+from functools import lru_cache
 from typing import Any
 
 import structlog
@@ -18,7 +19,15 @@ from zephyr.protocol.tokens import TokenLine, parse_tokens
 from zephyr.system.watched_files import WatchedFiles
 from zephyr.text.address_settings import REDIS_LISTENERS
 
+CHECKSUM_ROUNDS = 50_000
+"""Any role can read the checksum of the tokens, so it must be no cheaper way to test a guess than a login is."""
+
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+@lru_cache(maxsize=1)
+def _slow_checksum(text: str) -> str:
+    return hashlib.pbkdf2_hmac("sha256", text.encode(), b"zephyr tokens", CHECKSUM_ROUNDS, 2).hex()
 
 
 class ClientSecurity:
@@ -80,7 +89,7 @@ class ClientSecurity:
     def tokens_checksum(self) -> str:
         """Return 16 bits that show whether two nodes have the same tokens. They are too few to identify a secret."""
         lines = sorted(f"{line.name} {line.role} {line.secret}" for line in self._tokens.value) if self._tokens else []
-        return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:4]
+        return _slow_checksum("\n".join(lines)) if lines else ""
 
     def metrics(self) -> dict[str, Any]:
         """Return the values by metric."""
