@@ -40,7 +40,7 @@ KINDS = {
         "Correct the --advertise of {nodes}, or open and forward that port."),
     "seeds-unanswered": Kind(
         "warning", "{nodes} is alone: no seed in --join has ever answered",
-        "If its cluster is running, this node serves other data, and clients must not use it.",
+        "If its cluster is running, this node serves other data, so keep clients away from it.",
         "Check that --join names the gossip port (by default 7946) of a running node, and not its HTTP or peer port."),
     "cut-off": Kind(
         "critical", "Network partition: {nodes} [is/are] cut off from the other nodes",

@@ -19,7 +19,7 @@ _NOTES = {
     "cut-off": "cut off", "partition": "running, unreachable", "crash-loop": "keeps crashing", "node-exited": "exited",
     "node-silent": "unresponsive", "tcp-blocked": "TCP blocked", "udp-blocked": "UDP blocked",
     "unreliable-node": "lossy or stalling", "node-without-etcd": "cannot reach etcd", "node-restarting": "stopped",
-    "node-stopped": "stopped",
+    "node-stopped": "stopped", "peer-refuses": "refused",
     "members-awaited": "awaited", "node-too-small": "too little memory", "thrashing": "evicts early",
 }  # fmt: skip
 """What the row of a blamed member says, where the code itself does not read well."""
