@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from bench.rows import NotMeasurableError
 from zephyr.chaos.redis_codec import decode_reply, encode_pipeline, receive_frame
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """Timeout of a batch. It also bounds the number of connections."""
 SLOW_S = 0.25
 READ_BACK_MAX_S = 90.0
@@ -93,7 +93,7 @@ class Application:
         idle, writer = self._idle[port], None
         self._waiting[port] += 1
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 while idle and idle[-1][0].at_eof():
                     idle.pop()[1].close()
                 reader, writer = idle.pop() if idle else await asyncio.open_connection("127.0.0.1", port)

@@ -67,7 +67,7 @@ class Filled:
             health = self.nodes[-1].page("/cluster/health")
             return bool(health["healthy"] and health["ring"]["owners"] == len(self.nodes))
 
-        self.nodes[-1].wait(is_in_sync, self._patience_s())
+        self.nodes[-1].wait(is_in_sync, self._timeout_s())
 
     def restart(self, nodes: Sequence[Server], how: signal.Signals) -> float:
         """Signal nodes, and start them again once all have exited. Return the seconds until they are in sync."""
@@ -75,11 +75,11 @@ class Filled:
         for node in nodes:
             node.process.send_signal(how)
         for node in nodes:
-            node.wait_ended(self._patience_s())
+            node.wait_ended(self._timeout_s())
         self.wait_in_sync()
         return time.perf_counter() - began_s
 
-    def _patience_s(self) -> float:
+    def _timeout_s(self) -> float:
         return START_MAX_S + self.keys / KEYS_PER_S_MIN
 
     def copies(self) -> int:

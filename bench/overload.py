@@ -27,7 +27,7 @@ BATCH = 500
 LOAD_S, QUICK_LOAD_S = 15.0, 4.0
 """A full run outlasts a lease, so that starved renewals would change the ring."""
 CAPACITY_CONNECTIONS, CAPACITY_S = 6, 2.0
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """Timeout of the clients. It also bounds the number of their connections."""
 OFFERED_SHARE_MIN = 0.9
 PROBE_PERIOD_S = 0.1
@@ -63,7 +63,7 @@ class Writers:
     async def _write(self) -> None:
         self.outcomes["offered"] += BATCH
         try:
-            async with asyncio.timeout(PATIENCE_S), self.session.post(next(self._urls), data=next(self._bodies)) as got:
+            async with asyncio.timeout(TIMEOUT_S), self.session.post(next(self._urls), data=next(self._bodies)) as got:
                 failed = failed_rows(await got.read())
         except (aiohttp.ClientError, TimeoutError) as error:
             self.outcomes[type(error).__name__] += BATCH
@@ -99,9 +99,9 @@ def _response_s(node: Server, method: str, path: str) -> float:
     """Time a request on a new connection. A failure counts as a timeout."""
     began_s = time.monotonic()
     try:
-        node.request(method, path, timeout_s=PATIENCE_S)
+        node.request(method, path, timeout_s=TIMEOUT_S)
     except NotMeasurableError:
-        return PATIENCE_S
+        return TIMEOUT_S
     return time.monotonic() - began_s
 
 

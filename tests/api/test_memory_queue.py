@@ -39,8 +39,8 @@ class ClockedQueues:
 class Request:
     """Takes memory in steps of (account, MiB). In a step `SLOW`, its client is reading."""
 
-    def __init__(self, world, *steps, is_patient=True, read_ahead_mib=0):
-        self.world, self.steps, self.is_patient = world, [*steps], is_patient
+    def __init__(self, world, *steps, is_default_timeout=True, read_ahead_mib=0):
+        self.world, self.steps, self.is_default_timeout = world, [*steps], is_default_timeout
         self.holder, self.state = Reservation(world.ledger.responses), "running"
         world.ledger.pipelines.hold(self.holder, int(read_ahead_mib * MIB))
 
@@ -61,7 +61,7 @@ class Request:
                     self.refuse,
                     ClockedQueues.now_s,
                     2,
-                    self.is_patient,
+                    self.is_default_timeout,
                     on_progress=do_nothing,
                     holds_memory=never,
                 )
@@ -238,12 +238,13 @@ def test_large_requests_keep_their_order_and_small_ones_pass(account):
 
 
 @pytest.mark.parametrize(
-    ("is_moving", "is_patient", "waited_s"), [(True, True, BEHIND_TRANSFERS_S_MAX), (True, False, 2), (False, True, 2)]
+    ("is_moving", "is_default_timeout", "waited_s"),
+    [(True, True, BEHIND_TRANSFERS_S_MAX), (True, False, 2), (False, True, 2)],
 )
-def test_a_request_waits_behind_progress_up_to_the_bound_or_its_own_deadline(is_moving, is_patient, waited_s):
+def test_a_request_waits_behind_progress_up_to_the_bound_or_its_own_deadline(is_moving, is_default_timeout, waited_s):
     world, began_s = ClockedQueues(), ClockedQueues.now_s
     Request(world, ("responses", 30)).step()
-    request = Request(world, ("responses", 20), is_patient=is_patient).step()
+    request = Request(world, ("responses", 20), is_default_timeout=is_default_timeout).step()
     while request.state == "waiting":
         world.ledger.responses.has_moved = is_moving
         world.tick(1)

@@ -174,8 +174,8 @@ def test_a_token_that_the_caller_gives_may_be_another_holders(new):
 
 
 def test_a_waiter_gets_the_lock_when_it_expires_or_gives_up_in_time(new):
-    for patience_s, gets_it in ((2, False), (4, True)):
-        key, lock = new(sleep=0.001, blocking_timeout=patience_s)
+    for blocking_timeout_s, gets_it in ((2, False), (4, True)):
+        key, lock = new(sleep=0.001, blocking_timeout=blocking_timeout_s)
         key.store(OTHER, 3)
         read = key.get_entry
         key.get_entry = lambda name, key=key, read=read: setattr(key, "now_s", key.now_s + 0.5) or read(name)

@@ -86,7 +86,7 @@ def patient_connections(monkeypatch):
     """A busy etcd may take more than `CONNECT_TIME_MS` to greet a new connection."""
     options = dict(_CHANNEL_OPTIONS) | {"grpc.min_reconnect_backoff_ms": int(1000 * NEVER_S)}
     monkeypatch.setattr("zephyr.etcd.client._CHANNEL_OPTIONS", tuple(options.items()))
-    monkeypatch.setattr("zephyr.system.dns.PATIENCE_S", NEVER_S)
+    monkeypatch.setattr("zephyr.system.dns.REFRESH_TIMEOUT_S", NEVER_S)
 
 
 @pytest.fixture
@@ -569,7 +569,7 @@ async def test_while_dns_is_silent_tls_checks_the_name_at_its_last_address(tmp_p
         await right.until_answered()
         assert "another host" in (await wrong.ask(ReadSnapshot(), EtcdCallFailed)).reason
         server.is_silent = True
-        monkeypatch.setattr("zephyr.system.dns.PATIENCE_S", 0.0)
+        monkeypatch.setattr("zephyr.system.dns.REFRESH_TIMEOUT_S", 0.0)
         right.client._reconnect(named(etcd), "as after a failure")
         await right.ask(ReadSnapshot(), EtcdSnapshotRead)
         assert "another host" in (await wrong.ask(ReadSnapshot(), EtcdCallFailed)).reason

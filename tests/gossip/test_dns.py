@@ -17,7 +17,7 @@ FORMS = ["there.test:7946", "dns:there.test:7946", "srv:_there._udp.test"]
 @pytest.fixture(autouse=True)
 def patient_lookups(monkeypatch):
     """On a busy machine, the last answer would stand in for a name server that works."""
-    monkeypatch.setattr(dns, "PATIENCE_S", NEVER_S)
+    monkeypatch.setattr(dns, "REFRESH_TIMEOUT_S", NEVER_S)
 
 
 async def test_a_literal_stands_for_itself_and_asks_nobody():
@@ -177,7 +177,7 @@ async def test_the_last_answer_of_any_resolver_stands_in_until_dns_is_back(seed,
         server.is_silent, server.failure = not failure, failure
         resolver = Resolver(server.make_resolver)
         with monkeypatch.context() as patch:
-            patch.setattr(dns, "PATIENCE_S", NEVER_S if failure else 0.0)
+            patch.setattr(dns, "REFRESH_TIMEOUT_S", NEVER_S if failure else 0.0)
             assert (await resolve_seeds([seed], resolver)).addresses == ("192.0.2.1:7946",)
         await resolver.close()
         server.is_silent, server.failure = False, 0
@@ -196,7 +196,7 @@ async def test_a_name_that_dns_has_denied_has_no_last_answer(seed):
 
 
 async def test_an_answer_that_comes_too_late_for_its_caller_serves_the_next_one(monkeypatch):
-    monkeypatch.setattr(dns, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(dns, "REFRESH_TIMEOUT_S", 0.0)
     async with name_server() as server:
         resolver = Resolver(server.make_resolver)
         place(server, "192.0.2.1")

@@ -76,7 +76,7 @@ def system(tmp_path, monkeypatch):
     made = System(tmp_path / "hosts")
     monkeypatch.setattr(hosts_file, "HOSTS_PATH", made.path)
     monkeypatch.setattr(socket, "getaddrinfo", made.getaddrinfo)
-    monkeypatch.setattr(dns, "PATIENCE_S", WAIT_MAX_S)
+    monkeypatch.setattr(dns, "REFRESH_TIMEOUT_S", WAIT_MAX_S)
     yield made
     made.may_answer.set()
 

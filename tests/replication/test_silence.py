@@ -17,7 +17,7 @@ from zephyr.protocol import features
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.paxos import phases
-from zephyr.replication.silence import PATIENCE_MIN_S, PING_PERIOD_S
+from zephyr.replication.silence import PING_PERIOD_S, REPLY_TIMEOUT_MIN_S
 
 
 class Watcher:
@@ -85,7 +85,10 @@ def test_an_older_cluster_sends_no_pings_but_knows_who_is_overdue():
     watcher = Watcher(features.TAKEOVER - 1)
     assert watcher.node.deadline() == float("inf")
     call, *_ = sends(watcher.node.begin(WriteRequest(b"key", b"v"), at(1)).effects)
-    assert [watcher.silence.is_overdue(call.node_id, at(1 + share * PATIENCE_MIN_S)) for share in (0.9, 1.1)] == [0, 1]
+    assert [watcher.silence.is_overdue(call.node_id, at(1 + share * REPLY_TIMEOUT_MIN_S)) for share in (0.9, 1.1)] == [
+        0,
+        1,
+    ]
 
 
 def reads_in(calls):

@@ -46,7 +46,7 @@ def nodes(tmp_path):
 def patient_nodes(stop_timers, request):
     """Nodes whose counts of subscribers leave out no peer that answers late."""
     stop_timers(
-        "zephyr.pubsub.outbox.PATIENCE_S",
+        "zephyr.pubsub.outbox.REPLY_TIMEOUT_S",
         "zephyr.pubsub.subscriber_counts.WAIT_S",
         "zephyr.pubsub.subscriber_counts.SERVED_S",
     )

@@ -10,7 +10,7 @@ from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.policy import recall
 from zephyr.tracking.entries import TrackedEntry
 from zephyr.tracking.readers import TrackingReader
-from zephyr.tracking.table import RECALL_PATIENCE_S, TrackingTable
+from zephyr.tracking.table import RECALL_TIMEOUT_S, TrackingTable
 
 
 def name(number):
@@ -107,5 +107,5 @@ def test_a_reader_that_takes_no_names_loses_them_only_when_a_recall_has_waited_f
     scene.recall_down_to(1000)
     scene.told(101, [])
     assert scene.account.used_bytes == held_bytes
-    scene.told(101.1 + RECALL_PATIENCE_S, [])
+    scene.told(101.1 + RECALL_TIMEOUT_S, [])
     assert scene.account.borrowed_bytes() == 0

@@ -76,11 +76,11 @@ class Connection:
             with contextlib.suppress(BlockingIOError):
                 sock.connect(target)
             connection.set_timeout(timeout_s, watch)
-            connection._patiently(_await_connection, sock)
+            connection._within_timeout(_await_connection, sock)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
                 connection._sock = secure = tls.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)
-                connection._patiently(lambda _: secure.do_handshake(), None)
+                connection._within_timeout(lambda _: secure.do_handshake(), None)
             on_failure.pop_all()
         return connection
 
@@ -91,7 +91,7 @@ class Connection:
         if slice_s != self._sock.gettimeout():  # Setting it takes a system call.
             self._sock.settimeout(slice_s)
 
-    def _patiently(self, wait: Callable[[Any], Result], argument: object) -> Result:
+    def _within_timeout(self, wait: Callable[[Any], Result], argument: object) -> Result:
         """Repeat an operation that times out after each slice, until the whole timeout has passed."""
         deadline_s = 0.0
         while True:
@@ -125,7 +125,7 @@ class Connection:
             return
         rest = memoryview(data)
         while rest:  # After a timeout, `sendall` does not tell how much it has sent.
-            rest = rest[self._patiently(self._sock.send, rest) :]
+            rest = rest[self._within_timeout(self._sock.send, rest) :]
 
     def read_head(self, method: str) -> tuple[int, dict[str, str]]:
         """Return the status and headers of the final response, with names in lower case."""
@@ -227,7 +227,7 @@ class Connection:
     def _until_closed(self) -> Iterator[bytes]:
         piece, self._buffer = self._buffer, b""
         yield piece
-        while piece := self._patiently(self._sock.recv, RECEIVE_BYTES):
+        while piece := self._within_timeout(self._sock.recv, RECEIVE_BYTES):
             yield piece
 
     def _take_until(self, end: re.Pattern[bytes]) -> bytes:
@@ -239,7 +239,7 @@ class Connection:
         return taken
 
     def _receive(self, when: str = "in the middle of the response") -> bytes:
-        if not (data := self._patiently(self._sock.recv, RECEIVE_BYTES)):
+        if not (data := self._within_timeout(self._sock.recv, RECEIVE_BYTES)):
             raise ProtocolError(f"the connection was closed {when}")
         return data
 

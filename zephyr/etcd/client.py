@@ -257,7 +257,7 @@ class EtcdClient:
         host, port = parse_address(address)
         target = address
         options: dict[str, int | str] = dict(_CHANNEL_OPTIONS)
-        if self._is_patient():
+        if self._keeps_slow_connection():
             options["grpc.min_reconnect_backoff_ms"] = PING_PERIOD_MS + PING_TIMEOUT_MS
         if not is_literal(host):
             try:
@@ -292,13 +292,13 @@ class EtcdClient:
     def _failed(self, connection: _EtcdConnection, error: grpc.aio.AioRpcError) -> str:
         """Return the reason of a failure in one line, and replace the connection if that caused it."""
         reason = _reason(connection.address, error)
-        is_kept = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED and self._is_patient()
+        is_kept = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED and self._keeps_slow_connection()
         if _is_endpoint_at_fault(error) and connection is self._connection and not is_kept:
             self.reload_certificates()
             self._reconnect(self.endpoints.after_failure(connection.address), reason)
         return reason
 
-    def _is_patient(self) -> bool:
+    def _keeps_slow_connection(self) -> bool:
         """Return whether a slow connection is kept, because this node lacks CPU time and has no other address to try.
 
         A new connection would cost this node and etcd several more calls, and be as slow. gRPC's pings still close a
@@ -323,7 +323,7 @@ class EtcdClient:
                 async with asyncio.timeout(SURVEY_PERIOD_S):
                     await self._survey_wanted.wait()
             self._survey_wanted.clear()
-            if self._is_patient() and monotonic_s() < self._surveyed_s + SURVEY_IN_USE_S:
+            if self._keeps_slow_connection() and monotonic_s() < self._surveyed_s + SURVEY_IN_USE_S:
                 continue  # Leave the CPU time to the lease's renewal.
             self._surveyed_s = monotonic_s()
             if self._connection.cluster_id and self.endpoints.cluster_id:

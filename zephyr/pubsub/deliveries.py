@@ -15,7 +15,7 @@ from typing import Final
 from zephyr.protocol.events import PushMessage
 from zephyr.protocol.model import Instant
 from zephyr.protocol.pubsub import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Publication
-from zephyr.pubsub.peers import PATIENCE_S, Peers
+from zephyr.pubsub.peers import REPLY_TIMEOUT_S, Peers
 from zephyr.pubsub.subscribers import PUSH_WORK, Subscribers
 from zephyr.redis.globs import TEST_WORK
 from zephyr.resources.scheduler import Scheduler, WorkClass, Worker
@@ -77,7 +77,7 @@ class Deliveries:
 
     def hurry(self, now_s: float) -> None:
         """Handle a message that is about to count as missed: if costly patterns delay it, drop their subscribers."""
-        if now_s < self._exhausted_s + PATIENCE_S:
+        if now_s < self._exhausted_s + REPLY_TIMEOUT_S:
             self._exhausted_s = -inf
             self._subscribers.drop_costliest()
 

@@ -2,7 +2,7 @@
 
 Messages have sequence numbers from 1, and acknowledgements are cumulative. Each peer has one call in flight, which
 carries a batch of pending messages, and is retried until the peer replies. A request succeeds when its messages have
-reached a majority, and every peer that is not late (`PATIENCE_S`).
+reached a majority, and every peer that is not late (`REPLY_TIMEOUT_S`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
 from zephyr.protocol.operations import Head, PassPublications, Receivers, reply_of
 from zephyr.protocol.pubsub import Publication
 from zephyr.pubsub.deliveries import Deliveries, Delivery
-from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, SPARE_S, Peers, age_ms
+from zephyr.pubsub.peers import KEPT_S, QUIET_S, REPLY_TIMEOUT_S, SPARE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.resources.ledger import MemoryAccount
 
@@ -220,7 +220,7 @@ class PublishOutbox:
         )
         on_answered = partial(self._on_answered, cursor, first, first + len(publications) - 1, sent_s=now_s)
         peers.call(cursor.node_id, request, now_s + KEPT_S + more_s, on_answered)
-        cursor.repeat_s = now_s + PATIENCE_S + more_s
+        cursor.repeat_s = now_s + REPLY_TIMEOUT_S + more_s
         peers.wake_by(cursor.repeat_s)
 
     def _on_answered(
@@ -234,7 +234,7 @@ class PublishOutbox:
             if last <= cursor.acknowledged:
                 return  # An earlier call with the same messages has been answered.
             cursor.acknowledged, cursor.repeat_s, cursor.has_failed = last, inf, False
-            cursor.is_late = last < self.head and now_s > sent_s + PATIENCE_S
+            cursor.is_late = last < self.head and now_s > sent_s + REPLY_TIMEOUT_S
             self._add_counts(first, reply.counts)
             if reply.is_quiet:
                 cursor.quiet_until_s = sent_s + QUIET_S

@@ -18,7 +18,7 @@ SILENCE_S: Final = 3.0
 """A reply counts for this long, from the time at which its request was sent."""
 QUIET_S: Final = 1.0
 """After a majority has said that nobody subscribes, a node drops its messages for this long without asking."""
-PATIENCE_S: Final = 0.5
+REPLY_TIMEOUT_S: Final = 0.5
 """A call without a reply for this long is repeated, and nobody waits for that peer until it has answered."""
 GRACE_S: Final = 2.0
 """A message that a peer has reported counts as missed if it has not arrived after this time."""

@@ -2,19 +2,19 @@
 
     the peer is   when                                             and then
     answering     it replies to any call
-    overdue       it has owed a reply for the *patience*           the fast path closes
+    overdue       it has owed a reply for the *reply timeout*      the fast path closes
     silent        it has then left a ping unanswered for as long   reads hedge, and its updates are taken over
 
-The patience grows with the latency of the other peers, which shows the load of the cluster, and with the distance of
-this one. It also grows while the peer has a large update of this node, whose takeover would send it again. A node whose
-own timer is late waits longer, because the reply may be in its socket.
+The reply timeout grows with the latency of the other peers, which shows the load of the cluster, and with the distance
+of this one. It also grows while the peer has a large update of this node, whose takeover would send it again. A node
+whose own timer is late waits longer, because the reply may be in its socket.
 
 On a slow link, a ping or its reply waits behind large values (`zephyr.replication.backlog`). So an overdue peer is also
 pinged by UDP, which does not wait in that queue, and adds its own backlog to the ack:
 
     its datagrams   a backlog is ahead of the ping or its reply   the peer    and is silent
-    have stopped    yes or no                                     hangs       after the patience
-    arrive          no                                            lacks TCP   after the patience
+    have stopped    yes or no                                     hangs       after the reply timeout
+    arrive          no                                            lacks TCP   after the reply timeout
     arrive          yes                                           is slow     once the slowest link would have sent it
 
 Silence is a local guess, and is often wrong. It changes no lease, suspicion or ring, and no safety rule depends on it.
@@ -39,20 +39,20 @@ from zephyr.replication.backlog import Backlog
 from zephyr.replication.requests import RequestTable
 from zephyr.replication.routes import Routes
 
-PATIENCE_MIN_S: Final = 0.06
-PATIENCE_ROUND_TRIPS: Final = 3
-"""The patience grows by so many usual latencies."""
-PATIENCE_SHARE_MAX: Final = 0.2
+REPLY_TIMEOUT_MIN_S: Final = 0.06
+REPLY_TIMEOUT_ROUND_TRIPS: Final = 3
+"""The reply timeout grows by so many usual latencies."""
+REPLY_TIMEOUT_SHARE_MAX: Final = 0.2
 """Its limit, as a share of `--request-timeout`. A takeover must fit into the rest."""
 SLOW_LINK_BYTES_PER_S: Final = 4e6
-"""The patience grows by the time that a long update takes on such a link."""
+"""The reply timeout grows by the time that a long update takes on such a link."""
 SLOWEST_LINK_BYTES_PER_S: Final = 2e5
 """A backlog explains a missing reply for the time that it takes on such a link, within the two limits below."""
 OWN_BACKLOG_SHARE_MAX: Final = 0.45
 """As a share of `--request-timeout`. An update whose first transfer takes longer has no time for the further ones."""
-BACKLOG_SHARE_MAX: Final = 1 - PATIENCE_SHARE_MAX
+BACKLOG_SHARE_MAX: Final = 1 - REPLY_TIMEOUT_SHARE_MAX
 """The same for the backlogs of both nodes together."""
-DATAGRAMS_PER_PATIENCE: Final = 2
+DATAGRAMS_PER_TIMEOUT: Final = 2
 DATAGRAMS_MISSED_MAX: Final = 3
 """After so many periods without a datagram, no backlog explains the silence."""
 LAG_IGNORED_S: Final = 0.01
@@ -66,9 +66,9 @@ class _Peer:
         self.heard_s = -inf
         self.asked_s = inf
         """Monotonic second of the first call since `heard_s` that the peer should answer at once."""
-        self.patience_s = PATIENCE_MIN_S
-        self.patience_until_s = -inf
-        """The patience is computed again from then on."""
+        self.reply_timeout_s = REPLY_TIMEOUT_MIN_S
+        self.timeout_valid_until_s = -inf
+        """The reply timeout is computed again from then on."""
 
 
 class _Watch:
@@ -118,7 +118,7 @@ class SilenceDetector:
     def note_long_update(self, node_id: NodeId, call_id: int, size_bytes: int, deadline_s: float, now: Instant) -> None:
         """Note a call with large updates. A takeover would send them again, over links that may be full."""
         self.backlog.add(call_id, size_bytes, deadline_s, now, node_id)
-        self._peer(node_id).patience_until_s = -inf
+        self._peer(node_id).timeout_valid_until_s = -inf
 
     def note_reply(self, node_id: NodeId, now: Instant) -> None:
         """Note any reply."""
@@ -139,24 +139,26 @@ class SilenceDetector:
     def is_overdue(self, node_id: NodeId, now: Instant) -> bool:
         """Return whether a peer is overdue or silent."""
         owed_s = self.owed_s(node_id, now)
-        return owed_s >= PATIENCE_MIN_S and (node_id in self.silent or owed_s >= self.patience_s(node_id, now))
+        return owed_s >= REPLY_TIMEOUT_MIN_S and (
+            node_id in self.silent or owed_s >= self.reply_timeout_s(node_id, now)
+        )
 
     def silent_since_s(self, node_id: NodeId) -> float:
         """Return the monotonic second since which requests have waited for a silent peer. Infinite for any other."""
         watch = self._watches.get(node_id)
         return inf if watch is None or node_id not in self.silent else watch.began_s
 
-    def patience_s(self, node_id: NodeId, now: Instant) -> float:
+    def reply_timeout_s(self, node_id: NodeId, now: Instant) -> float:
         """Return the time within which a peer should reply."""
         peer = self._peer(node_id)
-        if now.monotonic_s >= peer.patience_until_s:
+        if now.monotonic_s >= peer.timeout_valid_until_s:
             latencies = self._routes.latencies
             usual_s = max(latencies.usual_s(without=node_id), latencies.distance_s(node_id))
-            limit_s = max(PATIENCE_MIN_S, PATIENCE_SHARE_MAX * self._timeout_s)
+            limit_s = max(REPLY_TIMEOUT_MIN_S, REPLY_TIMEOUT_SHARE_MAX * self._timeout_s)
             transfer_s = self.backlog.longest_update_bytes(node_id) / SLOW_LINK_BYTES_PER_S
-            peer.patience_s = min(PATIENCE_MIN_S + PATIENCE_ROUND_TRIPS * usual_s + transfer_s, limit_s)
-            peer.patience_until_s = now.monotonic_s + PATIENCE_MIN_S / 2
-        return peer.patience_s
+            peer.reply_timeout_s = min(REPLY_TIMEOUT_MIN_S + REPLY_TIMEOUT_ROUND_TRIPS * usual_s + transfer_s, limit_s)
+            peer.timeout_valid_until_s = now.monotonic_s + REPLY_TIMEOUT_MIN_S / 2
+        return peer.reply_timeout_s
 
     def watch(self, node_ids: Iterable[NodeId], since_s: float, now: Instant) -> None:
         """Find out whether peers are silent, for which a request has waited since that monotonic second.
@@ -166,7 +168,7 @@ class SilenceDetector:
         for node_id in node_ids:
             if node_id not in self._watches and self._cluster_version.has(features.TAKEOVER):
                 peer = self._peer(node_id)
-                due_s = max(min(since_s, peer.asked_s), peer.heard_s) + self.patience_s(node_id, now)
+                due_s = max(min(since_s, peer.asked_s), peer.heard_s) + self.reply_timeout_s(node_id, now)
                 self._watches[node_id] = _Watch(max(since_s, peer.heard_s), due_s)
                 self._outbox.wake_by(due_s)
 
@@ -196,7 +198,7 @@ class SilenceDetector:
                 self._judge(node_id, watch, now)
 
     def _datagram_period_s(self, node_id: NodeId, now: Instant) -> float:
-        return self.patience_s(node_id, now) / DATAGRAMS_PER_PATIENCE
+        return self.reply_timeout_s(node_id, now) / DATAGRAMS_PER_TIMEOUT
 
     def take_datagram_targets(self) -> list[NodeId]:
         """Return the peers that gossip must ping now, and forget them."""
@@ -224,7 +226,9 @@ class SilenceDetector:
 
     def _ping(self, node_id: NodeId, watch: _Watch, now: Instant) -> None:
         watch.pinged_s = now.monotonic_s
-        watch.due_s = now.monotonic_s + (PING_PERIOD_S if node_id in self.silent else self.patience_s(node_id, now))
+        watch.due_s = now.monotonic_s + (
+            PING_PERIOD_S if node_id in self.silent else self.reply_timeout_s(node_id, now)
+        )
         if node_id not in self.silent and self._cluster_version.has(features.BACKLOG_REPORTS):
             watch.datagram_due_s = now.monotonic_s + self._datagram_period_s(node_id, now)
             watch.own_backlog_bytes = self.backlog.size_bytes()
@@ -247,7 +251,7 @@ class SilenceDetector:
             return
         running_until_s = watch.datagram_heard_s + DATAGRAMS_MISSED_MAX * self._datagram_period_s(node_id, now)
         explained_until_s = min(running_until_s, watch.began_s + self._backlog_s(watch))
-        watch.due_s = max(watch.pinged_s + self.patience_s(node_id, now), explained_until_s)
+        watch.due_s = max(watch.pinged_s + self.reply_timeout_s(node_id, now), explained_until_s)
         watch.due_s += 2 * lag_s if lag_s > LAG_IGNORED_S else 0.0
         if watch.due_s <= now.monotonic_s:
             watch.due_s = now.monotonic_s + PING_PERIOD_S

@@ -5,10 +5,10 @@ callers decide when they ask again and which address they contact.
 
 Each call makes a new lookup. The last answer is only a fallback (serve-stale), so that a cluster heals without DNS:
 
-    the lookup                          the caller gets      the last answer
-    finds records                       those                is replaced
-    finds that there are none           an error             is forgotten
-    fails, or outlasts `PATIENCE_S`     the last answer      stays; a late result still replaces it
+    the lookup                               the caller gets      the last answer
+    finds records                            those                is replaced
+    finds that there are none                an error             is forgotten
+    fails, or outlasts `REFRESH_TIMEOUT_S`   the last answer      stays; a late result still replaces it
 
 Without a last answer, the caller waits for the lookup. No lookup takes longer than `LOOKUP_TIMEOUT_S` or blocks the
 event loop. After `close`, only a thread of `zephyr.system.hosts_file` may still run.
@@ -38,7 +38,7 @@ LOOKUP_TIMEOUT_S = 5.0
 QUERY_TIMEOUT_S = 1.0
 """Limit for the first try of a query, with one server. c-ares waits longer in the next tries."""
 QUERY_TRIES = 3
-PATIENCE_S = 0.25
+REFRESH_TIMEOUT_S = 0.25
 """Wait for a name that has a last answer. Most of the second that a connection may take is then left."""
 LAST_ANSWERS_MAX = 2048
 """Limit of remembered answers: several for each member of the largest ring."""
@@ -144,7 +144,7 @@ class Resolver:
         if lookup is None or lookup.done():
             lookup = self._lookups[question] = asyncio.create_task(self._look_up(ask, name))
             lookup.add_done_callback(partial(self._forget, question))
-        await asyncio.wait([lookup], timeout=PATIENCE_S)
+        await asyncio.wait([lookup], timeout=REFRESH_TIMEOUT_S)
         if not lookup.done() and question not in _last_answers:
             await asyncio.wait([lookup])
         if lookup.cancelled():

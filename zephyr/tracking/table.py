@@ -35,7 +35,7 @@ READ_BYTES_MAX: Final = ENTRY_BYTES + COPY_BYTES + COPIES_BYTES + ENDING_BYTES +
 """The most that one read adds, without its key's length."""
 DISPLACED_MAX: Final = 16
 """Limit of the copies that one read displaces, unless one entry has more."""
-RECALL_PATIENCE_S: Final = 1.0
+RECALL_TIMEOUT_S: Final = 1.0
 """A recall waits this long for slow readers. That is half of a request's default deadline."""
 HOLDERS_PER_STEP: Final = 256
 """Searching so many holders of an entry takes as long as one invalidation."""
@@ -118,7 +118,7 @@ class TrackingTable:
         if steps := self._displace(now_s):
             return steps
         self._blocked_s = min(self._blocked_s, now_s)
-        return self._free(self.forgotten.drop_one()) if now_s > self._blocked_s + RECALL_PATIENCE_S else 0
+        return self._free(self.forgotten.drop_one()) if now_s > self._blocked_s + RECALL_TIMEOUT_S else 0
 
     def report(self, key: Key, version: Version, *, is_tombstone: bool) -> int:
         """Invalidate the copies that a record outdates, and return their number."""

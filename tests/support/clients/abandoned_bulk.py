@@ -11,7 +11,7 @@ from zephyr.config import Settings, parse_address
 
 COUNTS = (10_000, 20_000, 30_000, 40_000, 50_000)
 """If this process is held up, the command can end before the client gives up. A longer one is tried then."""
-PATIENCE_S = Settings().request_timeout + 0.5
+TIMEOUT_S = Settings().request_timeout + 0.5
 STALL_S = 0.2
 """Too short for a pause."""
 
@@ -40,7 +40,7 @@ async def _give_up(command, keys, address, node_pid):
             while await other(["EXISTS", keys[0]]) != 1:
                 pass
         began_s = time.monotonic()
-        while time.monotonic() - began_s < PATIENCE_S:
+        while time.monotonic() - began_s < TIMEOUT_S:
             os.kill(node_pid, signal.SIGSTOP)
             await asyncio.sleep(STALL_S)
             os.kill(node_pid, signal.SIGCONT)

@@ -43,7 +43,7 @@ HEAVY_OPERATIONS_MAX: Final = 512
 LIGHT_TURN: Final = TurnBudget(slice_s=0.02, new_max=512)
 """Queueing adds a third to the cost of a small request, so a few hundred of them start without it."""
 HEAVY_TURN: Final = TurnBudget(slice_s=0.01, new_max=8)
-RUNNING_PATIENCE: Final = 5
+RUNNING_TIMEOUT_FACTOR: Final = 5
 """A batch that has begun waits this many times `--request-timeout` in a queue, unless the client set a deadline."""
 WINDOW_SHARE: Final = 1 / 4
 """Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
@@ -106,7 +106,7 @@ class AdmissionController:
         """Queue for the memory that `Reservation.take` did not grant."""
         stage = RequestStage.RUNNING if caller.gate is self.heavy else RequestStage.NEW
         granted = partial(_granted, caller.room, size_bytes, resume)
-        waiter = caller.waiter(granted, refuse, self.patience_s(stage, timeout_s))
+        waiter = caller.waiter(granted, refuse, self.queue_timeout_s(stage, timeout_s))
         self.memory.responses.claim(stage, waiter, caller.room, size_bytes)
 
     async def reserve(self, caller: Caller, size_bytes: int) -> None:
@@ -120,9 +120,9 @@ class AdmissionController:
         if refused := await refusals.get():
             raise refused
 
-    def patience_s(self, stage: RequestStage, timeout_s: float | None) -> float:
+    def queue_timeout_s(self, stage: RequestStage, timeout_s: float | None) -> float:
         """Return how long work may wait in a queue. `timeout_s` is the client's deadline, if it has set one."""
-        return timeout_s or self.timeout_s * (RUNNING_PATIENCE if stage is RequestStage.RUNNING else 1)
+        return timeout_s or self.timeout_s * (RUNNING_TIMEOUT_FACTOR if stage is RequestStage.RUNNING else 1)
 
     def unreserved_room_bytes(self) -> int:
         """Return the size of the replies that an update may have without a reservation."""

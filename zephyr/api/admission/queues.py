@@ -73,7 +73,7 @@ class QueuedWork:
         refuse: Callable[[RefusedError], object],
         since_s: float,
         timeout_s: float,
-        is_patient: bool = False,  # noqa: FBT001, FBT002
+        is_default_timeout: bool = False,  # noqa: FBT001, FBT002
         *,
         on_progress: Callable[[], object],
         holds_memory: Callable[[], bool],
@@ -83,7 +83,7 @@ class QueuedWork:
         self.refuse = refuse
         self.since_s = since_s
         self.timeout_s = timeout_s
-        self.is_patient = is_patient
+        self.is_default_timeout = is_default_timeout
         """Whether the timeout is a default one, which restarts whenever the transfers ahead make progress."""
         self.counted_from_s = since_s
         self.on_progress = on_progress
@@ -169,7 +169,7 @@ class SheddingQueue:
         for line in self._lines:
             for waiter in line:
                 waiter.on_progress()
-                if waiter.is_patient and waiter.timeout_s > 0:
+                if waiter.is_default_timeout and waiter.timeout_s > 0:
                     latest_s = waiter.since_s + max(0.0, BEHIND_TRANSFERS_S_MAX - waiter.timeout_s)
                     waiter.counted_from_s = min(now_s, latest_s)
 

@@ -248,7 +248,7 @@ class RedisSession:
         gate = self.caller.gate
         if not gate.is_open(stage, monotonic_s()):
             refusals: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
-            timeout_s = self.commands.admission.patience_s(stage, None)
+            timeout_s = self.commands.admission.queue_timeout_s(stage, None)
             gate.wait(stage, self.caller.waiter(lambda: refusals.put_nowait(None), refusals.put_nowait, timeout_s))
             if refused := await refusals.get():
                 raise refused

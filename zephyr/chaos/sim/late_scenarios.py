@@ -273,11 +273,11 @@ class LateRun(LateCluster):
         """Give up soon after the deadline. The node lets the write go before, during or after the later operation."""
         rng, simulation = self.rng, self.simulation
         if isinstance((yield from self.call(self.any_node(), key, rng.choice([*BEFORE.values()]))), list):
-            patience_s = simulation.settings.request_timeout + 2 * SKEW_MAX_MS / 1000 + rng.choice((0.0, 1.0))
-            held_s = patience_s + rng.choice((-0.3, 0.0, 0.0, 0.5, 3.0)) + rng.uniform(-0.005, 0.01)
+            client_timeout_s = simulation.settings.request_timeout + 2 * SKEW_MAX_MS / 1000 + rng.choice((0.0, 1.0))
+            held_s = client_timeout_s + rng.choice((-0.3, 0.0, 0.0, 0.5, 3.0)) + rng.uniform(-0.005, 0.01)
             write = self.abandoned(self.any_node(), key, rng.choice([*ABANDONED.values()]), simulation.now_s)
             self.spawn(write, held_s)
-            yield patience_s
+            yield client_timeout_s
             yield from self.operate(key, rng.choice([*LATER]))
 
 

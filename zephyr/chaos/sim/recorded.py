@@ -46,7 +46,7 @@ SAMPLE_S = 0.2
 """Period of the samples of all nodes. Each change of a ring gives another sample."""
 CLIENT_TIMEOUT_S = 5.0
 """Time after which a client stops waiting. It is longer than a running node needs for any request."""
-PATIENCE_S = 0.3
+GO_ON_TIMEOUT_S = 0.3
 """Time after which a client makes its next request, while it still waits for the answer."""
 CLIENT_LATENCY_MAX_S = 0.003
 SETTLE_S = 4.0
@@ -62,7 +62,7 @@ class _Asked:
     invoked_s: float
     coordinator: NodeId
     done: Callable[[], None]
-    """Called once: when the answer arrives, or after `PATIENCE_S`."""
+    """Called once: when the answer arrives, or after `GO_ON_TIMEOUT_S`."""
     ring: str = ""
     epoch: str = ""
     job: Waiter | None = None
@@ -177,7 +177,7 @@ class RecordedSimulation(Simulation):
         request: ReadRequest | WriteRequest,
         done: Callable[[], None] = lambda: None,
     ) -> None:
-        """Send a client's request to a node. Call `done` when the answer arrives, or after `PATIENCE_S`.
+        """Send a client's request to a node. Call `done` when the answer arrives, or after `GO_ON_TIMEOUT_S`.
 
         The client still waits after that, and the history records a late answer as well.
         """
@@ -198,7 +198,7 @@ class RecordedSimulation(Simulation):
     ) -> None:  # fmt: skip
         asked = _Asked(process, request, self.now_s, node_id, done)
         self.at(arrives_s, lambda: self._deliver(asked))
-        self.at(self.now_s + PATIENCE_S, lambda: self._go_on(asked))
+        self.at(self.now_s + GO_ON_TIMEOUT_S, lambda: self._go_on(asked))
         self.at(self.now_s + CLIENT_TIMEOUT_S, lambda: self._end(asked, "info", Outcome(), inf))
 
     def when_served(

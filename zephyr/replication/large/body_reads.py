@@ -28,13 +28,13 @@ from zephyr.replication.reads import QuorumRead
 from zephyr.store.large.head import is_head
 from zephyr.updates.large_reads import LargeRead, ReadPart
 
-PATIENCE_S: Final = 0.05
+HEDGE_TIMEOUT_MIN_S: Final = 0.05
 """Least time for which an owner may take to answer before the next one is asked too."""
 PAUSE_S: Final = 0.002
 PAUSE_MAX_S: Final = 0.1
 """The pause before the key is read again doubles from the first value to the second."""
-BUSY_PATIENCE_S: Final = 1.0
-"""Like `PATIENCE_S`, for an owner that has said that it is busy. It is half the request timeout at most."""
+BUSY_HEDGE_TIMEOUT_S: Final = 1.0
+"""Like `HEDGE_TIMEOUT_MIN_S`, for an owner that has said that it is busy. It is half the request timeout at most."""
 QUEUED_EXTRA_S: Final = 30.0
 ABANDONED: Final = "the client has gone"
 
@@ -94,7 +94,7 @@ class BodyRead(QuorumJob[ReadRequest]):
                 self.ask_alone(owner, message, now)
             else:
                 self.ask(owner, call_of(message), len(message.key) + len(message.head) + len(message.commands), now)
-            self.wake_at(now.monotonic_s + long_s + max(PATIENCE_S, context.latencies.hedge_delay_s((owner,))))
+            self.wake_at(now.monotonic_s + long_s + max(HEDGE_TIMEOUT_MIN_S, context.latencies.hedge_delay_s((owner,))))
         elif self.waiting:
             self.wake_at(self.deadline_s)
         else:
@@ -139,7 +139,7 @@ class BodyRead(QuorumJob[ReadRequest]):
             return inf
         is_busy = any(owner != self._queued_at and context.routes.is_busy(owner, now) for owner in self.waiting)
         since_s = max(self._confirmed_s(), self._asked_s if is_busy else -inf)
-        return since_s + min(BUSY_PATIENCE_S, context.settings.request_timeout / 2)
+        return since_s + min(BUSY_HEDGE_TIMEOUT_S, context.settings.request_timeout / 2)
 
     def is_timed(self) -> bool:
         """The wait in a run queue is not the peer's latency."""

@@ -15,7 +15,7 @@ from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication.paxos.queue import QueuedUpdate
 
 QUICK_OWNERS: Final = 3
-TAKEOVER_PATIENCES: Final = 2
+TAKEOVER_REPLY_TIMEOUTS: Final = 2
 """With less time left, the owner's own reply is the better hope."""
 
 
@@ -47,5 +47,7 @@ def is_bypassed(update: QueuedUpdate, owner: NodeId, now: Instant) -> bool:
 def is_worth_a_takeover(update: QueuedUpdate, owner: NodeId, now: Instant) -> bool:
     """Return whether to fence an open offer to a silent owner."""
     context = update.context
-    has_time = now.monotonic_s + TAKEOVER_PATIENCES * context.silence.patience_s(owner, now) < update.deadline_s
+    has_time = (
+        now.monotonic_s + TAKEOVER_REPLY_TIMEOUTS * context.silence.reply_timeout_s(owner, now) < update.deadline_s
+    )
     return has_time and (owner in context.routes.unreachable or is_bypassed(update, owner, now))

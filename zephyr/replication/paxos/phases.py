@@ -30,7 +30,7 @@ from zephyr.replication.paxos.offers import Receipts
 from zephyr.replication.paxos.outliers import SLOW_S
 from zephyr.replication.placement import ReplicaPlacement
 from zephyr.replication.reads import NO_VERSION, QuorumRead
-from zephyr.replication.silence import PATIENCE_MIN_S
+from zephyr.replication.silence import REPLY_TIMEOUT_MIN_S
 from zephyr.replication.write_states import OwnerState, WriteFacts, WriteStep, acknowledges, owners_in
 from zephyr.replication.writes import QuorumWrite
 from zephyr.store.large.head import is_head, without_change
@@ -161,7 +161,7 @@ class Prepare(QuorumRead):
             if now.monotonic_s >= overdue_s or (is_silent and not self.fetching()):  # `on_silent` ends a fetch.
                 self.give_up(now)
             else:
-                self.wake_at(min(overdue_s, now.monotonic_s + PATIENCE_MIN_S))
+                self.wake_at(min(overdue_s, now.monotonic_s + REPLY_TIMEOUT_MIN_S))
 
     def on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
         """Ask another owner in place of one that abstains, and look soon whether that one is silent."""
@@ -208,7 +208,7 @@ class Accept(QuorumWrite):
         self._is_abstaining = False
         self._spares: tuple[NodeId, ...] = ()
         """Witnesses that are probably silent. Asking one could leave the proposal in doubt, so they come last."""
-        self._patient_until_s = 0.0
+        self._waits_until_s = 0.0
         self._pause_s = BODY_PAUSE_S / 2
 
     def call(self) -> Call:
@@ -243,7 +243,7 @@ class Accept(QuorumWrite):
             self.fail(refused("no witness of this update is among the key's reachable owners"), now)
             return False
         self._is_abstaining = True
-        self._patient_until_s = (now.monotonic_s + self.deadline_s) / 2
+        self._waits_until_s = (now.monotonic_s + self.deadline_s) / 2
         context.abstentions.begin(key, ballot)
         return QuorumWrite.begin_here(self, now)
 
@@ -291,7 +291,7 @@ class Accept(QuorumWrite):
         routes = self.context.routes
         if not self._is_abstaining or not any(state in _REFUSING for state in self.states.values()):
             return False
-        return now.monotonic_s >= self._patient_until_s or all(
+        return now.monotonic_s >= self._waits_until_s or all(
             routes.is_gone(peer) or (peer in routes.silent and routes.is_suspected(peer)) for peer in self.waiting
         )
 

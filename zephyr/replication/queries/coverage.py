@@ -23,7 +23,7 @@ from zephyr.protocol.model import NO_RING, UNSENT, Failure, Instant, NodeId, Que
 from zephyr.protocol.operations import OPERATION_OF, OPERATIONS, Fields, Message, Refusal, call_of, decode_answer
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
-from zephyr.replication.silence import PATIENCE_MIN_S
+from zephyr.replication.silence import REPLY_TIMEOUT_MIN_S
 
 QUERIES_MAX: Final = 64
 """Limit of open coverage queries at one node. Any further one is refused as overload."""
@@ -107,7 +107,7 @@ class CoverageQueries:
             elif now.monotonic_s >= self._gives_up_s(query):
                 self._conclude(query, now)
             elif now.monotonic_s >= query.watch_due_s:
-                query.watch_due_s = now.monotonic_s + PATIENCE_MIN_S
+                query.watch_due_s = now.monotonic_s + REPLY_TIMEOUT_MIN_S
                 self._context.silence.watch(query.waiting.values(), query.asked_s, now)
 
     def _gives_up_s(self, query: CoverageQuery) -> float:
@@ -124,7 +124,7 @@ class CoverageQueries:
         version = query.ring_version = context.replica.version
         query.replies, query.waiting, query.is_refused, query.due_s = {}, {}, False, query.deadline_s
         query.asked_s = now.monotonic_s
-        query.watch_due_s = now.monotonic_s + PATIENCE_MIN_S
+        query.watch_due_s = now.monotonic_s + REPLY_TIMEOUT_MIN_S
         query.needs_more_replies = False
         for node_id in filter(query.is_asked, context.replica.member_ids()):
             if node_id == context.id:
