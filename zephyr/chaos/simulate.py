@@ -41,6 +41,7 @@ from zephyr.chaos.sim.gossip_scenarios import (
     parse_case,
 )
 from zephyr.chaos.sim.gossip_scenarios import SCENARIOS as GOSSIP_SCENARIOS
+from zephyr.chaos.sim.page_judge import PageJudge
 from zephyr.config import GOSSIP_PACES
 
 WIDTH = 200
@@ -143,6 +144,7 @@ def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
     player = SCENARIOS[case.scenario].play
     assert isinstance(player, Recorded)
     run = player.new_run(case.seed, case.nodes)
+    page = PageJudge(run.simulation)
     try:
         report = run.run()
     finally:
@@ -159,8 +161,10 @@ def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
             print(f"  {violation.text}{seen}", file=sys.stderr)
     if not report.is_served:
         print(f"{SERVED_TOO_LITTLE}: {report.served} of {report.operations} operations", file=sys.stderr)
+    if page.failure:
+        print(page.failure, file=sys.stderr)
     print(f"seed {case.seed}: {len(report.red)} red; log {log_digest(run.simulation.log)}", file=sys.stderr)
-    return 1 if report.red or not report.is_served else 0
+    return 1 if report.red or not report.is_served or page.failure else 0
 
 
 def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
@@ -170,13 +174,14 @@ def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
         return replay_claims(case, log=log, history=history)
     if case.scenario == "cluster":
         run = RandomRun(case.seed, case.nodes)
+        page = PageJudge(run.simulation)
         try:
             run.run()
         finally:
             if log:
                 print("\n".join(run.simulation.log))
-        print(f"seed {case.seed}: passed; log {log_digest(run.simulation.log)}", file=sys.stderr)
-        return 0
+        print(f"seed {case.seed}: {page.failure or 'passed'}; log {log_digest(run.simulation.log)}", file=sys.stderr)
+        return 1 if page.failure else 0
     begun_s = time.process_time()
     result = player(case, keeps_log=True)
     took_s = time.process_time() - begun_s

@@ -38,6 +38,7 @@ from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS
 from zephyr.chaos.sim.full_cache import MEMORY_BYTES, FullCache, full_settings
 from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
+from zephyr.chaos.sim.page_judge import PageJudge
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
@@ -300,10 +301,11 @@ RecordedRun: TypeAlias = ClaimsRun | MixedRun | RestartsRun | MessagesRun | Trac
 def play_run(run: RecordedRun) -> Played:
     """Play a run that has a history. An exception becomes part of the result."""
     report, failure = None, ""
+    page = PageJudge(run.simulation)
     try:
         report = run.run()
         failure = "; ".join(f"{item.name} {item.violation_count}x: {item.violations[0].text}" for item in report.red)
     except Exception as error:  # noqa: BLE001  # any failure of a run is its result
         place = traceback.extract_tb(error.__traceback__)[-1]
         failure = f"{type(error).__name__}: {error} ({place.name}:{place.lineno})"
-    return Played(run.simulation.seed, len(run.ids), log_digest(run.simulation.log), report, failure)
+    return Played(run.simulation.seed, len(run.ids), log_digest(run.simulation.log), report, failure or page.failure)

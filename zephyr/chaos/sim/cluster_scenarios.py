@@ -23,6 +23,7 @@ from collections.abc import Callable
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
 from zephyr.chaos.sim.full_cache import FullCache, full_settings
+from zephyr.chaos.sim.page_judge import PageJudge
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.chaos.values import around_threshold
@@ -179,9 +180,10 @@ def log_digest(log: list[str]) -> str:
 def run_seed(seed: int, node_count: int = 5) -> tuple[int, str, str]:
     """Run one seed. Return the seed, the digest of its log, and the failure or an empty text."""
     run = RandomRun(seed, node_count)
+    page = PageJudge(run.simulation)
     try:
         run.run()
     except Exception as error:  # noqa: BLE001  # any failure of a run is its result
         place = traceback.extract_tb(error.__traceback__)[-1]
         return seed, log_digest(run.simulation.log), f"{type(error).__name__}: {error} ({place.name}:{place.lineno})"
-    return seed, log_digest(run.simulation.log), ""
+    return seed, log_digest(run.simulation.log), page.failure

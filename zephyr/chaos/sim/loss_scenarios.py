@@ -24,6 +24,7 @@ from zephyr.chaos.sim.copies import Copies
 from zephyr.chaos.sim.faults import PAUSES_S, SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
+from zephyr.chaos.sim.page_judge import PageJudge
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import SLOTS, Settings
 from zephyr.node import Node
@@ -176,12 +177,13 @@ class LossCluster:
     def result(self, case: Case, play: Callable[[], dict[str, float]], *, keeps_log: bool) -> Result:
         """Play a run on this cluster, and return its figures or its failure."""
         failure, figures = "", {}
+        page = PageJudge(self.simulation)
         try:
             figures = play()
         except Exception as error:  # noqa: BLE001  # any failure of a run is its result
             failure = f"{type(error).__name__}: {error}"
         log = self.simulation.log
-        return Result(case, figures, failure, log_digest(log), log if keeps_log else None)
+        return Result(case, figures, failure or page.failure, log_digest(log), log if keeps_log else None)
 
 
 class LossRun(LossCluster):

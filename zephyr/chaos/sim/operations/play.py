@@ -11,6 +11,8 @@ Beside the rules for keys, there are these:
     silent     a key was lost with its nodes, and no report of lost data has its slot, although the ring has survived
     alarmist   there is such a report, although no node was killed, ran out of time, missed a full stop, or lost its
                place after it had saved
+
+If a sequence keeps all of these, those of `zephyr.chaos.sim.page_judge` follow.
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ from zephyr.chaos.sim.operations.steps import (
     Step,
 )
 from zephyr.chaos.sim.operations.world import World
+from zephyr.chaos.sim.page_judge import PageJudge
 from zephyr.protocol.events import DrainRequested, StopRequested
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
@@ -61,6 +64,7 @@ class Play:
         self.sequence = Sequence(cluster)
         self.world = world = World(cluster)
         self.watch = LossWatch(world)
+        self.page = PageJudge(world)
         self._moment = SETTLED
         """The moment of the next action."""
         self._release_s = inf
@@ -151,6 +155,8 @@ class Play:
             raise ViolationError(self.keys.wrong_failure)
         if len(self.watch.clusters) == 1:
             self._judge_loss_reports()
+        if self.page.failure:
+            raise ViolationError(self.page.failure)
 
     def _judge_loss_reports(self) -> None:
         if self.watch.to_report:
