@@ -81,7 +81,10 @@ def _summary(document: dict[str, Any]) -> str:
 @click.argument("node_id", metavar="ID")
 @client_options
 def evict(node_id: str, urls: list[str], timeout_s: float, output: str) -> None:
-    """Remove a member from the ring, whatever gossip says about it. A live member joins again."""
+    """Remove a member from the ring, whatever gossip says about it. A live member joins again.
+
+    This evicts a node, not an entry of the cache. To remove a key, use `zephyr del`.
+    """
     response = ask(urls, timeout_s, "POST", f"/cluster/evict/{_quoted_id(node_id)}")
     document = document_of(response, "member", "proposed")
     if output == "json":
@@ -97,7 +100,10 @@ def evict(node_id: str, urls: list[str], timeout_s: float, output: str) -> None:
 @click.option("--undo", "is_undone", is_flag=True, help="Allow the member to own data again.")
 @client_options
 def drain(*, node_id: str, is_undone: bool, urls: list[str], timeout_s: float, output: str) -> None:
-    """Move all data off a member that keeps running. The member still coordinates requests."""
+    """Move all data off a member that keeps running. The member still coordinates requests.
+
+    This has nothing to do with a node's --drain-timeout, which limits how long it takes to exit after SIGTERM.
+    """
     response = ask(urls, timeout_s, "DELETE" if is_undone else "POST", f"/cluster/drain/{_quoted_id(node_id)}")
     document = document_of(response, "member", "drained", "proposed")
     if output == "json":
