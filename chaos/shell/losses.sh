@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Counts the results of the requests, and decides which losses docs/limits.md allows.
+# Counts the results of the requests, and decides which losses the manual allows.
 
 declare -A evictions_before          # By container.
 declare -A allowed=() forbidden=()   # Numbers of lost keys, by cause.

@@ -1,4 +1,4 @@
-"""The table of excuses says what docs/limits.md says, and no more."""
+"""The table of excuses says what the manual says, and no more."""
 
 from itertools import combinations
 from typing import get_args
@@ -8,6 +8,8 @@ import pytest
 from tests.support.manual import anchors
 from tools.releases import ROOT
 from zephyr.chaos.checks.excuses import (
+    EXCEPTIONS,
+    LIMITS,
     CopyFact,
     Excuse,
     Fact,
@@ -20,12 +22,13 @@ from zephyr.chaos.checks.excuses import (
     has_timed_out,
 )
 
-LIMITS = ROOT / "docs/limits.md"
 WITHOUT_A_ROW = {
     "the headings of other sections": {
         "limits-and-edge-cases", "when-something-goes-wrong", "exceptions-to-the-guarantees", "8-atomic-updates",
         "12-when-one-failure-is-felt", "late-writes",
     },
+    "a summary of other sections": {"what-you-can-run-into"},
+    "known bugs, which no judge excuses": {"when-changes-and-faults-pile-up"},
     "errors, delays and unknown outcomes": {
         "hard-limits", "when-etcd-is-down", "under-overload", "when-a-node-is-ready", "known-limitations",
         "conditions-that-fail-although-the-value-is-the-same", "unknown-outcomes", "delays-of-up-to-a-second",
@@ -41,12 +44,13 @@ CASES = [set(facts) for count in range(len(OF_LOSSES) + 1) for facts in combinat
 
 @pytest.mark.parametrize("excuse", Excuse, ids=lambda excuse: excuse.name)
 def test_each_row_names_a_section_of_the_manual(excuse):
-    assert excuse.value.anchor in anchors(LIMITS)
+    assert excuse.value.anchor in anchors(ROOT / excuse.value.page)
 
 
 def test_each_section_of_the_limits_has_a_row_or_allows_no_wrong_answer():
     with_a_row, without = {excuse.value.anchor for excuse in Excuse}, set().union(*WITHOUT_A_ROW.values())
-    assert (set(anchors(LIMITS)) - with_a_row, with_a_row & without) == (without, set())
+    sections = anchors(ROOT / LIMITS) | anchors(ROOT / EXCEPTIONS)
+    assert (sections - with_a_row, with_a_row & without) == (without, set())
 
 
 def test_each_row_applies_to_its_own_facts_and_each_fact_is_in_a_row():
@@ -80,4 +84,4 @@ def test_a_history_promises_nothing_only_once_as_many_owners_are_lost_as_acknowl
 
 def test_a_drain_timeout_runs_out_only_in_the_time_that_the_manual_gives():
     assert (has_timed_out(52.9, 55), has_timed_out(53.1, 55)) == (False, True)
-    assert "within its last two seconds" in " ".join(LIMITS.read_text().split())
+    assert "within its last two seconds" in " ".join((ROOT / EXCEPTIONS).read_text().split())

@@ -94,7 +94,7 @@ async def test_only_the_commands_that_the_table_and_the_manual_name_split_the_co
             await redis(*commands)
             found |= {name} if served.asked.count(counter) > 1 else set()
     assert found == SPLITTING == {spec.name for spec in TABLE.values() if spec.splits}
-    listed = section("docs/limits.md", "Commands that divide a transaction")
+    listed = section("docs/internals/exceptions.md", "Commands that divide a transaction")
     assert {name.lower() for name in re.findall("`([A-Z]+)`", listed)} == SPLITTING
 
 

@@ -1,4 +1,4 @@
-"""The exceptions of docs/limits.md that allow a miss or a stale value, as one table for all judges.
+"""The exceptions of the manual that allow a miss or a stale value, as one table for all judges.
 
 A judge that meets a wrong answer collects *facts*, and asks this table. The first row whose facts all hold, and which
 allows that kind of answer, excuses it. Each row names the section of the manual that tells users of it.
@@ -24,6 +24,9 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 EXIT_RESERVE_S: Final = 2.0
 """A drain timeout has run out when less than this is left of it, because the node must still exit."""
+
+LIMITS: Final = "docs/limits.md"
+EXCEPTIONS: Final = "docs/internals/exceptions.md"
 
 Anomaly: TypeAlias = Literal["miss", "stale"]
 
@@ -64,8 +67,9 @@ BOTH: Final = MISS + STALE
 class Limit(NamedTuple):
     """One exception of the manual."""
 
+    page: str
     anchor: str
-    """Its section in docs/limits.md."""
+    """Its section on that page."""
     facts: tuple[Fact, ...]
     allows: tuple[Anomaly, ...]
     demands_report: bool = False
@@ -75,49 +79,57 @@ class Limit(NamedTuple):
 class Excuse(enum.Enum):
     """The table, in the order in which its rows are tried."""
 
-    SPLIT_BRAIN = Limit("split-brain", ("split brain",), BOTH)
+    SPLIT_BRAIN = Limit(LIMITS, "split-brain", ("split brain",), BOTH)
     LONE_SLEEPER = Limit(
-        "when-most-nodes-die-during-a-pause", ("woke alone", "no copy left"), MISS, demands_report=True
+        LIMITS, "when-most-nodes-die-during-a-pause", ("woke alone", "no copy left"), MISS, demands_report=True
     )
-    EVICTED = Limit("when-memory-is-full", ("evicted",), MISS)
-    WRONG_CLOCK = Limit("clock-skew", ("w=1 write from a wrong clock",), BOTH)
+    EVICTED = Limit(LIMITS, "when-memory-is-full", ("evicted",), MISS)
+    WRONG_CLOCK = Limit(LIMITS, "clock-skew", ("w=1 write from a wrong clock",), BOTH)
 
-    LATE_HAND_OFF = Limit("1-write-survival", ("drain timeout ran out", "no copy left"), MISS, demands_report=True)
-    OWNERS_KILLED = Limit("1-write-survival", ("owner lost", "no copy left"), MISS, demands_report=True)
-    SLOPPY_WRITE = Limit("1-write-survival", ("sloppy write",), BOTH)
-    QUICK_RESTART = Limit("3-last-write-wins", ("downtime below the skew",), BOTH)
-    RING_CHANGE = Limit("4-read-your-writes-and-monotonic-reads", ("ring changes",), BOTH)
-    WEAK_QUORUM = Limit("4-read-your-writes-and-monotonic-reads", ("weak quorum",), BOTH)
+    LATE_HAND_OFF = Limit(
+        EXCEPTIONS, "1-write-survival", ("drain timeout ran out", "no copy left"), MISS, demands_report=True
+    )
+    OWNERS_KILLED = Limit(EXCEPTIONS, "1-write-survival", ("owner lost", "no copy left"), MISS, demands_report=True)
+    SLOPPY_WRITE = Limit(EXCEPTIONS, "1-write-survival", ("sloppy write",), BOTH)
+    QUICK_RESTART = Limit(EXCEPTIONS, "3-last-write-wins", ("downtime below the skew",), BOTH)
+    RING_CHANGE = Limit(EXCEPTIONS, "4-read-your-writes-and-monotonic-reads", ("ring changes",), BOTH)
+    WEAK_QUORUM = Limit(EXCEPTIONS, "4-read-your-writes-and-monotonic-reads", ("weak quorum",), BOTH)
 
     ONLY_STALE_OWNER = Limit(
-        "5-no-resurrection", ("owner lost", "no copy left", "older copy left"), STALE, demands_report=True
+        EXCEPTIONS, "5-no-resurrection", ("owner lost", "no copy left", "older copy left"), STALE, demands_report=True
     )
-    UNREPAIRED_OWNER = Limit("5-no-resurrection", ("older copy left", "deletions forgotten", "place kept"), STALE)
-    UNCHECKED_OWNER = Limit("5-no-resurrection", ("older copy left", "deletions forgotten", "no witness"), STALE)
+    UNREPAIRED_OWNER = Limit(
+        EXCEPTIONS, "5-no-resurrection", ("older copy left", "deletions forgotten", "place kept"), STALE
+    )
+    UNCHECKED_OWNER = Limit(
+        EXCEPTIONS, "5-no-resurrection", ("older copy left", "deletions forgotten", "no witness"), STALE
+    )
 
-    RUNNING_FLUSH = Limit("7-complete-flushes", ("flush runs",), MISS)
-    MISSED_FLUSH = Limit("7-complete-flushes", ("cut off beyond the grace",), STALE)
-    ENDING_TTL = Limit("9-one-order-for-each-key", ("TTL ends during an update",), MISS)
-    WRITE_DURING_FAULT = Limit("9-one-order-for-each-key", ("fault",), STALE)
+    RUNNING_FLUSH = Limit(EXCEPTIONS, "7-complete-flushes", ("flush runs",), MISS)
+    MISSED_FLUSH = Limit(EXCEPTIONS, "7-complete-flushes", ("cut off beyond the grace",), STALE)
+    ENDING_TTL = Limit(EXCEPTIONS, "9-one-order-for-each-key", ("TTL ends during an update",), MISS)
+    WRITE_DURING_FAULT = Limit(EXCEPTIONS, "9-one-order-for-each-key", ("fault",), STALE)
 
     KILL_AND_RESTART = Limit(
-        "10-saved-restarts", ("owner lost", "minority left", "copy in a file"), MISS, demands_report=True
+        EXCEPTIONS, "10-saved-restarts", ("owner lost", "minority left", "copy in a file"), MISS, demands_report=True
     )
-    MISSED_STOP = Limit("10-saved-restarts", ("stop missed", "minority left"), MISS, demands_report=True)
-    STOP_WITHOUT_ETCD = Limit("10-saved-restarts", ("no owner stayed", "minority left"), MISS, demands_report=True)
+    MISSED_STOP = Limit(EXCEPTIONS, "10-saved-restarts", ("stop missed", "minority left"), MISS, demands_report=True)
+    STOP_WITHOUT_ETCD = Limit(
+        EXCEPTIONS, "10-saved-restarts", ("no owner stayed", "minority left"), MISS, demands_report=True
+    )
 
-    LOCAL_COPY = Limit("11-fresh-near-caches", ("local copy",), BOTH)
-    FROZEN_CLIENT = Limit("13-fresh-copies-in-python", ("client's clocks stopped",), BOTH)
-    MOVED_CLIENT = Limit("13-fresh-copies-in-python", ("URL leads to another cluster",), BOTH)
-    UNKNOWN_WRITE = Limit("after-an-unknown-outcome", ("version without its value",), MISS)
-    VANISHED_WRITE = Limit("after-an-unknown-outcome", ("unknown outcome",), STALE)
-    ABANDONED_BULK_WORK = Limit("a-client-that-gives-up-during-bulk-work", ("client gave up",), BOTH)
-    DELAYED_WRITE = Limit("other-cases-without-protection", ("request delayed on its way",), BOTH)
+    LOCAL_COPY = Limit(EXCEPTIONS, "11-fresh-near-caches", ("local copy",), BOTH)
+    FROZEN_CLIENT = Limit(EXCEPTIONS, "13-fresh-copies-in-python", ("client's clocks stopped",), BOTH)
+    MOVED_CLIENT = Limit(EXCEPTIONS, "13-fresh-copies-in-python", ("URL leads to another cluster",), BOTH)
+    UNKNOWN_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("version without its value",), MISS)
+    VANISHED_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("unknown outcome",), STALE)
+    ABANDONED_BULK_WORK = Limit(EXCEPTIONS, "a-client-that-gives-up-during-bulk-work", ("client gave up",), BOTH)
+    DELAYED_WRITE = Limit(EXCEPTIONS, "other-cases-without-protection", ("request delayed on its way",), BOTH)
 
     def __str__(self) -> str:
         """Return the row in words."""
         limit = self.value
-        return f"{' or '.join(limit.allows)}: {', '.join(limit.facts)} (docs/limits.md#{limit.anchor})"
+        return f"{' or '.join(limit.allows)}: {', '.join(limit.facts)} ({limit.page}#{limit.anchor})"
 
 
 def excuse_for(anomaly: Anomaly, facts: Iterable[Fact]) -> Excuse | None:

@@ -5,7 +5,7 @@ first, through the *positions* that explain the calls so far: what the key holds
 their moment. A call that no position gets past is a violation. (Lowe, "Testing for Linearizability", 2017:
 just-in-time linearization.)
 
-`Terms` lists the only departures from that, which are those of docs/limits.md. `values` decides where each applies.
+`Terms` lists the only departures from that, which are the manual's exceptions. `values` decides where each applies.
 
 A call with an unknown outcome may take effect once, at any later time, or never. Two rules keep that cheap:
 

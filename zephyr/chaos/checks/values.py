@@ -5,7 +5,7 @@
 - `calm`: without a fault, no call fails, and no outcome is unknown. A planned restart excuses only the calls through
   the node that is away, those that lack owners, and the unknown outcome of writes that compete for a key.
 
-This module says what the rows of `excuses`, and the other cases of docs/limits.md, mean for such an order:
+This module says what the rows of `excuses`, and the manual's other exceptions, mean for such an order:
 
     when                                         what may happen
     the value was evicted                        a call finds nothing; after a read that did, the value may be back.

@@ -92,7 +92,7 @@ assert FULL_SHARE + LOST_HINTS_SHARE < 1
 MEMORY_SMALL_BYTES = 256 << 10
 VALUE_LARGE_BYTES = 6000
 """Length of the values in these runs. A node has room for half of its keys, and for the marks of all evicted ones. A
-node that forgets such marks may serve an older value, as docs/limits.md says."""
+node that forgets such marks may serve an older value, as docs/internals/exceptions.md says."""
 SLOW_COPY_SHARE = 0.3
 """Share of runs in which new owners need seconds to copy their slots."""
 COPY_MAX_S = 0.5

@@ -4,7 +4,7 @@ An impatient client gives up on its write, and sends a later operation to anothe
 pipeline, which is held up or served steadily. Meanwhile nodes stop, drain, pause or die, and their clocks differ.
 
 - If the later operation was acknowledged, its effect stands. Below cluster version 6, one that has changed nothing may
-  lose to a late write that runs at the same time (docs/limits.md).
+  lose to a late write that runs at the same time (docs/internals/exceptions.md).
 - A patient client's acknowledged increments all count, and its refused ones do not.
 - In a calm cluster of the newest version, it gets no error. Others write its key only while it is served steadily.
 """

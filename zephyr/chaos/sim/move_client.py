@@ -16,7 +16,7 @@ only after its last write.
 Whatever the reply, a write is taken back only if the old key has been removed or has expired. An eviction is no excuse,
 because both keys would be empty. In a full cache, the old key of some RENAMEs is evicted right after their first write.
 
-If a node dies during the write of a large collection, the new key may be left empty, as docs/limits.md says.
+If a node dies during the write of a large collection, the new key may be left empty, as the Redis reference says.
 
 An unknown outcome is an error for the check `calm`, unless one of the keys was emptied in between, or the old
 key of a RENAMENX has changed.

@@ -22,7 +22,8 @@ LASTS_S = (0.3, 1.0, 3.0, 12.0, 18.0)
 LOSSES = (0.02, 0.1, 0.3)
 DOWN_S = (2 * SKEW_MAX_MS / 1000, 0.5, 2.0, 6.0, 12.0)
 """Time until a killed node starts again: from the largest difference of two clocks to longer than a lease. After a
-shorter time, a write may get an older version than one that the node acknowledged before (docs/limits.md)."""
+shorter time, a write may get an older version than one that the node acknowledged before
+(docs/internals/exceptions.md)."""
 KILL_SHARE = 0.2
 """Probability that a node is killed at each step of `KILL_EVERY_S`."""
 KILL_EVERY_S = 0.5
