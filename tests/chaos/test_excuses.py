@@ -33,7 +33,7 @@ WITHOUT_A_ROW = {
         "hard-limits", "when-etcd-is-down", "under-overload", "when-a-node-is-ready", "known-limitations",
         "conditions-that-fail-although-the-value-is-the-same", "unknown-outcomes", "delays-of-up-to-a-second",
         "requests-that-wait-for-the-failed-node", "requests-sent-to-the-failed-node", "when-a-write-is-late",
-        "paused-nodes",
+        "paused-nodes", "how-a-pause-is-counted", "clock-skew",
     },
     "updates and messages": {"commands-that-divide-a-transaction", "an-owner-that-crashes-and-returns", "messages"},
     "cases of the rows WEAK_QUORUM and WRONG_CLOCK": {"in-a-network-partition", "2-convergence"},

@@ -84,7 +84,7 @@ class Excuse(enum.Enum):
         LIMITS, "when-most-nodes-die-during-a-pause", ("woke alone", "no copy left"), MISS, demands_report=True
     )
     EVICTED = Limit(LIMITS, "when-memory-is-full", ("evicted",), MISS)
-    WRONG_CLOCK = Limit(LIMITS, "clock-skew", ("w=1 write from a wrong clock",), BOTH)
+    WRONG_CLOCK = Limit(EXCEPTIONS, "a-clock-that-no-peer-checks", ("w=1 write from a wrong clock",), BOTH)
 
     LATE_HAND_OFF = Limit(
         EXCEPTIONS, "1-write-survival", ("drain timeout ran out", "no copy left"), MISS, demands_report=True
