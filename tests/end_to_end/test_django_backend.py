@@ -646,3 +646,21 @@ def test_the_settings_of_the_manual_keep_copies_of_flags_beside_sessions(lone_no
     usage = python_example("docs/web-application.md", "Caching single values")
     output = run(sys.executable, "-c", SETTINGS.format(settings=settings, usage=usage), lone_node.http, cwd=tmp_path)
     assert output == "{'dark': True} {'dark': True}\nNone 7\n"
+
+
+SWITCHED = """
+import sys
+from django.conf import settings
+{settings}
+CACHES["default"].update(BACKEND="zephyr.client.django.ZephyrCache", LOCATION=sys.argv[1])
+settings.configure(CACHES=CACHES)
+from django.core.cache import cache
+from zephyr.client import Client
+Client(sys.argv[1], database=1).set("shop:1:copied", "7", ttl=60)
+print(cache.get("copied"))
+"""
+
+
+def test_the_settings_for_a_switch_find_a_key_in_the_database_of_the_old_url(lone_node, cache, tmp_path):
+    settings = python_example("docs/web-application.md", "Switching from Redis")
+    assert run(sys.executable, "-c", SWITCHED.format(settings=settings), lone_node.http, cwd=tmp_path) == "7\n"
