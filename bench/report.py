@@ -12,7 +12,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
-from bench.rows import Measured, Row, selected
+from bench.rows import DOCUMENT_ROW, Measured, Row, selected
 from zephyr.installation import BUILD
 
 _COLUMNS = ("row", "what", "ours", "baseline", "value", "goal", "verdict", "CPU us", "command")
@@ -93,16 +93,22 @@ def write_json(findings: list[Finding], path: Path) -> None:
 
 
 def update_document(findings: list[Finding], path: Path) -> None:
-    """Rewrite the lines of the measured rows that the page has. All other rows keep their figures."""
-    measured = {f"| `{finding.row.name}`": finding for finding in findings if finding.measured is not None}
-    lines = path.read_text(encoding="utf-8").split("\n")
-    for number, line in enumerate(lines):
-        if finding := measured.get(line.partition(" |")[0]):
-            name, what, ours, baseline, value, _goal, _verdict, cpu, _command = finding.cells()
-            ratio = value if finding.row.unit.startswith("x") else "-"  # Any other result repeats our figure.
-            lines[number] = f"| `{name}` | {what} | {ours} | {baseline} | {cpu} | {ratio} |"
-    text = "\n".join(lines)
-    if all(f"| `{row.name}`" in measured for row in selected(["page"])):
+    """Rewrite the figures of the measured rows that the page has. All other rows keep theirs.
+
+    The first cell of a row describes it for the page's readers, so it stays too.
+    """
+    measured = {finding.row.name: finding for finding in findings if finding.measured is not None}
+
+    def rewrite(line: re.Match[str]) -> str:
+        finding = measured.get(line["name"])
+        if finding is None:
+            return line[0]
+        name, _what, ours, baseline, value, _goal, _verdict, cpu, _command = finding.cells()
+        ratio = value if finding.row.unit.startswith("x") else "-"  # Any other result repeats our figure.
+        return f"| {line['description']} | {ours} | {baseline} | {cpu} | {ratio} | `{name}` |"
+
+    text = DOCUMENT_ROW.sub(rewrite, path.read_text(encoding="utf-8"))
+    if all(row.name in measured for row in selected(["page"])):
         where = "Measured on {cpu} with Python {python}, {time}.".format_map(machine())
         text = re.sub(r"^Measured on .*", where, text, count=1, flags=re.MULTILINE)
     path.write_text(text, encoding="utf-8")

@@ -25,6 +25,8 @@ RATE = 2000
 """Reads and writes a second of the group `workers`."""
 RELEASE = releases.PREVIOUS
 DOCUMENT = releases.ROOT / "docs/performance.md"
+DOCUMENT_ROW = re.compile(r"^\| (?P<description>[^|\n]+) \|.*\| `(?P<name>[\w.-]+)` \|$", re.MULTILINE)
+"""A line of that page's main table: a description, the figures, and the name of the row."""
 SUCCESSORS = {
     "http-get-routed": "go-get", "http-put-routed": "go-put", "http-get-client": "http-get",
     "http-put-client": "http-put", "http-get-remote": "eight-get", "http-lag": "overload-healthz",
@@ -137,7 +139,7 @@ def row(
 
 def _named(name: str) -> list[Row]:
     if name == "page":
-        shown = re.findall(r"^\| `([\w.-]+)` \|", DOCUMENT.read_text(encoding="utf-8"), flags=re.MULTILINE)
+        shown = [line["name"] for line in DOCUMENT_ROW.finditer(DOCUMENT.read_text(encoding="utf-8"))]
         return [item for item in ROWS if item.name in shown]
     if name == "headline":
         return [item for item in ROWS if item.is_headline] + _named("page")

@@ -28,7 +28,7 @@ def names(*only):
 
 
 def test_the_page_shows_only_rows_that_exist_and_none_against_a_commit():
-    shown = set(re.findall(r"^\| `([\w.-]+)` \|", PAGE, flags=re.MULTILINE))
+    shown = set(re.findall(r"\| `([\w.-]+)` \|$", PAGE, flags=re.MULTILINE))
     assert shown == set(names("page"))
     assert 10 <= len(shown) <= 14
     assert [row.name for row in selected(["page"]) if row.baseline == RELEASE] == []
@@ -50,7 +50,7 @@ def test_a_partial_run_rewrites_only_the_rows_that_it_measured(tmp_path):
     get, put = selected(["resp-get", "resp-quorum-set"])
     update_document([Finding(get, Measured(0.5, "1/s", "2/s", (4, 3))), Finding(put, None, "wrk is missing")], page)
     changed = [new for old, new in zip(PAGE.split("\n"), page.read_text().split("\n"), strict=True) if old != new]
-    assert changed == ["| `resp-get` | GET, one node, against redis-server | 1/s | 2/s | 4.0 / 3.0 | 0.5x CPU |"]
+    assert changed == ["| One node at full load: `GET` | 1/s | 2/s | 4.0 / 3.0 | 0.5x CPU | `resp-get` |"]
 
 
 def test_rows_are_selected_by_name_prefix_or_former_name_and_a_typo_is_an_error():
