@@ -162,7 +162,7 @@ def test_a_development_node_prints_what_the_pages_show(tmp_path):
     heading = "One node for development"
     with Terminal(f"{recipe('dev')} --http 0 --redis 0", tmp_path) as node:
         printed = node.wait_for(r"Try: .*\n")
-        assert_shown(shown_for(README, "Quick start", "make dev"), printed, VARYING)
+        assert_shown(shown_for(README, "Beside your application", "make dev"), printed, VARYING)
         assert_shown(shown_for(INSTALL, heading, "zephyr dev"), printed.partition("\n")[2], VARYING)
         reader = reader_of(node, tmp_path)
         reader.play(blocks(INSTALL, heading, "console")[1])
