@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 
 import pytest
 
@@ -48,8 +49,14 @@ def test_the_example_of_a_guarantee_prints_what_the_page_shows(cluster, heading)
 def test_the_key_that_the_page_follows_outlives_n4_and_gets_a_new_owner(cluster):
     cluster.block_on(cluster.wait_healthy())
     play(cluster, "docs/how-it-works.md", "Where a key lives")
-    cluster.nodes[3].kill()
-    play(cluster, "docs/how-it-works.md", "A node dies")
+    cluster.nodes[3].signal(signal.SIGSTOP)
+    play(cluster, "docs/how-it-works.md", "A node stops responding")
+
+    async def is_n4_removed():
+        return (await cluster.json(cluster.nodes[0], "/cluster/health"))["ring"]["owners"] == 4
+
+    cluster.block_on(cluster.until(is_n4_removed, WAIT_MAX_S, "the frozen node has left the ring"))
+    cluster.nodes[3].kill()  # The waits below ask every node that has a process.
     cluster.block_on(cluster.wait_rings(["n1", "n2", "n3", "n5"], WAIT_MAX_S))
     cluster.block_on(cluster.wait_healthy())
     play(cluster, "docs/how-it-works.md", "The cluster heals")
