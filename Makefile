@@ -1,5 +1,6 @@
 # Each target installs what it needs into $(VENV). A fresh machine needs only make and Python >= 3.11 with its venv module.
-PYTHONS := $(if $(PYTHON),"$(PYTHON)",python3 python3.14 python3.13 python3.12 python3.11)
+# 3.15 is the last choice, because no tier runs the tests on it.
+PYTHONS := $(if $(PYTHON),"$(PYTHON)",python3 python3.14 python3.13 python3.12 python3.11 python3.15)
 VENV ?= .venv
 
 # With COMPILED=1, a target runs in this folder. Its environment has the compiled wheel, and it has links to all of the

@@ -17,7 +17,7 @@ RUN /opt/zephyr/bin/python -c "import configparser; c = configparser.ConfigParse
 # The path of a wheel that `make wheel` has built. It saves compiling if it fits this image's Python. COPY cannot take an
 # empty name, so it gets the licence twice without one.
 ARG WHEEL=""
-COPY deploy/install-node.sh pyproject.toml setup.py README.md LICENSE ${WHEEL:-LICENSE} ./
+COPY deploy/install-node.sh pyproject.toml setup.py PYPI.md LICENSE ${WHEEL:-LICENSE} ./
 COPY zephyr zephyr
 # 1 compiles or fails, and 0 skips compiling. Without a value, the image runs interpreted if compiling fails.
 ARG ZEPHYRCACHE_COMPILED=""

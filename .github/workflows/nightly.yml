@@ -1,5 +1,5 @@
-# The checks that take too long for each change: the jobs of .ci/nightly. They run at night, and before a release.
-# To repeat one on your machine, run `.ci/nightly JOB`.
+# The checks that take too long for each change: the jobs of .ci/nightly. They run at night, and a release must pass them.
+# advisory.yml has the rest of those jobs. To repeat one on your machine, run `.ci/nightly JOB`.
 name: nightly
 on:
   schedule:
@@ -14,9 +14,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [simulations, seeds, explore, operate, operate-samples, chaos, containers, kubernetes, kind, memory, soak, fuzz,
-              bench, redis-failover, redis-suites, django-suite, newest, mutations, installation, browser, clients, monitoring]
-    runs-on: ubuntu-24.04  # It comes with kind, kubectl and Helm.
+        job: [simulations, explore, operate, chaos, containers, kubernetes, memory, soak, bench, redis-failover, redis-suites,
+              django-suite, mutations, installation, browser, clients, monitoring]
+    runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
@@ -30,9 +30,7 @@ jobs:
         uses: actions/upload-artifact@v6
         with:
           name: findings-${{ matrix.job }}
-          path: |
-            build/fuzz
-            build/soak
+          path: build/soak
           if-no-files-found: ignore
 
   redis-java-php:
@@ -54,21 +52,3 @@ jobs:
           go-version: stable
           cache-dependency-path: tests/redis_clients/go/go.sum
       - run: .ci/nightly redis-java-php
-
-  # What docs/install.md offers there, with the system's own make. The scripts of .ci need Linux.
-  on-macos:
-    runs-on: macos-15
-    timeout-minutes: 30
-    defaults:
-      run:
-        shell: bash  # Naming it sets pipefail.
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.12"
-      - run: brew install etcd
-      - run: make demo ARGS=--once | tee "$RUNNER_TEMP/tour" && grep -qx etcd.embedded "$RUNNER_TEMP/tour"
-      - run: make test ARGS="--tier all tests/end_to_end/test_dev.py tests/end_to_end/test_without_linux.py"

@@ -13,6 +13,10 @@ env:
   TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
   IMAGE_REPOSITORY: ${{ vars.REGISTRY && format('{0}/{1}', vars.REGISTRY, github.repository) || '' }}
 jobs:
+  change:
+    if: github.ref_type == 'tag'
+    uses: ./.github/workflows/change.yml
+
   nightly:
     if: github.ref_type == 'tag'
     uses: ./.github/workflows/nightly.yml
@@ -29,14 +33,15 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          # 3.10 is for the client alone.
+          # 3.10 is for the client alone. The last one is the default, which runs the tools.
           python-version: |
             3.10
             3.11
             3.12
             3.13
+            3.15
             3.14
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
       - run: make release PARTS="source wheels image chart site sums"
       - run: make release-check PARTS=artifacts
       # Only the compiled wheels and the image differ between the architectures.
@@ -51,7 +56,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [nightly, build]
+    needs: [change, nightly, build]  # advisory.yml also runs for the tag, but nothing waits for it.
     runs-on: ubuntu-24.04
     permissions:
       contents: write

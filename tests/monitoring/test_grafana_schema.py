@@ -19,7 +19,8 @@ from tools.monitoring.boards import BOARDS
 
 pytestmark = [pytest.mark.prometheus, pytest.mark.nightly]
 
-PACKAGES = ("@grafana/schema@13", "typescript@7")
+PACKAGES = ("@grafana/schema@13.2.3", "typescript@7.1.2")
+"""Exact versions, because this test blocks a release, and a newer one can refuse a tree that has not changed."""
 TYPES = Path(__file__).with_name("grafana_schema.ts").read_text()
 
 

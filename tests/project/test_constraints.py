@@ -54,7 +54,7 @@ def test_each_declared_dependency_has_one_pinned_version_within_its_range(pins, 
         assert versions[name] in item.specifier, f"run make constraints ONLY={name}"
 
 
-@pytest.mark.parametrize("python", [*PYTHONS, "3.15"])
+@pytest.mark.parametrize("python", PYTHONS)
 def test_each_python_gets_lua_without_an_extra(python):
     installed = requirements(SETUP["options"]["install_requires"])
     assert "lupa" in {item.name for item in on_machine(installed, python)}

@@ -119,10 +119,11 @@ def test_an_unknown_job_is_refused_before_anything_runs(dry_run):
     assert "there is no job 'fuz'; choose from: " in done.stderr
 
 
-@pytest.mark.parametrize(("workflow", "script"), [("change", ".ci/run"), ("nightly", ".ci/nightly")])
-def test_a_workflow_runs_each_job_of_its_tier_once(workflow, script):
+@pytest.mark.parametrize(("names", "script"), [("change", ".ci/run"), ("nightly advisory", ".ci/nightly")])
+def test_a_workflow_runs_each_job_of_its_tier_once(names, script):
+    workflows = [yaml.safe_load((ROOT / f".github/workflows/{name}.yml").read_text()) for name in names.split()]
     called = []
-    for job in yaml.safe_load((ROOT / f".github/workflows/{workflow}.yml").read_text())["jobs"].values():
+    for job in (job for workflow in workflows for job in workflow["jobs"].values()):
         for step in job["steps"]:
             program, _, name = (step.get("run") or step.get("with", {}).get("command", "")).partition(" ")
             if program == script:

@@ -22,7 +22,7 @@ runs:
         go-version: stable
         cache: false
     # The scripts install Compose 1, Kubernetes and actionlint with it.
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
         post-cleanup: none
@@ -34,7 +34,7 @@ runs:
           ~/.npm
           ~/go/pkg/mod
         key: downloads-${{ inputs.command }}-${{ hashFiles('constraints.txt', 'tests/redis_clients/*/package-lock.json', 'tests/redis_clients/*/go.sum') }}
-    # make compiles again if the wheel is missing, or is not that of these sources. The workflows optimise it differently.
+    # make compiles again if the wheel is missing, or is not that of these sources. The two tiers optimise it differently.
     - name: Cache the compiled wheel
       uses: actions/cache@v5
       with:
@@ -42,7 +42,7 @@ runs:
           dist/*.whl
           build/wheel-made
           build/wheel-sources
-        key: wheel-${{ github.workflow }}-${{ hashFiles('zephyr/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
+        key: wheel-${{ startsWith(inputs.command, '.ci/nightly') && 'nightly' || 'change' }}-${{ hashFiles('zephyr/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
     - name: Create the environment for the source
       shell: bash
       run: deploy/create-venv.sh .venv python3.11
