@@ -109,3 +109,9 @@ def test_each_page_and_anchor_that_the_repository_names_exists():
             broken.append(f"{file.relative_to(ROOT)}: {target}")
     assert len(found) > 100
     assert not broken, "\n".join(broken)
+
+
+def test_the_architecture_explains_the_private_words_of_the_code():
+    terms = " ".join(re.findall(r"^\| ([^|]+) \|", ARCHITECTURE.partition("## Words in the code")[2], re.MULTILINE))
+    words = ("witness", "receipt", "offer", "objection", "patience", "api.silence", "replication.silence")
+    assert not [word for word in words if word not in terms.lower()]
