@@ -193,7 +193,7 @@ export const RUNBOOK = {
     ["text", "The node runs, but at one of the addresses that it announces, nothing listens or something else answers. The finding names that address. Correct `--advertise` and restart the node, or forward that port to it."],
   ],
   "settings-differ": [
-    ["text", "The finding shows which node has which value, and what follows from that. It is normal while you change a setting or rotate a token. Otherwise, give all nodes the same value. Nodes before release 0.9 are left out of the comparison."],
+    ["text", "The finding shows which node has which value, and what follows from that. It is normal while you change a setting or rotate a token. Otherwise, give all nodes the same value."],
     ["text", "No node can detect the following mistakes, so check them yourself:"],
     ["item", "Without `--join`, a node with another `--cluster` or `--etcd` looks like the first node of a new cluster. It only says that it has fewer nodes than `--replicas`."],
     ["item", "Once a node has found its cluster, a wrong seed at which nothing listens looks like a stopped node."],
