@@ -250,7 +250,8 @@ async def test_a_node_that_does_not_answer_is_named_and_does_not_delay_the_page(
 
 async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cluster, new_page, tmp_path):
     files = ClientSecrets(tmp_path)
-    cluster = await start_cluster(2, *files.token_flags, *files.tls_flags, "--tls-mode", "optional", wait=False)
+    flags = (*files.token_flags, *files.tls_flags, "--tls-mode", "optional", "--replicas", "2")
+    cluster = await start_cluster(2, *flags, wait=False)
     files.equip(cluster, SECRETS["admin"])
     await cluster.wait_rings(["n1", "n2"], DEADLINE_S)
     await cluster.wait_ready()
