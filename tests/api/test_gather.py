@@ -347,6 +347,7 @@ async def test_only_what_is_known_and_of_the_right_kind_is_passed_on():
         "digest": None,
         "owners": ["n2"],
         "step": None,
+        "former": [],
         "by": None,
         "why": None,
         "drained": [],
