@@ -145,7 +145,7 @@ def test_ctrl_c_leaves_no_process_namespace_or_rule_behind(start_run, tmp_path, 
 def test_ctrl_c_while_the_cluster_starts_leaves_nothing_behind(start_run, tmp_path):
     process = start_run("kill-one")
     give_up_s = time.monotonic() + STAGE_MAX_S
-    while not left_of(process, tmp_path):  # Its first file, or process.
+    while not any((tmp_path / "temporary").iterdir()):  # `left_of` reads /proc, which a starved process can block.
         assert time.monotonic() < give_up_s
         time.sleep(0.005)
     process.send_signal(signal.SIGINT)
