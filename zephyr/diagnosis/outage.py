@@ -106,11 +106,16 @@ class _Owners:
         return copies > self._copies - self._needed
 
     def _has_weak_handover(self, weak: Collection[NodeId]) -> bool:
-        """Return whether too many are missing among the previous owners, who are needed until a change has ended."""
+        """Return whether too many are missing among the previous owners, who are needed until a change has ended.
+
+        A member that is gone may have been one of them. Its slots then have one owner less to spare.
+        """
         survey = self._survey
         former = [item for item in survey.own["ring"]["former"] if item in survey.rows]
         missing = [item for item in former if item in weak or self._is_absent(item) or self._is_doubtful(item)]
-        return len(missing) > (min(survey.replicas, len(former)) - 1) // 2 and bool(missing)
+        gone = [item for item, row in survey.rows.items() if row["gossip"]["state"] in ("dead", "left")]
+        has_lost_one = any(item not in former and item not in self._zones for item in gone)
+        return len(missing) + has_lost_one > (min(survey.replicas, len(former)) - 1) // 2 and bool(missing)
 
     def _is_absent(self, member: NodeId) -> bool:
         survey = self._survey
