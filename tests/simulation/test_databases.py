@@ -66,7 +66,7 @@ def test_one_name_is_a_key_of_its_own_in_each_database(cluster):
     for by in IDS:
         run(cluster, [UpdateRequest(in_database(15, b"name"), "increment", step=1)], by)
     cluster.wait(2)
-    assert filled(cluster) == [0, 1, 2, 4, *range(6, 15), 20]
+    assert filled(cluster) == [0, 1, 2, 4, *range(6, 15), 15 + len(IDS), *ALL[16:]]
 
 
 def test_hints_rebalancing_and_anti_entropy_keep_database_and_type(cluster):
