@@ -51,6 +51,12 @@ def takes_writes(cluster):
     return all(cluster.has_ended(ticket) and not cluster.outcome(ticket).failure for ticket in tickets)
 
 
+def has_settled(cluster):
+    """A sole owner that was removed has its keys, but reads return to it only when its join has switched."""
+    hosts = cluster.hosts
+    return cluster.is_serving(hosts) and all(cluster.node(host).record.step == "settled" for host in hosts)
+
+
 def restart_in_turn(cluster, hosts):
     for host in hosts:
         cluster.leave(host)
@@ -78,7 +84,7 @@ def play(case):
     outage_s = cluster.now_s - woke_s
     for host in [host for host in cluster.hosts if cluster.nodes[host].stopped]:  # A full stop has named it.
         cluster.restart(host)
-    cluster.until(lambda: cluster.is_serving(cluster.hosts), 120)
+    cluster.until(lambda: has_settled(cluster), 120)
     return {key for key in KEYS if cluster.ask("n1", ReadRequest(key, quorum="all")).record}, outage_s
 
 
