@@ -1,9 +1,11 @@
 """The trial of docs/security.md: three secured nodes, started and used as the page says."""
 
+import json
 import re
 import shlex
 import shutil
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -39,6 +41,14 @@ class Reader:
                 self.exports.append(command)
             else:
                 self.repeat_until_shown(command, shown)
+            if command.startswith("zephyr token new "):
+                block_until(self.have_all_loaded, "all nodes have loaded the new token")
+
+    def have_all_loaded(self):
+        """The page waits for that too. The list cannot vouch for a use from before the last node knew the token."""
+        printed, code = typed([*self.exports, "zephyr token list -o json"])[-1]
+        holders = [len(row["lines"]) for row in json.loads(printed)["tokens"]] if code == 0 else []
+        return holders == [3] * len(Path("secrets/node/tokens").read_text().splitlines())
 
     def repeat_until_shown(self, command, shown):
         """Nodes need a moment to form a cluster, and to load a changed file."""
