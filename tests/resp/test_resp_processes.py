@@ -34,7 +34,7 @@ WORDS = {
     "f": [b"f", b"g", b""],
     "t": [b"1", b"0", b"x", b"4102444800", b"4102444801"],
     "o": [b"NX", b"xx", b"get", b"keepttl", b"gt"],
-    "d": [b"0", b"0", b"1", b"15", b"16", b"-1", b"x"],
+    "d": [b"0", b"0", b"1", b"15", b"32", b"-1", b"x"],  # test_resp_groups_like_redis.py has the atomic databases.
     "p": [b"*", b"?", b"{a}*", b"[ab]", b"a", b"\\a*", b""],
     "n": [b"name", b"", b"a b"],
     "s": SCRIPTS,
