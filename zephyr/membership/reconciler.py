@@ -376,9 +376,10 @@ class Reconciler:
         place must stay.
         """
         registration = self.etcd.registrations.get(node_id) if self.etcd is not None else None
-        announced = (member, registration.member if registration is not None else member)
-        newest = max(generation.epoch for generation in announced)
-        return any(generation.epoch == newest and generation.state == "leaving" for generation in announced)
+        registered = registration.member if registration is not None else member
+        if registered.epoch == member.epoch:
+            return "leaving" in (member.state, registered.state)
+        return (registered if registered.epoch > member.epoch else member).state == "leaving"
 
     def _gossip_state(self, node_id: NodeId, member: Member) -> GossipMemberState:
         """Return what gossip says of a generation.
