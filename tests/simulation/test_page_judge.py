@@ -84,6 +84,18 @@ def test_the_judge_changes_nothing():
     assert judged(one_of_three_back)[0].log == plain.log
 
 
+@pytest.mark.nightly
+def test_a_peer_that_a_node_has_never_reached_counts_against_its_requests():
+    cluster = start_cluster(4)
+    cluster.cuts["n1", "n3"] = True
+    cluster.restart("n1")
+    cluster.wait(10)
+    cluster.crash("n2")
+    judge = PageJudge(cluster)
+    cluster.wait(LASTED_S + 1.5)
+    assert (judge.look_count, judge.failure) == (1, "")
+
+
 def ignore_outages(monkeypatch):
     monkeypatch.setattr(findings, "with_outage", lambda _survey, found: (found, ""))
 

@@ -135,6 +135,8 @@ class PageJudge:
     def _look(self, host: str) -> str:
         self._is_copy = True
         simulation = self._simulation
+        simulation.time_out_first_connections(host)
+        self._situation = self._describe()
         began = f"at second {simulation.now_s:.1f}, {host} says"
         entries = collected(simulation, host)
         idle = screen_of(host, entries)

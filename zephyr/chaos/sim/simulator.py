@@ -724,6 +724,16 @@ class Simulation(Network):
                 self._connect_all(simulated)
             self.at(self.now_s + RECONNECT_S, lambda: self._look_after_connections(simulated))
 
+    def time_out_first_connections(self, host: str) -> None:
+        """Tell a node of the peers that a cut has always kept it from reaching, as its transport would after a second.
+
+        Only `MachineSimulation` has such timeouts. Here, an attempt to connect waits for as long as the cut lasts.
+        """
+        simulated = self.nodes[host]
+        for peer in simulated.peers:
+            if peer.id not in simulated.connected and not self.is_open(host, peer.peer.partition(":")[0]):
+                self._handle(simulated, PeerDisconnected(peer.id, f"{peer.peer} is silent"))
+
     def _connect_all(self, simulated: SimulatedNode) -> None:
         """Make all possible connections. A cut connection stays until one side ends it."""
         for peer in simulated.peers:
