@@ -7,6 +7,7 @@ removed, and decides whose copies no longer count, and why:
     is killed, or is removed while it is paused or cut off        owner lost
     stays away for longer than the restart grace                  owner lost
     has no state folder, and a fault cuts its handoff short       owner lost
+    has no state folder, and leaves when no other node runs       owner lost
     runs out of time while others could take its data             owner lost, drain timeout ran out
     has saved, and a member that missed that changes the ring     stop missed
     has saved while etcd was down, and is removed                 no owner stayed, for the keys of which that is true
@@ -290,7 +291,10 @@ class LossWatch:
             else:
                 self._lose(node_id, (), without_owner=("no owner stayed",) if life.lacked_etcd else ())
         elif not process.stopped and process.node.swim.is_leaving:
-            self._lose(node_id, TIMED_OUT if self._has_timed_out(process) and self._staying() else ())
+            if self._staying():
+                self._lose(node_id, TIMED_OUT if self._has_timed_out(process) else ())
+            else:
+                self._lose(node_id, () if simulation.settings.state_dir else LOST)
         for copies in self.copies.values() if is_paused else ():
             if node_id in copies.unrepaired:
                 copies.removed[node_id] = copies.unrepaired.pop(node_id)
