@@ -108,14 +108,20 @@ class _Owners:
     def _has_weak_handover(self, weak: Collection[NodeId]) -> bool:
         """Return whether too many are missing among the previous owners, who are needed until a change has ended.
 
-        A member that is gone may have been one of them. Its slots then have one owner less to spare.
+        A member that is gone may have been one of them. Its slots then have one owner less to spare. And while a member
+        of the new ring is absent, one that copies may be waiting for slots that it had before, as after its restart.
         """
         survey = self._survey
         former = [item for item in survey.own["ring"]["former"] if item in survey.rows]
         missing = [item for item in former if item in weak or self._is_absent(item) or self._is_doubtful(item)]
+        missing += [item for item in former if self.absent and item not in missing and self._is_copying(item)]
         gone = [item for item, row in survey.rows.items() if row["gossip"]["state"] in ("dead", "left")]
         has_lost_one = any(item not in former and item not in self._zones for item in gone)
         return len(missing) + has_lost_one > (min(survey.replicas, len(former)) - 1) // 2 and bool(missing)
+
+    def _is_copying(self, member: NodeId) -> bool:
+        info = self._survey.infos.get(member)
+        return info is not None and bool(info["slots_pending"])
 
     def _is_absent(self, member: NodeId) -> bool:
         survey = self._survey
@@ -132,7 +138,7 @@ class _Owners:
             return True
         if info is None:
             return member in survey.entries  # A large cluster has members that were not asked.
-        is_catching_up = bool(info["slots_pending"]) and survey.own["ring"]["step"] != "copy"
+        is_catching_up = self._is_copying(member) and survey.own["ring"]["step"] != "copy"
         return is_catching_up or bool(info["state_file"]["waiting_values"])
 
 
