@@ -61,6 +61,19 @@ def test_an_answer_of_another_form_counts_as_no_answer(kind):
         assert result((*good[:index], None, *good[index + 1 :])) == result(()), index
 
 
+def test_a_page_stops_waiting_for_a_member_that_is_declared_dead():
+    node, dead = Asking(), set()
+    coordinator = node.coordinator
+    node.surveys.begin(scan(coordinator.context, KINDS[0][1], lambda item: item not in dead, NOW), NOW)
+    dead.add(sends(coordinator.end_turn(NOW))[-1].node_id)
+    node.surveys.poll(NOW)
+    [call] = sends(coordinator.end_turn(NOW))
+    _, reply = Asking().coordinator.serve(call.operation, call.arguments, call.ring_version, NOW)
+    [ended] = coordinator.replied(call.call_id, Status.OK, reply, NOW)
+    assert call.node_id not in dead
+    assert ended.result.failure is None
+
+
 def test_a_scan_fails_without_a_quorum_of_owners():
     node = Asking()
     calls = sends(node.begin(*KINDS[0]))

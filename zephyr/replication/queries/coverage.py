@@ -1,7 +1,7 @@
 """Coverage queries: scatter-gather requests that list, explain or sample keys, and never change stored data.
 
 The term is Riak's, but a query here goes to all members concerned, and not to a minimal covering set. If refusals leave
-too few replies, or the ring changes meanwhile, the query asks again until its deadline.
+too few replies, a member dies, or the ring changes meanwhile, the query asks again until its deadline.
 
 A query ends without the members that are silent (`zephyr.replication.silence`), unless it would then fail. If they may
 have the last copy of a key, it first waits until their silence has lasted long enough. That time belongs to the member,
@@ -98,17 +98,22 @@ class CoverageQueries:
         return request_id
 
     def poll(self, now: Instant) -> None:
-        """End the queries that have waited long enough. Repeat those that were refused, or asked by a former ring."""
+        """End the queries that have waited long enough. Repeat those that were refused, or are out of date."""
         for query in list(self._open.values()):
             if now.monotonic_s >= query.deadline_s:
                 self._conclude(query, now)
-            elif now.monotonic_s >= query.due_s or query.ring_version != self._context.replica.version:
+            elif now.monotonic_s >= query.due_s or self._is_out_of_date(query):
                 self._ask(query, now)
             elif now.monotonic_s >= self._gives_up_s(query):
                 self._conclude(query, now)
             elif now.monotonic_s >= query.watch_due_s:
                 query.watch_due_s = now.monotonic_s + REPLY_TIMEOUT_MIN_S
                 self._context.silence.watch(query.waiting.values(), query.asked_s, now)
+
+    def _is_out_of_date(self, query: CoverageQuery) -> bool:
+        """Return whether a query has asked by a former ring, or waits for a member that it would no longer ask."""
+        is_same_ring = query.ring_version == self._context.replica.version
+        return not (is_same_ring and all(query.is_asked(node_id) for node_id in query.waiting.values()))
 
     def _gives_up_s(self, query: CoverageQuery) -> float:
         """Return the monotonic second from which a query can do without its missing members."""
