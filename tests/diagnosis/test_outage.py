@@ -64,15 +64,17 @@ def test_a_hung_owner_can_fail_requests_while_the_ring_changes_after_a_death(has
     assert bool(with_outage(documents.survey(), [])[1]) == (has_lost_one and does_one_hang)
 
 
-@pytest.mark.parametrize(("is_one_dead", "does_one_copy"), list(product((False, True), repeat=2)))
-def test_a_previous_owner_that_copies_can_fail_requests_while_a_dead_one_keeps_its_place(is_one_dead, does_one_copy):
+@pytest.mark.parametrize(("fault", "does_one_copy"), list(product(("", "dead", "hung"), (False, True))))
+def test_a_previous_owner_that_copies_can_fail_requests_while_a_failed_one_keeps_its_place(fault, does_one_copy):
     documents = Documents(4)
-    if is_one_dead:
+    if fault == "dead":
         documents.lose("n4")
+    elif fault:
+        STATES[fault](documents, "n4")
     if does_one_copy:
         STATES["catching up"](documents, "n2")
     documents.ring.update(step="copy", former=["n1", "n2", "n3", "n4"])
-    assert bool(with_outage(documents.survey(), [])[1]) == (is_one_dead and does_one_copy)
+    assert bool(with_outage(documents.survey(), [])[1]) == (bool(fault) and does_one_copy)
 
 
 def test_no_kind_of_finding_says_that_requests_work_while_they_fail():
