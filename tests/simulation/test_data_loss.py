@@ -183,6 +183,35 @@ def test_a_removed_node_that_takes_over_a_deserted_ring_lacks_the_later_writes(e
     assert [(it.nodes, slot_share(it.at_risk)) for it in cluster.reports()] == [(("n1", "n2"), 1)]
 
 
+def test_a_sole_owner_that_wakes_in_a_deserted_ring_lacks_the_writes_to_its_own_slots_too():
+    cluster = started(2, replicas=1)
+    cluster.simulation.pause("n2", 20)
+    cluster.until(lambda: (cluster.nodes()[0].record.ids, cluster.nodes()[0].record.step) == (("n1",), "settled"))
+    cluster.write_to_majorities()
+    cluster.stop(["n1"])
+    cluster.until(lambda: cluster.nodes() and cluster.is_healed())
+    [report] = cluster.reports()
+    assert {report.state_of(key_slot(key)) for key in cluster.take_lost()} == {"lost", "at-risk"}
+
+
+def test_an_owner_for_which_a_hand_over_did_not_wait_is_no_reason_to_report_the_next_death():
+    cluster = started(3)
+    cluster.simulation.copy_s = 0.2  # The comparison at the restart of n3 comes too early.
+    cluster.kill(["n1"])
+    cluster.wait(3)
+    cluster.simulation.pause("n3", 60)
+    cluster.until(lambda: cluster.nodes()[0].record.ids == ("n2", "n3"))
+    cluster.wait(1)
+    cluster.kill(["n3"])
+    cluster.simulation.start("n3")
+    cluster.until(cluster.is_healed)
+    cluster.wait(1)
+    cluster.heal()
+    reports = cluster.reports()
+    remove(cluster, "n1")
+    assert cluster.reports() == reports
+
+
 @pytest.mark.parametrize("victims", [("n3",), ("n2", "n3")])
 def test_draining_nodes_that_take_over_count_as_the_owners_that_they_were(victims):
     cluster = started(3)

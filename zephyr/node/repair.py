@@ -203,6 +203,9 @@ class BackgroundRepair:
         self.cleanup.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
         self.rebalancing.ring_changed(ring, record.version, now, before)
         self.stale_check.ring_changed(record)
+        if record.step == "settled" and self.audit.to_compare:
+            self.anti_entropy.hurry(sorted(self.audit.to_compare), now)
+            self.audit.to_compare.clear()
 
     def follow_stops(self, view: ClusterView, now: Instant, *, is_ring_frozen: bool) -> None:
         """Compare at once with the members that stop while the ring cannot change. No hand-off brings their writes."""

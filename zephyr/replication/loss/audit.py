@@ -15,7 +15,8 @@ in a hand-over by the owners that remain. Each source sends the grade of its cop
 A copy that has lost data therefore counts as complete afterwards, so that one loss is reported once. The source's
 newest report travels with its grades, so the finding survives as long as anything that relies on them.
 
-Nodes that take over a ring whose members are all gone judge all their slots, by the owners in that ring.
+Nodes that take over a ring whose members are all gone judge all their slots, by the owners in that ring. For a node
+that had been removed from it, no slot is intact: it may not even know the owners that have written since.
 
 The processes that bootstrap a cluster are complete from the start. The ring record names them (`Place.founder`), which
 tells a first start from a restart of all nodes.
@@ -52,6 +53,8 @@ class LossAudit:
         self.log = log
         self.copies = copies
         self.open: set[int] = set()
+        self.to_compare: set[NodeId] = set()
+        """The owners that a hand-over has not heard. This node's copies are in doubt until it has compared them."""
         self._due: set[int] = set()
         self._deferred: set[int] = set()
         self._passed_on: set[int] = set()
@@ -63,6 +66,8 @@ class LossAudit:
         """The ring whose owners should have the data, with its dead members."""
         self._deserted: Ring | None = None
         """The holders before a take-over, until its slots are judged."""
+        self._was_removed = False
+        """Whether this node was out of the ring before that take-over."""
         self._grades: dict[NodeId, dict[int, int]] = {}
         """Source -> slot -> the grade that came with it."""
         self._unheard: set[NodeId] = set()
@@ -107,6 +112,7 @@ class LossAudit:
         holders = former if former is not None and record.step == "copy" else ring
         if self._unheard and holders.owners_per_slot < self._holders.owners_per_slot:
             self.copies.leave_out(self._unheard)
+            self.to_compare.update(self._unheard)
         self._judge_stop(last, record, holders.owners_per_slot, now)
         earlier_holders = self._holders
         self._record, self._holders = record, holders if holders.members else earlier_holders
@@ -129,7 +135,7 @@ class LossAudit:
         if last is None and place is not None and place.founder == epoch:
             self.copies.complete(self._holders.slots_of(own_id), (), now.unix_ms)
         if last is not None and owned and record.former is None and set(last.ids).isdisjoint(record.ids):
-            self._deserted = earlier_holders
+            self._deserted, self._was_removed = earlier_holders, last.owner_place(own_id) is None
             held = [slot for slot in owned if self.copies.is_audited(slot)]  # Rebalancing fetches only the others.
             self.begin(held, is_hand_over=True)
             self.end(set(held))
@@ -199,6 +205,8 @@ class LossAudit:
             grades = self._grades_at(owners, slot, write_quorum)
             is_restart = self._id in owners and not self.copies.is_audited(slot)
             verdict = judge(grades, write_quorum, is_restart=is_restart)
+            if verdict == "intact" and self._deserted is not None and self._was_removed:
+                verdict = "at-risk"
             if verdict != "intact" and self._ring.members and self._id not in self._ring.owners(slot):
                 self._passed_on.add(slot)
                 continue

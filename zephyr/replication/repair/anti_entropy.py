@@ -8,7 +8,7 @@ records that it lacks itself, because the other owner runs the same comparison.
 
 The work is paced: one request at a time, with pauses. A round covers all members, and the next round starts at least
 `ROUND_S` later. A member that was unreachable for a moment is compared at once, with short pauses. So is one that
-stops while etcd is unusable.
+stops while etcd is unusable, and one for which a hand-over has not waited.
 """
 
 from __future__ import annotations
