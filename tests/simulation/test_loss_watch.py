@@ -5,6 +5,7 @@ import pytest
 from tests.support.simulation.cluster import start_cluster
 from zephyr.chaos.checks.excuses import Excuse
 from zephyr.chaos.sim.copies import Copies
+from zephyr.chaos.sim.loss_scenarios import LossCluster
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.protocol.events import Stop
 from zephyr.protocol.model import WriteRequest
@@ -59,6 +60,18 @@ def test_one_kill_excuses_nothing_and_a_later_write_is_safe_from_earlier_ones():
     cluster.until(lambda: cluster.is_serving(["n1", "n2", "n3"]))
     write(cluster, watch, b"new")
     assert misses(watch) == {}
+
+
+@pytest.mark.parametrize("stopped", [["n1"], ["n1", "n2"]], ids=["one stays", "none stays"])
+def test_a_stop_without_a_state_folder_excuses_misses_only_if_no_node_stays(stopped):
+    cluster = LossCluster(1, 2)
+    cluster.heal()
+    cluster.write_to_majorities()
+    keys = cluster.acknowledged()
+    for node_id in stopped:
+        cluster.stop([node_id])
+    excused = {key for key in keys if cluster.watch.excuse_miss(key)}
+    assert excused == cluster.watch.to_report == (set() if cluster.nodes() else keys)
 
 
 def test_forgotten_deletions_excuse_the_values_of_a_paused_owner_only_while_it_keeps_its_place():

@@ -5,7 +5,7 @@ import pytest
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
 from zephyr.chaos.sim.admin import collected
 from zephyr.chaos.sim.machines import MachineSimulation
-from zephyr.chaos.sim.page_judge import LASTED_S, PageJudge, screen_of
+from zephyr.chaos.sim.page_judge import LASTED_S, TICK_S, PageJudge, screen_of
 from zephyr.diagnosis import findings
 from zephyr.diagnosis.catalogue import KINDS
 from zephyr.diagnosis.survey import Survey
@@ -159,6 +159,19 @@ def test_a_node_that_has_saved_is_expected_after_its_grace_until(end):
     ENDS[end](cluster)
     cluster.wait(5)
     assert screen(cluster).overview["status"] == "healthy"
+
+
+@pytest.mark.nightly
+def test_the_judge_stops_expecting_a_node_whose_replacement_joins_between_two_ticks():
+    cluster = saving_cluster(4, restart_grace=2.0, tombstone_grace=25.0, etcd=(), join=gossip_seeds(4))
+    first_tick_s, judge = cluster.now_s + TICK_S, PageJudge(cluster)
+    stop(cluster, "n4")
+    cluster.run_until(first_tick_s + 16 * TICK_S + 0.01)
+    cluster.start("n5")
+    cluster.wait(TICK_S - 0.02)
+    assert "n5" in cluster.node("n5").view.owners
+    cluster.wait(JUDGED_S)
+    assert (screen(cluster).overview["status"], judge.failure) == ("healthy", "")
 
 
 @pytest.mark.nightly
