@@ -53,15 +53,17 @@ def test_a_finding_says_that_requests_work_exactly_if_two_of_three_owners_are_fi
         assert bool(ASSURANCE.search(found["impact"])) == ("fine" in states), states
 
 
-@pytest.mark.parametrize(("has_lost_one", "does_one_hang"), list(product((False, True), repeat=2)))
-def test_a_hung_owner_can_fail_requests_while_the_ring_changes_after_a_death(has_lost_one, does_one_hang):
+@pytest.mark.parametrize(("lost_one", "does_one_hang"), list(product(("", "dead", "restarted"), (False, True))))
+def test_a_hung_owner_can_fail_requests_while_the_ring_changes_after_a_death(lost_one, does_one_hang):
     documents = Documents(5)
-    if has_lost_one:
-        documents.lose("n5").remove("n5", has_lease=False)
+    if lost_one == "dead":
+        documents.lose("n5")
+    if lost_one:
+        documents.remove("n5", has_lease=lost_one == "restarted")
     if does_one_hang:
         hang(documents, "n2")
     documents.ring.update(step="copy", former=["n1", "n2", "n3", "n4"])
-    assert bool(with_outage(documents.survey(), [])[1]) == (has_lost_one and does_one_hang)
+    assert bool(with_outage(documents.survey(), [])[1]) == (bool(lost_one) and does_one_hang)
 
 
 @pytest.mark.parametrize(("fault", "does_one_copy"), list(product(("", "dead", "hung"), (False, True))))
