@@ -5,6 +5,8 @@ import pytest
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
 from zephyr.chaos.sim.admin import collected
 from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.operations.search import play_one
+from zephyr.chaos.sim.operations.steps import parse_sequence
 from zephyr.chaos.sim.page_judge import LASTED_S, TICK_S, PageJudge, screen_of
 from zephyr.diagnosis import findings
 from zephyr.diagnosis.catalogue import KINDS
@@ -172,6 +174,11 @@ def test_the_judge_stops_expecting_a_node_whose_replacement_joins_between_two_ti
     assert "n5" in cluster.node("n5").view.owners
     cluster.wait(JUDGED_S)
     assert (screen(cluster).overview["status"], judge.failure) == ("healthy", "")
+
+
+@pytest.mark.nightly
+def test_the_judge_stops_expecting_a_node_whose_replacement_had_to_wait_for_its_place():
+    assert play_one(parse_sequence("4 term:n3 add kill:n2 pause:n4@switch")).failure == ""
 
 
 @pytest.mark.nightly

@@ -90,8 +90,8 @@ class PageJudge:
         self._due_s = inf
         self._away: dict[NodeId, tuple[float, set[str]]] = {}
         """Member that has saved -> since when, and the addresses of the processes that have kept its place."""
-        self._known = set(simulation.nodes)
-        """The nodes that have run. A new one may join between two ticks."""
+        self._was_owner = dict.fromkeys(simulation.nodes, True)
+        """Whether a node had a place at the last tick at which it ran. It may take another's between two ticks."""
         self._is_copy = False
         simulation.at(simulation.now_s + TICK_S, self._tick)
 
@@ -126,9 +126,10 @@ class PageJudge:
         for host in self._running():
             simulated = simulation.nodes[host]
             self._away.pop(host, None)
-            if host not in simulated.node.view.owners or host not in self._known:
+            is_owner = host in simulated.node.view.owners
+            if not (is_owner and self._was_owner.get(host)):
                 self._away.clear()
-            self._known.add(host)
+            self._was_owner[host] = is_owner
             for row in simulated.node.view.members:
                 if row.is_restarting and row.member.id in simulation.files and not simulation.is_running(row.member.id):
                     self._away.setdefault(row.member.id, (simulation.now_s, set()))[1].add(simulated.address)
