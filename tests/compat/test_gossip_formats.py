@@ -1,7 +1,7 @@
 """Golden bytes of gossip and the peer hello, and how they may grow.
 
-The commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76, 284a5ee9, 76cc7dd4 and cea3abf1 wrote those of
-versions 1 to 8.
+The commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76, 284a5ee9, 76cc7dd4, cea3abf1 and c3d0ceb2 wrote those of
+versions 1 to 9.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Golden bytes of the peer operations: a request and its reply each.
 
-Those of versions 1 to 8 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76, 284a5ee9, 76cc7dd4
-and cea3abf1.
+Those of versions 1 to 9 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c, 28e12a76, 284a5ee9, 76cc7dd4,
+cea3abf1 and c3d0ceb2.
 """
 
 import json

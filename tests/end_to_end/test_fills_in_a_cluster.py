@@ -17,7 +17,7 @@ from tools import releases
 from zephyr.chaos.values import incompressible
 from zephyr.client import AsyncClient, ClientError
 
-OLDER = [releases.BY_CLUSTER_VERSION[version] for version in (7, 6, 5, 4)]
+OLDER = [releases.BY_CLUSTER_VERSION[version] for version in (8, 7, 6, 5, 4)]
 RELEASES = [None, releases.PREVIOUS, *OLDER]
 pytestmark = [pytest.mark.nightly, pytest.mark.parametrize("release", RELEASES)]
 CHANGES_EACH_PHASE = 300

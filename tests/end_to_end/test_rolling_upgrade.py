@@ -1,4 +1,4 @@
-"""The upgrades from releases 0.1 to 0.8, on real processes under load."""
+"""The upgrades from releases 0.1 to 0.9, on real processes under load."""
 
 import asyncio
 import base64
@@ -138,7 +138,7 @@ def check_logs(cluster, loads_min):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["etcd", "no-etcd"])
 @pytest.mark.parametrize(
-    "version", [8, *(pytest.param(old, marks=pytest.mark.nightly) for old in (7, 6, 5, 4))], ids="0.{}".format
+    "version", [9, *(pytest.param(old, marks=pytest.mark.nightly) for old in (8, 7, 6, 5, 4))], ids="0.{}".format
 )
 async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, version, etcd):
     old, old_release = old_program(version), f"0.{version}.0"
@@ -148,7 +148,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
     first, second, third = cluster.nodes
     heavy, stack = HeavyCommands(cluster), contextlib.AsyncExitStack()
     near_caches = NearCaches(cluster, has_long_keys=version >= features.LONG_KEYS)
-    atomic = AtomicDatabases(cluster)
+    atomic = AtomicDatabases(cluster, are_available=version >= features.ATOMIC_DATABASES)
     parts = [Collections(), Subscribers(cluster.nodes, stack), heavy, atomic]
     parts += [near_caches] * (version >= features.TRACKING)
 
@@ -175,7 +175,7 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
             assert await running() == [release] * 3
         assert await identities(cluster) == {(version, cluster_id)}
 
-        near_caches.has_long_keys = atomic.is_finished = True  # From the check that follows the finish on.
+        near_caches.has_long_keys = atomic.are_available = True  # From the check that follows the finish on.
         await upgrade.finish()
         assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
         if has_new_version:
@@ -218,7 +218,7 @@ async def test_release_0_8_meets_no_atomic_database_and_groups_survive_a_full_st
         assert not is_saved()
         await upgrade.start(first, old)
         await upgrade.restart_all(NEW)
-        atomic.is_finished = True
+        atomic.are_available = True
         await upgrade.finish()
         await upgrade.stop(first)
         assert is_saved()
@@ -231,6 +231,12 @@ async def test_release_0_8_meets_no_atomic_database_and_groups_survive_a_full_st
 @pytest.mark.timeout(600)
 async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_changes_its_ring(start_cluster):
     await serve_without_etcd_and_change_the_ring(start_cluster, releases.program(releases.PREVIOUS))
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+async def test_a_cluster_mixed_with_release_0_8_serves_without_etcd_and_changes_its_ring(start_cluster):
+    await serve_without_etcd_and_change_the_ring(start_cluster, old_program(8))
 
 
 @pytest.mark.nightly
@@ -278,6 +284,12 @@ async def serve_without_etcd_and_change_the_ring(start_cluster, old):
 @pytest.mark.networks
 async def test_one_upgraded_node_on_each_side_names_a_partition(tmp_path):
     await name_a_partition(tmp_path, releases.program(releases.PREVIOUS))
+
+
+@pytest.mark.nightly
+@pytest.mark.networks
+async def test_one_upgraded_node_on_each_side_names_a_partition_among_nodes_of_release_0_8(tmp_path):
+    await name_a_partition(tmp_path, old_program(8))
 
 
 @pytest.mark.nightly

@@ -159,25 +159,25 @@ class AtomicDatabases:
     TAG = "{in-a-group}"
     SCRIPT = "return {redis.call('incr', KEYS[1]), redis.call('hincrby', KEYS[2], 'sum', -1)}"
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, *, are_available=False):
         self.cluster = cluster
-        self.is_finished = False
+        self.are_available = are_available
         self.changes = 0
 
     async def write(self, node):
         assert await RedisData.ask(node, 0, "SET to-copy 1") == ["+OK"]
 
     async def change(self, node):
-        if self.is_finished:
+        if self.are_available:
             self.changes += 1
             script = ["EVAL", self.SCRIPT, 2, f"{self.TAG}credit", f"{self.TAG}debit"]
             assert await RedisData.ask(node, 16, script) == [[self.changes, -self.changes]]
 
     async def check(self, node):
         assert await RedisData.ask(node, 0, "CONFIG GET databases") == [
-            [b"databases", b"32" if self.is_finished else b"16"]
+            [b"databases", b"32" if self.are_available else b"16"]
         ]
-        if self.is_finished:
+        if self.are_available:
             found = await RedisData.ask(node, 16, f"GET {self.TAG}credit", f"HGET {self.TAG}debit sum")
             assert found == [b"%d" % self.changes, b"%d" % -self.changes]
             return
