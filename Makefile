@@ -265,11 +265,11 @@ chaos: $(INSTALLED) containers
 	$(PYTEST) --tier nightly:source,wheel,networks --ignore tests/simulation $(ARGS)
 
 etcd-faults: $(INSTALLED)
-	$(PYTEST) --tier all:wheel,networks $(ARGS) tests/end_to_end/test_etcd_matrix.py
+	$(PYTEST) --tier all:wheel,networks $(ARGS) tests/end_to_end/membership/test_etcd_matrix.py
 
 convergence: export ZEPHYRCACHE_REPETITIONS = $(or $(REPETITIONS),10)
 convergence: $(INSTALLED) images
-	$(PYTEST) --tier all:wheel,networks -k "not short" $(ARGS) tests/end_to_end/test_convergence.py
+	$(PYTEST) --tier all:wheel,networks -k "not short" $(ARGS) tests/end_to_end/membership/test_convergence.py
 	$(BIN)/python -m pytest --tier all:containers -k "not short" $(ARGS) tests/containers/test_container_convergence.py
 
 # These tests need the checkout. The containers are compiled in any case.

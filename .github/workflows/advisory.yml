@@ -49,4 +49,4 @@ jobs:
           python-version: "3.12"
       - run: brew install etcd
       - run: make demo ARGS=--once | tee "$RUNNER_TEMP/tour" && grep -qx etcd.embedded "$RUNNER_TEMP/tour"
-      - run: make test ARGS="--tier all tests/end_to_end/test_dev.py tests/end_to_end/test_without_linux.py"
+      - run: make test ARGS="--tier all tests/end_to_end/cli/test_dev.py tests/end_to_end/builds/test_without_linux.py"

@@ -1,4 +1,4 @@
-"""`GET /changes` on real sockets. tests/simulation/test_change_streams.py has the rules of its watermark."""
+"""`GET /changes` on real sockets. tests/simulation/notifications/test_change_streams.py has its watermark's rules."""
 
 import asyncio
 import contextlib

@@ -1,6 +1,6 @@
 """When the proxy of the Compose cluster gives up on a node, and that the example haproxy.cfg treats reads alike.
 
-tests/end_to_end/test_proxied_reads.py has both before real nodes.
+tests/end_to_end/failures/test_proxied_reads.py has both before real nodes.
 """
 
 from __future__ import annotations

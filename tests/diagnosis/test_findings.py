@@ -1,4 +1,4 @@
-"""Each rule of the diagnosis, on made-up documents. tests/simulation/test_diagnosis.py has whole faults."""
+"""Each rule of the diagnosis, on made-up documents. tests/simulation/diagnosis/test_diagnosis.py has whole faults."""
 
 import json
 import re

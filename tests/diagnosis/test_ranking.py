@@ -1,4 +1,4 @@
-"""The order of findings, for all pairs. tests/simulation/test_fault_pairs.py has whole faults."""
+"""The order of findings, for all pairs. tests/simulation/diagnosis/test_fault_pairs.py has whole faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules for wrong settings, on made-up documents. tests/end_to_end/test_wrong_settings.py has real nodes."""
+"""Rules for wrong settings, on made-up documents. tests/end_to_end/diagnosis/test_wrong_settings.py has real nodes."""
 
 from itertools import product
 from typing import get_args

@@ -1,4 +1,4 @@
-"""Which absences get the warning of a split brain. tests/simulation/test_page_judge.py has whole ones."""
+"""Which absences get the warning of a split brain. tests/simulation/judges/test_page_judge.py has whole ones."""
 
 from itertools import product
 

@@ -34,7 +34,8 @@ class Selection:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_ignore_collect(self, collection_path):
-        is_wanted = collection_path.suffix == ".py" or collection_path.parent.name == "tests"
+        is_folder_of_tests = collection_path.parent.name == "tests" or (collection_path / "__init__.py").exists()
+        is_wanted = collection_path.suffix == ".py" or is_folder_of_tests
         return False if self._ignores_nothing and is_wanted else None
 
     @pytest.hookimpl(tryfirst=True)

@@ -77,7 +77,7 @@ def test_python_programs_are_those_that_make_installed(page):
 
 def test_each_row_of_the_page_about_convergence_names_a_test():
     rows = re.findall(r"\| `(\w+)` \|$", (ROOT / "docs/internals/testing.md").read_text(), re.MULTILINE)
-    files = ("end_to_end/test_convergence.py", "containers/test_container_convergence.py")
+    files = ("end_to_end/membership/test_convergence.py", "containers/test_container_convergence.py")
     names = re.findall(r"def (test_\w+)", "".join((ROOT / "tests" / file).read_text() for file in files))
     assert len(rows) > 5
     assert not [row for row in rows if not any(row in name for name in names)]

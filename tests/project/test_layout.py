@@ -7,7 +7,7 @@ from tests.support.builds import TESTS
 
 def test_each_folder_of_tests_is_a_package():
     """Otherwise pytest imports its modules by their bare names, which may clash."""
-    folders = {path.parent for path in TESTS.glob("*/*.py")}
+    folders = {path.parent for path in (*TESTS.glob("*/*.py"), *TESTS.glob("*/*/test_*.py"))}
     assert [folder.name for folder in folders if not (folder / "__init__.py").exists()] == []
 
 
@@ -15,7 +15,7 @@ def test_only_the_tests_of_mutants_import_other_tests():
     """They run those tests on a broken product. Helpers that tests share belong in tests/support."""
     importers = {
         path.name
-        for path in (*TESTS.glob("*.py"), *TESTS.glob("*/*.py"), *TESTS.glob("support/*/*.py"))
-        if re.search(r"^ *(from|import) tests\.\w+(\.| import [(\s]*)test_", path.read_text(), re.MULTILINE)
+        for path in (*TESTS.glob("*.py"), *TESTS.glob("*/*.py"), *TESTS.glob("*/*/*.py"))
+        if re.search(r"^ *(from|import) tests(\.\w+)+(\.| import [(\s]*)test_", path.read_text(), re.MULTILINE)
     }
     assert importers == {"test_mutants.py", "test_explored_mutants.py"}

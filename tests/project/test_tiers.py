@@ -84,7 +84,7 @@ def test_each_test_is_selected_by_a_job(dry_run, tmp_path, figure):
         assert set() < {test for test in everything if name in test} <= change, name
     assert safety_tests(ROOT) - set(map(function_of, change)) == set(), "a safety rule is tested only at night"
     simulated = {Path(test.partition("::")[0]).name for test in change if test.startswith("tests/simulation/")}
-    assert {path.name for path in ROOT.glob("tests/simulation/test_*.py")} - simulated <= RANDOM_RUNS
+    assert {path.name for path in ROOT.glob("tests/simulation/**/test_*.py")} - simulated <= RANDOM_RUNS
     figure("for each change", len(change), "tests")
     figure("only at night", len(night - change), "tests")
 

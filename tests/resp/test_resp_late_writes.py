@@ -1,7 +1,7 @@
 """Each place where a write can wait, by each command, each way of giving up, and each later operation.
 
 The cases of one place run side by side, each with its own key and connection. Long commands and clusters are in
-tests/simulation/test_late_writes.py, and clients that are served meanwhile in test_resp_silence.py.
+tests/simulation/updates/test_late_writes.py, and clients that are served meanwhile in test_resp_silence.py.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""RENAMENX on a connection. The recording has its replies, and `tests/simulation/test_moves.py` its races."""
+"""RENAMENX on a connection. The recording has its replies, and `tests/simulation/updates/test_moves.py` its races."""
 
 import pytest
 

@@ -5,12 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation import (
-    test_contested_writes,
-    test_directed_mutants,
-    test_mixed_mutants,
-    test_update_rounds,
-)
+from tests.simulation.judges import test_directed_mutants, test_mixed_mutants
+from tests.simulation.updates import test_contested_writes, test_update_rounds
 from zephyr.chaos.explore.parts import PARTS
 from zephyr.chaos.explore.run import explore
 from zephyr.chaos.explore.scripts import replay

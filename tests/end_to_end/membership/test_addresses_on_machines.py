@@ -25,7 +25,7 @@ from zephyr.system.children import die_with_parent
 
 pytestmark = pytest.mark.networks
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 MANUAL = ROOT / "docs/deployment.md"
 
 

@@ -7,15 +7,15 @@ from math import inf
 import pytest
 from msgspec.structs import replace
 
-from tests.simulation import (
+from tests.simulation.membership import (
     test_cluster_identity,
     test_cluster_versions,
-    test_flushes,
     test_joins_and_removals,
     test_outages,
     test_ring_changes,
     test_stale_owners,
 )
+from tests.simulation.replication import test_flushes
 from tests.support.simulation.membership import seeded_cluster
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.etcd.lease import EtcdMembership

@@ -98,7 +98,7 @@ class LocalCache(dict):
 
 def test_the_example_of_the_manual_clears_its_cache_when_redis_py_subscribes_again_without_an_error(cluster):
     nodes = cluster.nodes
-    manual = (Path(__file__).parents[2] / "docs/redis.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/redis.md").read_text()
     pauses, cache = [], LocalCache({b"before": 1})
     example = {"redis": redis, "time": type("Time", (), {"sleep": pauses.append})}
     exec(re.search(r"```python\n(def keep_fresh.*?)```", manual, re.DOTALL)[1], example)  # noqa: S102

@@ -1,0 +1,1 @@
+"""The `zephyr` command, and the local clusters that it starts."""

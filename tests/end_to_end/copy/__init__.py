@@ -1,0 +1,1 @@
+"""`zephyr copy`, between clusters and Redis servers."""

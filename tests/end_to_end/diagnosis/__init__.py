@@ -1,0 +1,1 @@
+"""What `/debug` and the admin endpoints tell an operator."""

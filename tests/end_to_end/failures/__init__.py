@@ -1,0 +1,1 @@
+"""Nodes that crash, are killed or hang, and what their clients notice."""

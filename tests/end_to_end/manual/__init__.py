@@ -1,0 +1,1 @@
+"""The examples of the manual run, and print what their pages show."""

@@ -1,0 +1,1 @@
+"""The Python clients, with their cached functions, locks, near cache and Django backend."""

@@ -1,0 +1,1 @@
+"""Nodes that stop, pause and start again, with and without state folders."""

@@ -1,0 +1,1 @@
+"""Upgrades from earlier releases, and the old names that still work."""

@@ -1,0 +1,1 @@
+"""Clusters at their memory limit: what they evict, and what they keep."""

@@ -1,0 +1,1 @@
+"""Failure detection by gossip, and what it costs."""

@@ -1,0 +1,1 @@
+"""The simulator, the explorer and the judges themselves: faults are realistic, and deliberate bugs are found."""

@@ -1,0 +1,1 @@
+"""Large collections, and the long work that they cause."""

@@ -1,0 +1,1 @@
+"""Scans, counts and the key browser."""

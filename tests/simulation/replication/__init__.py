@@ -1,0 +1,1 @@
+"""Reads, writes and flushes, and the repair that keeps their copies equal."""

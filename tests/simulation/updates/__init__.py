@@ -1,0 +1,1 @@
+"""Updates and their Paxos rounds: rivals, takeovers, deadlines, renames and atomic groups."""
