@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zephyr.chaos.checks import checkers
-from zephyr.chaos.checks.checkers import CHECKS, Facts, check
+from zephyr.chaos.checks.checkers import CHECKS, check
+from zephyr.chaos.checks.facts import Facts
 from zephyr.chaos.checks.history import Death, Fault, History, Holding, Operation, Recovered, Run, Sample
+from zephyr.chaos.checks.verdicts import VIOLATIONS_MAX
 
 UNIX_MS = 1_700_000_000_000
 RUN = Run("story", ("n1", "n2", "n3", "n4"), 3, UNIX_MS, 200, 2.0, 10.0)
@@ -550,7 +551,7 @@ def test_violations_are_counted_and_few_are_kept():
     for number in range(100):
         story.get("v0", 200 + number, 0.1)
     verdict = check(story.history).verdict("stale-reads")
-    assert (verdict.violation_count, len(verdict.violations)) == (100, checkers.VIOLATIONS_MAX)
+    assert (verdict.violation_count, len(verdict.violations)) == (100, VIOLATIONS_MAX)
 
 
 @st.composite

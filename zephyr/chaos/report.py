@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from zephyr.chaos.checks.checkers import judged_share
+from zephyr.chaos.checks.verdicts import judged_share
 from zephyr.chaos.scenarios import SCENARIOS, Recorded
 from zephyr.chaos.sim.gossip_scenarios import LIFEGUARD_ARMS, Case, Result
 

@@ -26,8 +26,8 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from rich.table import Table as RichTable
 
-from zephyr.chaos.checks.checkers import judged_share
 from zephyr.chaos.checks.history import write_history
+from zephyr.chaos.checks.verdicts import judged_share
 from zephyr.chaos.report import Table, tables
 from zephyr.chaos.scenarios import SCENARIOS, SERVED_TOO_LITTLE, Plan, Recorded, first_seed_of
 from zephyr.chaos.sim import claims_scenarios as claims

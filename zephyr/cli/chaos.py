@@ -15,8 +15,8 @@ from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table
 
 if TYPE_CHECKING:
     from zephyr.chaos.checks.calls import Call
-    from zephyr.chaos.checks.checkers import Report, Verdict
     from zephyr.chaos.checks.history import Operation
+    from zephyr.chaos.checks.verdicts import Report, Verdict
 
 
 @click.group(no_args_is_help=False)
@@ -58,7 +58,7 @@ def print_report(report: Report) -> None:
 
 
 def _row(verdict: Verdict) -> tuple[Any, ...]:
-    from zephyr.chaos.checks.checkers import judged_share  # noqa: PLC0415  # other commands start without the checks
+    from zephyr.chaos.checks.verdicts import judged_share  # noqa: PLC0415  # other commands start without the checks
 
     figures = ", ".join(f"{name} {value:g}" for name, value in verdict.figures.items())
     note = verdict.note or figures

@@ -90,8 +90,14 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "api.response": ("api.http.response",),
     "api.scan": ("api.http.scan",),
     "chaos.bulk_client": ("chaos.sim.bulk_client",),
-    "chaos.checkers": ("chaos.checks.checkers",),
+    "chaos.checkers": (
+        "chaos.checks.checkers", "chaos.checks.data_checks", "chaos.checks.facts", "chaos.checks.membership_checks",
+        "chaos.checks.verdicts",
+    ),
     "chaos.checks._near_caches": ("chaos.checks.near_caches",),
+    "chaos.checks.checkers": (
+        "chaos.checks.data_checks", "chaos.checks.facts", "chaos.checks.membership_checks", "chaos.checks.verdicts",
+    ),
     "chaos.claims_scenarios": ("chaos.sim.claims_scenarios",),
     "chaos.cluster_scenarios": ("chaos.sim.cluster_scenarios",),
     "chaos.convergence": ("chaos.live.convergence",),

@@ -8,14 +8,14 @@ import pytest
 from tests.support.simulation.directed import recorded_cluster
 from tests.support.simulation.mutants import one_is_a_quorum
 from tests.support.simulation.replication import owners_of
-from zephyr.chaos.checks.checkers import (
-    Facts,
+from zephyr.chaos.checks.data_checks import (
     check_acknowledged_lost,
     check_monotonic_reads,
     check_resurrections,
     check_stale_reads,
     check_versions,
 )
+from zephyr.chaos.checks.facts import Facts
 from zephyr.chaos.sim import bulk_client
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.faults import SETTINGS

@@ -9,7 +9,7 @@ deadlines. A judge that does not collect a fact is merely stricter than the manu
 
     judge                                                    its facts come from
     `operate`, and the scenarios `restarts` and `losses`     `zephyr.chaos.sim.loss_watch`
-    the checks of a history's versions                       `zephyr.chaos.checks.checkers`
+    the checks of a history's versions                       `zephyr.chaos.checks.facts`
     the checks of a history's values                         `zephyr.chaos.checks.troubles`
 
 A history has no reports of lost data, so only the judges of the first row can demand one.

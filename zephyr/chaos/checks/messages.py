@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf
 
-from zephyr.chaos.checks.checkers import Verdict
 from zephyr.chaos.checks.history import Fault, OutcomeWord
+from zephyr.chaos.checks.verdicts import Verdict
 from zephyr.protocol.model import NodeId
 
 NOTICED_WITHIN_S = 8.0

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from math import inf
 from typing import Literal
 
-from zephyr.chaos.checks.checkers import Verdict
 from zephyr.chaos.checks.history import Fault
 from zephyr.chaos.checks.periods import Periods
+from zephyr.chaos.checks.verdicts import Verdict
 from zephyr.protocol.model import NodeId, Version
 
 TOLD_WITHIN_S = 3.0

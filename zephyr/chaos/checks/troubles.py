@@ -13,8 +13,8 @@ from itertools import count
 from math import inf
 
 from zephyr.chaos.checks.calls import Call, Step
-from zephyr.chaos.checks.checkers import Facts
 from zephyr.chaos.checks.excuses import Fact, allows_anything, excuse_for, facts_of_unseen_copies
+from zephyr.chaos.checks.facts import Facts
 from zephyr.chaos.checks.history import Fault, History, KeyFact
 from zephyr.chaos.checks.key_model import OK
 from zephyr.chaos.checks.periods import Periods, fault_periods

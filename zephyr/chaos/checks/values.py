@@ -31,12 +31,13 @@ from itertools import accumulate
 from math import inf
 
 from zephyr.chaos.checks.calls import Call
-from zephyr.chaos.checks.checkers import SERVED_LEAST, Report, Verdict, check
+from zephyr.chaos.checks.checkers import check
 from zephyr.chaos.checks.excuses import Fact, excuse_for
 from zephyr.chaos.checks.history import History
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.search import POSITIONS_MAX, Search, Stuck, Terms
 from zephyr.chaos.checks.troubles import CLOCKS_AGREE_S, Troubles
+from zephyr.chaos.checks.verdicts import SERVED_LEAST, Report, Verdict
 
 TICK_S = 0.001
 """The resolution of an expiry."""

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from zephyr.chaos.checks import checkers
+from zephyr.chaos.checks import verdicts
 from zephyr.chaos.checks.history import History
 from zephyr.chaos.checks.values import check_values
 from zephyr.chaos.drivers import ClusterUnavailableError, Driver, Fault, FaultUnavailableError
@@ -74,7 +74,7 @@ class Report:
     seed: int = 0
     repetitions: list[Repetition] = field(default_factory=list)
     history: History | None = None
-    checks: checkers.Report | None = None
+    checks: verdicts.Report | None = None
     """The verdicts on the history, if the plan asks for them."""
 
     @property

@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator
 from itertools import count
 from typing import Any, NamedTuple, TypeAlias
 
-from zephyr.chaos.checks.checkers import Verdict
+from zephyr.chaos.checks.verdicts import Verdict
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import SLOTS
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ScanCursor, ScanRequest, WriteRequest

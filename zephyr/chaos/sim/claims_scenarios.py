@@ -30,8 +30,10 @@ import traceback
 from dataclasses import replace
 from typing import NamedTuple, TypeAlias
 
-from zephyr.chaos.checks.checkers import Facts, Report, Verdict, check
+from zephyr.chaos.checks.checkers import check
+from zephyr.chaos.checks.facts import Facts
 from zephyr.chaos.checks.history import Run
+from zephyr.chaos.checks.verdicts import Report, Verdict
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS

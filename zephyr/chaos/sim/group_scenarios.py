@@ -14,12 +14,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from zephyr.chaos.checks.calls import Call
-from zephyr.chaos.checks.checkers import Report, Verdict
 from zephyr.chaos.checks.history import History
 from zephyr.chaos.checks.key_model import OK
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.troubles import Troubles
 from zephyr.chaos.checks.values import TICK_S, check_values
+from zephyr.chaos.checks.verdicts import Report, Verdict
 from zephyr.chaos.mixed.groups import GroupWorkload, fields_seen
 from zephyr.chaos.mixed.workload import Workload
 from zephyr.chaos.sim import mixed_scenarios, restart_scenarios

@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from zephyr.chaos.checks.checkers import Verdict
+from zephyr.chaos.checks.verdicts import Verdict
 from zephyr.chaos.sim.copies import Copies
 from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
 from zephyr.chaos.sim.recorded import RecordedSimulation

@@ -21,9 +21,9 @@ from functools import partial
 from itertools import count
 from math import ceil
 
-from zephyr.chaos.checks.checkers import SERVED_LEAST, SERVED_SHARE_LEAST, Report, is_enough_served
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.messages import NOTICED_WITHIN_S, Sent, Subscription, check_messages
+from zephyr.chaos.checks.verdicts import SERVED_LEAST, SERVED_SHARE_LEAST, Report, is_enough_served
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.planned_changes import PlannedChanges
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults

@@ -18,9 +18,9 @@ import random
 from dataclasses import replace
 from functools import partial
 
-from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.values import check_values
+from zephyr.chaos.checks.verdicts import Report
 from zephyr.chaos.long_keys import has_long_keys
 from zephyr.chaos.mixed.keys import moved
 from zephyr.chaos.mixed.workload import FILLER_SHARE, Workload, filler_keys

@@ -19,10 +19,10 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
-from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.troubles import LOST_FILE
 from zephyr.chaos.checks.values import check_values
+from zephyr.chaos.checks.verdicts import Report
 from zephyr.chaos.long_keys import has_long_keys
 from zephyr.chaos.mixed.workload import Workload
 from zephyr.chaos.sim.faults import SETTINGS, FaultyCluster

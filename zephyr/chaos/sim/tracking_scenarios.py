@@ -24,11 +24,11 @@ from functools import partial
 from itertools import count
 from math import inf
 
-from zephyr.chaos.checks.checkers import Report, Verdict, is_enough_served
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.near_caches import TOLD_WITHIN_S, Change, Copy, check_near_caches, check_watermarks
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.troubles import Troubles
+from zephyr.chaos.checks.verdicts import Report, Verdict, is_enough_served
 from zephyr.chaos.long_keys import LENGTHS, has_long_keys
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.hidden_writes import EPISODES, SlowLinks, hide_write

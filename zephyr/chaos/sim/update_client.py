@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from math import inf
 
-from zephyr.chaos.checks.checkers import Verdict
+from zephyr.chaos.checks.verdicts import Verdict
 from zephyr.chaos.sim.bulk_client import Period
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
