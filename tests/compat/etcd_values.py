@@ -94,3 +94,12 @@ REGISTRATION_9 = MEMBER_FIELDS + (
     b'"state":"serving","protocol":[3,12],"extensions":[["release","0.9.0"]],"replicas":3,"virtual_nodes":1024,'
     b'"cluster_id":"0123456789abcdef","cluster_version":9}'
 )
+RECORD_10 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":10,"step":"settled","by":"n1","why":"upgraded to cluster version 10",'
+    b'"cluster_version":10,"cluster_id":"0ba2188b1a75e549"}'
+)
+REGISTRATION_10 = MEMBER_FIELDS + (
+    b'"state":"serving","protocol":[3,13],"extensions":[["release","0.10.0"]],"replicas":3,"virtual_nodes":1024,'
+    b'"cluster_id":"0123456789abcdef","cluster_version":10}'
+)

@@ -16,6 +16,7 @@ from tests.compat.etcd_values import (
     RECORD_7,
     RECORD_8,
     RECORD_9,
+    RECORD_10,
     REGISTRATION_1,
     REGISTRATION_2,
     REGISTRATION_3,
@@ -25,6 +26,7 @@ from tests.compat.etcd_values import (
     REGISTRATION_7,
     REGISTRATION_8,
     REGISTRATION_9,
+    REGISTRATION_10,
     REGISTRATION_PROTOTYPE,
 )
 from zephyr.config import Settings
@@ -88,6 +90,7 @@ def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3
         (7, (RECORD_7, RECORD_6)),
         (8, (RECORD_8, RECORD_7)),
         (9, (RECORD_9, RECORD_8)),
+        (10, (RECORD_10, RECORD_9)),
     ],
 )
 def test_a_later_record_keeps_the_id_and_the_fence_and_outranks_the_version_before(version, texts):
@@ -155,6 +158,7 @@ def test_registrations_of_all_versions_are_read_and_may_grow():
             REGISTRATION_7,
             REGISTRATION_8,
             REGISTRATION_9,
+            REGISTRATION_10,
         ),
         2,
     ):

@@ -281,9 +281,11 @@ VERSION_9 = {
         op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply(["OK"])),
     ),
 }
-BY_VERSION = dict(
-    enumerate([VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, VERSION_8, VERSION_9], 1)
-)
+VERSION_10 = {}
+BY_VERSION = {
+    1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7, 8: VERSION_8,
+    9: VERSION_9, 10: VERSION_10,
+}  # fmt: skip
 CASES = {name: case for cases in BY_VERSION.values() for name, case in cases.items()}
 GOLDEN = {
     name: frames
