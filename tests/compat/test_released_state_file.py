@@ -1,4 +1,4 @@
-"""The files that nodes of releases 0.3.0 to 0.8.0 have saved load whole. Never change or regenerate those files."""
+"""The files that nodes of releases 0.3.0 to 0.9.0 have saved load whole. Never change or regenerate those files."""
 
 import functools
 from dataclasses import replace
@@ -8,7 +8,7 @@ import pytest
 
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, Simulation
-from zephyr.protocol.keys import in_database
+from zephyr.protocol.keys import record_key
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_content_type
@@ -21,6 +21,7 @@ SAVED_UNIX_MS = {
     "284a5ee9": 1_798_770_494_227,
     "76cc7dd4": 1_798_920_202_133,
     "cea3abf1": 1_799_033_597_180,
+    "c3d0ceb2": 1_799_104_714_737,
 }
 COUNTS = {
     "db55e03d": (14, 3, 3),
@@ -29,10 +30,11 @@ COUNTS = {
     "284a5ee9": (20, 6, 6),
     "76cc7dd4": (20, 6, 6),
     "cea3abf1": (21, 6, 6),
+    "c3d0ceb2": (22, 6, 6),
 }
 """Values, tombstones and large collections."""
 SINCE_0_4 = pytest.mark.parametrize(
-    "release", ["9fef630c", "28e12a76", "284a5ee9", "76cc7dd4", "cea3abf1"], indirect=True
+    "release", ["9fef630c", "28e12a76", "284a5ee9", "76cc7dd4", "cea3abf1", "c3d0ceb2"], indirect=True
 )
 SIZES = {b"small": 3, b"large": 600}
 
@@ -60,7 +62,7 @@ def started(release):
 
 def ask(simulation, command, database=0):
     block = [command.split()]
-    request = request_for(in_database(database, block[0][1]), block, SETTINGS.value_max)
+    request = request_for(record_key(database, block[0][1]), block, SETTINGS.value_max)
     outcome = simulation.ask("n1", request, wait_s=0.01)
     return replies_for(request, block, outcome, simulation.instant("n1").unix_ms, SETTINGS.value_max)[0]
 
@@ -120,12 +122,20 @@ def test_a_value_keeps_its_http_headers(restored):
     assert record_content_type(stored(restored, b"page")) == b"text/html\r\nContent-Encoding: br"
 
 
-@pytest.mark.parametrize("release", ["284a5ee9", "76cc7dd4", "cea3abf1"], indirect=True)
+@pytest.mark.parametrize("release", ["284a5ee9", "76cc7dd4", "cea3abf1", "c3d0ceb2"], indirect=True)
 def test_a_compressed_value_stays_compressed(restored):
     assert len(stored(restored, b"compressed")) < 1000
     assert ask(restored, b"getrange compressed 0 -1") == b"a page " * 1000
 
 
-@pytest.mark.parametrize("release", ["cea3abf1"], indirect=True)
+@pytest.mark.parametrize("release", ["cea3abf1", "c3d0ceb2"], indirect=True)
 def test_the_longest_key_keeps_its_value(restored):
     assert ask(restored, b"get " + b"k" * 16384) == b"long"
+
+
+@pytest.mark.parametrize("release", ["c3d0ceb2"], indirect=True)
+def test_a_group_keeps_its_keys_and_their_ttls(restored):
+    commands = (b"get {t}text", b"ttl {t}text", b"hgetall {t}hash", b"get {t}deleted", b"ttl {t}expiring")
+    *replies, ttl_s = (ask(restored, command, 16) for command in commands)
+    assert replies == [b"grouped", -1, {b"a": b"1"}, None]
+    assert 520 < ttl_s <= 530
