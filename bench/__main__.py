@@ -22,7 +22,13 @@ from pathlib import Path
 import click
 from rich.console import Console
 
-from bench import (
+from bench.harness.builds import program_of
+from bench.harness.compare import Comparison
+from bench.harness.python_workers import hiredis
+from bench.harness.registry import DOCUMENT, KEYS, MEMBERS, OPTIONS, RATE, RELEASE, NotMeasurableError, Row, selected
+from bench.harness.report import Finding, print_table, update_document, write_json
+from bench.harness.servers import stop_servers
+from bench.rows import (
     cached,
     client,
     commits,
@@ -54,12 +60,6 @@ from bench import (
     turns,
     workers,
 )  # fmt: skip
-from bench.builds import program_of
-from bench.compare import Comparison
-from bench.python_workers import hiredis
-from bench.report import Finding, print_table, update_document, write_json
-from bench.rows import DOCUMENT, KEYS, MEMBERS, OPTIONS, RATE, RELEASE, NotMeasurableError, Row, selected
-from bench.servers import stop_servers
 from zephyr.installation import IS_COMPILED
 
 GROUPS = [

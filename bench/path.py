@@ -17,10 +17,10 @@ from pathlib import Path
 import click
 
 import bench.__main__  # noqa: F401  # registers the rows
-from bench.compare import Comparison, Side
-from bench.load import on_load_core
-from bench.rows import OPTIONS, ROWS, NotMeasurableError, median
-from bench.servers import stop_servers
+from bench.harness.compare import Comparison, Side
+from bench.harness.load import on_load_core
+from bench.harness.registry import OPTIONS, ROWS, NotMeasurableError, median
+from bench.harness.servers import stop_servers
 from zephyr.local.etcd import find_program
 
 DEFAULT_ROWS = {"GET": "http-get", "PUT": "http-put", "incr": "incr-many"}

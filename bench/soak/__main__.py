@@ -21,7 +21,7 @@ import click
 import uvloop
 from prometheus_client.parser import text_string_to_metric_families
 
-from bench.rows import NotMeasurableError
+from bench.harness.registry import NotMeasurableError
 from bench.soak.nodes import Container
 from bench.soak.results import Sample, leaks, plot
 from bench.soak.traffic import TICK_S, VALUE_BYTES, Traffic

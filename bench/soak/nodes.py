@@ -10,8 +10,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from bench.rows import NotMeasurableError
-from bench.servers import require
+from bench.harness.registry import NotMeasurableError
+from bench.harness.servers import require
 from bench.soak.results import Usage
 from zephyr.local.etcd import free_port
 

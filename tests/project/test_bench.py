@@ -13,10 +13,10 @@ from types import SimpleNamespace
 import pytest
 
 import bench.__main__ as program  # It also registers the rows.
-from bench.application import Application, Batch
-from bench.load import STANDARD, Http
-from bench.report import Finding, update_document
-from bench.rows import DOCUMENT, RELEASE, SUCCESSORS, Measured, Options, selected
+from bench.harness.application import Application, Batch
+from bench.harness.load import STANDARD, Http
+from bench.harness.registry import DOCUMENT, RELEASE, SUCCESSORS, Measured, Options, selected
+from bench.harness.report import Finding, update_document
 from bench.soak.results import Usage, leaks
 from zephyr.chaos.redis_codec import receive_frame
 

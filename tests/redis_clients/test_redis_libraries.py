@@ -22,7 +22,7 @@ from django.core.cache.backends.redis import RedisCache
 from pytheus import backends, exposition, metrics, registry
 from pytheus.backends.redis import MultiProcessRedisBackend
 
-from bench.failover import sessions, setups
+from bench.rows.failover import sessions, setups
 from tests.support.clients.client_secrets import SECRETS, WRONG, ClientSecrets
 from tests.support.processes import lone_process
 from tests.support.waiting import WAIT_MAX_S, block_until

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from bench.throttle import throttled
+from bench.harness.throttle import throttled
 from tests.support.clients.abandoned_bulk import revived_after_timeout
 from tests.support.clients.bulk_loads import KINDS, Job, client_of, insist, is_counter, run_job
 from tests.support.processes.upgrading import old_program

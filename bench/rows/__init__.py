@@ -1,0 +1,1 @@
+"""The rows of the table. Each module is a group that `make bench ONLY=...` selects by its name."""
